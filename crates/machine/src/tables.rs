@@ -99,6 +99,8 @@ pub enum TimerKind {
     Retention,
     /// The queued session may begin, or ask for its lock. Since feature level 3.
     Start,
+    /// The ended session gives up its lock. Since feature level 3.
+    Unlock,
 }
 
 /// A row of the table that its key names. Large ones are boxed, because rows are moved often.

@@ -99,6 +99,7 @@ pub fn encode_key(key: &Key) -> Vec<u8> {
                 TimerKind::Step(step) => out.raw(&[1]).step(*step),
                 TimerKind::Retention => out.raw(&[2]),
                 TimerKind::Start => out.raw(&[3]),
+                TimerKind::Unlock => out.raw(&[4]),
             }
         }
         Key::ByTenant(tenant, age, id) => out.tag(Tag::ByTenant).text(tenant).number(*age).session(*id),
@@ -161,6 +162,7 @@ pub fn decode_key(bytes: &[u8]) -> Option<Key> {
                 [1] => TimerKind::Step(read.step()?),
                 [2] => TimerKind::Retention,
                 [3] => TimerKind::Start,
+                [4] => TimerKind::Unlock,
                 _ => return None,
             };
             Key::Timer(at, id, kind)
@@ -301,6 +303,7 @@ mod tests {
             step().prop_map(TimerKind::Step),
             Just(TimerKind::Retention),
             Just(TimerKind::Start),
+            Just(TimerKind::Unlock),
         ]
     }
 

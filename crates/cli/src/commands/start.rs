@@ -78,6 +78,10 @@ pub(crate) struct StartArgs {
     /// How many sessions with the same lock key may run at once.
     #[arg(long, value_name = "NUMBER", requires = "lock_key")]
     lock_limit: Option<u32>,
+    /// How long the session holds the lock at least, such as 1s or 1m, even if it ends before. So no more sessions than
+    /// --lock-limit begin within any such time.
+    #[arg(long, value_name = "DURATION", value_parser = duration, requires = "lock_key")]
+    lock_hold: Option<u64>,
     /// What to do while the lock is held: wait for it, or refuse to start.
     #[arg(long, value_parser = ["wait", "refuse"], requires = "lock_key")]
     if_locked: Option<String>,
@@ -182,6 +186,7 @@ async fn request(args: &StartArgs, client: &Client, input: Value) -> anyhow::Res
         ("durability", json!(args.durability)),
         ("lock_key", json!(args.lock_key)),
         ("lock_limit", json!(args.lock_limit)),
+        ("lock_hold_ms", json!(args.lock_hold)),
         ("if_locked", json!(args.if_locked)),
         ("priority", json!(args.priority)),
         ("fairness_key", json!(args.fairness_key)),

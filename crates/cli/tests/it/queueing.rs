@@ -1,11 +1,12 @@
 //! Sessions that wait before they begin: for a lock, for their time, for others with a higher priority.
 
-use std::process::Command;
+use std::{process::Command, time::Duration};
 
 use ids::{SessionId, ShardId};
 use proto::api::{self, session_service_client::SessionServiceClient};
 use reqwest::StatusCode;
 use serde_json::{Value, json};
+use tokio::time::Instant;
 
 use crate::fixture::Fixture;
 
@@ -67,6 +68,22 @@ async fn sessions_with_the_same_lock_key_run_one_at_a_time() {
     let expected = ["session_started", "session_queued", "session_admitted", "wait_started"];
     assert_eq!(kinds[..4], expected, "{session}");
     start(&node, json!({"lock_key": "customer 7", "if_locked": "refuse"})).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lock_limits_how_many_sessions_begin_within_its_time() {
+    let node = Fixture::start("").await;
+    let options = json!({"lock_key": "vendor", "lock_limit": 2, "lock_hold_ms": 700});
+    let began = Instant::now();
+    let mut sessions = Vec::new();
+    for _ in 0..5 {
+        sessions.push(start(&node, options.clone()).await);
+    }
+    // Each ends at once, and the next two begin when the time of the last two is over.
+    for (number, id) in (0..).zip(&sessions) {
+        go(&node, id).await;
+        assert!(began.elapsed() >= Duration::from_millis(700) * (number / 2), "session {number}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,15 +1,16 @@
 //! When a session begins: at once, at a certain time, or when its lock is free.
 //!
 //! Sessions with the same lock key share a lock, which a limited number of them hold at once. The others wait in line,
-//! and the command that ends a holder lets the next one begin. So no lock outlives its session, and none is free while
-//! a session waits for it.
+//! and the command that ends a holder lets the next one begin. So no lock is free while a session waits for it. A lock
+//! outlives its session only if it has a minimum holding time, which makes it a rate limit.
 
 use alloc::{boxed::Box, string::String, vec::Vec};
 
 use ids::{SessionId, Timestamp};
 
 use crate::{
-    Effect, EventData, Key, Read, Row, ScopeKind, Tables, TimerKind, limits, session::update::Update,
+    Effect, EventData, Key, Read, Row, ScopeKind, SessionRow, Tables, TimerKind, limits,
+    session::update::Update,
 };
 
 /// When a session may begin. Since feature level 3.
@@ -36,6 +37,9 @@ pub struct Lock {
     pub limit: u32,
     /// Whether the session is refused if it would have to wait for the lock.
     pub refuse: bool,
+    /// Minimum time that the session holds it, in milliseconds, even if it ends earlier. At most `limit` sessions
+    /// begin within any period of this length.
+    pub hold_ms: u64,
 }
 
 /// Who goes first among those that wait. Each level is worth [`limits::PRIORITY_MS`] of waiting, so that nobody waits
@@ -150,6 +154,37 @@ pub(crate) fn pass_on<T: Tables>(
         let queued = QueuedRow { timer: Some(now), ..update.queued().unwrap_or_default() };
         update.tables.put(Key::Queued(session), Row::Queued(queued));
         update.set_timer(now, TimerKind::Start);
+    }
+}
+
+/// The timer at which an ended session gives up its lock, if it still holds it.
+fn unlock_timer(tables: &impl Read, id: SessionId, row: &SessionRow) -> Option<Key> {
+    let lock = row.admission.lock.as_ref().filter(|lock| lock.hold_ms > 0 && row.status.is_ended())?;
+    let timer = Key::Timer(row.began_at().plus_millis(lock.hold_ms), id, TimerKind::Unlock);
+    tables.get(&timer).map(|_| timer)
+}
+
+/// Gives up the lock of an ended session, because its time is over or the session is about to be removed.
+pub(crate) fn unlock<T: Tables>(
+    tables: &mut T,
+    now: Timestamp,
+    (id, row): (SessionId, &SessionRow),
+    effects: &mut Vec<Effect>,
+) {
+    let (Some(timer), Some(lock)) = (unlock_timer(tables, id, row), &row.admission.lock) else { return };
+    tables.delete(&timer);
+    change_lock(tables, &row.tenant, &lock.key, |row| row.holders -= 1);
+    pass_on(tables, now, (&row.tenant, &lock.key), effects);
+}
+
+fn change_lock<T: Tables>(tables: &mut T, tenant: &str, key: &str, change: impl FnOnce(&mut LockRow)) {
+    let mut row = read_lock(tables, tenant, key).unwrap_or_default();
+    change(&mut row);
+    let key = Key::Lock(tenant.into(), key.into());
+    if row.holders + row.waiting == 0 {
+        tables.delete(&key);
+    } else {
+        tables.put(key, Row::Lock(Box::new(row)));
     }
 }
 
@@ -268,21 +303,28 @@ impl<T: Tables> Update<'_, T> {
     }
 
     fn update_lock(&mut self, change: impl FnOnce(&mut LockRow)) {
-        let Some(lock) = &self.row.admission.lock else { return };
-        let mut row = read_lock(self.tables, &self.row.tenant, &lock.key).unwrap_or_default();
-        change(&mut row);
-        let key = Key::Lock(self.row.tenant.clone(), lock.key.clone());
-        if row.holders + row.waiting == 0 {
-            self.tables.delete(&key);
-        } else {
-            self.tables.put(key, Row::Lock(Box::new(row)));
+        if let Some(lock) = &self.row.admission.lock {
+            change_lock(self.tables, &self.row.tenant, &lock.key, change);
         }
+    }
+
+    /// For a session that goes on after its end: whether it still holds its lock, which it then keeps.
+    pub(crate) fn keep_lock(&mut self) -> bool {
+        let timer = unlock_timer(self.tables, self.id, &self.row);
+        timer.map(|timer| self.tables.delete(&timer)).is_some()
     }
 
     /// Gives up the session's lock, or its place among those that wait.
     pub(crate) fn leave(&mut self) {
         if self.has_begun() {
-            self.update_lock(|row| row.holders -= 1);
+            let hold_ms = self.row.admission.lock.as_ref().map_or(0, |lock| lock.hold_ms);
+            let until = self.row.began_at().plus_millis(hold_ms);
+            // An imported session may have begun later than now, by this shard's clock.
+            if hold_ms > 0 && until > self.now {
+                self.set_timer(until, TimerKind::Unlock);
+            } else {
+                self.update_lock(|row| row.holders -= 1);
+            }
         } else if self.leave_queue().is_some() {
             self.update_lock(|row| row.waiting -= 1);
         }

@@ -44,7 +44,7 @@ pub fn replay(
 ) -> Result<MemoryTables, Diverged> {
     if let Some(EventData::SessionQueued { lock, until }) = events.get(1).map(|event| &event.data) {
         // A lock that nobody may hold, so that the session waits until an event says that it began.
-        let lock = lock.clone().map(|key| Lock { key, limit: 0, refuse: false });
+        let lock = lock.clone().map(|key| Lock { key, limit: 0, refuse: false, hold_ms: 0 });
         start.admission = Admission { not_before: *until, lock, ..start.admission };
     }
     let limits = definition.limits.tightened(&start.limits);

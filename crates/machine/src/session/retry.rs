@@ -30,12 +30,14 @@ pub(crate) fn retry<T: Tables>(
     if is_newer && update.tables.scope(session, ScopeId(0)).is_none() {
         return Err(Refusal::UnknownSession(session));
     }
-    if let Some(lock) = &update.row.admission.lock
-        && let Some(holder) = held_by(update.tables, &update.row.tenant, lock)
-    {
-        return Err(Refusal::Locked(holder));
+    if !update.keep_lock() {
+        if let Some(lock) = &update.row.admission.lock
+            && let Some(holder) = held_by(update.tables, &update.row.tenant, lock)
+        {
+            return Err(Refusal::Locked(holder));
+        }
+        update.take_lock(now);
     }
-    update.take_lock(now);
     if let Some(at) = update.row.ended_at.take() {
         let at = at.plus_millis(update.definition.retention_ms);
         update.tables.delete(&Key::Timer(at, session, TimerKind::Retention));

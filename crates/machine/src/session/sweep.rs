@@ -4,7 +4,9 @@ use alloc::{string::String, vec, vec::Vec};
 
 use ids::{ScopeId, Seq, SessionId, StepId, Timestamp};
 
-use crate::{Effect, Key, Outcome, Refusal, Row, Tables, TimerKind, apply::Result, limits};
+use crate::{
+    Effect, Key, Outcome, Refusal, Row, Tables, TimerKind, apply::Result, limits, session::admission::unlock,
+};
 
 /// `Delete`: ends the retention of a session.
 pub(crate) fn delete<T: Tables>(
@@ -18,15 +20,21 @@ pub(crate) fn delete<T: Tables>(
     let definition = tables.definition(row.definition).ok_or(Refusal::UnknownDefinition(row.definition))?;
     let at = ended_at.plus_millis(definition.retention_ms);
     tables.delete(&Key::Timer(at, id, TimerKind::Retention));
-    if sweep(tables, now, id) {
+    if sweep(tables, now, id, effects) {
         effects.push(Effect::Timer { at: now });
     }
     Ok(Outcome::Done)
 }
 
 /// Removes rows of a session. If some remain, a timer is due at once, and the result is true.
-pub(crate) fn sweep<T: Tables>(tables: &mut T, now: Timestamp, id: SessionId) -> bool {
+pub(crate) fn sweep<T: Tables>(
+    tables: &mut T,
+    now: Timestamp,
+    id: SessionId,
+    effects: &mut Vec<Effect>,
+) -> bool {
     let Some(row) = tables.session(id).filter(|row| row.status.is_ended()) else { return false };
+    unlock(tables, now, (id, &row), effects);
     let next = id.successor();
     let ranges = vec![
         (Key::Scope(id, ScopeId(0)), Key::Scope(next, ScopeId(0))),

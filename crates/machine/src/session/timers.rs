@@ -8,7 +8,7 @@ use crate::{
     Effect, Failure, FailureClass, Key, Outcome, StepStatus, Tables, TimerKind,
     apply::Result,
     limits, memory,
-    session::{sweep, update::Update},
+    session::{admission::unlock, sweep, update::Update},
 };
 
 pub(crate) fn fire<T: Tables>(tables: &mut T, now: Timestamp, effects: &mut Vec<Effect>) -> Result {
@@ -17,8 +17,14 @@ pub(crate) fn fire<T: Tables>(tables: &mut T, now: Timestamp, effects: &mut Vec<
     let due = tables.scan(&from, &to, limits::TIMERS_PER_COMMAND);
     let mut more = due.len() == limits::TIMERS_PER_COMMAND;
     for (key, _) in due {
-        tables.delete(&key);
         let Key::Timer(_, session, kind) = key else { continue };
+        // Before the timer is deleted: it is the only record that the session still holds its lock.
+        if kind == TimerKind::Unlock
+            && let Some(row) = tables.session(session)
+        {
+            unlock(tables, now, (session, &row), effects);
+        }
+        tables.delete(&key);
         more |= fire_one(tables, now, session, kind, effects);
     }
     more |= memory::fire_timers(tables, now, effects);
@@ -34,13 +40,14 @@ pub(crate) fn fire_one<T: Tables>(
     effects: &mut Vec<Effect>,
 ) -> bool {
     if kind == TimerKind::Retention {
-        return sweep::sweep(tables, now, session);
+        return sweep::sweep(tables, now, session, effects);
     }
     let Ok(mut update) = Update::load(tables, now, session, effects) else { return false };
     match kind {
         TimerKind::Step(step) => fire_step(&mut update, step),
         TimerKind::Start => update.start_is_due(),
-        TimerKind::Deadline | TimerKind::Retention => {
+        TimerKind::Retention | TimerKind::Unlock => {}
+        TimerKind::Deadline => {
             let ms = update.row.limits.duration_ms;
             let message = alloc::format!("the session did not end within {ms} milliseconds");
             update.fail_session(None, Failure::new(FailureClass::Limit, "limit_duration", message));

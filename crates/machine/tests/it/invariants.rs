@@ -72,8 +72,8 @@ impl Change<'_> {
     }
 }
 
-/// Every session that has begun and needs a lock holds it until it ends. Every queued one has a time or a place in
-/// line, and no lock is free while a session waits for it.
+/// Every session that has begun and needs a lock holds it until it ends, and for as long as it asked for. Every queued
+/// one has a time or a place in line, and no lock is free while a session waits for it.
 fn locks_match_their_sessions(change: &Change<'_>) {
     let after = change.after;
     let mut locks: BTreeMap<(String, String), LockRow> = BTreeMap::new();
@@ -88,6 +88,9 @@ fn locks_match_their_sessions(change: &Change<'_>) {
         if let Some(at) = queued.and_then(|queued| queued.timer) {
             assert!(after.get(&Key::Timer(at, *id, TimerKind::Start)).is_some(), "{id} has no timer");
         }
+        let hold_ms = row.admission.lock.as_ref().map_or(0, |lock| lock.hold_ms);
+        let unlock = Key::Timer(row.began_at().plus_millis(hold_ms), *id, TimerKind::Unlock);
+        let holds = !row.status.is_ended() || after.get(&unlock).is_some();
         let lock = row.admission.lock.as_ref().map(|lock| (row.tenant.clone(), lock.key.clone()));
         match (queued, lock) {
             (Some(QueuedRow { place: Some(place), .. }), Some(lock)) => {
@@ -95,7 +98,7 @@ fn locks_match_their_sessions(change: &Change<'_>) {
                 locks.entry(lock).or_default().waiting += 1;
             }
             (Some(queued), _) => assert!(queued.timer.is_some(), "{id} waits forever"),
-            (None, Some(lock)) if !row.status.is_ended() => locks.entry(lock).or_default().holders += 1,
+            (None, Some(lock)) if holds => locks.entry(lock).or_default().holders += 1,
             (None, _) => {}
         }
     }

@@ -355,7 +355,7 @@ impl World {
         assert_eq!(chain(Digest::default(), 0, events), Ok(row.head), "hash chain of {id}");
     }
 
-    /// No row outlives its session, and the only timer of an ended session is that of its retention.
+    /// No row outlives its session, and ended sessions have timers only for their retention and their lock.
     fn check_orphans(&self, sessions: &BTreeSet<SessionId>) {
         for (key, _) in self.tables.iter() {
             let of = match key {
@@ -395,7 +395,8 @@ impl World {
             let ended = self.tables.session(*of).unwrap().status.is_ended();
             match key {
                 Key::Timer(_, _, kind) => {
-                    assert_eq!(ended, *kind == TimerKind::Retention, "{key:?}, session ended: {ended}");
+                    let is_last = matches!(kind, TimerKind::Retention | TimerKind::Unlock);
+                    assert_eq!(ended, is_last, "{key:?}, session ended: {ended}");
                 }
                 Key::Pending(..) | Key::Listener(..) => assert!(!ended, "{key:?} of an ended session"),
                 _ => {}

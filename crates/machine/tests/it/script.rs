@@ -251,7 +251,7 @@ impl Script {
     }
 }
 
-/// When a session may begin: `priority=`, `delay=`, `after=`, `lock=`, `limit=` and `refuse`.
+/// When a session may begin: `priority=`, `delay=`, `after=`, `lock=`, `limit=`, `hold=` and `refuse`.
 fn admission(now: Timestamp, rest: &[&str]) -> Admission {
     let option = |key: &str| rest.iter().find_map(|word| word.strip_prefix(key));
     Admission {
@@ -264,6 +264,7 @@ fn admission(now: Timestamp, rest: &[&str]) -> Admission {
             key: key.into(),
             limit: option("limit=").map_or(1, |limit| limit.parse().unwrap()),
             refuse: rest.contains(&"refuse"),
+            hold_ms: option("hold=").map_or(0, |ms| ms.parse().unwrap()),
         }),
         fairness_key: String::new(),
     }

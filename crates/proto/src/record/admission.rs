@@ -24,7 +24,10 @@ pub(super) fn encode(of: &Admission) -> Option<storage::Admission> {
         Priority::Lowest => 4,
     };
     let lock = of.lock.as_ref();
-    let lock = lock.map(|of| admission::Lock { key: of.key.clone(), limit: of.limit, refuse: of.refuse });
+    let lock = lock.map(|of| {
+        let Lock { key, limit, refuse, hold_ms } = of.clone();
+        admission::Lock { key, limit, refuse, hold_ms }
+    });
     let (not_before, delay_ms) = (of.not_before.map(|at| at.0), of.delay_ms);
     Some(storage::Admission { priority, not_before, lock, delay_ms, fairness_key: of.fairness_key.clone() })
 }
@@ -39,7 +42,10 @@ pub(super) fn decode(of: Option<storage::Admission>) -> Result<Admission, Error>
         4 => Priority::Lowest,
         _ => return Err(missing("a priority")),
     };
-    let lock = of.lock.map(|of| Lock { key: of.key, limit: of.limit, refuse: of.refuse });
+    let lock = of.lock.map(|of| {
+        let admission::Lock { key, limit, refuse, hold_ms } = of;
+        Lock { key, limit, refuse, hold_ms }
+    });
     Ok(Admission {
         priority,
         not_before: of.not_before.map(Timestamp),

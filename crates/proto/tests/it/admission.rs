@@ -5,18 +5,21 @@ use machine::{Admission, Command, Key, Lock, LockRow, Priority, QueuedRow, Row, 
 
 use crate::values::{session, start};
 
-/// One with every priority.
+/// One with every priority, and one with a rate limit and a fairness key.
 fn admissions() -> impl Iterator<Item = Admission> {
-    Priority::ALL.into_iter().map(|priority| {
-        let lock = Lock { key: "lock".into(), limit: 173, refuse: priority == Priority::Normal };
+    let lock = Some(Lock { key: "lock".into(), limit: 173, refuse: false, hold_ms: 184 });
+    let limited = Admission { lock, fairness_key: "fair".into(), ..Admission::default() };
+    let priorities = Priority::ALL.into_iter().map(|priority| {
+        let lock = Lock { key: "lock".into(), limit: 173, refuse: priority == Priority::Normal, hold_ms: 0 };
         Admission {
             priority,
             not_before: Some(Timestamp(174)),
             delay_ms: 183,
             lock: Some(lock),
-            fairness_key: "fair".into(),
+            fairness_key: String::new(),
         }
-    })
+    });
+    priorities.chain([limited])
 }
 
 pub(crate) fn commands() -> impl Iterator<Item = Command> {

@@ -219,6 +219,7 @@ impl SessionService for Service {
         let begin = BeginFields {
             lock_key: optional(request.lock_key),
             lock_limit: number(request.lock_limit.into()),
+            lock_hold_ms: number(request.lock_hold_ms.into()),
             if_locked: optional(request.if_locked),
             priority: optional(request.priority),
             delay_ms: number(request.delay_ms),

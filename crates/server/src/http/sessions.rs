@@ -57,6 +57,7 @@ struct StartBody {
     durability: Option<String>,
     lock_key: Option<String>,
     lock_limit: Option<Value>,
+    lock_hold_ms: Option<Value>,
     if_locked: Option<String>,
     priority: Option<String>,
     delay_ms: Option<Value>,
@@ -113,6 +114,7 @@ pub(super) async fn start(
     let begin = BeginFields {
         lock_key: body.lock_key,
         lock_limit: number("lock_limit", body.lock_limit)?,
+        lock_hold_ms: number("lock_hold_ms", body.lock_hold_ms)?,
         if_locked: body.if_locked,
         priority: body.priority,
         delay_ms: number("delay_ms", body.delay_ms)?,

@@ -35,6 +35,7 @@ enum Delay {
 pub(crate) struct BeginFields {
     pub(crate) lock_key: Option<String>,
     pub(crate) lock_limit: Option<u64>,
+    pub(crate) lock_hold_ms: Option<u64>,
     pub(crate) if_locked: Option<String>,
     pub(crate) priority: Option<String>,
     pub(crate) delay_ms: Option<u64>,
@@ -68,10 +69,14 @@ impl BeginFields {
         if refuse && delay != Delay::None {
             return Err(invalid("if_locked: a session that starts later can only wait for its lock"));
         }
+        let needs_lock = self.lock_limit.is_some() || self.lock_hold_ms.is_some() || self.if_locked.is_some();
         let lock = match self.lock_key.filter(|key| !key.is_empty()) {
-            Some(key) => Some(Lock { key, limit: lock_limit(self.lock_limit)?, refuse }),
-            None if self.lock_limit.is_some() || self.if_locked.is_some() => {
-                return Err(invalid("lock_limit, if_locked: they need a lock_key"));
+            Some(key) => {
+                let (limit, hold_ms) = (lock_limit(self.lock_limit)?, lock_hold(self.lock_hold_ms)?);
+                Some(Lock { key, limit, refuse, hold_ms })
+            }
+            None if needs_lock => {
+                return Err(invalid("lock_limit, lock_hold_ms, if_locked: they need a lock_key"));
             }
             None => None,
         };
@@ -93,6 +98,14 @@ fn lock_limit(limit: Option<u64>) -> Result<u32> {
     })
 }
 
+fn lock_hold(ms: Option<u64>) -> Result<u64> {
+    let (ms, max) = (ms.unwrap_or(0), limits::LOCK_HOLD_MS_MAX);
+    if ms <= max {
+        return Ok(ms);
+    }
+    Err(ApiError::invalid(format!("lock_hold_ms: expected at most {max}, which is a day; found {ms}")))
+}
+
 fn parse_time(text: &str) -> Result<Timestamp> {
     let time: jiff::Timestamp = text.parse().map_err(|_| {
         invalid(&format!("start_at: expected a time such as 2026-12-31T08:30:00Z; found {text:?}"))
@@ -109,13 +122,13 @@ impl Begin {
 
     /// For the fingerprint of a request: what is not the default, apart from the lock key.
     pub(super) fn fingerprint(&self) -> String {
+        let hold_ms = self.lock.as_ref().map_or(0, |lock| lock.hold_ms);
         let lock =
             self.lock.as_ref().map(|lock| (lock.limit, lock.refuse)).filter(|lock| *lock != (1, false));
-        if lock.is_none() && self.is_simple() {
+        if lock.is_none() && hold_ms == 0 && self.is_simple() {
             return String::new();
         }
-        let fairness_key = if self.fairness_key.is_empty() { "" } else { &format!(" {}", self.fairness_key) };
-        format!("{lock:?} {} {:?}{fairness_key}", self.priority.name(), self.delay)
+        format!("{lock:?} {hold_ms} {} {:?} {}", self.priority.name(), self.delay, self.fairness_key)
     }
 
     fn is_simple(&self) -> bool {
@@ -179,12 +192,14 @@ mod tests {
         let begin =
             BeginFields { lock_limit: Some(2), start_at: Some("1970-01-01T00:00:01Z".into()), ..fields() };
         let begin = begin.parse().unwrap();
-        assert_eq!(begin.lock, Some(Lock { key: "k".into(), limit: 2, refuse: false }));
+        assert_eq!(begin.lock, Some(Lock { key: "k".into(), limit: 2, refuse: false, hold_ms: 0 }));
         assert_eq!(begin.delay, Delay::Until(Timestamp(1_000_000)));
         let priority = BeginFields { priority: Some("high".into()), ..fields() }.parse().unwrap();
         let fair = BeginFields { fairness_key: Some("f".into()), ..fields() }.parse().unwrap();
-        let texts = [fields().parse().unwrap(), begin, priority, fair].map(|begin| begin.fingerprint());
-        assert!(texts[0].is_empty() && texts[1] != texts[2] && texts[3].ends_with(" f"), "{texts:?}");
+        let held = BeginFields { lock_hold_ms: Some(5), ..fields() }.parse().unwrap();
+        let texts = [fields().parse().unwrap(), begin, priority, fair, held].map(|begin| begin.fingerprint());
+        assert!(texts[0].is_empty() && texts[1..].iter().all(|text| !text.is_empty()), "{texts:?}");
+        assert_eq!(texts.iter().collect::<std::collections::HashSet<_>>().len(), texts.len(), "{texts:?}");
     }
 
     #[test]
@@ -195,6 +210,11 @@ mod tests {
             (BeginFields { lock_limit: Some(0), ..fields() }, "lock_limit: expected 1 to 1000; found 0"),
             (BeginFields { lock_limit: Some(1 << 40), ..fields() }, "lock_limit: expected 1 to 1000"),
             (BeginFields { lock_limit: Some(1), ..BeginFields::default() }, "they need a lock_key"),
+            (BeginFields { lock_hold_ms: Some(1), ..BeginFields::default() }, "they need a lock_key"),
+            (
+                BeginFields { lock_hold_ms: Some(1 << 40), ..fields() },
+                "lock_hold_ms: expected at most 86400000",
+            ),
             (BeginFields { if_locked: text("refuse"), ..BeginFields::default() }, "they need a lock_key"),
             (
                 BeginFields { if_locked: text("retry"), ..fields() },

@@ -62,7 +62,8 @@ pub(super) fn op() -> impl Strategy<Value = Op> {
 
 /// Half of the sessions may begin at once. The others share two locks, or are delayed, or both.
 pub(super) fn admission(now: Timestamp, how: u8) -> Admission {
-    let lock = |key: &str| Lock { key: key.into(), limit: 1 + u32::from(how % 3), refuse: how == 1 };
+    let hold_ms = if how % 4 == 2 { 700 } else { 0 };
+    let lock = |key: &str| Lock { key: key.into(), limit: 1 + u32::from(how % 3), refuse: how == 1, hold_ms };
     Admission {
         priority: Priority::ALL[usize::from(how % 5)],
         not_before: (how % 4 == 3).then(|| now.plus_millis(u64::from(how) * 50)),
