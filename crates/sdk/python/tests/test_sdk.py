@@ -169,6 +169,30 @@ class Tests(unittest.IsolatedAsyncioTestCase):
         saved = [event.data["name"] async for event in client.events(session) if event.type == "result_saved"]
         self.assertEqual((sorted(saved[:2]), saved[2]), (["a", "b"], "broken"))
 
+    async def test_a_failed_part_runs_again_with_the_next_attempt(self) -> None:
+        cluster = await self.cluster(1)
+        client = await self.client(cluster)
+        worker = Worker(*cluster.urls)
+
+        @worker.task("payments")
+        async def book(task: Task) -> object:
+            async def flight() -> str:
+                if task.attempt == 1:
+                    raise TaskFailed("no seats")
+                return "flight"
+
+            async def hotel() -> str:
+                # It ends after the handler.
+                await asyncio.sleep(0.1)
+                return "hotel"
+
+            return await asyncio.gather(task.run("flight", flight), task.run("hotel", hotel))
+
+        self.run_worker(worker)
+        session = await client.start("order")
+        await client.signal(session, "shipped")
+        self.assertEqual((await client.wait(session, LIMIT)).output, ["flight", "hotel"])
+
     async def test_handlers_without_async_run_in_threads_and_errors_are_reported(self) -> None:
         cluster = await self.cluster(1)
         client = await self.client(cluster)

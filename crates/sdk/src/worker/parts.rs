@@ -103,11 +103,13 @@ impl Parts {
     ///
     /// Ends even if the handler stops waiting for it, because later requests depend on the number of saved results.
     async fn save(self: &Arc<Self>, result: Option<SavedResult>) -> Result<(), Failure> {
-        if result.is_none() && self.state.lock().failures.is_empty() {
+        let failures = std::mem::take(&mut self.state.lock().failures);
+        let results: Vec<_> = failures.into_iter().chain(result).collect();
+        if results.is_empty() {
             return Ok(());
         }
         let parts = Arc::clone(self);
-        match tokio::spawn(async move { parts.save_next(result).await }).await {
+        match tokio::spawn(async move { parts.save_next(results).await }).await {
             Ok(Some(saved)) => saved,
             // The task is no longer needed, and this handler is about to be dropped.
             _ => std::future::pending().await,
@@ -115,13 +117,9 @@ impl Parts {
     }
 
     /// Returns `None` if the task is no longer needed.
-    async fn save_next(&self, result: Option<SavedResult>) -> Option<Result<(), Failure>> {
+    async fn save_next(&self, results: Vec<SavedResult>) -> Option<Result<(), Failure>> {
         let _turn = self.saving.lock().await;
-        let (after, results) = {
-            let mut state = self.state.lock();
-            let failures = std::mem::take(&mut state.failures);
-            (state.count, failures.into_iter().chain(result).collect::<Vec<_>>())
-        };
+        let after = self.state.lock().count;
         let count = u32::try_from(results.len()).ok()?;
         let (reply, saved) = oneshot::channel();
         let save = Save { task: self.task.clone(), after, results };

@@ -17,6 +17,8 @@ export interface StartOptions {
     /** Sessions with the same lock run one at a time, or as many at once as `lockLimit` says. */
     lock?: string;
     lockLimit?: number;
+    /** How long the session holds the lock at least, in milliseconds: no more than `lockLimit` begin within that time. */
+    lockHold?: number;
     /** Who goes first among those that wait for a lock or a worker. */
     priority?: "highest" | "high" | "normal" | "low" | "lowest";
     /** While tasks wait for a worker, those of sessions with different keys take turns, whatever their priority. */
@@ -61,7 +63,7 @@ export interface Event {
 export declare class Client {
     #private;
     constructor(urls: string | readonly string[], options?: ClientOptions);
-    /** Closes all connections. Until then, they keep the process running only while a call is on its way. */
+    /** Ends all calls and closes all connections. Idle connections do not keep the process running. */
     close(): void;
     /** Starts a session of a workflow, and returns its id. */
     start(workflow: string, input?: unknown, options?: StartOptions): Promise<string>;
@@ -73,6 +75,7 @@ export declare class Client {
     /** Reads a session. With `stale`, from any node that has it, even if that lags behind. */
     get(session: string, options?: {
         stale?: boolean;
+        signal?: AbortSignal;
     }): Promise<Session>;
     /**
      * Waits until a session has ended.

@@ -2,7 +2,7 @@
 import { randomUUID } from "node:crypto";
 import { setTimeout as sleep } from "node:timers/promises";
 import { status } from "@grpc/grpc-js";
-import { Connector, checkUrls, connected, method, OrchestraError, } from "./connection.js";
+import { Connector, checkUrls, method, OrchestraError, reach, } from "./connection.js";
 /** How long a request is repeated while no node takes it: longer than any election or takeover. */
 const PATIENCE_MS = 20_000;
 const PAUSE_MIN_MS = 50;
@@ -20,16 +20,17 @@ export class Client {
     #urls;
     #connector;
     #connections = new Map();
+    #closed = new AbortController();
     #current = 0;
     constructor(urls, options = {}) {
         this.#urls = checkUrls(urls);
         this.#connector = new Connector(options, options.region ?? process.env.ORCHESTRA_REGION);
     }
-    /** Closes all connections. Until then, they keep the process running only while a call is on its way. */
+    /** Ends all calls and closes all connections. Idle connections do not keep the process running. */
     close() {
+        this.#closed.abort(new OrchestraError("closed", "the client is closed"));
         for (const connection of this.#connections.values())
             connection.close();
-        this.#connections.clear();
     }
     /** Starts a session of a workflow, and returns its id. */
     async start(workflow, input = null, options = {}) {
@@ -51,6 +52,7 @@ export class Client {
             labels: Object.entries(options.labels ?? {}).map(([key, value]) => ({ key, value })),
             lock_key: options.lock,
             lock_limit: options.lock ? (options.lockLimit ?? 1) : 0,
+            lock_hold_ms: Math.round(options.lockHold ?? 0),
             priority: options.priority,
             fairness_key: options.fairnessKey,
             delay_ms: Math.round(options.delay ?? 0),
@@ -60,7 +62,7 @@ export class Client {
     }
     /** Reads a session. With `stale`, from any node that has it, even if that lags behind. */
     async get(session, options = {}) {
-        const found = await this.#call("GetSession", { id: session, stale: options.stale });
+        const found = await this.#call("GetSession", { id: session, stale: options.stale }, options.signal);
         const details = JSON.parse(found.json);
         const { id, status, output, error } = details;
         return { id, status, output, error, details };
@@ -72,7 +74,7 @@ export class Client {
      */
     async wait(session, options = {}) {
         for (;;) {
-            const found = await this.get(session);
+            const found = await this.get(session, options);
             if (hasEnded(found))
                 return found;
             for await (const _ of this.events(session, { after: found.details.events - 1, ...options }))
@@ -81,44 +83,43 @@ export class Client {
     }
     /** The events of a session behind the number `after`, as they happen, until the session ends. */
     async *events(session, options = {}) {
-        const { signal } = options;
+        const signal = this.#signal(options.signal);
         const { path, requestSerialize, responseDeserialize } = method("SessionService/StreamEvents");
         let after = options.after ?? -1;
-        let retry = new Retry();
+        let retry = new Retry(signal);
         for (;;) {
-            signal?.throwIfAborted();
             const began = Date.now();
-            const connection = this.#connection();
-            const request = { id: session, from_seq: after + 1, follow: true };
-            const metadata = this.#connector.metadata;
-            let stream;
-            const cancel = () => stream?.cancel();
-            signal?.addEventListener("abort", cancel);
+            const [url, connection] = this.#connection();
+            let cancel = () => { };
             try {
-                await connected(connection);
-                stream = connection.makeServerStreamRequest(path, requestSerialize, responseDeserialize, request, metadata);
+                await reach(connection, url);
+                signal.throwIfAborted();
+                const request = { id: session, from_seq: after + 1, follow: true };
+                const metadata = this.#connector.metadata;
+                const stream = connection.makeServerStreamRequest(path, requestSerialize, responseDeserialize, request, metadata);
+                cancel = () => stream.cancel();
+                signal.addEventListener("abort", cancel);
                 for await (const { seq, type, step, data_json, at } of stream) {
                     after = seq;
-                    retry = new Retry();
+                    retry = new Retry(signal);
                     yield { seq, type, step: step || undefined, data: JSON.parse(data_json), at };
                 }
-                const found = await this.get(session);
+                const found = await this.get(session, { signal });
                 if (hasEnded(found) && found.details.events <= after + 1)
                     return;
                 // The node is stopping.
-                this.#current++;
-                await sleep(PAUSE_MIN_MS);
+                this.#leave(url);
+                await pause(PAUSE_MIN_MS, signal);
             }
             catch (error) {
-                signal?.throwIfAborted();
                 // It was open, however long ago the last event was.
                 if (Date.now() - began > CONNECTED_AFTER_MS)
-                    retry = new Retry();
+                    retry = new Retry(signal);
                 await retry.pause(error);
-                this.#current++;
+                this.#leave(url);
             }
             finally {
-                signal?.removeEventListener("abort", cancel);
+                signal.removeEventListener("abort", cancel);
                 cancel();
             }
         }
@@ -161,33 +162,53 @@ export class Client {
     async applyWorkflow(source) {
         return (await this.#call("ApplyWorkflow", { source })).version;
     }
+    /** Aborted with the given signal, or when the client is closed. */
+    #signal(given) {
+        const signal = given ? AbortSignal.any([given, this.#closed.signal]) : this.#closed.signal;
+        signal.throwIfAborted();
+        return signal;
+    }
+    /** The node to ask, and a connection to it. */
     #connection() {
         const url = this.#urls[this.#current % this.#urls.length];
         const connection = this.#connections.get(url) ?? this.#connector.open(url);
         this.#connections.set(url, connection);
-        return connection;
+        return [url, connection];
+    }
+    /** Asks another node from now on, unless another call has seen to that. */
+    #leave(url) {
+        if (this.#urls[this.#current % this.#urls.length] === url)
+            this.#current++;
     }
     /**
      * Calls a method, again and at other nodes if need be. Every request that changes something has a key, so a repetition
      * has no further effect.
      */
-    async #call(name, request) {
+    async #call(name, request, given) {
+        const signal = this.#signal(given);
         const { path, requestSerialize, responseDeserialize } = method(`SessionService/${name}`);
-        const retry = new Retry();
+        const retry = new Retry(signal);
         for (;;) {
-            const connection = this.#connection();
+            const [url, connection] = this.#connection();
+            let cancel = () => { };
             try {
-                await connected(connection);
+                await reach(connection, url);
+                signal.throwIfAborted();
                 return await new Promise((resolve, reject) => {
                     const options = { deadline: Date.now() + PATIENCE_MS };
-                    const metadata = this.#connector.metadata;
                     const answered = (error, response) => error ? reject(error) : resolve(response);
-                    connection.makeUnaryRequest(path, requestSerialize, responseDeserialize, request, metadata, options, answered);
+                    const { metadata } = this.#connector;
+                    const call = connection.makeUnaryRequest(...[path, requestSerialize, responseDeserialize, request, metadata, options, answered]);
+                    cancel = () => call.cancel();
+                    signal.addEventListener("abort", cancel);
                 });
             }
             catch (error) {
                 await retry.pause(error);
-                this.#current++;
+                this.#leave(url);
+            }
+            finally {
+                signal.removeEventListener("abort", cancel);
             }
         }
     }
@@ -195,23 +216,32 @@ export class Client {
 function hasEnded(session) {
     return ["completed", "failed", "canceled"].includes(session.status);
 }
+async function pause(ms, signal) {
+    await sleep(ms, undefined, { signal }).catch(() => { });
+    signal.throwIfAborted();
+}
 /** When a request is repeated. */
 class Retry {
     #until = Date.now() + PATIENCE_MS;
+    #signal;
     #pause = PAUSE_MIN_MS;
+    constructor(signal) {
+        this.#signal = signal;
+    }
     /** Waits before the next attempt. Throws what a repetition would not change. */
     async pause(error) {
+        this.#signal.throwIfAborted();
         const { code, details, message, metadata } = error;
         // Not from the cluster.
         if (code === undefined || !(code in status))
             throw error;
         const asked = Number(metadata?.get("retry-after")[0] ?? 0) * 1_000;
-        const pause = Math.max(this.#pause, asked);
-        if (!RETRYABLE.includes(code) || Date.now() + pause > this.#until) {
+        const ms = Math.max(this.#pause, asked);
+        if (!RETRYABLE.includes(code) || Date.now() + ms > this.#until) {
             const name = String(metadata?.get("orchestra-code")[0] ?? status[code].toLowerCase());
             throw new OrchestraError(name, details || message || name);
         }
-        await sleep(asked ? pause : pause * (0.5 + Math.random() / 2));
-        this.#pause = Math.min(pause * 2, PAUSE_MAX_MS);
+        await pause(asked ? ms : ms * (0.5 + Math.random() / 2), this.#signal);
+        this.#pause = Math.min(ms * 2, PAUSE_MAX_MS);
     }
 }

@@ -27,9 +27,9 @@ export declare class Connector {
     /** Opens a connection to a node. Connects when it is used. */
     open(url: string): Connection;
 }
-/** Fails if a node is silent. By itself, the library would wait for a connection for minutes. */
-export declare function connected(connection: Connection): Promise<void>;
-/** Host and port of a node. */
+/** Fails if a node cannot be reached. By itself, the library would wait for a silent one for minutes. */
+export declare function reach(connection: Connection, url: string): Promise<void>;
+/** Host and port of a node, as the cluster names them. */
 export declare function address(url: string): string;
 /** Checks the URLs of nodes: a missing scheme is the most common mistake. */
 export declare function checkUrls(urls: string | readonly string[]): string[];

@@ -1,5 +1,7 @@
 /** Connections to the nodes of a cluster, and the messages that they exchange. */
+import { once } from "node:events";
 import { existsSync, readFileSync } from "node:fs";
+import { connect } from "node:net";
 import { Client as Connection, connectivityState, credentials, Metadata, status, } from "@grpc/grpc-js";
 import { loadFileDescriptorSetFromBuffer } from "@grpc/proto-loader";
 const KEEPALIVE_MS = 3_000;
@@ -57,25 +59,31 @@ export class Connector {
         return new Connection(address(url), secure ? credentials.createSsl(this.#ca) : credentials.createInsecure(), OPTIONS);
     }
 }
-/** Fails if a node is silent. By itself, the library would wait for a connection for minutes. */
-export async function connected(connection) {
-    const channel = connection.getChannel();
-    const deadline = Date.now() + CONNECT_MS;
-    for (;;) {
-        const state = channel.getConnectivityState(true);
-        // A call says why the connection failed.
-        if (state !== connectivityState.IDLE && state !== connectivityState.CONNECTING)
-            return;
-        await new Promise((resolve, reject) => {
-            const silent = Object.assign(new Error("the node does not respond"), { code: status.UNAVAILABLE });
-            channel.watchConnectivityState(state, deadline, (error) => (error ? reject(silent) : resolve()));
-        });
+/** Fails if a node cannot be reached. By itself, the library would wait for a silent one for minutes. */
+export async function reach(connection, url) {
+    if (connection.getChannel().getConnectivityState(false) === connectivityState.READY)
+        return;
+    const { host, port } = place(url);
+    const socket = connect({ host: host.replace(/^\[|\]$/g, ""), port });
+    try {
+        await once(socket, "connect", { signal: AbortSignal.timeout(CONNECT_MS) });
+    }
+    catch (error) {
+        const message = error instanceof Error && error.name !== "AbortError" ? error.message : "no response";
+        throw Object.assign(new Error(message), { code: status.UNAVAILABLE });
+    }
+    finally {
+        socket.destroy();
     }
 }
-/** Host and port of a node. */
+/** Host and port of a node, as the cluster names them. */
 export function address(url) {
+    const { host, port } = place(url);
+    return `${host}:${port}`;
+}
+function place(url) {
     const { protocol, hostname, port } = new URL(url);
-    return `${hostname}:${port || (protocol === "https:" ? 443 : 80)}`;
+    return { host: hostname, port: Number(port) || (protocol === "https:" ? 443 : 80) };
 }
 /** Checks the URLs of nodes: a missing scheme is the most common mistake. */
 export function checkUrls(urls) {

@@ -20,10 +20,16 @@ export interface Failure {
     message: string;
     permanent: boolean;
 }
+/** What a value is after it was saved as JSON. */
+export type Saved<T> = 0 extends 1 & T ? T : T extends {
+    toJSON(): infer J;
+} ? J : T extends undefined | void ? null : T extends object ? {
+    [K in keyof T]: Saved<T[K]>;
+} : T;
 /** The JSON text of an output. Nothing becomes `null`. */
 export declare function encode(output: unknown, what?: string): string;
 export declare function failure(error: unknown): Failure;
 /** What was thrown, as text. */
 export declare function describe(error: unknown): string;
-/** The beginning of a text, of at most `length` bytes. */
+/** The beginning of a text, of at most `length` bytes, without half of a surrogate pair: no node takes that. */
 export declare function cut(text: string, length: number): string;

@@ -1,4 +1,5 @@
 /** Outputs and failures of tasks, as the cluster takes them. */
+import { inspect } from "node:util";
 /** Maximum size of an output as JSON. The cluster accepts no more. */
 const OUTPUT_BYTES_MAX = 256 << 10;
 /** The cluster keeps no more of a failure. */
@@ -43,20 +44,21 @@ export function encode(output, what = "the output") {
 }
 export function failure(error) {
     const { code, permanent } = error instanceof TaskFailed ? error : { code: "exception", permanent: false };
-    return { code: cut(code, CODE_BYTES_MAX), message: cut(describe(error), MESSAGE_BYTES_MAX), permanent };
+    const message = cut(describe(error), MESSAGE_BYTES_MAX);
+    return { code: cut(code, CODE_BYTES_MAX), message, permanent: Boolean(permanent) };
 }
 /** What was thrown, as text. */
 export function describe(error) {
     if (error instanceof TaskFailed)
         return error.message;
-    return error instanceof Error ? `${error.name}: ${error.message}` : String(error);
+    if (error instanceof Error)
+        return `${error.name}: ${error.message}`;
+    return typeof error === "string" ? error : inspect(error);
 }
-/** The beginning of a text, of at most `length` bytes. */
+/** The beginning of a text, of at most `length` bytes, without half of a surrogate pair: no node takes that. */
 export function cut(text, length) {
-    const bytes = Buffer.from(text);
-    if (bytes.length <= length)
-        return text;
-    let end = length;
+    const bytes = Buffer.from(String(text));
+    let end = Math.min(length, bytes.length);
     // Not in the middle of a character.
     while (((bytes[end] ?? 0) & 0xc0) === 0x80)
         end--;

@@ -1,8 +1,9 @@
 /** Parts of a task: their saved results, and the waits between them. */
 import { setTimeout as sleep } from "node:timers/promises";
-import { encode, failure, TaskFailed } from "./failure.js";
+import { cut, encode, failure, TaskFailed } from "./failure.js";
 /** A handler that waits is given up once nothing else has begun for this long. */
 const SETTLE_MS = 10;
+const NAME_BYTES_MAX = 128;
 /** The parts of a task that are finished, and what its handler waits for. */
 export class Parts {
     #saved;
@@ -88,7 +89,10 @@ export class Parts {
     /** Waits until no part is running, such as those beside one that has failed. After that, none begins. */
     async end() {
         this.#isOver = true;
-        await this.#settle();
+        // Those that begin in the same turn are counted in the next one.
+        await null;
+        while (this.#running)
+            await sleep(SETTLE_MS);
     }
     async #settle() {
         for (let begun = -1; this.#running || begun !== this.#begun;) {
@@ -101,16 +105,22 @@ export class Parts {
         this.#canceled.throwIfAborted();
         if (this.#isOver)
             return never();
+        if (cut(name, NAME_BYTES_MAX) !== name) {
+            const message = `${JSON.stringify(name)}: expected a name of at most ${NAME_BYTES_MAX} bytes`;
+            throw new TaskFailed(message, { code: "invalid_name", permanent: true });
+        }
         const uses = (this.#names.get(name) ?? 0) + 1;
         this.#names.set(name, uses);
         return uses === 1 ? name : `${name}#${uses}`;
     }
     /** Saves a result, after the failures that the handler has gone on from. */
     async #save(next) {
-        if (!next && this.#failures.length === 0)
+        const failures = this.#failures.splice(0);
+        // It has not gone on if it has ended.
+        const results = [...(this.#isOver ? [] : failures), ...(next ? [next] : [])];
+        if (results.length === 0)
             return;
         const saved = this.#saving.then(async () => {
-            const results = [...this.#failures.splice(0), ...(next ? [next] : [])];
             const refused = await this.#send({ task: this.#task, after: this.#count, results });
             if (refused)
                 throw new TaskFailed(refused.message, refused);

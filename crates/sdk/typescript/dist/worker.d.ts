@@ -6,6 +6,7 @@
  * confirms that it is recorded. `proto/orchestra/v1/workers.proto` defines the protocol.
  */
 import { type ConnectionOptions } from "./connection.js";
+import { type Saved } from "./failure.js";
 /** What it returns is the step's output, as JSON. */
 export type Handler = (task: Task) => unknown;
 /** A task to run. */
@@ -46,7 +47,7 @@ export interface Task {
      * A function may be called again if the worker is lost before its result is saved: give what it changes elsewhere a key
      * that stays the same, such as `${task.session}/${task.step}/charge`.
      */
-    run<T>(name: string, work: () => T | Promise<T>): Promise<T>;
+    run<T>(name: string, work: () => T | Promise<T>): Promise<Saved<T>>;
     /**
      * Waits without occupying this worker: the handler ends here, without its `finally` blocks, and the task is handed out
      * again when the time is over, to any worker. Handlers can wait for one thing at a time, and do nothing else meanwhile.
@@ -63,7 +64,7 @@ export interface WorkerOptions extends ConnectionOptions {
     capacity?: number;
     /** By default the names of the machine and the process. */
     name?: string;
-    /** Gets a line of text when a connection is lost or found; by default `console.error`. */
+    /** Gets a text when a connection is lost or found, and when a handler throws an error; by default `console.error`. */
     log?: (line: string) => void;
 }
 /** Runs the tasks of its queues. `urls` are gRPC URLs of nodes. One is enough: the worker learns the others. */

@@ -9,8 +9,8 @@ import { randomInt, randomUUID } from "node:crypto";
 import { hostname } from "node:os";
 import { setTimeout as sleep } from "node:timers/promises";
 import { status } from "@grpc/grpc-js";
-import { address, Connector, checkUrls, connected, method, OrchestraError, } from "./connection.js";
-import { cut, encode, failure } from "./failure.js";
+import { address, Connector, checkUrls, method, OrchestraError, reach, } from "./connection.js";
+import { cut, encode, failure, TaskFailed } from "./failure.js";
 import { Parts } from "./parts.js";
 /** The cluster keeps no more of a progress report. */
 const PROGRESS_BYTES_MAX = 1024;
@@ -139,7 +139,7 @@ export class Worker {
         let heartbeat;
         let stream;
         try {
-            await connected(connection);
+            await reach(connection, url);
             const { path, requestSerialize, responseDeserialize } = method("WorkerService/Work");
             const metadata = this.#connector.metadata;
             stream = connection.makeBidiStreamRequest(path, requestSerialize, responseDeserialize, metadata);
@@ -185,6 +185,7 @@ export class Worker {
             this.#send({ save });
         if (this.#isLeaving)
             this.#send({ leaving: {} });
+        this.#checkFinished();
     }
     /** Without a connection, the next one sends what matters. */
     #send(message) {
@@ -264,9 +265,9 @@ export class Worker {
             idempotencyKey: assigned.idempotency_key,
             timeout: assigned.timeout_ms || undefined,
             progress: (text) => this.#progress(id, text),
-            run: (name, work) => parts.run(name, work),
-            sleep: async (ms) => void (await parts.suspend("sleep", "", ms)),
-            signal: (name, timeout) => parts.suspend(name, name, timeout),
+            run: (name, work) => heard(parts.run(name, work)),
+            sleep: (ms) => heard(parts.suspend("sleep", "", ms).then(() => { })),
+            signal: (name, timeout) => heard(parts.suspend(name, name, timeout)),
         };
         let result;
         try {
@@ -275,6 +276,10 @@ export class Worker {
             result = await Promise.race([output, parts.suspended.then((wait) => ({ wait }))]);
         }
         catch (error) {
+            if (!(error instanceof TaskFailed || canceled.aborted)) {
+                const stack = error instanceof Error ? error.stack : failure(error).message;
+                this.#log(`task of session ${session}, step ${step}, failed: ${stack}`);
+            }
             result = { failure: failure(error) };
         }
         await parts.end();
@@ -285,4 +290,9 @@ export class Worker {
         this.#unrecorded.set(id, outcome);
         this.#send({ outcome });
     }
+}
+/** For a promise that the handler may never wait for: its failure alone must not end the process. */
+function heard(promise) {
+    promise.catch(() => { });
+    return promise;
 }

@@ -7,10 +7,10 @@ import {
   type ConnectionOptions,
   Connector,
   checkUrls,
-  connected,
   type Message,
   method,
   OrchestraError,
+  reach,
 } from "./connection.js";
 
 /** How long a request is repeated while no node takes it: longer than any election or takeover. */
@@ -39,6 +39,8 @@ export interface StartOptions {
   /** Sessions with the same lock run one at a time, or as many at once as `lockLimit` says. */
   lock?: string;
   lockLimit?: number;
+  /** How long the session holds the lock at least, in milliseconds: no more than `lockLimit` begin within that time. */
+  lockHold?: number;
   /** Who goes first among those that wait for a lock or a worker. */
   priority?: "highest" | "high" | "normal" | "low" | "lowest";
   /** While tasks wait for a worker, those of sessions with different keys take turns, whatever their priority. */
@@ -83,6 +85,7 @@ export class Client {
   readonly #urls: string[];
   readonly #connector: Connector;
   readonly #connections = new Map<string, Connection>();
+  readonly #closed = new AbortController();
   #current = 0;
 
   constructor(urls: string | readonly string[], options: ClientOptions = {}) {
@@ -90,10 +93,10 @@ export class Client {
     this.#connector = new Connector(options, options.region ?? process.env.ORCHESTRA_REGION);
   }
 
-  /** Closes all connections. Until then, they keep the process running only while a call is on its way. */
+  /** Ends all calls and closes all connections. Idle connections do not keep the process running. */
   close(): void {
+    this.#closed.abort(new OrchestraError("closed", "the client is closed"));
     for (const connection of this.#connections.values()) connection.close();
-    this.#connections.clear();
   }
 
   /** Starts a session of a workflow, and returns its id. */
@@ -118,6 +121,7 @@ export class Client {
       labels: Object.entries(options.labels ?? {}).map(([key, value]) => ({ key, value })),
       lock_key: options.lock,
       lock_limit: options.lock ? (options.lockLimit ?? 1) : 0,
+      lock_hold_ms: Math.round(options.lockHold ?? 0),
       priority: options.priority,
       fairness_key: options.fairnessKey,
       delay_ms: Math.round(options.delay ?? 0),
@@ -127,8 +131,8 @@ export class Client {
   }
 
   /** Reads a session. With `stale`, from any node that has it, even if that lags behind. */
-  async get(session: string, options: { stale?: boolean } = {}): Promise<Session> {
-    const found = await this.#call("GetSession", { id: session, stale: options.stale });
+  async get(session: string, options: { stale?: boolean; signal?: AbortSignal } = {}): Promise<Session> {
+    const found = await this.#call("GetSession", { id: session, stale: options.stale }, options.signal);
     const details = JSON.parse(found.json);
     const { id, status, output, error } = details;
     return { id, status, output, error, details };
@@ -141,7 +145,7 @@ export class Client {
    */
   async wait(session: string, options: { signal?: AbortSignal } = {}): Promise<Session> {
     for (;;) {
-      const found = await this.get(session);
+      const found = await this.get(session, options);
       if (hasEnded(found)) return found;
       for await (const _ of this.events(session, { after: found.details.events - 1, ...options }));
     }
@@ -149,40 +153,45 @@ export class Client {
 
   /** The events of a session behind the number `after`, as they happen, until the session ends. */
   async *events(session: string, options: { after?: number; signal?: AbortSignal } = {}): AsyncGenerator<Event> {
-    const { signal } = options;
+    const signal = this.#signal(options.signal);
     const { path, requestSerialize, responseDeserialize } = method("SessionService/StreamEvents");
     let after = options.after ?? -1;
-    let retry = new Retry();
+    let retry = new Retry(signal);
     for (;;) {
-      signal?.throwIfAborted();
       const began = Date.now();
-      const connection = this.#connection();
-      const request = { id: session, from_seq: after + 1, follow: true };
-      const metadata = this.#connector.metadata;
-      let stream: ReturnType<typeof connection.makeServerStreamRequest<Message, Message>> | undefined;
-      const cancel = () => stream?.cancel();
-      signal?.addEventListener("abort", cancel);
+      const [url, connection] = this.#connection();
+      let cancel = () => {};
       try {
-        await connected(connection);
-        stream = connection.makeServerStreamRequest(path, requestSerialize, responseDeserialize, request, metadata);
+        await reach(connection, url);
+        signal.throwIfAborted();
+        const request = { id: session, from_seq: after + 1, follow: true };
+        const metadata = this.#connector.metadata;
+        const stream = connection.makeServerStreamRequest(
+          path,
+          requestSerialize,
+          responseDeserialize,
+          request,
+          metadata,
+        );
+        cancel = () => stream.cancel();
+        signal.addEventListener("abort", cancel);
         for await (const { seq, type, step, data_json, at } of stream as AsyncIterable<Message>) {
           after = seq;
-          retry = new Retry();
+          retry = new Retry(signal);
           yield { seq, type, step: step || undefined, data: JSON.parse(data_json), at };
         }
-        const found = await this.get(session);
+        const found = await this.get(session, { signal });
         if (hasEnded(found) && found.details.events <= after + 1) return;
         // The node is stopping.
-        this.#current++;
-        await sleep(PAUSE_MIN_MS);
+        this.#leave(url);
+        await pause(PAUSE_MIN_MS, signal);
       } catch (error) {
-        signal?.throwIfAborted();
         // It was open, however long ago the last event was.
-        if (Date.now() - began > CONNECTED_AFTER_MS) retry = new Retry();
+        if (Date.now() - began > CONNECTED_AFTER_MS) retry = new Retry(signal);
         await retry.pause(error);
-        this.#current++;
+        this.#leave(url);
       } finally {
-        signal?.removeEventListener("abort", cancel);
+        signal.removeEventListener("abort", cancel);
         cancel();
       }
     }
@@ -231,42 +240,56 @@ export class Client {
     return (await this.#call("ApplyWorkflow", { source })).version;
   }
 
-  #connection(): Connection {
+  /** Aborted with the given signal, or when the client is closed. */
+  #signal(given?: AbortSignal): AbortSignal {
+    const signal = given ? AbortSignal.any([given, this.#closed.signal]) : this.#closed.signal;
+    signal.throwIfAborted();
+    return signal;
+  }
+
+  /** The node to ask, and a connection to it. */
+  #connection(): [string, Connection] {
     const url = this.#urls[this.#current % this.#urls.length] as string;
     const connection = this.#connections.get(url) ?? this.#connector.open(url);
     this.#connections.set(url, connection);
-    return connection;
+    return [url, connection];
+  }
+
+  /** Asks another node from now on, unless another call has seen to that. */
+  #leave(url: string): void {
+    if (this.#urls[this.#current % this.#urls.length] === url) this.#current++;
   }
 
   /**
    * Calls a method, again and at other nodes if need be. Every request that changes something has a key, so a repetition
    * has no further effect.
    */
-  async #call(name: string, request: Message): Promise<Message> {
+  async #call(name: string, request: Message, given?: AbortSignal): Promise<Message> {
+    const signal = this.#signal(given);
     const { path, requestSerialize, responseDeserialize } = method(`SessionService/${name}`);
-    const retry = new Retry();
+    const retry = new Retry(signal);
     for (;;) {
-      const connection = this.#connection();
+      const [url, connection] = this.#connection();
+      let cancel = () => {};
       try {
-        await connected(connection);
+        await reach(connection, url);
+        signal.throwIfAborted();
         return await new Promise((resolve, reject) => {
           const options = { deadline: Date.now() + PATIENCE_MS };
-          const metadata = this.#connector.metadata;
           const answered = (error: ServiceError | null, response?: Message) =>
             error ? reject(error) : resolve(response as Message);
-          connection.makeUnaryRequest(
-            path,
-            requestSerialize,
-            responseDeserialize,
-            request,
-            metadata,
-            options,
-            answered,
+          const { metadata } = this.#connector;
+          const call = connection.makeUnaryRequest(
+            ...([path, requestSerialize, responseDeserialize, request, metadata, options, answered] as const),
           );
+          cancel = () => call.cancel();
+          signal.addEventListener("abort", cancel);
         });
       } catch (error) {
         await retry.pause(error);
-        this.#current++;
+        this.#leave(url);
+      } finally {
+        signal.removeEventListener("abort", cancel);
       }
     }
   }
@@ -276,23 +299,34 @@ function hasEnded(session: Session): boolean {
   return ["completed", "failed", "canceled"].includes(session.status);
 }
 
+async function pause(ms: number, signal: AbortSignal): Promise<void> {
+  await sleep(ms, undefined, { signal }).catch(() => {});
+  signal.throwIfAborted();
+}
+
 /** When a request is repeated. */
 class Retry {
   readonly #until = Date.now() + PATIENCE_MS;
+  readonly #signal: AbortSignal;
   #pause = PAUSE_MIN_MS;
+
+  constructor(signal: AbortSignal) {
+    this.#signal = signal;
+  }
 
   /** Waits before the next attempt. Throws what a repetition would not change. */
   async pause(error: unknown): Promise<void> {
+    this.#signal.throwIfAborted();
     const { code, details, message, metadata } = error as Partial<ServiceError>;
     // Not from the cluster.
     if (code === undefined || !(code in status)) throw error;
     const asked = Number(metadata?.get("retry-after")[0] ?? 0) * 1_000;
-    const pause = Math.max(this.#pause, asked);
-    if (!RETRYABLE.includes(code) || Date.now() + pause > this.#until) {
+    const ms = Math.max(this.#pause, asked);
+    if (!RETRYABLE.includes(code) || Date.now() + ms > this.#until) {
       const name = String(metadata?.get("orchestra-code")[0] ?? status[code].toLowerCase());
       throw new OrchestraError(name, details || message || name);
     }
-    await sleep(asked ? pause : pause * (0.5 + Math.random() / 2));
-    this.#pause = Math.min(pause * 2, PAUSE_MAX_MS);
+    await pause(asked ? ms : ms * (0.5 + Math.random() / 2), this.#signal);
+    this.#pause = Math.min(ms * 2, PAUSE_MAX_MS);
   }
 }

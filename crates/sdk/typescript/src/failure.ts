@@ -1,5 +1,7 @@
 /** Outputs and failures of tasks, as the cluster takes them. */
 
+import { inspect } from "node:util";
+
 /** Maximum size of an output as JSON. The cluster accepts no more. */
 const OUTPUT_BYTES_MAX = 256 << 10;
 /** The cluster keeps no more of a failure. */
@@ -30,6 +32,18 @@ export interface Failure {
   permanent: boolean;
 }
 
+/** What a value is after it was saved as JSON. */
+export type Saved<T> = 0 extends 1 & T
+  ? T
+  : T extends { toJSON(): infer J }
+    ? J
+    : // biome-ignore lint/suspicious/noConfusingVoidType: functions without a result return it
+      T extends undefined | void
+      ? null
+      : T extends object
+        ? { [K in keyof T]: Saved<T[K]> }
+        : T;
+
 /** The JSON text of an output. Nothing becomes `null`. */
 export function encode(output: unknown, what = "the output"): string {
   const malformed = (why: string) =>
@@ -53,20 +67,21 @@ export function encode(output: unknown, what = "the output"): string {
 
 export function failure(error: unknown): Failure {
   const { code, permanent } = error instanceof TaskFailed ? error : { code: "exception", permanent: false };
-  return { code: cut(code, CODE_BYTES_MAX), message: cut(describe(error), MESSAGE_BYTES_MAX), permanent };
+  const message = cut(describe(error), MESSAGE_BYTES_MAX);
+  return { code: cut(code, CODE_BYTES_MAX), message, permanent: Boolean(permanent) };
 }
 
 /** What was thrown, as text. */
 export function describe(error: unknown): string {
   if (error instanceof TaskFailed) return error.message;
-  return error instanceof Error ? `${error.name}: ${error.message}` : String(error);
+  if (error instanceof Error) return `${error.name}: ${error.message}`;
+  return typeof error === "string" ? error : inspect(error);
 }
 
-/** The beginning of a text, of at most `length` bytes. */
+/** The beginning of a text, of at most `length` bytes, without half of a surrogate pair: no node takes that. */
 export function cut(text: string, length: number): string {
-  const bytes = Buffer.from(text);
-  if (bytes.length <= length) return text;
-  let end = length;
+  const bytes = Buffer.from(String(text));
+  let end = Math.min(length, bytes.length);
   // Not in the middle of a character.
   while (((bytes[end] ?? 0) & 0xc0) === 0x80) end--;
   return bytes.toString("utf8", 0, end);

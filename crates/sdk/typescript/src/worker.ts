@@ -15,12 +15,12 @@ import {
   type ConnectionOptions,
   Connector,
   checkUrls,
-  connected,
   type Message,
   method,
   OrchestraError,
+  reach,
 } from "./connection.js";
-import { cut, encode, type Failure, failure } from "./failure.js";
+import { cut, encode, type Failure, failure, type Saved, TaskFailed } from "./failure.js";
 import { Parts } from "./parts.js";
 
 /** The cluster keeps no more of a progress report. */
@@ -80,7 +80,7 @@ export interface Task {
    * A function may be called again if the worker is lost before its result is saved: give what it changes elsewhere a key
    * that stays the same, such as `${task.session}/${task.step}/charge`.
    */
-  run<T>(name: string, work: () => T | Promise<T>): Promise<T>;
+  run<T>(name: string, work: () => T | Promise<T>): Promise<Saved<T>>;
 
   /**
    * Waits without occupying this worker: the handler ends here, without its `finally` blocks, and the task is handed out
@@ -101,7 +101,7 @@ export interface WorkerOptions extends ConnectionOptions {
   capacity?: number;
   /** By default the names of the machine and the process. */
   name?: string;
-  /** Gets a line of text when a connection is lost or found; by default `console.error`. */
+  /** Gets a text when a connection is lost or found, and when a handler throws an error; by default `console.error`. */
   log?: (line: string) => void;
 }
 
@@ -216,7 +216,7 @@ export class Worker {
     let heartbeat: NodeJS.Timeout | undefined;
     let stream: ClientDuplexStream<Message, Message> | undefined;
     try {
-      await connected(connection);
+      await reach(connection, url);
       const { path, requestSerialize, responseDeserialize } = method("WorkerService/Work");
       const metadata = this.#connector.metadata;
       stream = connection.makeBidiStreamRequest(path, requestSerialize, responseDeserialize, metadata);
@@ -257,6 +257,7 @@ export class Worker {
     for (const outcome of this.#unrecorded.values()) this.#send({ outcome });
     for (const { save } of this.#unsaved.values()) this.#send({ save });
     if (this.#isLeaving) this.#send({ leaving: {} });
+    this.#checkFinished();
   }
 
   /** Without a connection, the next one sends what matters. */
@@ -337,9 +338,9 @@ export class Worker {
       idempotencyKey: assigned.idempotency_key,
       timeout: assigned.timeout_ms || undefined,
       progress: (text) => this.#progress(id, text),
-      run: <T>(name: string, work: () => T | Promise<T>) => parts.run(name, work) as Promise<T>,
-      sleep: async (ms) => void (await parts.suspend("sleep", "", ms)),
-      signal: (name, timeout) => parts.suspend(name, name, timeout),
+      run: <T>(name: string, work: () => T | Promise<T>) => heard(parts.run(name, work) as Promise<Saved<T>>),
+      sleep: (ms) => heard(parts.suspend("sleep", "", ms).then(() => {})),
+      signal: (name, timeout) => heard(parts.suspend(name, name, timeout)),
     };
     let result: Message;
     try {
@@ -347,6 +348,10 @@ export class Worker {
       const output = (async () => ({ output_json: encode(await handler(task)) }))();
       result = await Promise.race([output, parts.suspended.then((wait) => ({ wait }))]);
     } catch (error) {
+      if (!(error instanceof TaskFailed || canceled.aborted)) {
+        const stack = error instanceof Error ? error.stack : failure(error).message;
+        this.#log(`task of session ${session}, step ${step}, failed: ${stack}`);
+      }
       result = { failure: failure(error) };
     }
     await parts.end();
@@ -356,4 +361,10 @@ export class Worker {
     this.#unrecorded.set(id, outcome);
     this.#send({ outcome });
   }
+}
+
+/** For a promise that the handler may never wait for: its failure alone must not end the process. */
+function heard<T>(promise: Promise<T>): Promise<T> {
+  promise.catch(() => {});
+  return promise;
 }

@@ -142,15 +142,36 @@ test("tasks go on with what they have saved", async (t) => {
   assert.deepEqual([saved.slice(0, 2).sort(), saved[2]], [["a", "b"], "broken"]);
 });
 
+test("a failed part runs again with the next attempt", async (t) => {
+  const { urls, client } = await cluster(t, 1);
+  const { stop } = serve(urls, (task) => {
+    const flight = () => {
+      if (task.attempt === 1) throw new TaskFailed("no seats");
+      return "flight";
+    };
+    // It ends after the handler.
+    const hotel = () => sleep(100, "hotel");
+    return Promise.all([task.run("flight", flight), task.run("hotel", hotel)]);
+  });
+  const session = await client.start("order");
+  await client.signal(session, "shipped");
+  assert.deepEqual((await client.wait(session, limited())).output, ["flight", "hotel"]);
+  await stop();
+});
+
 test("no outcome is lost, whatever a handler does", async (t) => {
   const { urls, client } = await cluster(t, 1);
   const { worker, stop } = serve(urls, (task) => {
     const outputs = { function: () => {}, large: "x".repeat(1 << 20), surrogate: "\ud800", bigint: 1n };
     if (task.input === "long") throw new TaskFailed("€".repeat(1 << 20), { permanent: true });
+    if (task.input === "half") throw new TaskFailed("\ud800", { code: 404, permanent: true });
+    if (task.input === "name") return task.run("\ud800", () => 1);
+    if (task.input === "object") throw Object.create(null);
     return outputs[task.input];
   });
   const codes = {
-    ...{ long: "failed", function: "malformed_output", large: "output_too_large" },
+    ...{ long: "failed", half: "404", name: "invalid_name", object: "exception" },
+    ...{ function: "malformed_output", large: "output_too_large" },
     ...{ surrogate: "malformed_output", bigint: "malformed_output" },
   };
   for (const [kind, code] of Object.entries(codes)) {
@@ -162,6 +183,8 @@ test("no outcome is lost, whatever a handler does", async (t) => {
   assert.equal((await client.wait(nothing, limited())).output, null);
   await stop();
   await assert.rejects(worker.run(), /make a new one/);
+  const stopped = serve(urls, () => {});
+  await stopped.stop();
 });
 
 test("workers and clients survive the loss of their node", async (t) => {
@@ -217,7 +240,10 @@ test("refusals have a code", async (t) => {
   // Only a router could take the session to its region.
   const elsewhere = new Client(urls, { region: "eu" });
   await assert.rejects(elsewhere.start("unknown"), { code: "not_supported" });
+  const calls = Array.from({ length: 50 }, () => elsewhere.wait("ses_00000_00000000000000000000"));
+  const ended = Promise.allSettled(calls);
   elsewhere.close();
+  for (const { reason } of await ended) assert.equal(reason.code, "closed");
   const waiting = await client.start("order");
   await assert.rejects(client.wait(waiting, { signal: AbortSignal.timeout(100) }), { name: "TimeoutError" });
   for (const urls of [[], "127.0.0.1:7101", "localhost:7101"]) {

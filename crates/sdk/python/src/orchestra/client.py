@@ -104,6 +104,7 @@ class Client:
         labels: dict[str, str] | None = None,
         lock: str = "",
         lock_limit: int = 1,
+        lock_hold: float = 0,
         priority: str = "normal",
         fairness_key: str = "",
         delay: float = 0,
@@ -115,10 +116,11 @@ class Client:
         Equal starts with the same `key` are one session, for as long as the cluster remembers it: by default until 7
         days after its end. Without a key, only the client's own repetitions are recognized.
 
-        Sessions with the same `lock` run one at a time, or as many at once as `lock_limit` says. `priority` decides who
-        goes first among those that wait for a lock or a worker: highest, high, normal, low or lowest. While tasks wait
-        for a worker, those of sessions with different `fairness_key` take turns, whatever their priority. The session
-        begins after `delay` seconds. `durability` is `local` or `geo`, and by default what the workflow says.
+        Sessions with the same `lock` run one at a time, or as many at once as `lock_limit` says. Each holds the lock
+        for at least `lock_hold` seconds, so no more of them begin within any such time. `priority` decides who goes
+        first among those that wait for a lock or a worker: highest, high, normal, low or lowest. While tasks wait for a
+        worker, those of sessions with different `fairness_key` take turns, whatever their priority. The session begins
+        after `delay` seconds. `durability` is `local` or `geo`, and by default what the workflow says.
         """
         started = await self._call(
             "StartSession",
@@ -129,6 +131,7 @@ class Client:
             labels=labels or {},
             lock_key=lock,
             lock_limit=lock_limit if lock else 0,
+            lock_hold_ms=round(lock_hold * 1000),
             priority=priority,
             fairness_key=fairness_key,
             delay_ms=round(delay * 1000),
@@ -160,7 +163,7 @@ class Client:
         """The events of a session behind the number `after`, as they happen, until the session ends."""
         pause, until = _PAUSE_MIN, time.monotonic() + _PATIENCE
         while True:
-            began = time.monotonic()
+            began, node = time.monotonic(), self._current
             stream = self._method("StreamEvents", "Event", streams=True)(
                 message("StreamEventsRequest")(id=session, from_seq=after + 1, follow=True),
                 metadata=self._connector.metadata,
@@ -174,13 +177,14 @@ class Client:
                 if found.has_ended and found.details["events"] <= after + 1:
                     return
                 # The node is stopping.
-                self._current += 1
+                self._leave(node)
                 await asyncio.sleep(pause)
             except grpc.aio.AioRpcError as error:
                 if time.monotonic() - began > _CONNECTED_AFTER:
                     # It was open, however long ago the last event was.
                     pause, until = _PAUSE_MIN, time.monotonic() + _PATIENCE
                 pause = await self._retry(error, pause, until)
+                self._leave(node)
             finally:
                 stream.cancel()
 
@@ -244,13 +248,20 @@ class Client:
         request = message(f"{name}Request")(**fields)
         pause, until = _PAUSE_MIN, time.monotonic() + _PATIENCE
         while True:
+            node = self._current
             try:
                 return await self._method(name, response)(request, metadata=self._connector.metadata, timeout=_PATIENCE)
             except grpc.aio.AioRpcError as error:
                 pause = await self._retry(error, pause, until)
+                self._leave(node)
+
+    def _leave(self, node: int) -> None:
+        """Asks another node from now on, unless another call has seen to that."""
+        if self._current == node:
+            self._current += 1
 
     async def _retry(self, error: grpc.aio.AioRpcError, pause: float, until: float) -> float:
-        """Waits before another node is asked, and returns the next pause. Raises what a repetition would not change."""
+        """Waits before the next attempt, and returns the next pause. Raises what a repetition would not change."""
         # Not `dict(…)`: gRPC's own class would be copied by its keys.
         metadata = {key: value for key, value in error.trailing_metadata() or ()}
         code = str(metadata.get("orchestra-code", error.code().name.lower()))
@@ -259,6 +270,5 @@ class Client:
         pause = max(pause, asked)
         if error.code() not in retryable or time.monotonic() + pause > until:
             raise Error(code, error.details() or code) from None
-        self._current += 1
         await asyncio.sleep(pause * random.uniform(0.5, 1) if asked == 0 else pause)
         return min(pause * 2, _PAUSE_MAX)

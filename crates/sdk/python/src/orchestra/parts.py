@@ -33,6 +33,7 @@ class Parts:
         self._names: Counter[str] = Counter()
         # Failures that count only if the handler goes on after them.
         self._failures: list[dict[str, Any]] = []
+        self._is_over = False
         self._send = send
         self._saving = asyncio.Lock()
         self._begun = self._running = 0
@@ -49,6 +50,8 @@ class Parts:
         try:
             # The next worker must not take another way than this one.
             await self._save()
+            # Parts that begin together all get here first. One that began after a failure would save it as handled.
+            await asyncio.sleep(0)
             try:
                 output = await work()
             except Exception as error:
@@ -93,7 +96,8 @@ class Parts:
         raise Suspended
 
     async def settle(self) -> None:
-        """Waits until no part is running, such as those beside one that has failed."""
+        """Waits until no part is running, such as those beside one that has failed. The handler has ended."""
+        self._is_over = True
         while self._running:
             await asyncio.sleep(_SETTLE)
 
@@ -122,14 +126,15 @@ class Parts:
 
         Ends even if the handler stops waiting for it, because later requests depend on the number of saved results.
         """
-        if result is not None or self._failures:
-            await asyncio.shield(asyncio.ensure_future(self._save_next(result)))
+        failures, self._failures = self._failures, []
+        results = [] if self._is_over else failures
+        if result is not None:
+            results.append(result)
+        if results:
+            await asyncio.shield(asyncio.ensure_future(self._save_next(results)))
 
-    async def _save_next(self, result: dict[str, Any] | None) -> None:
+    async def _save_next(self, results: list[dict[str, Any]]) -> None:
         async with self._saving:
-            results, self._failures = self._failures, []
-            if result is not None:
-                results.append(result)
             save = message("Save")(task=self._task, after=self._count, results=results)
             refused = await self._send(save)
             if refused is not None:
