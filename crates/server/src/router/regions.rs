@@ -223,7 +223,8 @@ impl Region {
     }
 
     pub(super) fn status(&self) -> Value {
-        let nodes = self.nodes.borrow();
+        // A copy: a second read lock would deadlock with a writer that waits for the first.
+        let nodes = self.nodes.borrow().clone();
         let count = |is: fn(&Node) -> bool| nodes.iter().filter(|node| is(node)).count();
         let loss = nodes.iter().filter(|node| node.acts).filter_map(|node| node.packet_loss_percent);
         json!({"name": self.name, "number": self.number.0, "nodes": nodes.len(), "acting": count(|node| node.acts),
@@ -238,10 +239,30 @@ impl Region {
 mod tests {
     use super::*;
 
+    fn region() -> Arc<Region> {
+        let urls = ["http://a/", "http://b/"].map(|url| Url::parse(url).unwrap()).to_vec();
+        Arc::new(Region::new("eu", RegionId(1), urls))
+    }
+
+    #[test]
+    fn status_does_not_deadlock_with_updates() {
+        let (region, (done, finished)) = (region(), std::sync::mpsc::channel());
+        let updated = Arc::downgrade(&region);
+        std::thread::spawn(move || {
+            while let Some(region) = updated.upgrade() {
+                region.update(0, Node::default());
+            }
+        });
+        std::thread::spawn(move || {
+            (0..20_000).for_each(|_| drop(region.status()));
+            done.send(())
+        });
+        finished.recv_timeout(Duration::from_secs(60)).unwrap();
+    }
+
     #[tokio::test(start_paused = true)]
     async fn waits_for_a_node_that_takes_requests() {
-        let urls = ["http://a/", "http://b/"].map(|url| Url::parse(url).unwrap()).to_vec();
-        let region = Arc::new(Region::new("eu", RegionId(1), urls));
+        let region = region();
         let in_a_second = || Instant::now() + Duration::from_secs(1);
         assert_eq!(region.node(in_a_second()).await, None);
         let waiting = tokio::spawn({
