@@ -30,6 +30,9 @@ demo: build ## Runs a session on a small project, and kills the node with kill -
 cluster: build ## Starts three nodes on this machine and prints what to try, such as killing one of them.
 	$(TARGET)/debug/orchestra dev --nodes 3
 
+regions: build ## Starts two regions with their routers on this machine and prints what to try.
+	$(TARGET)/debug/orchestra dev --regions 2
+
 test: setup ## Runs every test.
 	@deploy/dev/setup.sh testing
 	@deploy/dev/previous.sh || { [ -z "$$CI" ] && echo "NOT RUN: upgrade tests between two releases"; }
@@ -136,4 +139,4 @@ bench-memory: setup ## Compares agent memory with that of OrKa, which needs an e
 	$(RELEASE)
 	python=$$(deploy/dev/orka.sh "$(abspath $(TARGET))") && $(TARGET)/release/loadtest memory --orka "$$python" --redis "$(REDIS)" --directory $(TARGET)
 
-.PHONY: help setup build demo cluster test docs-test ui-test api-test sdk-test fuzz lint fix crash cluster-test soak chaos-suite region-suite majority dr-drill mutants vendor-chaos bench bench-previous load bench-peers bench-memory
+.PHONY: help setup build demo cluster regions test docs-test ui-test api-test sdk-test fuzz lint fix crash cluster-test soak chaos-suite region-suite majority dr-drill mutants vendor-chaos bench bench-previous load bench-peers bench-memory

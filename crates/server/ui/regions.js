@@ -22,6 +22,7 @@ export async function regions({ signal, refresh }) {
     all ? table('Regions', [
       { title: 'Region', cell: (of) => of.name },
       { title: 'Nodes that take requests', number: true, cell: (of) => h('span', { class: of.acting ? null : 'bad' }, of.acting) },
+      { title: 'Epoch', number: true, cell: (of) => of.epoch },
       { title: 'On standby', number: true, cell: (of) => of.standby },
       { title: 'Standby behind', number: true, cell: (of) => ms(of.standby_behind_ms) },
       { title: 'Packets lost', number: true, cell: (of) => of.packet_loss_percent === null ? '–' : `${of.packet_loss_percent} %` },

@@ -89,6 +89,7 @@ async fn status(remote: &Remote) -> anyhow::Result<ExitCode> {
             let columns = [
                 ("region", "/name"),
                 ("number", "/number"),
+                ("epoch", "/epoch"),
                 ("nodes", "/nodes"),
                 ("taking requests", "/acting"),
                 ("on standby", "/standby"),

@@ -53,6 +53,9 @@ pub(crate) enum Command {
     Get {
         /// Session id.
         id: String,
+        /// Accept a copy that may be out of date, such as that of a standby. Works while the owner is lost.
+        #[arg(long)]
+        stale: bool,
         #[command(flatten)]
         remote: Remote,
     },
@@ -146,8 +149,9 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
             let given = given.into_iter().filter_map(|(name, value)| Some((name, value?)));
             list(&given.chain([("limit", limit.to_string())]).collect::<Vec<_>>(), &remote).await?;
         }
-        Command::Get { id, remote } => {
-            let session = remote.client()?.get(&format!("/v1/sessions/{id}")).await?;
+        Command::Get { id, stale, remote } => {
+            let query = if stale { "?consistency=stale" } else { "" };
+            let session = remote.client()?.get(&format!("/v1/sessions/{id}{query}")).await?;
             show(&session, remote.output);
         }
         Command::Describe { id, remote } => {
@@ -239,6 +243,9 @@ fn show(session: &Value, format: Format) {
         return;
     }
     line(format!("{}  {}  {}", text(&session["id"]), text(&session["status"]), text(&session["workflow"])));
+    if let Some(at) = session["as_of"].as_str() {
+        line(format!("as of {at}: later changes are missing"));
+    }
     let steps = session["steps"].as_array().cloned().unwrap_or_default();
     table(&STEP_COLUMNS, &steps);
     if !session["error"].is_null() {

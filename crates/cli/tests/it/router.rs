@@ -31,7 +31,8 @@ impl Router {
         let both = wait_until("both regions", TIMEOUT, async || {
             let status: Value = reqwest::get(router.url("/v1/regions")).await.ok()?.json().await.ok()?;
             let mut regions = status["regions"].as_array()?.iter();
-            regions.all(|region| region["acting"] == 1).then_some(())
+            let has_standby = status["regions"][0]["standby"] == 1;
+            (has_standby && regions.all(|region| region["acting"] == 1)).then_some(())
         });
         both.await.unwrap();
         router
@@ -111,6 +112,12 @@ async fn sessions_are_found_through_any_router_and_survive_the_loss_of_their_reg
 
     until_equal(&owner, &standby).await;
     drop(owner);
+    // The other region still shows what it has.
+    let lost = sessions.iter().find(|id| region(id) == "01").unwrap();
+    let stale = of_us.api().get(&format!("/v1/sessions/{lost}?consistency=stale")).await.unwrap();
+    assert!(stale["as_of"].as_str().unwrap() >= stale["updated_at"].as_str().unwrap(), "{stale}");
+    let read = calls.get_session(GetSessionRequest { id: lost.clone(), stale: true }).await.unwrap();
+    assert_eq!(read.into_inner().status, stale["status"]);
     // Until somebody takes over, new sessions live elsewhere.
     let (status, local) = of_eu.post("/v1/sessions", None, &start).await;
     assert_eq!((status, region(local["id"].as_str().unwrap())), (StatusCode::CREATED, "02"), "{local}");

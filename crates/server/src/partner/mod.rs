@@ -279,7 +279,7 @@ fn pause(app: &App) -> Duration {
 }
 
 /// The latest epoch in which this node knows an owner of any shard.
-fn epoch(app: &App) -> Epoch {
+pub(crate) fn epoch(app: &App) -> Epoch {
     let groups = app.sessions.node().groups().values();
     groups.map(|group| group.standing().lineage.epoch).max().unwrap_or_default()
 }

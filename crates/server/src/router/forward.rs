@@ -9,6 +9,8 @@ use axum::{
 };
 use bytes::Bytes;
 use prometheus_client::metrics::counter::Counter;
+use prost::Message as _;
+use proto::api::GetSessionRequest;
 use reqwest::Client;
 use tokio::time::{Instant, sleep};
 
@@ -72,6 +74,8 @@ pub(super) struct Outgoing {
     /// Whether a call may last as long as a session.
     is_long: bool,
     is_read: bool,
+    /// Whether a standby may answer it.
+    is_stale: bool,
     /// Whether the second of two equal requests changes nothing, apart from changes of a session.
     is_repeatable: bool,
     /// Whether it changes a session.
@@ -105,20 +109,37 @@ impl Outgoing {
         }
         let is_repeatable = !is_post || headers.contains_key(KEY_HEADER);
         let is_read = method.is_safe();
+        let is_stale =
+            is_read && uri.query().unwrap_or_default().split('&').any(|of| of == "consistency=stale");
         let (is_call, is_long) = (false, false);
-        Self { method, target, headers, body, is_call, is_long, is_read, is_repeatable, is_change, key }
+        Self {
+            method,
+            target,
+            headers,
+            body,
+            is_call,
+            is_long,
+            is_read,
+            is_stale,
+            is_repeatable,
+            is_change,
+            key,
+        }
     }
 
     /// A gRPC call with a single request.
     pub(super) fn of_call(parts: Parts, body: Bytes, subject: &Subject) -> Self {
         let method = parts.uri.path().rsplit('/').next().unwrap_or_default();
         let is_read = READS.iter().any(|read| method.starts_with(read));
+        let message = body.get(5..).unwrap_or_default();
+        let is_stale =
+            method == "GetSession" && GetSessionRequest::decode(message).is_ok_and(|call| call.stale);
         let is_repeatable = match subject {
-            Subject::Start(_) => is_repeatable_start(body.get(5..).unwrap_or_default()),
+            Subject::Start(_) => is_repeatable_start(message),
             subject => is_read || *subject == Subject::CommonChange,
         };
         let is_long = matches!(method, "StartSession" | "StreamEvents");
-        Self { is_call: true, is_long, is_read, is_repeatable, ..Self::new(parts, body) }
+        Self { is_call: true, is_long, is_read, is_stale, is_repeatable, ..Self::new(parts, body) }
     }
 
     /// Path and query.
@@ -152,6 +173,23 @@ impl Outgoing {
         }
     }
 
+    /// Answers a stale read from a standby that is nearer than the owner. Only the owner can say that a session does
+    /// not exist.
+    async fn read_nearby(&self, clients: &Clients, region: &Region) -> Option<Response> {
+        let is_final =
+            |response: &Response| is_success(response) || matches!(response.status().as_u16(), 400..=403);
+        for node in region.nearer_standbys() {
+            let response = tokio::select! {
+                answered = self.attempt(clients, region, node) => answered.ok().filter(is_final),
+                () = region.silent(node) => None,
+            };
+            if response.is_some() {
+                return response;
+            }
+        }
+        None
+    }
+
     /// Sends the request to one node after the other until one has answered it. Waits for [`PATIENCE`] while none does;
     /// only for `patience` if no node can have received it, so that it can be sent to another region. `repeated` counts
     /// how often it had to be sent again.
@@ -165,6 +203,11 @@ impl Outgoing {
         let (mut is_unsent, mut began) = (true, Instant::now());
         let mut until = began + PATIENCE;
         loop {
+            if self.is_stale
+                && let Some(response) = self.read_nearby(clients, region).await
+            {
+                return Ok(named(response, region));
+            }
             let node = region.node(if is_unsent { began + patience } else { until }).await;
             let Some(node) = node.filter(|_| Instant::now() < until) else {
                 return Err(if is_unsent { unavailable(region) } else { unknown("no node answers") });
@@ -258,6 +301,11 @@ fn is_of_standby(response: &Response) -> bool {
     let code = response.headers().get("orchestra-code");
     response.status() == StatusCode::MISDIRECTED_REQUEST
         || code.is_some_and(|code| code == error::STANDBY.name)
+}
+
+/// Whether a request has succeeded. The status of a gRPC call is among the headers only if it has failed.
+pub(super) fn is_success(response: &Response) -> bool {
+    response.status().is_success() && !response.headers().contains_key("grpc-status")
 }
 
 fn is_unavailable(response: &Response) -> bool {

@@ -39,7 +39,7 @@ use tonic::Status;
 pub(crate) use self::place::REGION_HEADER;
 use self::{
     calls::Calls,
-    forward::{Clients, Outgoing, is_call},
+    forward::{Clients, Outgoing, is_call, is_success},
     metrics::Metrics,
     place::{Place, Subject, check_path},
     regions::Region,
@@ -216,11 +216,8 @@ impl Shared {
             Place::Everywhere => {
                 let mut all =
                     join_all(self.regions.iter().map(|region| self.send(region, request, PATIENCE))).await;
-                let has_failed = |response: &Result<Response, ApiError>| {
-                    response.as_ref().map_or(true, |response| {
-                        !response.status().is_success() || response.headers().contains_key("grpc-status")
-                    })
-                };
+                let has_failed =
+                    |response: &Result<Response, ApiError>| !response.as_ref().is_ok_and(is_success);
                 let here = self.regions.iter().position(|region| region.number == self.here.number);
                 all.swap_remove(all.iter().position(has_failed).or(here).unwrap_or_default())
             }

@@ -39,6 +39,8 @@ struct Node {
     /// Whether its cluster owns the sessions, and it is ready.
     acts: bool,
     is_standby: bool,
+    /// The epoch in which its cluster owns the sessions, if it claims to or did when it last knew.
+    epoch: Option<u64>,
     /// How much of the sessions a standby has, unless its history differs from theirs.
     position: Option<u64>,
     /// How far a standby is behind its owner.
@@ -71,8 +73,22 @@ struct Health {
     /// Likewise.
     #[serde(default)]
     feature_level: u32,
+    /// Likewise.
+    #[serde(default)]
+    epoch: u64,
     #[serde(default)]
     errors: Vec<String>,
+}
+
+/// The latest epoch in which a cluster claims to own the sessions.
+fn latest_epoch(nodes: &[Node]) -> Option<u64> {
+    nodes.iter().filter_map(|node| node.epoch).max()
+}
+
+/// The numbers of the nodes that take requests. Leaves out a replaced owner that has not heard of its successor yet.
+fn acting(nodes: &[Node]) -> impl Iterator<Item = usize> {
+    let latest = latest_epoch(nodes);
+    (0..nodes.len()).filter(move |number| nodes[*number].acts && nodes[*number].epoch == latest)
 }
 
 impl Region {
@@ -83,8 +99,7 @@ impl Region {
 
     /// A node that takes requests, in turns.
     fn acting(&self) -> Option<usize> {
-        let nodes = self.nodes.borrow();
-        let acting: Vec<usize> = (0..nodes.len()).filter(|number| nodes[*number].acts).collect();
+        let acting: Vec<usize> = acting(&self.nodes.borrow()).collect();
         let turn = self.next.fetch_add(1, Ordering::Relaxed);
         acting.get(turn % acting.len().max(1)).copied()
     }
@@ -106,6 +121,17 @@ impl Region {
         let standbys = (0..nodes.len()).filter(|number| nodes[*number].is_standby);
         let copies = standbys.filter_map(|number| Some((nodes[number].position?, number)));
         copies.max().map(|(_, number)| number)
+    }
+
+    /// The nodes of standbys that are nearer than every node that takes requests, the nearest first.
+    pub(super) fn nearer_standbys(&self) -> Vec<usize> {
+        let to_owner = self.round_trip().unwrap_or(Duration::MAX);
+        let nodes = self.nodes.borrow();
+        let is_nearer =
+            |node: &Node| node.is_standby && node.position.is_some() && node.round_trip < to_owner;
+        let mut nearer: Vec<usize> = (0..nodes.len()).filter(|number| is_nearer(&nodes[*number])).collect();
+        nearer.sort_by_key(|number| nodes[*number].round_trip);
+        nearer
     }
 
     /// Number of configured nodes.
@@ -140,7 +166,7 @@ impl Region {
 
     /// Number of nodes that take requests.
     pub(super) fn acting_count(&self) -> usize {
-        self.nodes.borrow().iter().filter(|node| node.acts).count()
+        acting(&self.nodes.borrow()).count()
     }
 
     pub(super) fn acts(&self) -> bool {
@@ -149,7 +175,8 @@ impl Region {
 
     /// The round trip to the nearest node that takes requests.
     pub(super) fn round_trip(&self) -> Option<Duration> {
-        self.nodes.borrow().iter().filter(|node| node.acts).map(|node| node.round_trip).min()
+        let nodes = self.nodes.borrow();
+        acting(&nodes).map(|number| nodes[number].round_trip).min()
     }
 
     /// A request to this node has failed: sends it none until it has been asked again.
@@ -158,8 +185,10 @@ impl Region {
     }
 
     /// Notifies those who wait only if another node answers, or takes requests, than before.
-    fn update(&self, number: usize, node: Node) {
+    fn update(&self, number: usize, mut node: Node) {
         self.nodes.send_if_modified(|nodes| {
+            // The predecessor of an owner stays replaced while that restarts.
+            node.epoch = node.epoch.or_else(|| nodes[number].epoch.filter(|_| !node.is_standby));
             let before = std::mem::replace(&mut nodes[number], node);
             let node = &nodes[number];
             if before.problem != node.problem {
@@ -169,7 +198,7 @@ impl Region {
                     None => tracing::info!(%region, %url, acts = node.acts, "the node answers"),
                 }
             }
-            (before.acts, before.is_silent) != (node.acts, node.is_silent)
+            (before.acts, before.is_silent, before.epoch) != (node.acts, node.is_silent, node.epoch)
         });
     }
 
@@ -211,6 +240,7 @@ impl Region {
         Ok(Node {
             acts,
             is_standby,
+            epoch: (health.role == "owner").then_some(health.epoch),
             position,
             behind_ms,
             packet_loss_percent,
@@ -227,7 +257,8 @@ impl Region {
         let nodes = self.nodes.borrow().clone();
         let count = |is: fn(&Node) -> bool| nodes.iter().filter(|node| is(node)).count();
         let loss = nodes.iter().filter(|node| node.acts).filter_map(|node| node.packet_loss_percent);
-        json!({"name": self.name, "number": self.number.0, "nodes": nodes.len(), "acting": count(|node| node.acts),
+        json!({"name": self.name, "number": self.number.0, "nodes": nodes.len(), "acting": acting(&nodes).count(),
+            "epoch": latest_epoch(&nodes),
             "standby": count(|node| node.is_standby), "failing": count(|node| node.problem.is_some()),
             "standby_behind_ms": nodes.iter().filter_map(|node| node.behind_ms).min(),
             "packet_loss_percent": loss.reduce(f64::max),
@@ -284,5 +315,33 @@ mod tests {
         region.update(1, standby(Some(7)));
         region.update(0, standby(Some(9)));
         assert_eq!(region.standby(), Some(0));
+    }
+
+    #[test]
+    fn a_replaced_owner_gets_no_requests() {
+        let region = region();
+        let owner = |epoch| Node { acts: true, epoch: Some(epoch), ..Node::default() };
+        region.update(0, owner(1));
+        region.update(1, owner(2));
+        assert_eq!([region.acting(), region.acting()], [Some(1), Some(1)]);
+        region.update(1, Node { is_silent: true, ..Node::default() });
+        assert_eq!(region.acting(), None);
+        region.update(0, owner(3));
+        assert_eq!(region.acting(), Some(0));
+    }
+
+    #[test]
+    fn stale_reads_go_to_a_standby_if_it_is_nearer() {
+        let region = region();
+        let at = |ms| Node { round_trip: Duration::from_millis(ms), ..Node::default() };
+        let standby = |ms, position| Node { is_standby: true, position, ..at(ms) };
+        region.update(1, standby(90, Some(7)));
+        assert_eq!(region.nearer_standbys(), [1], "there is no owner");
+        region.update(0, Node { acts: true, ..at(80) });
+        assert!(region.nearer_standbys().is_empty());
+        region.update(1, standby(1, Some(7)));
+        assert_eq!(region.nearer_standbys(), [1]);
+        region.update(1, standby(1, None));
+        assert!(region.nearer_standbys().is_empty(), "its history has diverged");
     }
 }

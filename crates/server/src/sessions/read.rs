@@ -75,8 +75,10 @@ impl Sessions {
         };
         let (steps, steps_truncated) = steps(&view, id, &definition, &self.specs, &running);
         let input = values.input().unwrap_or_else(unavailable);
+        let as_of = stale.then(|| view.shard().now);
         view.check()?;
-        Ok(Session { summary: Summary::new(id, row), input, output, output_url, steps, steps_truncated })
+        let summary = Summary::new(id, row);
+        Ok(Session { summary, input, output, output_url, steps, steps_truncated, as_of })
     }
 
     /// The tenant's sessions, newest first. What the list says of a session may be news to other regions: one session

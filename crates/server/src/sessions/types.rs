@@ -107,6 +107,9 @@ pub(crate) struct Session {
     pub(crate) steps: Vec<Step>,
     /// Whether the session has more steps than are listed.
     pub(crate) steps_truncated: bool,
+    /// For stale reads: the time of the shard's last entry on this node.
+    #[serde(serialize_with = "optional_text", skip_serializing_if = "Option::is_none")]
+    pub(crate) as_of: Option<Timestamp>,
 }
 
 /// A step of a session.
