@@ -263,6 +263,7 @@ export async function sessions({ query, signal }) {
       h('button', {}, 'Search')),
     h('form', { onsubmit: open }, h('label', { for: 'session-id' }, 'Id', id), h('button', {}, 'Open')),
     sessionTable(page.sessions),
+    h('p', { class: 'bad' }, page.geo_pending ? `Not shown until another region has their state: ${page.geo_pending.join(', ')}` : null),
     h('p', { class: 'row' },
       cursor ? h('a', { href: `#/sessions?${at([])}` }, 'Newest') : null,
       page.next_cursor ? h('a', { href: `#/sessions?${at([['cursor', page.next_cursor]])}` }, 'Older') : null),

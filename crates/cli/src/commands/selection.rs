@@ -103,6 +103,9 @@ pub(super) async fn matching(
         if let Some(region) = page.pointer("/missing_regions/0") {
             bail!("region {} does not answer: select another one with --region", text(region));
         }
+        if let Some(id) = page.pointer("/geo_pending/0") {
+            bail!("no other region has the latest state of {}: see `orchestra standby status`", text(id));
+        }
         let sessions = page["sessions"].as_array().map(Vec::as_slice).unwrap_or_default().iter();
         // Not by the server: a session whose status changes meanwhile could be in none of several lists.
         let selected = sessions.filter(|session| {

@@ -228,6 +228,9 @@ async fn list(wanted: &[(&str, String)], remote: &Remote) -> anyhow::Result<()> 
     for region in page["missing_regions"].as_array().into_iter().flatten() {
         line(format!("region {} does not answer: its sessions are missing", text(region)));
     }
+    for id in page["geo_pending"].as_array().into_iter().flatten() {
+        line(format!("{} is not shown: no other region has its latest state", text(id)));
+    }
     if !page["next_cursor"].is_null() {
         line(format!(
             "there are more: raise --limit, or use the API with cursor={}",

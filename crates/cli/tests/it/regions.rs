@@ -3,7 +3,12 @@
 use std::{net::SocketAddr, path::Path};
 
 use chaos::api::Api;
+use futures_util::future::join_all;
+use proto::peer::{
+    ConsentRequest, Empty, consent_request::Claim, witness_service_client::WitnessServiceClient,
+};
 use reqwest::StatusCode;
+use sdk::worker;
 use serde_json::{Value, json};
 use testkit::{Cluster, wait_until};
 
@@ -18,6 +23,17 @@ async fn start(directory: &Path, witness: &str, all: &[SocketAddr; 3], number: u
     let config = format!("{}clusters = 3\n{witness}[node]\n{role}\n", partner(&others));
     let (hosts, directory) = (Known(vec![all[number]]), directory.join(number.to_string()));
     Cluster::start_on(Box::new(hosts), &directory, 1, &config).await.unwrap()
+}
+
+/// Starts a witness and three clusters, of which the first is the owner. Applies a workflow with durability `geo`.
+async fn start_all(directory: &Path, workflow: &str) -> (Cluster, Vec<Cluster>) {
+    let all: [SocketAddr; 3] = addresses(3).try_into().unwrap();
+    let (witness, line) = start_witness(directory, 1).await;
+    let mut clusters = vec![start(directory, &line, &all, 0).await];
+    Api::new(&clusters[0].url(0)).unwrap().apply(&format!("durability: geo\n{workflow}")).await.unwrap();
+    clusters.push(start(directory, &line, &all, 1).await);
+    clusters.push(start(directory, &line, &all, 2).await);
+    (witness, clusters)
 }
 
 /// Starts a session. Returns its id, or the code of the error.
@@ -49,13 +65,7 @@ async fn until_owned(clusters: &[Cluster]) -> usize {
 #[tokio::test(flavor = "multi_thread")]
 async fn no_acknowledged_session_is_lost_with_any_of_three_clusters() {
     let temp = tempfile::tempdir().unwrap();
-    let all: [SocketAddr; 3] = addresses(3).try_into().unwrap();
-    let (_witness, witness) = start_witness(temp.path(), 1).await;
-    let mut clusters = vec![start(temp.path(), &witness, &all, 0).await];
-    let workflow = format!("durability: geo\n{WORK}");
-    Api::new(&clusters[0].url(0)).unwrap().apply(&workflow).await.unwrap();
-    clusters.push(start(temp.path(), &witness, &all, 1).await);
-    clusters.push(start(temp.path(), &witness, &all, 2).await);
+    let (_witness, mut clusters) = start_all(temp.path(), WORK).await;
     let mut sessions = Vec::new();
     for n in 0..15 {
         sessions.push(start_session(&clusters[0], n).await.unwrap());
@@ -75,17 +85,72 @@ async fn no_acknowledged_session_is_lost_with_any_of_three_clusters() {
     clusters[second].kill(0).unwrap();
     let third = until_owned(&clusters).await;
     check_sessions(&clusters[third], &sessions).await;
+}
 
-    // Alone, a cluster does not claim that a session would survive it.
-    let last = 3 - second - third;
-    clusters[last].kill(0).unwrap();
-    assert_eq!(
-        start_session(&clusters[third], 30).await,
-        Err((StatusCode::SERVICE_UNAVAILABLE, json!("geo_pending")))
-    );
-    clusters[last].spawn(0).unwrap();
-    let started = wait_until("the session to be safe", TIMEOUT, async || {
-        start_session(&clusters[third], 30).await.ok()
+#[tokio::test(flavor = "multi_thread")]
+async fn nobody_sees_a_change_before_another_region_has_it() {
+    let temp = tempfile::tempdir().unwrap();
+    let workflow = "name: w\nsteps: [{id: gate, wait: {signal: go}}, {id: pay, task: {queue: q}}]\n";
+    let (_witness, mut clusters) = start_all(temp.path(), workflow).await;
+    let (sender, mut tasks) = tokio::sync::mpsc::unbounded_channel();
+    let (endpoints, queues) = (vec![clusters[0].grpc_url(0)], vec!["q".to_owned()]);
+    let options = worker::Options { endpoints, name: "w".into(), queues, capacity: 1, ca: None, token: None };
+    let handler = move |task: worker::Task| std::future::ready(Ok(json!(sender.send(task.session).is_ok())));
+    tokio::spawn(worker::run(options, handler, std::future::pending()));
+    let id = start_session(&clusters[0], 0).await.unwrap();
+    clusters[1].kill(0).unwrap();
+    clusters[2].kill(0).unwrap();
+
+    let (http, api) = (reqwest::Client::new(), Api::new(&clusters[0].url(0)).unwrap());
+    let url = |path: &str| api.url(&format!("/v1/sessions/{id}{path}"));
+    let is_held_back = async |request: reqwest::RequestBuilder| {
+        let response: Value = request.send().await.unwrap().json().await.unwrap();
+        assert_eq!(response["code"], "geo_pending", "{response}");
+    };
+    let reads = async {
+        let applied = wait_until("the owner to apply the signal", TIMEOUT, async || {
+            let session = api.get(&format!("/v1/sessions/{id}?consistency=stale")).await.ok()?;
+            (session["steps"][1]["id"] == "pay").then_some(())
+        });
+        applied.await.unwrap();
+        for path in ["/v1/sessions", "/v1/sessions?status=waiting"] {
+            let listed = api.get(path).await.unwrap();
+            assert_eq!(listed["sessions"], json!([]));
+            assert!(listed["geo_pending"].as_array().unwrap().contains(&json!(id)), "{listed}");
+        }
+        join_all(["", "/events", "/describe", "/audit"].map(|path| is_held_back(http.get(url(path))))).await;
+    };
+    let signal = is_held_back(http.post(url("/signal")).json(&json!({"name": "go"})));
+    let (started, (), ()) = tokio::join!(start_session(&clusters[0], 1), signal, reads);
+    assert_eq!(started, Err((StatusCode::SERVICE_UNAVAILABLE, json!("geo_pending"))));
+    assert!(tasks.is_empty(), "a worker has got the task");
+
+    clusters[2].spawn(0).unwrap();
+    assert_eq!(tokio::time::timeout(TIMEOUT, tasks.recv()).await.unwrap(), Some(id));
+    let listed = wait_until("both sessions to be listed", TIMEOUT, async || {
+        (api.get("/v1/sessions").await.ok()?["sessions"].as_array()?.len() == 2).then_some(())
     });
-    started.await.unwrap();
+    listed.await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_witness_without_a_quorum_does_not_consent() {
+    let temp = tempfile::tempdir().unwrap();
+    let (mut witness, _) = start_witness(temp.path(), 3).await;
+    let consent = async |url: String| {
+        let claim = Some(Claim::Own(Empty {}));
+        let request = ConsentRequest { cluster: vec![7; 16].into(), epoch: 1, of: "eu".into(), claim };
+        let mut client = WitnessServiceClient::connect(url).await.ok()?;
+        client.consent(request).await.ok()?.into_inner().epoch
+    };
+    let leader = wait_until("the witness to consent", TIMEOUT, async || {
+        let leader = witness.leader(0).await?;
+        consent(witness.grpc_url(leader)).await.map(|_| leader)
+    });
+    let leader = leader.await.unwrap();
+    // For all that the leader knows, they have elected another one.
+    for follower in (0..3).filter(|node| *node != leader) {
+        witness.kill(follower).unwrap();
+    }
+    assert_eq!(consent(witness.grpc_url(leader)).await, None);
 }

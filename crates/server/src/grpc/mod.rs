@@ -310,6 +310,7 @@ impl SessionService for Service {
         Ok(Response::new(api::ListSessionsResponse {
             sessions: sessions.collect::<Result<_, ApiError>>()?,
             next_cursor: page.next_cursor.unwrap_or_default(),
+            geo_pending: page.geo_pending,
         }))
     }
 

@@ -29,9 +29,15 @@ pub(super) fn merge(pages: Vec<Value>, limit: usize) -> Option<Value> {
         let until = page["next_cursor"].as_str().map(parse_cursor).transpose().ok()?;
         Some(Scan { found: found?, until })
     };
+    let pending = pages.iter().filter_map(|page| page["geo_pending"].as_array());
+    let pending: Vec<Value> = pending.flatten().cloned().collect();
     let scans: Option<Vec<_>> = pages.into_iter().map(scan).collect();
     let (sessions, next) = page(scans?, limit);
-    Some(json!({"sessions": sessions, "next_cursor": next.map(cursor_of)}))
+    let mut merged = json!({"sessions": sessions, "next_cursor": next.map(cursor_of)});
+    if !pending.is_empty() {
+        merged["geo_pending"] = pending.into();
+    }
+    Some(merged)
 }
 
 /// The place of a session in the list.
@@ -85,5 +91,11 @@ mod tests {
             ["/v1/sessions", "/v1/sessions?label=a&limit=7", "/v1/sessions?limit=1000"].map(limit),
             [50, 7, 500]
         );
+    }
+
+    #[test]
+    fn pending_sessions_of_all_regions_are_named() {
+        let pages = ["a", "b"].map(|id| json!({"sessions": [], "geo_pending": [id]}));
+        assert_eq!(merge(pages.to_vec(), 3).unwrap()["geo_pending"], json!(["a", "b"]));
     }
 }

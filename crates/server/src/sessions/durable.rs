@@ -1,20 +1,23 @@
 //! Sessions that survive the loss of their cluster. Nobody learns anything about them, and nothing follows from their
 //! state outside, before another cluster has it.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use consensus::Group;
+use futures_util::future::join_all;
 use ids::{Seq, SessionId, Timestamp};
 use machine::{Definition, Durability, History, Read as _};
 
 use super::{
-    Result, Sessions,
-    types::{Audit, Description, EventPage, Session},
+    Filter, Result, Sessions,
+    types::{Audit, Description, EventPage, Session, SessionPage},
 };
 use crate::error::{self, ApiError};
 
 /// How long a request waits for another cluster.
 const COPY_TIMEOUT: Duration = Duration::from_secs(15);
+/// The same for a list: one session that waits must not hold up all others.
+const LIST_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Sessions {
     /// Refuses to start a session that could not go on once a cluster is lost.
@@ -34,6 +37,31 @@ impl Sessions {
             self.until_durable(id).await?;
         }
         Ok(session)
+    }
+
+    /// The tenant's sessions, newest first. Lists only the ids of those that still wait for another cluster.
+    pub(crate) async fn list(
+        &self,
+        tenant: &str,
+        page: (usize, Option<&str>),
+        filter: &Filter,
+        stale: bool,
+    ) -> Result<SessionPage> {
+        let (mut page, geo) = self.read_list(tenant, page, filter, stale).await?;
+        if stale {
+            return Ok(page);
+        }
+        let pending = join_all(geo.into_iter().map(|(id, changed)| self.still_pending(id, changed))).await;
+        let pending: BTreeSet<SessionId> = pending.into_iter().flatten().collect();
+        page.sessions.retain(|session| !pending.contains(&session.id));
+        page.geo_pending = pending.iter().map(SessionId::to_string).collect();
+        Ok(page)
+    }
+
+    /// Returns the id of a session unless another cluster confirms its last change in time for a list.
+    async fn still_pending(&self, id: SessionId, changed: Timestamp) -> Option<SessionId> {
+        let copied = tokio::time::timeout(LIST_TIMEOUT, self.group_of(id).ok()?.until_copied(changed)).await;
+        (copied != Ok(true)).then_some(id)
     }
 
     /// Events from a sequence number on.

@@ -47,12 +47,15 @@ impl Filter {
         self.status.is_none() && self.workflow.is_none() && self.label.is_none() && self.changed.is_none()
     }
 
-    pub(super) fn matches(&self, id: SessionId, row: &SessionRow) -> bool {
+    pub(super) fn matches_status(&self, row: &SessionRow) -> bool {
+        self.status.is_none_or(|status| row.status == status)
+    }
+
+    pub(super) fn matches_all_but_status(&self, id: SessionId, row: &SessionRow) -> bool {
         let has_changed = |changed: &BTreeMap<ShardId, Timestamp>| {
             changed.get(&id.shard()).is_some_and(|since| row.updated_at >= *since)
         };
-        self.status.is_none_or(|status| row.status == status)
-            && self.workflow.as_ref().is_none_or(|workflow| row.workflow == *workflow)
+        self.workflow.as_ref().is_none_or(|workflow| row.workflow == *workflow)
             && self.label.as_ref().is_none_or(|label| row.labels.contains(label))
             && self.changed.as_ref().is_none_or(has_changed)
     }

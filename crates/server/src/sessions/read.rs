@@ -3,8 +3,8 @@
 use engine::{Running, values::Values};
 use ids::{Digest, Seq, SessionId, StepId, Timestamp};
 use machine::{
-    Definition, EventData, Key, OutputRef, Read, Report, Row, SessionStatus, StepDetail, StepRow, StepStatus,
-    limits,
+    Definition, Durability, EventData, Key, OutputRef, Read, Report, Row, SessionStatus, StepDetail, StepRow,
+    StepStatus, limits,
 };
 use serde_json::{Value, json};
 use workflow::SpecCache;
@@ -81,20 +81,20 @@ impl Sessions {
         Ok(Session { summary, input, output, output_url, steps, steps_truncated, as_of })
     }
 
-    /// The tenant's sessions, newest first. What the list says of a session may be news to other regions: one session
-    /// that waits for them must not hide all others.
-    pub(crate) async fn list(
+    /// The tenant's sessions, newest first. Also returns the `geo` sessions on whose state the page depends, and when
+    /// each last changed. That includes those which are left out for their status.
+    pub(super) async fn read_list(
         &self,
         tenant: &str,
         (limit, cursor): (usize, Option<&str>),
         filter: &Filter,
         stale: bool,
-    ) -> Result<SessionPage> {
+    ) -> Result<(SessionPage, Vec<(SessionId, Timestamp)>)> {
         let limit = limit.clamp(1, SESSIONS_PAGE_MAX);
         let after = cursor.map(parse_cursor).transpose()?;
         // Without a filter, every row matches.
         let rows_max = if filter.is_empty() { limit + 2 } else { LIST_ROWS_MAX };
-        let mut scans = Vec::new();
+        let (mut scans, mut geo) = (Vec::new(), Vec::new());
         for group in self.node.groups().values() {
             if !stale {
                 self.read(group).await?;
@@ -114,8 +114,13 @@ impl Sessions {
                 if after.is_some() && (age, id) <= (from_age, from_id) {
                     continue;
                 }
-                let Some(row) = view.session(id) else { continue };
-                if filter.matches(id, &row) {
+                let Some(row) = view.session(id).filter(|row| filter.matches_all_but_status(id, row)) else {
+                    continue;
+                };
+                if row.durability == Durability::Geo {
+                    geo.push(((age, id), row.updated_at));
+                }
+                if filter.matches_status(&row) {
                     found.push(((age, id), Summary::new(id, row)));
                 }
                 if found.len() > limit {
@@ -126,7 +131,9 @@ impl Sessions {
             scans.push(Scan { found, until });
         }
         let (sessions, next) = page(scans, limit);
-        Ok(SessionPage { sessions, next_cursor: next.map(cursor_of) })
+        geo.retain(|(place, _)| next.is_none_or(|next| *place <= next));
+        let page = SessionPage { sessions, next_cursor: next.map(cursor_of), geo_pending: Vec::new() };
+        Ok((page, geo.into_iter().map(|((_, id), changed)| (id, changed)).collect()))
     }
 
     /// Events from a sequence number on, as this node has them.

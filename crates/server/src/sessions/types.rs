@@ -92,6 +92,9 @@ pub(crate) struct Failure {
 pub(crate) struct SessionPage {
     pub(crate) sessions: Vec<Summary>,
     pub(crate) next_cursor: Option<String>,
+    /// Ids of the sessions that are left out because no other region has their latest state.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) geo_pending: Vec<String>,
 }
 
 /// A session with its steps.
