@@ -66,6 +66,9 @@ sdk-test: setup ## Tests the SDKs for Python and TypeScript against real nodes, 
 	BINARY="$(abspath $(TARGET))/debug/orchestra" TOOLS="$(abspath $(TARGET))/python" crates/sdk/python/test.sh
 	BINARY="$(abspath $(TARGET))/debug/orchestra" TOOLS="$(abspath $(TARGET))/typescript" crates/sdk/typescript/test.sh
 
+sim: ## Simulates takeovers between regions in virtual time, with 10,000 seeds.
+	SEEDS=10000 cargo test --locked -p geo --test it -- --nocapture
+
 fuzz: setup ## Feeds random and damaged input to every decoder, for SECONDS=n each.
 	BOLERO_RANDOM_TEST_TIME_MS=$$(($(SECONDS) * 1000)) cargo test --locked --workspace fuzz
 
@@ -139,4 +142,4 @@ bench-memory: setup ## Compares agent memory with that of OrKa, which needs an e
 	$(RELEASE)
 	python=$$(deploy/dev/orka.sh "$(abspath $(TARGET))") && $(TARGET)/release/loadtest memory --orka "$$python" --redis "$(REDIS)" --directory $(TARGET)
 
-.PHONY: help setup build demo cluster regions test docs-test ui-test api-test sdk-test fuzz lint fix crash cluster-test soak chaos-suite region-suite majority dr-drill mutants vendor-chaos bench bench-previous load bench-peers bench-memory
+.PHONY: help setup build demo cluster regions test docs-test ui-test api-test sdk-test sim fuzz lint fix crash cluster-test soak chaos-suite region-suite majority dr-drill mutants vendor-chaos bench bench-previous load bench-peers bench-memory

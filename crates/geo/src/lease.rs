@@ -49,6 +49,18 @@ impl Lease {
         }
     }
 
+    /// Gives up the consent, including any that is still on its way.
+    pub fn void(&mut self) {
+        self.sent.clear();
+        self.until = Duration::ZERO;
+    }
+
+    /// Whether the consent was asked for after a time.
+    #[must_use]
+    pub fn is_newer_than(&self, time: Duration) -> bool {
+        self.until > time + self.terms.length.saturating_sub(self.terms.margin)
+    }
+
     /// Whether anybody consents.
     #[must_use]
     pub fn is_held(&self, now: Duration) -> bool {

@@ -8,6 +8,7 @@
 //!   epoch, so that nobody mistakes entries of the former owner for its own.
 //! - An entry that another cluster has applied survives the loss of the owner if there are three clusters: whoever
 //!   takes over first gets what one of the others has.
+//! - An owner whose clock has stood still gives up its lease before it counts another confirmation ([`PeerClock`]).
 //!
 //! Nothing here reads a clock, waits, or sends anything: callers pass in what has happened, and carry out the result.
 //!
@@ -18,7 +19,9 @@
 //! - **Not here:** connections, storage.
 
 mod lease;
+mod stall;
 mod witness;
 
 pub use lease::{Lease, Promise, Terms};
+pub use stall::PeerClock;
 pub use witness::{Claim, Witness};

@@ -13,7 +13,7 @@ pub(crate) const WORK: &str =
     "name: w\nsteps:\n  - {id: gate, wait: {signal: go}}\n  - {id: last, value: 'input.n + 1'}\n";
 
 /// How long the consent of a standby or a witness lasts.
-const CONSENT: Duration = Duration::from_secs(10);
+const CONSENT: Duration = Duration::from_secs(8);
 
 /// Nodes on loopback whose gRPC addresses are known before they start.
 pub(crate) struct Known(pub(crate) Vec<SocketAddr>);

@@ -1,15 +1,23 @@
 //! Two or three clusters with the same shard, and their witness: entries, confirmations, takeovers, cut links,
-//! restarts.
+//! restarts and paused machines, in virtual time. Messages are lost, delayed and reordered.
 
-use std::time::Duration;
+use std::{
+    collections::HashSet,
+    hash::{DefaultHasher, Hash as _, Hasher as _},
+    time::Duration,
+};
 
-use geo::{Claim, Lease, Terms, Witness};
+use geo::{Claim, Lease, PeerClock, Terms, Witness};
 use ids::{Epoch, Position};
 use machine::{Lineage, OwnershipRow};
 use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
 
-const TERMS: Terms = Terms { length: Duration::from_secs(10), margin: Duration::from_secs(1) };
+const TERMS: Terms = Terms { length: Duration::from_secs(8), margin: Duration::from_secs(1) };
 const STEP: Duration = Duration::from_millis(250);
+/// Steps with faults per seed.
+const STEPS: u64 = 2_000;
+/// Steps after the last fault within which the clusters must recover: a minute.
+const RECOVERY_STEPS: u64 = 240;
 
 /// An entry of the shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,6 +40,12 @@ struct Cluster {
     confirmed: Vec<Lineage>,
     /// When it last heard from the owner.
     heard: Duration,
+    /// Until when its machine is paused, and the time that its clock has lost in all pauses.
+    paused_until: Duration,
+    lost: Duration,
+    /// The clocks of the others, and when it last asked for them.
+    clocks: Vec<PeerClock>,
+    compared: Vec<Duration>,
 }
 
 impl Cluster {
@@ -51,8 +65,8 @@ impl Cluster {
 enum Message {
     /// Consent to a cluster's probe.
     Granted { to: usize, epoch: u64, probe: u64 },
-    /// Where a copy ended.
-    Progress { to: usize, from: usize, copy: Lineage },
+    /// Where a copy ended, and the time of its cluster.
+    Progress { to: usize, from: usize, copy: Lineage, clock: Duration },
 }
 
 /// A rule that is broken.
@@ -68,6 +82,18 @@ enum Mutant {
     IgnoreEpoch,
     /// An owner acts in an epoch for which it has no consent.
     AnyEpoch,
+    /// An owner acknowledges without any confirmation.
+    AcknowledgeWithoutCopy,
+    /// A standby confirms entries that it has heard of, before it has them.
+    ConfirmAtReceipt,
+    /// A standby appends entries to a history that differs from the owner's.
+    NoChain,
+    /// A lease counts from the arrival of the consent.
+    CountFromArrival,
+    /// A deposed leader of the witness goes on consenting.
+    StaleLeaderGrants,
+    /// An owner keeps its lease although its clock has stood still.
+    IgnoreStall,
 }
 
 struct World {
@@ -76,11 +102,14 @@ struct World {
     witness: Witness,
     ownership: Option<OwnershipRow>,
     messages: Vec<(Duration, Message)>,
-    /// Whether each cluster reaches the next one, and whether it reaches the witness.
-    links: Vec<[bool; 2]>,
-    /// Every entry that was acknowledged although it must not be lost, and how many entries came before it.
+    /// Links that drop everything: from, to. The witness has the number after the last cluster.
+    cuts: [[bool; 4]; 4],
+    /// The last acknowledged entry of each epoch, and how many entries came before it.
     acknowledged: Vec<(usize, Entry)>,
     takeovers: u64,
+    /// The higher, the fewer faults. It differs between seeds: some bugs need many at once, others need time.
+    calm: usize,
+    is_healed: bool,
     random: StdRng,
     mutant: Option<Mutant>,
 }
@@ -98,6 +127,10 @@ impl World {
             taken: None,
             confirmed: vec![Lineage::default(); count],
             heard: now,
+            paused_until: Duration::ZERO,
+            lost: Duration::ZERO,
+            clocks: vec![PeerClock::new(now, now); count],
+            compared: vec![now; count],
         };
         Self {
             now,
@@ -105,25 +138,40 @@ impl World {
             witness: Witness::new(now, TERMS),
             ownership: None,
             messages: Vec::new(),
-            links: vec![[true; 2]; count],
+            cuts: Default::default(),
             acknowledged: Vec::new(),
             takeovers: 0,
+            calm: 250 << (seed % 4),
+            is_healed: false,
             random: StdRng::seed_from_u64(seed),
             mutant,
         }
     }
 
+    fn clock(&self, this: usize) -> Duration {
+        self.now - self.clusters[this].lost
+    }
+
+    fn is_paused(&self, this: usize) -> bool {
+        self.now < self.clusters[this].paused_until
+    }
+
+    fn reaches(&self, from: usize, to: usize) -> bool {
+        !self.cuts[from][to]
+    }
+
+    /// The clusters that answer the requests of one.
     fn others(&self, this: usize) -> Vec<usize> {
-        let count = self.clusters.len();
-        let reached = |other: &usize| self.links[if (this + 1) % count == *other { this } else { *other }][0];
-        (0..count).filter(|other| *other != this).filter(reached).collect()
+        let answers =
+            |other: usize| self.reaches(this, other) && self.reaches(other, this) && !self.is_paused(other);
+        (0..self.clusters.len()).filter(|other| *other != this && answers(*other)).collect()
     }
 
     fn acts(&self, this: usize) -> bool {
         let Cluster { lease: (epoch, lease), .. } = &self.clusters[this];
         let last = self.clusters[this].last();
         let is_of_epoch = *epoch == last.epoch || self.mutant == Some(Mutant::AnyEpoch);
-        last.owner == this && is_of_epoch && lease.is_held(self.now)
+        last.owner == this && is_of_epoch && lease.is_held(self.clock(this)) && !self.is_paused(this)
     }
 
     fn send(&mut self, message: Message) {
@@ -137,34 +185,50 @@ impl World {
     /// Makes a claim, and returns the epoch to which the witness consents.
     fn claim(&mut self, this: usize, claim: Claim) -> Option<u64> {
         let epoch = Epoch(self.clusters[this].last().epoch);
-        let known = self.ownership.filter(|_| self.links[this][1])?;
+        let witness = self.clusters.len();
+        if !self.reaches(this, witness) {
+            return (self.mutant == Some(Mutant::StaleLeaderGrants) && claim == Claim::Own)
+                .then_some(epoch.0);
+        }
+        let known = self.ownership?;
         let decided = self.witness.decide(self.now, Some(known), (id(this), epoch), claim)?;
         self.ownership = Some(decided);
-        Some(decided.epoch.0)
+        self.reaches(witness, this).then_some(decided.epoch.0)
     }
 
     /// The owner asks for consent; a standby follows whoever has most, and takes over if it can.
     fn ask(&mut self, this: usize) {
         self.follow(this);
+        let now = self.clock(this);
+        for other in self.others(this) {
+            let reading = self.clock(other);
+            self.check_clock(this, other, reading);
+            self.clusters[this].clocks[other].refine(now, reading);
+            self.clusters[this].compared[other] = self.now;
+        }
         if self.clusters[this].last().owner == this {
-            let probe = self.clusters[this].lease.1.probe(self.now);
+            let probe = self.clusters[this].lease.1.probe(now);
             if let Some(epoch) = self.claim(this, Claim::Own) {
                 self.send(Message::Granted { to: this, epoch, probe });
                 return;
             }
         }
-        let is_held = self.clusters[this].lease.1.is_held(self.now);
+        let is_held = self.clusters[this].lease.1.is_held(now);
         if self.clusters[this].taken.filter(|_| is_held).is_none() {
             let heard = if self.clusters.len() > 2 { self.now } else { self.clusters[this].heard };
-            let probe = self.clusters[this].lease.1.probe(self.now);
+            let probe = self.clusters[this].lease.1.probe(now);
             let taken = self.claim(this, Claim::TakeOver { silent: self.now - heard });
             self.clusters[this].taken = taken;
-            if taken.is_none() || self.random.random_bool(0.1) {
-                return;
-            }
+            let Some(epoch) = taken.filter(|_| self.random.random_bool(0.9)) else { return };
+            self.clusters[this].lease.0 = epoch;
             self.clusters[this].lease.1.granted(probe);
         }
         let Some(epoch) = self.clusters[this].taken else { return };
+        if !self.is_healed && self.random.random_bool(0.3) {
+            // It fails to begin the epoch.
+            self.clusters[this].taken = None;
+            return;
+        }
         let here = self.clusters[this].lineage();
         let has_everything =
             self.others(this).iter().any(|other| here.covers(&self.clusters[*other].lineage()));
@@ -172,6 +236,19 @@ impl World {
             self.takeovers += 1;
             self.begin(this, (epoch, this));
             self.clusters[this].taken = None;
+            // The worst moment for a cut: the others reach each other, and do not hear of the new owner.
+            if self.random.random_bool(0.3) {
+                let count = self.clusters.len();
+                (0..count).for_each(|from| self.cuts[from][..count].fill(from == this));
+                self.cuts[this][count] = self.random.random();
+            }
+        }
+    }
+
+    fn check_clock(&mut self, this: usize, other: usize, reading: Duration) {
+        let (now, cluster) = (self.clock(this), &mut self.clusters[this]);
+        if cluster.clocks[other].stall(now, reading).is_some() && self.mutant != Some(Mutant::IgnoreStall) {
+            cluster.lease.1.void();
         }
     }
 
@@ -190,7 +267,8 @@ impl World {
         let Some(source) = self.others(this).into_iter().max_by_key(rank) else { return };
         let (there, here) = (&self.clusters[source], &self.clusters[this]);
         let is_owner = there.last().owner == source;
-        if there.log.len() > here.log.len() && there.log.starts_with(&here.log) {
+        let continues = there.log.starts_with(&here.log) || self.mutant == Some(Mutant::NoChain);
+        if there.log.len() > here.log.len() && continues {
             let more = &there.log[here.log.len()..];
             let more = more[..self.random.random_range(1..=more.len())].to_vec();
             self.clusters[this].log.extend(more);
@@ -208,12 +286,19 @@ impl World {
         let arrived: Vec<_> = self.messages.extract_if(.., |(at, _)| *at <= now).collect();
         for (_, message) in arrived {
             match message {
-                Message::Granted { to, epoch, probe } => {
-                    let lease = &mut self.clusters[to].lease;
+                Message::Granted { to, .. } | Message::Progress { to, .. } if self.is_paused(to) => {
+                    self.messages.push((self.clusters[to].paused_until, message));
+                }
+                Message::Granted { to, epoch, mut probe } => {
+                    let (now, lease) = (self.clock(to), &mut self.clusters[to].lease);
+                    if self.mutant == Some(Mutant::CountFromArrival) {
+                        probe = lease.1.probe(now);
+                    }
                     lease.0 = lease.0.max(epoch);
                     lease.1.granted(probe);
                 }
-                Message::Progress { to, from, copy } => {
+                Message::Progress { to, from, copy, clock } => {
+                    self.check_clock(to, from, clock);
                     let known = &mut self.clusters[to].confirmed[from];
                     if (copy.epoch, copy.position) > (known.epoch, known.position) {
                         *known = copy;
@@ -229,21 +314,30 @@ impl World {
         let here = cluster.lineage();
         let is_held = cluster.confirmed.iter().any(|copy| match self.mutant {
             Some(Mutant::IgnoreEpoch) => copy.position >= here.position,
+            Some(Mutant::AcknowledgeWithoutCopy) => true,
             _ => here.is_held_by(copy),
         });
         let may_act =
             self.acts(this) || self.mutant == Some(Mutant::AcknowledgeLate) && cluster.last().owner == this;
         // The first entry of an epoch acknowledges nothing.
         if is_held && may_act && here.position > here.begin && self.clusters.len() > 2 {
+            // It stands for the earlier entries of its epoch.
+            self.acknowledged.retain(|(_, entry)| entry.epoch != cluster.last().epoch);
             self.acknowledged.push((cluster.log.len() - 1, cluster.last()));
         }
     }
 
     fn step(&mut self) {
+        for cluster in self.clusters.iter_mut().filter(|cluster| cluster.paused_until > self.now) {
+            cluster.lost += STEP;
+        }
         self.now += STEP;
         self.deliver();
         let count = self.clusters.len();
         for this in 0..count {
+            if self.is_paused(this) {
+                continue;
+            }
             if self.acts(this) && self.random.random_bool(0.3) {
                 let next = Entry { value: self.random.random(), ..self.clusters[this].last() };
                 self.clusters[this].log.push(next);
@@ -252,24 +346,40 @@ impl World {
             if self.random.random_bool(0.3) {
                 self.ask(this);
             }
-            for to in self.others(this) {
-                if self.random.random_bool(0.5) {
-                    let copy = self.clusters[this].lineage();
-                    self.send(Message::Progress { to, from: this, copy });
+            for to in (0..count).filter(|to| *to != this) {
+                if self.reaches(this, to) && self.random.random_bool(0.5) {
+                    let of = if self.mutant == Some(Mutant::ConfirmAtReceipt) { to } else { this };
+                    let (copy, clock) = (self.clusters[of].lineage(), self.clock(this));
+                    self.send(Message::Progress { to, from: this, copy, clock });
                 }
             }
         }
-        let event = self.random.random_range(0..2_000);
+    }
+
+    /// Injects a fault, now and then.
+    fn disturb(&mut self) {
+        let count = self.clusters.len();
+        let event = self.random.random_range(0..self.calm);
         let this = event % count;
         match event {
-            0..40 => self.links[this][event / count % 2] ^= true,
+            0..40 => {
+                let other = (this + self.random.random_range(1..=count)) % (count + 1);
+                let is_cut = self.random.random_bool(0.5);
+                for (from, to) in [(this, other), (other, this)] {
+                    self.cuts[from][to] = is_cut && self.random.random_bool(0.8);
+                }
+            }
             // Another node leads the witness, and does not know what its predecessor has promised.
             40..46 => {
                 let is_free = self.mutant == Some(Mutant::ForgetPromise);
                 self.witness = Witness::new(if is_free { Duration::ZERO } else { self.now }, TERMS);
             }
-            // Another node leads the cluster.
-            46..52 => (self.clusters[this].lease, self.clusters[this].taken) = ((0, Lease::new(TERMS)), None),
+            // Another node leads the cluster. Responses to its predecessor do not reach it.
+            46..52 => {
+                let cluster = &mut self.clusters[this];
+                cluster.lease.1.void();
+                (cluster.lease.0, cluster.taken) = (0, None);
+            }
             // A planned hand-over, as the last entry of the owner.
             52..70 if self.acts(this) => {
                 let to = (this + 1) % count;
@@ -277,12 +387,43 @@ impl World {
                     self.begin(this, (epoch, to));
                 }
             }
+            // One machine at a time: clocks that stand still together cannot expose each other.
+            70..76 if self.are_clocks_compared() => {
+                self.clusters[this].paused_until = self.now + STEP * self.random.random_range(1..120);
+            }
             _ => {}
         }
     }
 
+    /// Whether no machine is paused, and all have compared their clocks since the last pause.
+    fn are_clocks_compared(&self) -> bool {
+        let resumed = self.clusters.iter().map(|cluster| cluster.paused_until).max().unwrap();
+        let is_compared = |(this, cluster): (usize, &Cluster)| {
+            cluster.compared.iter().enumerate().all(|(other, at)| other == this || *at > resumed)
+        };
+        self.clusters.iter().enumerate().all(is_compared)
+    }
+
+    /// Whether a cluster acts, and all others follow it.
+    fn is_whole(&self) -> bool {
+        let mut acting = (0..self.clusters.len()).filter(|this| self.acts(*this));
+        acting.any(|owner| self.clusters.iter().all(|cluster| cluster.log == self.clusters[owner].log))
+    }
+
+    /// A hash of the state, without times, messages and the values of entries.
+    fn state(&self) -> u64 {
+        let mut hasher = DefaultHasher::new();
+        for (this, cluster) in self.clusters.iter().enumerate() {
+            (cluster.lineage(), cluster.taken, &cluster.confirmed, self.acts(this)).hash(&mut hasher);
+        }
+        hasher.finish()
+    }
+
     fn check(&self) -> Result<(), String> {
-        let acting: Vec<usize> = (0..self.clusters.len()).filter(|this| self.acts(*this)).collect();
+        // After a pause, a replaced owner may act for the rest of its lease. What it acknowledges must still survive.
+        let is_bound = |this: &usize| self.now >= self.clusters[*this].paused_until + TERMS.length;
+        let acting: Vec<usize> =
+            (0..self.clusters.len()).filter(|this| self.acts(*this)).filter(is_bound).collect();
         if acting.len() > 1 {
             return Err(format!("{acting:?} act at the same time"));
         }
@@ -298,38 +439,80 @@ impl World {
     }
 }
 
-/// Returns the number of takeovers, of acknowledged entries, and of steps in which somebody acted.
-fn run(seeds: u64, count: usize, mutant: Option<Mutant>) -> Result<[u64; 3], String> {
-    let mut counts = [0; 3];
+/// What the walks have covered.
+#[derive(Default)]
+struct Coverage {
+    states: HashSet<u64>,
+    takeovers: u64,
+    acknowledged: u64,
+    /// Steps in which a cluster acted.
+    acting: u64,
+}
+
+fn run(seeds: u64, count: usize, mutant: Option<Mutant>) -> Result<Coverage, String> {
+    let mut covered = Coverage::default();
     for seed in 0..seeds {
         let mut world = World::new(seed, count, mutant);
         let first = (id(0), Epoch(1));
         world.ownership = world.witness.decide(world.now, None, first, Claim::Own);
-        for step in 0..2_000 {
+        let (mut states, mut has_recovered) = (Vec::new(), false);
+        for step in 0..STEPS + RECOVERY_STEPS {
             world.step();
+            if step < STEPS {
+                world.disturb();
+            } else {
+                (world.cuts, world.is_healed) = (Default::default(), true);
+                has_recovered |= world.is_whole();
+            }
             world.check().map_err(|error| format!("seed {seed}, step {step}: {error}"))?;
-            counts[2] += u64::from((0..count).any(|this| world.acts(this)));
+            states.extend(mutant.is_none().then(|| world.state()));
+            covered.acting += u64::from((0..count).any(|this| world.acts(this)));
         }
-        counts[0] += world.takeovers;
-        counts[1] += world.acknowledged.len() as u64;
+        if !has_recovered && mutant.is_none() {
+            return Err(format!(
+                "seed {seed}: not whole a minute after the last fault: {:?}",
+                world.ownership
+            ));
+        }
+        states.dedup();
+        covered.states.extend(states);
+        covered.takeovers += world.takeovers;
+        covered.acknowledged += world.acknowledged.len() as u64;
     }
-    Ok(counts)
+    Ok(covered)
 }
 
 #[test]
 fn one_of_the_clusters_acts_and_has_everything_that_must_not_be_lost() {
-    for (count, acknowledged_min) in [(2, 0), (3, 10_000)] {
-        let [takeovers, acknowledged, acting] = run(300, count, None).unwrap();
-        println!("{count} clusters: {takeovers} takeovers; somebody acted {} % of the time", acting / 6_000);
-        assert!(takeovers > 300 && acknowledged >= acknowledged_min, "{takeovers} {acknowledged}");
-        assert!(acting > 300 * 2_000 / 2, "{acting}");
+    let seeds = std::env::var("SEEDS").map_or(2_500, |seeds| seeds.parse().unwrap());
+    let steps = seeds * (STEPS + RECOVERY_STEPS);
+    for (count, acknowledged_min) in [(2, 0), (3, 2 * seeds)] {
+        let Coverage { states, takeovers, acknowledged, acting } = run(seeds, count, None).unwrap();
+        println!(
+            "{count} clusters: {seeds} seeds, {steps} steps, {} states, {takeovers} takeovers",
+            states.len()
+        );
+        assert!(takeovers > seeds && acknowledged >= acknowledged_min, "{takeovers} {acknowledged}");
+        assert!(acting > steps / 3, "a cluster acted in only {acting} steps");
     }
 }
 
 #[test]
 fn every_broken_rule_is_noticed() {
-    use Mutant::{AcknowledgeLate, AnyEpoch, ForgetPromise, IgnoreEpoch, SkipCatchUp};
-    for mutant in [SkipCatchUp, ForgetPromise, AcknowledgeLate, IgnoreEpoch, AnyEpoch] {
-        assert!(run(3_000, 3, Some(mutant)).is_err(), "{mutant:?}");
+    for mutant in [
+        Mutant::SkipCatchUp,
+        Mutant::ForgetPromise,
+        Mutant::AcknowledgeLate,
+        Mutant::IgnoreEpoch,
+        Mutant::AnyEpoch,
+        Mutant::AcknowledgeWithoutCopy,
+        Mutant::ConfirmAtReceipt,
+        Mutant::NoChain,
+        Mutant::CountFromArrival,
+        Mutant::StaleLeaderGrants,
+        Mutant::IgnoreStall,
+    ] {
+        let Err(violation) = run(2_500, 3, Some(mutant)) else { panic!("{mutant:?} is not caught") };
+        println!("{mutant:?}: {violation}");
     }
 }

@@ -9,7 +9,7 @@ use proto::peer::ProgressRequest;
 use tokio::sync::watch;
 use tonic::Status;
 
-use super::{Client, Partner, lineage};
+use super::{Partner, lineage};
 
 /// How long the standbys go on to tell after the last call has waited for them.
 const IDLE_MAX: Duration = Duration::from_secs(60);
@@ -44,7 +44,7 @@ async fn listen(partner: &Partner, number: usize, group: &Group) -> Infallible {
         // Its cluster is known once it has described itself.
         let cluster = partner.known.lock().cluster_of(number);
         if let Some(cluster) = cluster {
-            let Err(status) = record(partner, (cluster, partner.nodes[number].clone()), group).await;
+            let Err(status) = record(partner, (cluster, number), group).await;
             tracing::debug!(shard = %group.shard(), reason = status.message(), "lost a standby; retrying");
         }
         tokio::time::sleep(RETRY_PAUSE).await;
@@ -53,9 +53,10 @@ async fn listen(partner: &Partner, number: usize, group: &Group) -> Infallible {
 
 async fn record(
     partner: &Partner,
-    (cluster, mut node): (u128, Client),
+    (cluster, number): (u128, usize),
     group: &Group,
 ) -> Result<Infallible, Status> {
+    let mut node = partner.nodes[number].clone();
     let request = partner.request(ProgressRequest { shard: group.shard().0.into() });
     let silent = |_| Status::deadline_exceeded("it does not answer");
     let mut progress =
@@ -63,6 +64,9 @@ async fn record(
     loop {
         let message = tokio::time::timeout(SILENCE_MAX, progress.message()).await.map_err(silent)??;
         let copy = message.ok_or_else(|| Status::unavailable("the stream has ended"))?;
+        if !partner.check_clock(number, copy.clock, None) {
+            return Err(Status::unavailable("the lease is older than the first comparison of the clocks"));
+        }
         group.record_copy(cluster, lineage(copy.position, copy.epoch, copy.begin), Timestamp(copy.now));
     }
 }

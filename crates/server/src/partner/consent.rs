@@ -12,7 +12,7 @@ use ids::Epoch;
 use machine::{Command, Key, Read as _, Row};
 use parking_lot::Mutex;
 use proto::peer::{
-    ConsentRequest, ConsentResponse, DescribeResponse, consent_request,
+    ClockReading, ConsentRequest, ConsentResponse, DescribeResponse, consent_request,
     witness_service_client::WitnessServiceClient,
     witness_service_server::{WitnessService, WitnessServiceServer},
 };
@@ -26,13 +26,13 @@ use super::{DESCRIBE_TIMEOUT, Partner, epoch, is_silence, lineage, promote, to_c
 use crate::{app::App, http};
 
 /// How long consent lasts. The clusters and their witness must agree on it.
-const TERMS: Terms = Terms { length: Duration::from_secs(10), margin: Duration::from_secs(1) };
+const TERMS: Terms = Terms { length: Duration::from_secs(8), margin: Duration::from_secs(1) };
 /// How long the owner may take to get its first consent.
 const FIRST_CONSENT_TIMEOUT: Duration = Duration::from_secs(13);
 /// How long an owner asks the witness for its consent to a hand-over.
 const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long taking over the first shard may take. The consent of the witness lasts longer.
-const TAKE_OVER_TIMEOUT: Duration = Duration::from_secs(5);
+const TAKE_OVER_TIMEOUT: Duration = Duration::from_secs(4);
 /// A standby that is further behind does not take over by itself.
 const BEHIND_MAX: u64 = 10_000;
 /// Maximum number of sets of clusters that a witness serves.
@@ -122,12 +122,12 @@ impl Partner {
         }
         let epoch = epoch(app);
         let consents = self.ask_witness(app, consent, Claim::Own).await == Some(epoch);
-        let (of, until) = {
-            let lease = consent.lease.lock();
-            (lease.0, lease.1.until())
-        };
-        // Epoch 1 begins when the first standby is created, and nobody else can own it.
-        self.acts.send_replace(Permission { until, epoch: Some(of.max(Epoch(1))) });
+        {
+            // Under the lock, so that a lease that was just voided is not published.
+            let (of, lease) = &*consent.lease.lock();
+            // Epoch 1 begins when the first standby is created, and nobody else can own it.
+            self.acts.send_replace(Permission { until: lease.until(), epoch: Some(Epoch(1).max(*of)) });
+        }
         let is_behind =
             |group: &&Group| group.leads() && (Epoch(1)..epoch).contains(&group.standing().lineage.epoch);
         for group in node.groups().values().filter(is_behind).filter(|_| consents) {
@@ -137,6 +137,30 @@ impl Partner {
             }
         }
         consents
+    }
+
+    /// Stops acting if the clock of another node shows that this machine was paused. Call it before using anything else
+    /// in that node's message. `sent` is when the message was asked for, if it was.
+    ///
+    /// Returns `false` if a pause since the last consent would have gone unnoticed, for example because that node's
+    /// machine has rebooted.
+    pub(super) fn check_clock(
+        &self,
+        node: usize,
+        reading: Option<ClockReading>,
+        sent: Option<Duration>,
+    ) -> bool {
+        let (Some(consent), Some(reading)) = (&self.consent, reading) else { return true };
+        let since = self.clocks.check(node, reading, sent, |lost| {
+            let mut lease = consent.lease.lock();
+            lease.1.void();
+            self.acts.send_replace(Permission::NONE);
+            tracing::warn!(
+                lost_ms = lost.as_millis(),
+                "this machine's clock stood still: giving up any lease"
+            );
+        });
+        since.is_some_and(|since| consent.lease.lock().1.is_newer_than(since))
     }
 
     /// Waits until the first standby may be created: from then on, this cluster needs consent.

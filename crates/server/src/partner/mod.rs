@@ -16,7 +16,9 @@
 //! | `recovery_point.rs` | measures how much would be lost with the owner |
 //! | `orphans.rs` | what only a replaced owner has |
 //! | `consent.rs` | with a witness: who may act, and when a standby takes over by itself |
+//! | `clocks.rs` | notices that this machine was paused, so that the consent may have expired |
 
+mod clocks;
 mod confirm;
 mod consent;
 pub(crate) mod copy;
@@ -30,7 +32,7 @@ mod serve;
 
 use std::{cmp::Ordering, sync::Arc, time::Duration};
 
-use consensus::{Group, Permission};
+use consensus::{Clock, Group, Permission};
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use ids::{Epoch, Position, ShardId};
 use machine::Lineage;
@@ -42,7 +44,7 @@ use serde_json::{Value, json};
 use tokio::{sync::watch, task::JoinHandle, time::Instant};
 use tonic::{Code, Request, Status, metadata::AsciiMetadataValue, transport::Channel};
 
-use self::{consent::Consent, known::Known, recovery_point::RecoveryPoint};
+use self::{clocks::Clocks, consent::Consent, known::Known, recovery_point::RecoveryPoint};
 pub(crate) use consent::witness;
 pub(crate) use orphans::orphaned_since;
 pub(crate) use promote::promote;
@@ -53,7 +55,7 @@ use crate::app::App;
 
 /// How often the other clusters are asked how far they have got.
 const DESCRIBE_INTERVAL: Duration = Duration::from_secs(1);
-/// The same for a node that would act if it were permitted.
+/// The same for a node that waits for permission to act, or whose owner is silent.
 const WAITING_INTERVAL: Duration = Duration::from_millis(100);
 const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a node that starts waits for an answer before it acts as owner.
@@ -76,6 +78,7 @@ pub(crate) struct Partner {
     acts: watch::Sender<Permission>,
     /// With a witness.
     consent: Option<Consent>,
+    clocks: Clocks,
     /// Number of clusters that hold the shards, with this one.
     clusters: usize,
     recovery_point: RecoveryPoint,
@@ -85,13 +88,13 @@ pub(crate) struct Partner {
 
 impl Partner {
     /// Connects when there is something to send.
-    pub(crate) fn new(routes: Routes, losses: Arc<quic::Losses>) -> Self {
+    pub(crate) fn new(routes: Routes, losses: Arc<quic::Losses>, clock: Arc<dyn Clock>) -> Self {
         let Routes { nodes: routes, witness, token, clusters } = routes;
         let nodes: Vec<Client> = routes.iter().map(Route::client).collect();
         let consent = witness.map(Consent::new);
         let (acts, known) = (watch::Sender::new(Permission::NONE), Mutex::new(Known::new(nodes.len())));
-        let recovery_point = RecoveryPoint::default();
-        Self { routes, nodes, token, known, acts, consent, clusters, recovery_point, losses }
+        let (clocks, recovery_point) = (Clocks::new(clock), RecoveryPoint::default());
+        Self { routes, nodes, token, known, acts, consent, clocks, clusters, recovery_point, losses }
     }
 
     /// Whether this node may act for the shards that its cluster owns: only once it knows that no other cluster has
@@ -146,7 +149,7 @@ impl Partner {
     /// Asks all nodes how far their clusters have got, and records the answers. Calls `heard` with each of them as soon
     /// as it arrives. See [`DescribeRequest::current`].
     async fn describe(&self, current: bool, heard: impl Fn(&DescribeResponse)) {
-        let message = DescribeRequest { prepare: false, current };
+        let (message, sent) = (DescribeRequest { prepare: false, current }, self.clocks.now());
         let answers = self.nodes.iter().enumerate().map(|(number, node)| {
             let request = self.request(message);
             let mut node = node.clone();
@@ -160,6 +163,7 @@ impl Partner {
             let answer = answer.map(tonic::Response::into_inner);
             let described = answer.and_then(|described| Ok((to_cluster(&described.cluster)?, described)));
             if let Ok((_, described)) = &described {
+                self.check_clock(number, described.clock, Some(sent));
                 heard(described);
             }
             self.known.lock().update(number, described);
@@ -176,7 +180,7 @@ impl Partner {
             if self.consent.is_none() {
                 self.permit(&app, Instant::now() >= until);
             }
-            tokio::time::sleep(pause(&app)).await;
+            self.pause(&app).await;
         }
     }
 
@@ -187,7 +191,22 @@ impl Partner {
             if !self.renew(&app, consent).await {
                 self.take_over_if_lost(&app, consent).await;
             }
-            tokio::time::sleep(pause(&app)).await;
+            self.pause(&app).await;
+        }
+    }
+
+    /// Waits until the next request to the others is due. That is soon while the owner may be changing.
+    async fn pause(&self, app: &App) {
+        let is_changing = |group: &Group| match group.is_owned() {
+            true => !group.may_act(),
+            false => self.known.lock().silence_of(group.standing().owner).is_some(),
+        };
+        let until = Instant::now() + DESCRIBE_INTERVAL;
+        loop {
+            tokio::time::sleep(WAITING_INTERVAL).await;
+            if Instant::now() >= until || app.sessions.node().groups().values().any(is_changing) {
+                return;
+            }
         }
     }
 
@@ -266,16 +285,6 @@ pub(crate) fn start(partner: &Arc<Partner>, app: &Arc<App>) -> Vec<JoinHandle<()
         tasks.push(tokio::spawn(confirm::run(Arc::clone(partner), group.clone())));
     }
     tasks
-}
-
-/// How long to wait before the next question to others: not long if this node would act if it were permitted.
-fn pause(app: &App) -> Duration {
-    let mut groups = app.sessions.node().groups().values();
-    if groups.any(|group| group.is_owned() && !group.may_act()) {
-        WAITING_INTERVAL
-    } else {
-        DESCRIBE_INTERVAL
-    }
 }
 
 /// The latest epoch in which this node knows an owner of any shard.

@@ -7,8 +7,8 @@ use futures_util::{Stream, StreamExt as _, future::join_all, stream};
 use ids::{Epoch, Position, ShardId};
 use machine::Lineage;
 use proto::peer::{
-    CopyRequest, DescribeRequest, DescribeResponse, FollowRequest, FollowResponse, HandOverRequest,
-    HandOverResponse, ProgressRequest, ProgressResponse, SnapshotPart, describe_response,
+    ClockReading, CopyRequest, DescribeRequest, DescribeResponse, FollowRequest, FollowResponse,
+    HandOverRequest, HandOverResponse, ProgressRequest, ProgressResponse, SnapshotPart, describe_response,
     partner_service_server::{PartnerService, PartnerServiceServer},
 };
 use tonic::{Request, Response, Status};
@@ -124,6 +124,7 @@ impl PartnerService for Service {
             shards: node.groups().values().map(shard).collect(),
             machine_version: node.machine_version(),
             needs_consent: self.app.partner.as_ref().is_some_and(|partner| partner.consent.is_some()),
+            clock: reading(&self.app),
         }))
     }
 
@@ -175,25 +176,31 @@ impl PartnerService for Service {
     async fn progress(&self, request: Request<ProgressRequest>) -> Reply<Self::ProgressStream> {
         self.admit(&request)?;
         let group = self.group(request.get_ref().shard)?;
-        let stopping = self.app.stopping.clone();
-        let messages = stream::unfold((group, None, stopping), |(group, last, mut stopping)| async move {
-            if let Some(last) = last {
-                let news = async {
-                    // Without any, the message shows that the connection works.
-                    let _ = tokio::time::timeout(QUIET_MAX, group.until_beyond(last)).await;
-                    // So that entries share a message.
-                    tokio::time::sleep(PROGRESS_PAUSE).await;
-                };
-                tokio::select! {
-                    () = news => {}
-                    _ = stopping.wait_for(|stopping| *stopping) => return None,
+        let messages =
+            stream::unfold((group, None, Arc::clone(&self.app)), |(group, last, app)| async move {
+                if let Some(last) = last {
+                    let mut stopping = app.stopping.clone();
+                    let news = async {
+                        // Without any, the message shows that the connection works.
+                        let _ = tokio::time::timeout(QUIET_MAX, group.until_beyond(last)).await;
+                        // So that entries share a message.
+                        tokio::time::sleep(PROGRESS_PAUSE).await;
+                    };
+                    tokio::select! {
+                        () = news => {}
+                        _ = stopping.wait_for(|stopping| *stopping) => return None,
+                    }
                 }
-            }
-            let Standing { lineage: Lineage { position, epoch, begin, .. }, now, .. } = group.standing();
-            let message =
-                ProgressResponse { position: position.0, epoch: epoch.0, begin: begin.0, now: now.0 };
-            Some((Ok(message), (group, Some(position), stopping)))
-        });
+                let Standing { lineage: Lineage { position, epoch, begin, .. }, now, .. } = group.standing();
+                let message = ProgressResponse {
+                    position: position.0,
+                    epoch: epoch.0,
+                    begin: begin.0,
+                    now: now.0,
+                    clock: reading(&app),
+                };
+                Some((Ok(message), (group, Some(position), app)))
+            });
         Ok(Response::new(messages.boxed()))
     }
 
@@ -228,6 +235,10 @@ impl PartnerService for Service {
         tracing::info!(to = format_args!("{to:032x}"), "handed all shards over to another cluster");
         Ok(Response::new(HandOverResponse {}))
     }
+}
+
+fn reading(app: &App) -> Option<ClockReading> {
+    Some(app.partner.as_ref()?.clocks.reading())
 }
 
 /// The history after the last entry of a copy.

@@ -88,7 +88,7 @@ impl Server {
         let edge_and_gate = (edge.clone(), Arc::clone(&gates[0]));
         let partner = config.partner.as_ref().map(|partner| partner.connect(&redactor)).transpose();
         let partner = partner.map_err(StartError::Partner)?;
-        let partner = partner.map(|partner| Arc::new(Partner::new(partner, losses)));
+        let partner = partner.map(|partner| Arc::new(Partner::new(partner, losses, Arc::new(SystemClock))));
         let identity =
             identify(&config, &http_listener, &tokens, (tls.as_ref(), partner.as_deref()), edge_and_gate)
                 .await?;
