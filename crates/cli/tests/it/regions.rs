@@ -14,7 +14,7 @@ use testkit::{Cluster, wait_until};
 
 use crate::{
     fixture::TIMEOUT,
-    standby::{Known, WORK, addresses, check_sessions, partner, start_witness, status, until_equal},
+    standby::{Known, WORK, addresses, check_sessions, partner, promote, start_witness, status, until_equal},
 };
 
 async fn start(directory: &Path, witness: &str, all: &[SocketAddr; 3], number: usize) -> Cluster {
@@ -85,6 +85,27 @@ async fn no_acknowledged_session_is_lost_with_any_of_three_clusters() {
     clusters[second].kill(0).unwrap();
     let third = until_owned(&clusters).await;
     check_sessions(&clusters[third], &sessions).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_forced_takeover_gets_what_only_the_third_cluster_has() {
+    let temp = tempfile::tempdir().unwrap();
+    let (_witness, mut clusters) = start_all(temp.path(), WORK).await;
+    clusters[1].kill(0).unwrap();
+    let id = start_session(&clusters[0], 0).await.unwrap();
+    clusters[0].kill(0).unwrap();
+    clusters[2].pause(0).unwrap();
+    clusters[1].restart(0).await.unwrap();
+    let [_, behind, ahead] = &mut clusters[..] else { unreachable!() };
+    let resumed = async {
+        let is_missed = async || status(behind).await["partner"]["unreachable"].is_string().then_some(());
+        wait_until("the third cluster to be missed", TIMEOUT, is_missed).await.unwrap();
+        ahead.resume(0).unwrap();
+    };
+    let ((code, promoted), ()) = tokio::join!(promote(behind, true), resumed);
+    assert_eq!(code, 200, "{promoted}");
+    assert_eq!(until_owned(&clusters).await, 1);
+    check_sessions(&clusters[1], &[id]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -123,7 +123,7 @@ fn orchestra(args: &[&str]) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-async fn promote(cluster: &Cluster, force: bool) -> (u16, Value) {
+pub(crate) async fn promote(cluster: &Cluster, force: bool) -> (u16, Value) {
     let url = format!("{}/v1/standby/promote", cluster.url(0));
     let response = reqwest::Client::new().post(url).json(&json!({"force": force})).send().await.unwrap();
     (response.status().as_u16(), response.json().await.unwrap())

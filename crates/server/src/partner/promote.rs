@@ -9,7 +9,7 @@ use proto::peer::HandOverRequest;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use super::{Client, Partner, epoch, follow::last_entry, is_silence};
+use super::{Client, Partner, WAITING_INTERVAL, epoch, follow::last_entry, is_silence};
 use crate::{
     app::App,
     error::{self, ApiError},
@@ -23,12 +23,40 @@ const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(15);
 const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a shard may be without a leader.
 const BEGIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a forced takeover among three clusters first tries to lose nothing, and how long each attempt may take.
+const LOSSLESS_TIMEOUT: Duration = Duration::from_secs(25);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 /// By how much the number of a forced epoch is higher than that of the last one.
 const FORCED_EPOCHS: u64 = 1 << 20;
 const POLL: Duration = Duration::from_millis(20);
 
-/// Takes the shards over from the partner. With `force`, does not ask it.
+/// Takes the shards over from their owner; with `force`, even if that does not answer.
 pub(crate) async fn promote(app: &App, force: bool) -> Result<Value, ApiError> {
+    if force && app.partner.as_ref().is_some_and(|partner| partner.has_geo()) {
+        // Only the third cluster may have what was acknowledged last. A takeover through the witness gets that first,
+        // and takes no longer: either way the old owner's lease has to expire.
+        let (before, until) = (latest_epoch(app), Instant::now() + LOSSLESS_TIMEOUT);
+        while Instant::now() < until {
+            if let Ok(Ok(promoted)) = tokio::time::timeout(ATTEMPT_TIMEOUT, take(app, false)).await {
+                return Ok(promoted);
+            }
+            tokio::time::sleep(WAITING_INTERVAL).await;
+        }
+        // The operator gave up on the old owner, not on one that has taken over meanwhile.
+        return take(app, latest_epoch(app) <= before).await;
+    }
+    take(app, force).await
+}
+
+/// The latest epoch that has begun in any cluster, as far as this node knows.
+fn latest_epoch(app: &App) -> Epoch {
+    let shards = app.sessions.node().groups().keys();
+    let elsewhere = shards.filter_map(|shard| app.partner.as_ref()?.newest(*shard));
+    elsewhere.map(|copy| Epoch(copy.epoch)).fold(epoch(app), Epoch::max)
+}
+
+/// One attempt. With `force`, does not ask the owner.
+async fn take(app: &App, force: bool) -> Result<Value, ApiError> {
     let node = app.sessions.node();
     let all: Vec<&Group> = node.groups().values().collect();
     if all.iter().all(|group| group.is_owned() && group.may_act()) {
