@@ -99,6 +99,13 @@ soak: build ## Runs the long tests: 20 seeds of cluster-test, an hour of full lo
 chaos-suite: build ## Injects every kind of fault into clusters of 3 and 5 nodes, with 20 seeds: SEED=first SECONDS=n (per run).
 	$(TARGET)/debug/chaos suite --seeds $(SEED)..$$(($(SEED) + 19)) --nodes 3,5 --seconds $(SECONDS) --out $(TARGET)/chaos --resume
 
+redis-suite: build ## Injects every fault of Redis, with one server, a Sentinel and a cluster, 5 seeds each: SEED=first.
+	@deploy/dev/setup.sh testing
+	@deploy/dev/redis.sh
+	for scenario in redis redis-sentinel redis-cluster; do \
+	  $(TARGET)/debug/chaos suite --scenario $$scenario --seeds $(SEED)..$$(($(SEED) + 4)) --nodes 3 --seconds 0 --out $(TARGET)/chaos/$$scenario --resume || exit 1; \
+	done
+
 region-suite: build ## Injects every fault between two and three regions, with 20 seeds: SEED=first SECONDS=n (per run) OTHER=program of another release.
 	$(TARGET)/debug/chaos suite --scenario regions --seeds $(SEED)..$$(($(SEED) + 19)) --nodes 3 --seconds $(SECONDS) --out $(TARGET)/chaos/regions --resume $(OTHER_RELEASE)
 	$(TARGET)/debug/chaos suite --scenario geo --seeds $(SEED)..$$(($(SEED) + 19)) --nodes 3 --seconds $(SECONDS) --out $(TARGET)/chaos/geo --resume $(OTHER_RELEASE)
@@ -142,4 +149,4 @@ bench-memory: setup ## Compares agent memory with that of OrKa, which needs an e
 	$(RELEASE)
 	python=$$(deploy/dev/orka.sh "$(abspath $(TARGET))") && $(TARGET)/release/loadtest memory --orka "$$python" --redis "$(REDIS)" --directory $(TARGET)
 
-.PHONY: help setup build demo cluster regions test docs-test ui-test api-test sdk-test sim fuzz lint fix crash cluster-test soak chaos-suite region-suite majority dr-drill mutants vendor-chaos bench bench-previous load bench-peers bench-memory
+.PHONY: help setup build demo cluster regions test docs-test ui-test api-test sdk-test sim fuzz lint fix crash cluster-test soak chaos-suite redis-suite region-suite majority dr-drill mutants vendor-chaos bench bench-previous load bench-peers bench-memory

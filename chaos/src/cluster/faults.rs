@@ -88,12 +88,18 @@ pub enum Fault {
     ClockJump,
     /// The vendor rejects all calls or never responds.
     VendorOutage,
-    /// SIGSTOP Redis.
+    /// SIGSTOP Redis, for 5 s or now and then for 30 s.
     RedisHangs,
     /// SIGKILL Redis, then start an empty one at the same address.
     RedisRestarts,
     /// Remove all keys from Redis.
     RedisFlushed,
+    /// Redis evicts keys to stay below its memory limit.
+    RedisEvicts,
+    /// Redis takes up to 100 ms for every command.
+    RedisSlow,
+    /// One node cannot reach Redis.
+    RedisCut,
     /// Redis has no memory left, and refuses writes.
     RedisFull,
     /// Restart a node with an expired certificate. Its peers refuse it until the certificate is renewed.
@@ -147,7 +153,7 @@ impl Fault {
     /// Whether it needs a private network.
     #[must_use]
     pub fn is_of_network(self) -> bool {
-        (Self::IsolateLeader..=Self::LossyNetwork).contains(&self)
+        (Self::IsolateLeader..=Self::LossyNetwork).contains(&self) || self == Self::RedisCut
     }
 
     /// Whether it needs private disks.
@@ -194,7 +200,7 @@ pub(super) async fn inject(
         let injected = match (&mut releases, fault) {
             (Some(releases), Fault::OtherRelease) => releases.switch(cluster, &mut random, load).await,
             (_, Fault::VendorOutage) => vendor_outage(vendor, &mut random).await,
-            (_, fault) if fault.is_of_redis() => redis::inject(testbed, fault, &mut random).await,
+            (_, fault) if fault.is_of_redis() => redis::inject(cluster, testbed, fault, &mut random).await,
             _ => inject_one(cluster, fault, &mut random, load, testbed).await,
         };
         load.record_fault(fault, from);

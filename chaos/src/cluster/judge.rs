@@ -143,22 +143,16 @@ pub(super) async fn judge_clients(urls: &[String], load: &Load) -> anyhow::Resul
     let mut violations = load.violations();
     violations.extend(check_registers(urls, load, &operations).await?);
     let acknowledged = load.acknowledged();
-    let mut finished = 0;
+    let (mut finished, mut from_cache) = (0, 0);
     let checks =
         acknowledged.iter().map(|(key, id)| async move { (key, id, check_session(urls, load, id).await) });
-    let mut answers = BTreeMap::new();
     let mut checks = stream::iter(checks).buffer_unordered(CHECKS_AT_ONCE);
     while let Some((key, id, checked)) = checks.next().await {
         match checked {
-            Ok((found, answer)) => {
+            Ok((found, is_from_cache)) => {
                 finished += usize::from(found.is_empty());
                 violations.extend(found);
-                // The vendor's answer is a function of the prompt, wherever it comes from.
-                if let Some((topic, answer)) = answer
-                    && *answers.entry(topic.clone()).or_insert_with(|| answer.clone()) != answer
-                {
-                    violations.push(format!("{id}: another answer about topic {topic}: {answer}"));
-                }
+                from_cache += usize::from(is_from_cache);
             }
             Err(error) => violations.push(format!("{id} ({key}): {error:#}")),
         }
@@ -168,6 +162,9 @@ pub(super) async fn judge_clients(urls: &[String], load: &Load) -> anyhow::Resul
     let ok = count(|outcome| matches!(outcome, Outcome::Ok(_)));
     if ok < 100 || acknowledged.is_empty() {
         violations.push(format!("the load had no effect: {ok} operations, {} sessions", acknowledged.len()));
+    }
+    if load.with_redis && from_cache == 0 {
+        violations.push("no answer came from the cache".to_owned());
     }
     let slowest = operations.iter().map(|call| call.returned - call.called).max().unwrap_or_default();
     let mut lines = vec![
@@ -244,15 +241,9 @@ async fn check_registers(
     Ok(violations)
 }
 
-/// The topic of a session, and the answer about it.
-type Answer = (String, String);
-
-/// Checks that an acknowledged session has completed exactly once and is identical on every node.
-async fn check_session(
-    urls: &[String],
-    load: &Load,
-    id: &str,
-) -> anyhow::Result<(Vec<String>, Option<Answer>)> {
+/// Checks that an acknowledged session has completed exactly once and is identical on every node. Also returns whether
+/// it got an answer from the cache.
+async fn check_session(urls: &[String], load: &Load, id: &str) -> anyhow::Result<(Vec<String>, bool)> {
     wait_until(&format!("the end of {id}"), SETTLE_TIMEOUT, async || {
         load.has_ended(&urls[0], id).await.then_some(())
     })
@@ -287,8 +278,15 @@ async fn check_session(
     if audit["intact"] != true {
         violations.push(format!("{id}: broken hash chain: {audit}"));
     }
-    let answered = events.iter().find(|event| event["type"] == "step_completed" && event["step"] == "cached");
-    let answer = answered
-        .map(|event| (events[0]["data"]["input"]["topic"].to_string(), event["data"]["output"].to_string()));
-    Ok((violations, answer))
+    // The vendor's answer is a function of the prompt.
+    let [cached, uncached] = ["cached", "uncached"].map(|step| {
+        let completed =
+            events.iter().find(|event| event["type"] == "step_completed" && event["step"] == step);
+        completed.map(|event| &event["data"]["output"])
+    });
+    if cached != uncached {
+        violations.push(format!("{id}: the cache answered {cached:?}, the vendor {uncached:?}"));
+    }
+    let mut steps = session["steps"].as_array().into_iter().flatten();
+    Ok((violations, steps.any(|step| step["from_cache"] == true)))
 }

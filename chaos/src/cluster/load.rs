@@ -20,7 +20,7 @@ use testkit::{
 };
 use tokio::task::JoinHandle;
 
-use super::Fault;
+use super::{Fault, memory, workflows};
 use crate::{report::Injected, scenario::Scenario};
 
 /// Number of registers. A read returns the whole register; many registers keep each one short.
@@ -36,48 +36,6 @@ pub(super) const DEADLINE: Duration = Duration::from_secs(15);
 /// Maximum difference between a shard's clock and this machine's. A shard's clock slews towards the agreed time by
 /// at most a tenth of real time, and the agreed time may be off by half a second.
 const TIME_TOLERANCE_MS: u64 = 5_000;
-
-const REGISTER: &str = "\
-name: chaos-register
-steps:
-  - id: values
-    loop:
-      until: 'false'
-      max_iterations: 10000
-      steps:
-        - {id: next, wait: {signal: append}}
-";
-/// Steps that need a vendor and an external worker.
-const SESSION: &str = "\
-name: chaos-work
-retry: {max_attempts: 20, backoff: constant, delay: 50ms}
-steps:
-  - {id: first, agent: {role: architect, prompt: 'first of {{ input.n }}'}}
-  - id: items
-    map:
-      items: '[1, 2]'
-      steps:
-        - {id: work, agent: {role: executor, prompt: 'item {{ item }} of {{ input.n }}'}}
-  - {id: outside, timeout: 1200ms, task: {queue: q, input: input.n}}
-  - {id: last, agent: {role: auditor, prompt: 'last of {{ input.n }}: {{ steps.first.output }}'}}
-";
-
-/// A further step, whose answer depends on the topic only.
-const CACHED_STEP: &str =
-    "  - {id: cached, agent: {role: executor, prompt: 'about topic {{ input.topic }}', cache: true}}\n";
-
-/// Steps that need nothing outside the cluster.
-const SESSION_ALONE: &str = "\
-name: chaos-work
-steps:
-  - {id: first, value: input.n}
-  - id: items
-    map:
-      items: '[1, 2, 3]'
-      steps:
-        - {id: work, value: item}
-  - {id: last, value: steps.first.output}
-";
 
 /// The cluster that clients use.
 pub(super) struct Target {
@@ -112,7 +70,7 @@ pub(super) struct Load {
     unique: u64,
     pub(super) token: Option<String>,
     pub(super) ca: Option<Vec<u8>>,
-    http: reqwest::Client,
+    pub(super) http: reqwest::Client,
     urls: RwLock<Vec<String>>,
     /// Calls in flight, by URL of the node.
     calls: Mutex<BTreeMap<String, usize>>,
@@ -128,6 +86,7 @@ pub(super) struct Load {
     injected: Mutex<Vec<Injected>>,
     began: Timestamp,
     deadline: Duration,
+    pub(super) with_redis: bool,
 }
 
 /// The wall clock of this machine, the reference for the nodes' clocks.
@@ -141,6 +100,7 @@ impl Load {
         // One connection per call, so that a connection that breaks with its node does not affect the next call.
         let http = testkit::client(target.token.as_deref(), target.ca.as_deref())?;
         let http = http.timeout(CALL_TIMEOUT).pool_max_idle_per_host(0).build()?;
+        let workflows = workflows::sources(&target);
         let mut load = Self {
             history: History::default(),
             registers: Vec::new(),
@@ -160,12 +120,9 @@ impl Load {
             injected: Mutex::default(),
             began: wall(),
             deadline: target.deadline,
+            with_redis: target.with_redis,
         };
-        let session =
-            if load.grpc.read().is_ok_and(|grpc| grpc.is_empty()) { SESSION_ALONE } else { SESSION };
-        let cached = if target.with_redis { CACHED_STEP } else { "" };
-        let durability = if target.is_geo { "durability: geo\n" } else { "" };
-        for workflow in [format!("{durability}{REGISTER}"), format!("{durability}{session}{cached}")] {
+        for workflow in workflows {
             load.set_up("/v1/workflows", |request| request.body(workflow.clone())).await?;
         }
         for register in 0..REGISTERS {
@@ -205,7 +162,9 @@ impl Load {
         let registers: Vec<_> = registers.collect();
         let sessions = (0..session_clients)
             .map(|client| tokio::spawn(Arc::clone(&self).start_sessions(register_clients + client)));
-        registers.into_iter().chain(sessions).collect()
+        let sizes = memory::SIZES.into_iter().filter(|_| self.with_redis);
+        let memories = sizes.map(|size| tokio::spawn(Arc::clone(&self).use_memory(size)));
+        registers.into_iter().chain(sessions).chain(memories).collect()
     }
 
     pub(super) fn stop(&self) {

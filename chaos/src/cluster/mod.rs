@@ -8,12 +8,14 @@ mod disk;
 mod faults;
 mod judge;
 mod load;
+mod memory;
 mod network;
 mod redis;
 mod regions;
 mod releases;
 mod watch;
 mod workers;
+mod workflows;
 
 use std::{
     io::Write as _,
@@ -168,6 +170,7 @@ async fn run_in_one(options: &Options) -> anyhow::Result<Run> {
         let at = SocketAddr::new(address.ip(), free_address()?.port());
         let redis = Redis::start(options.scenario.redis, at).await?;
         config.push_str(&format!("[redis]\nurl = \"{}\"\n", redis.url()));
+        config.push_str(memory::CONFIG);
         testbed.redis = Some(redis);
     }
     let config = testbed.configure(&config);

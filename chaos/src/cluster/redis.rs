@@ -3,12 +3,15 @@
 use std::{net::SocketAddr, time::Duration};
 
 use anyhow::Context as _;
-use rand::rngs::StdRng;
+use rand::{Rng as _, rngs::StdRng, seq::IndexedRandom as _};
 use serde::Deserialize;
-use testkit::{RedisServer, wait_until};
+use testkit::{Cluster, RedisServer, wait_until};
 
-use super::faults::{Fault, pause};
-use crate::testbed::Shared;
+use super::{
+    faults::{Fault, pause},
+    network,
+};
+use crate::{net::Network, testbed::Shared};
 
 /// Timeout for the nodes to store an answer.
 const STORED_TIMEOUT: Duration = Duration::from_secs(30);
@@ -101,28 +104,49 @@ impl Redis {
         self.add_replica(address).await
     }
 
+    /// Runs a command on all masters. Repeats it, because a Sentinel closes all connections of a server that it
+    /// reconfigures.
+    async fn run(&self, command: &[&str]) -> anyhow::Result<()> {
+        let ran = async || self.masters().iter().try_for_each(|server| server.run(command).map(drop)).ok();
+        wait_until(&format!("Redis to run {command:?}"), FAILOVER_TIMEOUT, ran).await
+    }
+
     async fn inject(&mut self, fault: Fault, random: &mut StdRng) -> anyhow::Result<()> {
         let is_used = async || {
             let sizes = self.masters().into_iter().filter_map(|server| server.run(&["DBSIZE"]).ok());
             sizes.into_iter().any(|size| size != "0").then_some(())
         };
         wait_until("the nodes to store answers in Redis", STORED_TIMEOUT, is_used).await?;
-        let all =
-            |command: &[&str]| self.masters().iter().try_for_each(|server| server.run(command).map(drop));
+        // Without vector sets, the nodes keep the vectors themselves.
+        let has_vectors = |server: &&RedisServer| {
+            let prints = |command: &[&str]| server.run(command).is_ok_and(|output| !output.is_empty());
+            prints(&["KEYS", "orchestra:vectors:*"]) || !prints(&["COMMAND", "INFO", "VADD"])
+        };
+        let is_filled = async || self.masters().iter().any(has_vectors).then_some(());
+        wait_until("the nodes to store vectors in Redis", STORED_TIMEOUT, is_filled).await?;
         match fault {
             Fault::RedisHangs => {
                 let hung = self.masters().into_iter().next().context("Redis has no master")?;
                 hung.pause()?;
-                pause(random, 500..4_000).await;
+                tokio::time::sleep(Duration::from_secs(if random.random_bool(0.2) { 30 } else { 5 })).await;
                 hung.resume()?;
             }
             Fault::RedisRestarts => self.restart(random).await?,
-            Fault::RedisFull => {
-                all(&["CONFIG", "SET", "maxmemory", "1"])?;
-                pause(random, 500..4_000).await;
-                all(&["CONFIG", "SET", "maxmemory", "0"])?;
+            Fault::RedisSlow => {
+                for _ in 0..random.random_range(10..40) {
+                    self.run(&["CLIENT", "PAUSE", "100"]).await?;
+                    pause(random, 80..100).await;
+                }
             }
-            _ => all(&["FLUSHALL"])?,
+            Fault::RedisFull | Fault::RedisEvicts => {
+                // An empty server uses about a megabyte.
+                let (policy, limit) =
+                    if fault == Fault::RedisFull { ("noeviction", "1") } else { ("allkeys-lru", "1500kb") };
+                self.run(&["CONFIG", "SET", "maxmemory-policy", policy, "maxmemory", limit]).await?;
+                pause(random, 500..4_000).await;
+                self.run(&["CONFIG", "SET", "maxmemory", "0"]).await?;
+            }
+            _ => self.run(&["FLUSHALL"]).await?,
         }
         Ok(())
     }
@@ -131,10 +155,34 @@ impl Redis {
 async fn start_server(address: SocketAddr, master: Option<SocketAddr>) -> anyhow::Result<RedisServer> {
     let of = master.map(|master| format!("{} {}", master.ip(), master.port())).unwrap_or_default();
     let replica = if of.is_empty() { &[][..] } else { &["--replicaof", of.as_str()][..] };
-    RedisServer::start_at(address, &[&["--protected-mode", "no"], replica].concat()).await
+    RedisServer::start_newest_at(address, &[&["--protected-mode", "no"], replica].concat()).await
 }
 
-pub(super) async fn inject(testbed: &Shared, fault: Fault, random: &mut StdRng) -> anyhow::Result<()> {
+/// Cuts one node off from Redis for a while.
+async fn cut(cluster: &Cluster, testbed: &Shared, random: &mut StdRng) -> anyhow::Result<()> {
+    let host = cluster.members().choose(random).copied().map(Network::host);
+    let port = testbed.lock().redis.as_ref().map(|redis| redis.servers[0].address().port());
+    let block = |blocked| {
+        let testbed = testbed.lock();
+        let network = testbed.network.as_ref()?;
+        network.switch().block(blocked);
+        Some(network::hits(network))
+    };
+    let before = block(host.zip(port));
+    pause(random, 3_000..6_000).await;
+    anyhow::ensure!(block(None) > before, "the node sent nothing to Redis");
+    Ok(())
+}
+
+pub(super) async fn inject(
+    cluster: &Cluster,
+    testbed: &Shared,
+    fault: Fault,
+    random: &mut StdRng,
+) -> anyhow::Result<()> {
+    if fault == Fault::RedisCut {
+        return cut(cluster, testbed, random).await;
+    }
     let mut redis = testbed.lock().redis.take().context("the nodes have no Redis")?;
     let injected = redis.inject(fault, random).await;
     testbed.lock().redis = Some(redis);

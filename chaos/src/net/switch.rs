@@ -176,6 +176,8 @@ impl State {
 struct Table {
     ports: HashMap<Host, Port>,
     links: HashMap<(Host, Host), State>,
+    /// A host, and the TCP or UDP port to which it cannot send.
+    blocked: Option<(Host, u16)>,
 }
 
 #[derive(Clone)]
@@ -230,6 +232,11 @@ impl Switch {
         state(&mut lock(&self.table).links, self.seed, from, to).traffic
     }
 
+    /// Drops what a host sends to a TCP or UDP port. `None` ends that.
+    pub(crate) fn block(&self, blocked: Option<(Host, u16)>) {
+        lock(&self.table).blocked = blocked;
+    }
+
     /// Removes the faults of all links.
     pub(crate) fn heal(&self) {
         for state in lock(&self.table).links.values_mut() {
@@ -257,11 +264,11 @@ impl Forward {
         while let Ok(length) = device.recv(&mut buffer).await {
             let packet = &buffer[..length];
             // Only IPv4 is forwarded, by the last byte of the destination address.
-            if length < 20 || packet[0] >> 4 != 4 {
+            if length < 24 || packet[0] >> 4 != 4 {
                 continue;
             }
             number += 1;
-            match self.delivery(packet[19], length, number) {
+            match self.delivery(packet, number) {
                 None | Some((_, Delivery::Cut | Delivery::Lost)) => {}
                 // If the device is full, the packet is dropped, as by a network card.
                 Some((port, Delivery::Immediate)) => drop(port.device.try_send(packet)),
@@ -277,11 +284,15 @@ impl Forward {
     }
 
     /// Looks up the destination of a packet and decides how to deliver it.
-    fn delivery(&self, to: Host, length: usize, number: u64) -> Option<(Port, Delivery)> {
+    fn delivery(&self, packet: &[u8], number: u64) -> Option<(Port, Delivery)> {
+        // No host sets IP options, so the destination port has a fixed place.
+        let (to, service) = (packet[19], u16::from_be_bytes([packet[22], packet[23]]));
         let mut table = lock(&self.table);
         let port = table.ports.get(&to).cloned()?;
+        let is_blocked = table.blocked == Some((self.from, service));
         let state = state(&mut table.links, self.seed, self.from, to);
-        let delivery = state.deliver(length, number, Instant::now());
+        let delivery =
+            if is_blocked { Delivery::Cut } else { state.deliver(packet.len(), number, Instant::now()) };
         let counts = &self.counts;
         let counted: &[&AtomicU64] = match delivery {
             Delivery::Cut => &[&counts.cut],

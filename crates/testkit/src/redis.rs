@@ -4,7 +4,7 @@ use std::{
     fs::File,
     net::{SocketAddr, TcpStream},
     os::unix::process::CommandExt as _,
-    path::Path,
+    path::{Path, PathBuf},
     process::{Child, Command, Stdio},
     time::Duration,
 };
@@ -17,6 +17,15 @@ use crate::{free_address, not_run, requirements::installed, wait_until};
 
 /// Debian's name of the server's program, in the package with the tools. It is a server if it is called by that name.
 const PROGRAM: &str = "redis-check-rdb";
+
+/// The program of a server with vector sets.
+fn with_vectors() -> Option<PathBuf> {
+    let program = installed("redis").map(|directory| directory.join("bin/redis-server"));
+    if program.is_none() {
+        not_run("Redis with vector sets, which `deploy/dev/redis.sh` installs");
+    }
+    program
+}
 
 /// A Redis server. It stores nothing on disk. Dropping it kills the process.
 #[derive(Debug)]
@@ -43,14 +52,17 @@ impl RedisServer {
     ///
     /// The server does not start.
     pub async fn start_with_vectors() -> anyhow::Result<Option<Self>> {
-        let Some(program) = installed("redis").map(|directory| directory.join("bin/redis-server")) else {
-            not_run("Redis with vector sets, which `deploy/dev/redis.sh` installs");
-            return Ok(None);
-        };
-        let address = free_address()?;
-        let port = address.port().to_string();
-        let arguments = ["--port", &port, "--bind", "127.0.0.1", "--save", ""];
-        Self::spawn(&program, "redis-server", address, TempDir::new()?, &arguments).await.map(Some)
+        let Some(program) = with_vectors() else { return Ok(None) };
+        Self::serve(&program, free_address()?, &[]).await.map(Some)
+    }
+
+    /// Starts a server with vector sets at an address or, with a message, one without if none is installed.
+    ///
+    /// # Errors
+    ///
+    /// Like [`Self::start`].
+    pub async fn start_newest_at(address: SocketAddr, options: &[&str]) -> anyhow::Result<Self> {
+        Self::serve(&with_vectors().unwrap_or_else(|| PROGRAM.into()), address, options).await
     }
 
     /// Starts a server at an address.
@@ -59,11 +71,14 @@ impl RedisServer {
     ///
     /// Like [`Self::start`].
     pub async fn start_at(address: SocketAddr, options: &[&str]) -> anyhow::Result<Self> {
+        Self::serve(PROGRAM.as_ref(), address, options).await
+    }
+
+    async fn serve(program: &Path, address: SocketAddr, options: &[&str]) -> anyhow::Result<Self> {
         let port = address.port().to_string();
         let host = address.ip().to_string();
         let fixed = ["--port", &port, "--bind", &host, "--save", "", "--appendonly", "no"];
-        Self::spawn(PROGRAM.as_ref(), "redis-server", address, TempDir::new()?, &[&fixed, options].concat())
-            .await
+        Self::spawn(program, "redis-server", address, TempDir::new()?, &[&fixed, options].concat()).await
     }
 
     /// Starts a Sentinel that watches a server by the name `main`. It alone decides about a failover.
@@ -96,7 +111,7 @@ impl RedisServer {
             let bus = free_address()?.port().to_string();
             let options =
                 ["--cluster-enabled", "yes", "--cluster-port", &bus, "--cluster-node-timeout", "5000"];
-            servers.push(Self::start(&options).await?);
+            servers.push(Self::start_newest_at(free_address()?, &options).await?);
         }
         let mut create = Command::new("redis-cli");
         create.args(["--cluster", "create"]).args(servers.iter().map(|server| server.address.to_string()));
