@@ -103,12 +103,12 @@ redis-suite: build ## Injects every fault of Redis, with one server, a Sentinel 
 	@deploy/dev/setup.sh testing
 	@deploy/dev/redis.sh
 	for scenario in redis redis-sentinel redis-cluster; do \
-	  $(TARGET)/debug/chaos suite --scenario $$scenario --seeds $(SEED)..$$(($(SEED) + 4)) --nodes 3 --seconds 0 --out $(TARGET)/chaos/$$scenario --resume || exit 1; \
+	  $(TARGET)/debug/chaos suite $$scenario --seeds $(SEED)..$$(($(SEED) + 4)) --nodes 3 --seconds 0 --out $(TARGET)/chaos/$$scenario --resume || exit 1; \
 	done
 
 region-suite: build ## Injects every fault between two and three regions, with 20 seeds: SEED=first SECONDS=n (per run) OTHER=program of another release.
-	$(TARGET)/debug/chaos suite --scenario regions --seeds $(SEED)..$$(($(SEED) + 19)) --nodes 3 --seconds $(SECONDS) --out $(TARGET)/chaos/regions --resume $(OTHER_RELEASE)
-	$(TARGET)/debug/chaos suite --scenario geo --seeds $(SEED)..$$(($(SEED) + 19)) --nodes 3 --seconds $(SECONDS) --out $(TARGET)/chaos/geo --resume $(OTHER_RELEASE)
+	$(TARGET)/debug/chaos suite regions --seeds $(SEED)..$$(($(SEED) + 19)) --nodes 3 --seconds $(SECONDS) --out $(TARGET)/chaos/regions --resume $(OTHER_RELEASE)
+	$(TARGET)/debug/chaos suite geo --seeds $(SEED)..$$(($(SEED) + 19)) --nodes 3 --seconds $(SECONDS) --out $(TARGET)/chaos/geo --resume $(OTHER_RELEASE)
 
 majority: build ## Destroys the majority of a cluster under load and recovers the rest, with 20 seeds: SEED=first.
 	$(TARGET)/debug/chaos majority --seeds $(SEED)..$$(($(SEED) + 19)) --nodes 3,5

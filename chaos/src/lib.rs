@@ -23,7 +23,6 @@ mod scratch;
 mod testbed;
 pub use testbed::Mutant;
 pub mod suite;
-pub mod takeover;
 pub mod vendor;
 
 use std::path::PathBuf;

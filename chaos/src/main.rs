@@ -5,14 +5,14 @@ use std::{io::Write as _, path::PathBuf, process::ExitCode, time::Duration};
 use anyhow::Context as _;
 use chaos::{
     Shape, Transport, backlog,
-    cluster::{self, Fault},
+    cluster::{self, Fault, takeover},
     crash, drill, link, majority, moves,
     mutants::{self, MutantResult},
     packets_per_second, poison,
     report::Report,
     scenario::Scenario,
     suite::Suite,
-    takeover, vendor,
+    vendor,
 };
 use clap::{Parser, Subcommand};
 use tokio::signal::unix::{SignalKind, signal};
@@ -62,14 +62,17 @@ enum Command {
     },
     /// Runs a scenario with many seeds and cluster sizes, with a summary page.
     Suite {
-        /// all, nodes, network, disks, clocks, certificates, upgrade, regions, geo, or a TOML file.
-        #[arg(long, default_value = "all")]
+        /// all, nodes, network, disks, clocks, certificates, redis, upgrade, regions, geo, or a TOML file.
+        #[arg(default_value = "all")]
         scenario: String,
+        /// The same as an option.
+        #[arg(long = "scenario", value_name = "SCENARIO", conflicts_with = "scenario")]
+        named: Option<String>,
         /// Range of seeds: first..last.
         #[arg(long, value_parser = seeds, default_value = "1..20")]
         seeds: (u64, u64),
-        /// Cluster sizes, comma-separated.
-        #[arg(long, value_parser = size, value_delimiter = ',', default_value = "3,5")]
+        /// Cluster sizes, comma-separated; by default 3 and 5 or, with regions, 3.
+        #[arg(long, value_parser = size, value_delimiter = ',')]
         nodes: Vec<usize>,
         /// Minimum seconds of fault injection per run, as for `run`.
         #[arg(long, default_value_t = 120)]
@@ -212,15 +215,11 @@ enum Command {
         #[arg(long, default_value_t = 5)]
         runs: usize,
     },
-    /// Measures how soon a standby takes requests after its owner is killed, with a witness. Fails if a session is
-    /// lost.
+    /// Kills one of three regions with `geo` sessions in flight. Fails if one is lost, or not completed within 15 s.
     Takeover {
-        /// Number of clusters that hold the sessions: 2 or 3. With 3, the sessions have the durability `geo`.
-        #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u8).range(2..=3))]
-        clusters: u8,
-        /// Number of runs.
-        #[arg(long, default_value_t = 5)]
-        runs: u32,
+        /// Range of seeds, one run each: first..last.
+        #[arg(long, value_parser = seeds, default_value = "1..6")]
+        seeds: (u64, u64),
     },
     /// Runs a map of 100 items against vendors that fail in every way.
     Vendor {
@@ -281,8 +280,10 @@ async fn run(command: Command) -> anyhow::Result<ExitCode> {
             }
             run.verdict
         }
-        Command::Suite { scenario, seeds, nodes, seconds, out, resume, other_release } => {
-            let scenario = scenario_between(&scenario, other_release)?;
+        Command::Suite { scenario, named, seeds, nodes, seconds, out, resume, other_release } => {
+            let scenario = scenario_between(&named.unwrap_or(scenario), other_release)?;
+            let sizes = if scenario.regions > 0 { vec![3] } else { vec![3, 5] };
+            let nodes = if nodes.is_empty() { sizes } else { nodes };
             let suite = Suite { scenario, seeds, nodes, seconds, out, resume };
             let reports = suite.run(|report| print(&summary(report))).await?;
             let failed = reports.iter().filter(|report| !report.passed).count();
@@ -355,16 +356,25 @@ async fn run(command: Command) -> anyhow::Result<ExitCode> {
             print(&moves::measure(&shape, runs).await?.context(UNSUPPORTED)?);
             return Ok(ExitCode::SUCCESS);
         }
-        Command::Takeover { clusters, runs } => {
-            for run in 1..=runs {
-                print(&format!("run {run}: {:.1} s", takeover::measure(clusters).await?.as_secs_f64()));
-            }
-            return Ok(ExitCode::SUCCESS);
-        }
+        Command::Takeover { seeds } => return measure_takeovers(seeds).await,
         Command::Vendor { seed } => vendor::run(seed).await?,
     };
     print(&verdict);
     Ok(if verdict.passed() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+async fn measure_takeovers((first, last): (u64, u64)) -> anyhow::Result<ExitCode> {
+    let (mut acknowledged, mut slowest) = (Vec::new(), Duration::ZERO);
+    for seed in first..=last {
+        let measured = takeover::measure(seed).await?.context(UNSUPPORTED)?;
+        print(&format!("seed {seed}: {measured}"));
+        slowest = slowest.max(measured.completed);
+        acknowledged.extend(measured.acknowledged);
+    }
+    acknowledged.sort_unstable();
+    let [p50, p99] = [50, 99].map(|percent| acknowledged[(acknowledged.len() - 1) * percent / 100]);
+    print(&format!("starts acknowledged after {p50:.0?} (p99 {p99:.0?}); slowest takeover {slowest:.1?}"));
+    Ok(if slowest <= takeover::TARGET { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 /// How a standby follows its owner under load or, with `backlog`, catches up.

@@ -113,6 +113,12 @@ pub enum Fault {
     KillRegionByHand,
     /// SIGSTOP everything in a region until other regions have taken its sessions over.
     PauseRegion,
+    /// The same for its nodes, whose boot clocks stand still meanwhile, as in a paused virtual machine.
+    FreezeRegion,
+    /// SIGKILL everything in one of three regions, and in another one 3 s later. The second one comes back first.
+    KillTwoRegions,
+    /// SIGKILL the leader of the witness, then restart it.
+    KillWitnessLeader,
     /// Cut a region off from all others until they have taken its sessions over. Clients still reach it.
     IsolateRegion,
     /// Cut the link between two regions; both reach the witness.

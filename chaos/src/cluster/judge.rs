@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::atomic::Ordering, time::Duration};
 
-use futures_util::{StreamExt as _, stream};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use providers::simulated;
 use testkit::{
     Cluster, checks,
@@ -21,8 +21,8 @@ use crate::{
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Maximum number of distinct errors in the verdict.
 const REASONS: usize = 4;
-/// Number of sessions checked concurrently.
-const CHECKS_AT_ONCE: usize = 8;
+/// Number of sessions or registers checked concurrently.
+const CHECKS_AT_ONCE: usize = 32;
 /// Runs of at least this many seconds are inconclusive with fewer than `OPERATIONS_MIN` operations.
 const LONG_RUN: u64 = 120;
 const OPERATIONS_MIN: u64 = 10_000;
@@ -141,7 +141,8 @@ pub(super) async fn judge(
 pub(super) async fn judge_clients(urls: &[String], load: &Load) -> anyhow::Result<Verdict> {
     let operations = load.history.operations();
     let mut violations = load.violations();
-    violations.extend(check_registers(urls, load, &operations).await?);
+    let registers = load.registers.iter().map(|register| check_register(urls, load, register, &operations));
+    violations.extend(stream::iter(registers).buffer_unordered(CHECKS_AT_ONCE).try_concat().await?);
     let acknowledged = load.acknowledged();
     let (mut finished, mut from_cache) = (0, 0);
     let checks =
@@ -211,33 +212,25 @@ fn most_frequent_errors(operations: &[Operation]) -> Vec<String> {
     counts.iter().take(REASONS).map(line).collect()
 }
 
-async fn check_registers(
+async fn check_register(
     urls: &[String],
     load: &Load,
+    register: &str,
     operations: &[Operation],
 ) -> anyhow::Result<Vec<String>> {
-    let mut violations = Vec::new();
-    for register in &load.registers {
-        let mut last: Option<Vec<u64>> = None;
-        for url in urls {
-            let Outcome::Ok(values) = load.read(url, register, "").await else {
-                anyhow::bail!("cannot read register {register} from {url}");
-            };
-            match &last {
-                Some(last) if *last != values => {
-                    violations.push(format!("{register}: {url} returned {values:?}, another node {last:?}"));
-                }
-                Some(_) => {}
-                None => last = Some(values),
-            }
+    let (mut violations, mut first) = (Vec::new(), None);
+    for url in urls {
+        let Outcome::Ok(values) = load.read(url, register, "").await else {
+            anyhow::bail!("cannot read register {register} from {url}");
+        };
+        let first = first.get_or_insert_with(|| values.clone());
+        if *first != values {
+            violations.push(format!("{register}: {url} returned {values:?}, another node {first:?}"));
         }
-        let calls: Vec<Operation> = operations
-            .iter()
-            .filter(|call| call.on == *register && !matches!(call.action, Action::Start(_)))
-            .cloned()
-            .collect();
-        violations.extend(appends_are_linearizable(register, &calls, &last.unwrap_or_default()));
     }
+    let is_of_register = |call: &&Operation| call.on == register && !matches!(call.action, Action::Start(_));
+    let calls: Vec<Operation> = operations.iter().filter(is_of_register).cloned().collect();
+    violations.extend(appends_are_linearizable(register, &calls, &first.unwrap_or_default()));
     Ok(violations)
 }
 

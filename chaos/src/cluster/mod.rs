@@ -32,6 +32,7 @@ use testkit::{Cluster, free_address};
 pub use faults::Fault;
 pub(crate) use redis::Redis;
 pub use redis::RedisKind;
+pub use regions::takeover;
 
 use crate::{
     Verdict,

@@ -32,7 +32,12 @@ impl Load {
         (0..WORKERS).map(|worker| Arc::clone(&self).run_worker(worker, from..to)).collect()
     }
 
-    fn worker_options(&self, name: String, queue: &str, endpoints: Vec<String>) -> sdk::worker::Options {
+    pub(super) fn worker_options(
+        &self,
+        name: String,
+        queue: &str,
+        endpoints: Vec<String>,
+    ) -> sdk::worker::Options {
         let (ca, token) = (self.ca.clone(), self.token.clone());
         sdk::worker::Options { endpoints, name, queues: vec![queue.to_owned()], capacity: 4, ca, token }
     }

@@ -46,10 +46,13 @@ steps:
   - {id: last, value: steps.first.output}
 ";
 
+/// A further step, for the workers of all regions.
+const TASK_STEP: &str = "  - {id: outside, task: {queue: q, input: input.n}}\n";
+
 /// The workflow of the registers, and that of the sessions.
 pub(super) fn sources(target: &Target) -> [String; 2] {
     let session = if target.grpc.is_empty() { SESSION_ALONE } else { SESSION };
     let cached = if target.with_redis { CACHED_STEPS } else { "" };
-    let durability = if target.is_geo { "durability: geo\n" } else { "" };
-    [format!("{durability}{REGISTER}"), format!("{durability}{session}{cached}")]
+    let (durability, task) = if target.is_geo { ("durability: geo\n", TASK_STEP) } else { ("", "") };
+    [format!("{durability}{REGISTER}"), format!("{durability}{session}{cached}{task}")]
 }

@@ -69,7 +69,7 @@ async fn two_regions_survive_the_loss_of_either() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_acknowledged_is_lost_with_any_of_three_regions() {
-    regions_survive("geo", 16, 1, vec![Fault::KillRegion, Fault::CutRegions]).await;
+    regions_survive("geo", 16, 1, vec![Fault::KillRegion, Fault::CutRegions, Fault::FreezeRegion]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

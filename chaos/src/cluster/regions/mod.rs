@@ -3,8 +3,21 @@
 //! Clients use the routers of all regions. With two regions, an acknowledged session may be missing after the loss of
 //! its region, but is then listed by the cluster that was replaced. With three, sessions are acknowledged once another
 //! region has them. Then nothing may be missing, and registers stay linearizable across all losses.
+//!
+//! | checked in every run | by |
+//! |---|---|
+//! | no cluster answers after its successor has | `owners.rs` |
+//! | within a minute of each fault, every region has an owner and standbys that follow it | `recovery.rs` |
+//! | all copies, rebuilt ones too, continue one hash chain and end with the same rows | `recovery.rs` |
+//! | three regions: what was acknowledged or read is there, in that order; a step has one outcome | `../judge.rs` |
+//! | three regions: a key has one session at all routers; workers get nothing twice, or that is lost | `outside.rs` |
 
+mod outside;
+mod owners;
 mod plan;
+mod recovery;
+mod stall;
+pub mod takeover;
 mod world;
 
 use std::{io::Write as _, sync::Arc, time::Duration};
@@ -34,6 +47,8 @@ use crate::{
     scenario::Scenario,
     scratch::{self, keep_if_failed},
 };
+use outside::Outside;
+use owners::Owners;
 use world::World;
 
 /// Number of clients with two regions.
@@ -44,6 +59,8 @@ const PACE: Duration = Duration::from_millis(150);
 const READS_AT_ONCE: usize = 16;
 /// A client that retries must succeed within this time, though a region is being taken over.
 const DEADLINE: Duration = Duration::from_secs(45);
+/// Time between the losses of two regions.
+const SECOND_FAILURE: Duration = Duration::from_secs(3);
 
 /// What the clients of a run saw.
 struct Seen {
@@ -134,6 +151,7 @@ async fn with_registers(
         deadline: DEADLINE,
     };
     let load = Arc::new(Load::start(target, options.seed).await?);
+    let mut outside = Outside::start(world, &load)?;
     let clients = Arc::clone(&load).run(&options.scenario);
     let survived = inject(world, options, &load.history, injected).await;
     load.stop();
@@ -143,7 +161,9 @@ async fn with_registers(
     let judged = async {
         survived?;
         world.until_equal().await?;
-        judge::judge_clients(&world.urls(), &load).await
+        let mut verdict = judge::judge_clients(&world.urls(), &load).await?;
+        outside.judge(world, &load, &mut verdict).await?;
+        Ok(verdict)
     };
     Ok(Seen { operations: load.history.operations(), verdict: conclude(world, judged.await).await })
 }
@@ -152,7 +172,7 @@ async fn with_registers(
 async fn conclude(world: &World, judged: anyhow::Result<Verdict>) -> Verdict {
     let judged = async {
         let mut verdict = judged?;
-        verdict.violations.extend(world.verify().await?);
+        verdict.violations.extend(world.verify().await.err().map(|error| format!("{error:#}")));
         anyhow::Ok(verdict)
     };
     judged.await.unwrap_or_else(|error| Verdict::from_violation(format!("{error:#}")))
@@ -164,9 +184,7 @@ async fn with_orphans(
     options: &Options,
     injected: &mut Vec<Injected>,
 ) -> anyhow::Result<Seen> {
-    let urls = world.urls();
-    let apis = urls.iter().map(|url| Api::with_token(url, Some(world.token())));
-    let apis = apis.collect::<anyhow::Result<Vec<_>>>()?;
+    let apis = world.apis()?;
     let clients = Clients::start(&apis, CLIENTS, PACE).await?;
     let history = clients.history();
     let survived = inject(world, options, &history, injected).await;
@@ -224,6 +242,7 @@ async fn inject(
     let mut random = StdRng::seed_from_u64(options.seed);
     let until = Instant::now() + Duration::from_secs(options.seconds);
     let (kinds, (least, most)) = (&options.scenario.faults, options.scenario.rest_ms);
+    let mut owners = Owners::watch(world);
     for number in 0.. {
         if number >= options.faults && Instant::now() >= until {
             break;
@@ -232,13 +251,14 @@ async fn inject(
         let fault = kinds.get(number).copied().unwrap_or(random_kind);
         pause(&mut random, least..most).await;
         let from = history.now();
+        owners.suspend(fault == Fault::FreezeRegion);
         let survived = match inject_one(world, fault, &mut random, &options.scenario).await {
             Ok(()) => world.until_whole(may_lose(fault)).await,
             Err(error) => Err(error),
         };
         let (from_s, to_s) = (from.as_secs_f64(), history.now().as_secs_f64());
         injected.push(Injected { fault: format!("{fault:?}"), from_s, to_s });
-        survived.with_context(|| format!("fault {}: {fault:?}", number + 1))?;
+        survived.and_then(|()| owners.check()).with_context(|| format!("fault {}: {fault:?}", number + 1))?;
     }
     Ok(())
 }
@@ -278,6 +298,22 @@ async fn inject_one(
             world.resume(place)?;
             world.check_replaced(place).await?;
         }
+        Fault::FreezeRegion => world.freeze(place, &owned).await?,
+        Fault::KillTwoRegions => {
+            world.kill(place)?;
+            tokio::time::sleep(SECOND_FAILURE).await;
+            world.kill(other)?;
+            pause(random, 100..3_000).await;
+            world.restart(other)?;
+            world.until_taken_over(&owned, place).await?;
+            world.restart(place)?;
+        }
+        Fault::KillWitnessLeader => {
+            let leader = world.witness.leader(0).await.unwrap_or(place);
+            world.witness.kill(leader)?;
+            pause(random, 3_000..6_000).await;
+            world.witness.restart(leader).await?;
+        }
         Fault::IsolateRegion => {
             world.cut(|from, to| from == place || to == place);
             world.until_taken_over(&owned, place).await?;
@@ -300,20 +336,7 @@ async fn inject_one(
             pause(random, 100..3_000).await;
             world.restart_router(place)?;
         }
-        Fault::KillBothEnds => {
-            let standby = world.standby(home).await?;
-            let mut killed = Vec::new();
-            for holder in [owner, standby] {
-                let cluster = &mut world.holders[holder].cluster;
-                let leader = cluster.leader(0).await.context("the first shard has no leader")?;
-                cluster.kill(leader)?;
-                killed.push((holder, leader));
-            }
-            pause(random, 100..3_000).await;
-            for (holder, node) in killed {
-                world.holders[holder].cluster.spawn(node)?;
-            }
-        }
+        Fault::KillBothEnds => kill_both_ends(world, home, owner, random).await?,
         Fault::StandbyDiskFull => {
             let standby = world.standby(home).await?;
             let before = world.fill_disk(standby, true)?;
@@ -339,5 +362,26 @@ async fn inject_one(
     }
     let cuts = [Fault::IsolateRegion, Fault::CutRegions, Fault::MuteRegion].contains(&fault);
     anyhow::ensure!(!cuts || world.packets_cut() > packets_cut, "{fault:?} affected no packet");
+    Ok(())
+}
+
+async fn kill_both_ends(
+    world: &mut World,
+    home: usize,
+    owner: usize,
+    random: &mut StdRng,
+) -> anyhow::Result<()> {
+    let standby = world.standby(home).await?;
+    let mut killed = Vec::new();
+    for holder in [owner, standby] {
+        let cluster = &mut world.holders[holder].cluster;
+        let leader = cluster.leader(0).await.context("the first shard has no leader")?;
+        cluster.kill(leader)?;
+        killed.push((holder, leader));
+    }
+    pause(random, 100..3_000).await;
+    for (holder, node) in killed {
+        world.holders[holder].cluster.spawn(node)?;
+    }
     Ok(())
 }

@@ -9,7 +9,10 @@ use std::{
 use anyhow::Context as _;
 use testkit::{Cluster, HostSpec, Hosts};
 
-use super::world::{Holder, Router};
+use super::{
+    stall::Clocks,
+    world::{Holder, Router},
+};
 use crate::{
     disk::Disk,
     net::{CONFIG, Host, Network},
@@ -52,6 +55,7 @@ pub(super) struct Plan {
     /// The region of each host; the witness may have one in a further place.
     pub(super) hosts: Vec<(Host, usize)>,
     pub(super) disks: Disks,
+    pub(super) clocks: Clocks,
     regions: usize,
     witness: Vec<HostSpec>,
     /// The nodes that hold the sessions of a region, by that region and the one they are in.
@@ -64,9 +68,14 @@ fn grpc_urls<'a>(hosts: impl IntoIterator<Item = &'a HostSpec>) -> Vec<String> {
 
 impl Plan {
     /// The sessions of the first region are held by clusters of `nodes` nodes, the others by single nodes.
-    pub(super) fn new(network: Network, regions: usize, nodes: usize) -> anyhow::Result<Self> {
+    pub(super) fn new(
+        network: Network,
+        clocks: Clocks,
+        regions: usize,
+        nodes: usize,
+    ) -> anyhow::Result<Self> {
         let (hosts, witness, holders) = (Vec::new(), Vec::new(), BTreeMap::new());
-        let mut plan = Self { network, hosts, disks: Disks::default(), regions, witness, holders };
+        let mut plan = Self { network, hosts, disks: Disks::default(), clocks, regions, witness, holders };
         for place in 0..WITNESS_NODES {
             let host = plan.add(place)?;
             plan.witness.push(host);
@@ -82,7 +91,9 @@ impl Plan {
     fn add(&mut self, place: usize) -> anyhow::Result<HostSpec> {
         let number = self.hosts.len();
         self.hosts.push((Network::host(number), place));
-        self.network.add_node(number)
+        let mut host = self.network.add_node(number)?;
+        host.env.extend(self.clocks.env(place)?);
+        Ok(host)
     }
 
     fn on(&self, hosts: &[HostSpec], disks: Option<&Disks>) -> Box<Known> {

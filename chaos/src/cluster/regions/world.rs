@@ -12,11 +12,17 @@ use anyhow::Context as _;
 use futures_util::future::{join_all, try_join, try_join_all};
 use reqwest::Client;
 use serde_json::{Value, json};
-use testkit::{Cluster, NodeProcess, client, copy_directory, positions, wait_until};
+use testkit::{Cluster, NodeProcess, client, copy_directory, wait_until};
 use tokio::time::Instant;
 
-use super::plan::{Disks, NAMES, Plan};
-use crate::net::{Host, Link, Network};
+use super::{
+    plan::{Disks, NAMES, Plan},
+    stall::Clocks,
+};
+use crate::{
+    api::Api,
+    net::{Host, Link, Network},
+};
 
 /// The link from one region to another.
 const WAN: Link = Link {
@@ -32,16 +38,11 @@ const WAN: Link = Link {
 /// Timeout for another region to take the sessions of a lost one over.
 const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for every region to have an owner and standbys again. Some may have to be copied again.
-const WHOLE_TIMEOUT: Duration = Duration::from_secs(120);
-/// Number of entries by which a standby may lag behind under load.
-const BEHIND_MAX: u64 = 200;
+pub(super) const WHOLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout of a call to a node or a router, which waits for a takeover itself.
-const CALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// What a cluster says if its history differs from that of the owner.
-const PARTED: &str = "copy the other one again";
-/// What a cluster says if its rows differ from those of the owner, though their histories are the same.
-const DIFFERENT: &str = "differ between the clusters";
-const POLL: Duration = Duration::from_millis(200);
+pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// Time in which routers ask every node for its role.
+const ROUTERS_LEARN: Duration = Duration::from_secs(2);
 
 /// A cluster that holds the sessions of a region, as their owner or as a standby.
 pub(super) struct Holder {
@@ -74,13 +75,14 @@ impl Router {
 
 pub(super) struct World {
     network: Network,
-    http: Client,
+    pub(super) http: Client,
     /// The region of each host; the witness may have one in a further place.
     hosts: Vec<(Host, usize)>,
     pub(super) holders: Vec<Holder>,
-    witness: Cluster,
+    pub(super) witness: Cluster,
     routers: Vec<Router>,
     disks: Disks,
+    clocks: Clocks,
     /// Sessions that only a replaced owner had, in that state.
     pub(super) orphans: BTreeSet<String>,
 }
@@ -104,7 +106,7 @@ impl World {
         seed: u64,
     ) -> anyhow::Result<Option<Self>> {
         let Some(network) = Network::start(seed)? else { return Ok(None) };
-        let mut plan = Plan::new(network, regions, nodes)?;
+        let mut plan = Plan::new(network, Clocks::new(directory)?, regions, nodes)?;
         let routers =
             (0..regions).map(|place| plan.router(directory, place)).collect::<anyhow::Result<_>>()?;
         link(&plan.network, &plan.hosts, |_, _| WAN);
@@ -114,10 +116,10 @@ impl World {
         let standbys = pairs.filter(|(home, place)| home != place);
         let standbys = standbys.map(|(home, place)| plan.start_holder(directory, home, place));
         holders.extend(try_join_all(standbys).await?);
-        let Plan { network, hosts, disks, .. } = plan;
+        let Plan { network, hosts, disks, clocks, .. } = plan;
         let http = client(Some(network.token()), None)?.timeout(CALL_TIMEOUT).build()?;
         let orphans = BTreeSet::new();
-        let mut world = Self { network, http, hosts, holders, witness, routers, disks, orphans };
+        let mut world = Self { network, http, hosts, holders, witness, routers, disks, clocks, orphans };
         world.routers.iter_mut().try_for_each(Router::start)?;
         let answered = wait_until("all routers to answer", WHOLE_TIMEOUT, async || {
             let answers =
@@ -135,6 +137,11 @@ impl World {
     /// URLs of the routers.
     pub(super) fn urls(&self) -> Vec<String> {
         self.routers.iter().map(|router| format!("http://{}", router.address)).collect()
+    }
+
+    /// Clients of the routers.
+    pub(super) fn apis(&self) -> anyhow::Result<Vec<Api>> {
+        self.urls().iter().map(|url| Api::with_token(url, Some(self.token()))).collect()
     }
 
     pub(super) fn token(&self) -> &str {
@@ -170,12 +177,12 @@ impl World {
     }
 
     /// The clusters that hold the sessions of a region.
-    fn holders_of(&self, home: usize) -> impl Iterator<Item = usize> {
+    pub(super) fn holders_of(&self, home: usize) -> impl Iterator<Item = usize> {
         (0..self.holders.len()).filter(move |number| self.holders[*number].home == home)
     }
 
     /// What the nodes of a cluster say about its role, as far as they answer.
-    async fn statuses(&self, holder: usize) -> Vec<Value> {
+    pub(super) async fn statuses(&self, holder: usize) -> Vec<Value> {
         let urls = self.holders[holder].cluster.urls();
         let statuses = urls.iter().map(|url| async move {
             self.http.get(format!("{url}/v1/standby")).send().await.ok()?.json().await.ok()
@@ -344,6 +351,28 @@ impl World {
         self.routers[place].process.as_ref().map_or(Ok(()), NodeProcess::resume)
     }
 
+    /// Suspends the nodes of a region together with their clocks, until other regions own these sessions. Checks that
+    /// the nodes notice it afterwards.
+    pub(super) async fn freeze(&mut self, place: usize, homes: &[usize]) -> anyhow::Result<()> {
+        let noticed = |world: &Self| -> Vec<usize> {
+            let frozen = world.holders.iter().filter(|holder| holder.place == place);
+            frozen.map(|holder| holder.cluster.count_in_logs("clock stood still")).collect()
+        };
+        let before = noticed(self);
+        self.each_node(place, Cluster::pause)?;
+        let paused = Instant::now();
+        self.until_taken_over(homes, place).await?;
+        // The routers learn of the new owners meanwhile. Otherwise the old ones might answer a few reads.
+        tokio::time::sleep(ROUTERS_LEARN).await;
+        // A signal takes a moment to stop a process, and no clock may run backwards.
+        self.clocks.set_back(place, paused.elapsed().saturating_sub(Duration::from_secs(1)))?;
+        self.each_node(place, Cluster::resume)?;
+        wait_until("the nodes to notice that their clocks stood still", CALL_TIMEOUT, async || {
+            noticed(self).iter().zip(&before).all(|(now, before)| now > before).then_some(())
+        })
+        .await
+    }
+
     pub(super) fn kill_router(&mut self, place: usize) -> anyhow::Result<()> {
         self.routers[place].process.take().map_or(Ok(()), NodeProcess::kill)
     }
@@ -359,125 +388,6 @@ impl World {
             disks.get(&self.holders[holder].directory.join("node-0")).context("the node has no disk")?;
         disk.fill(full);
         Ok(disk.hits())
-    }
-
-    /// Waits until every region has an owner and standbys that follow it. With `may_lose`, does what an operator would
-    /// do with a cluster whose history is its own: lists what only that has, and copies the owner again.
-    pub(super) async fn until_whole(&mut self, may_lose: bool) -> anyhow::Result<()> {
-        let until = Instant::now() + WHOLE_TIMEOUT;
-        loop {
-            let mut problem = None;
-            for holder in 0..self.holders.len() {
-                let Some(found) = self.problem(holder).await else { continue };
-                anyhow::ensure!(!found.contains(DIFFERENT), "{found}");
-                if found.contains(PARTED) {
-                    anyhow::ensure!(may_lose, "a fault that may lose nothing has: {found}");
-                    self.copy_again(holder).await?;
-                }
-                problem = Some(found);
-            }
-            for (home, name) in NAMES[..self.regions()].iter().enumerate() {
-                if self.owner(home).await.is_none() {
-                    problem = Some(format!("the sessions of {name} do not have exactly one owner"));
-                }
-            }
-            let Some(problem) = problem else { return Ok(()) };
-            anyhow::ensure!(Instant::now() < until, "not whole after {WHOLE_TIMEOUT:?}: {problem}");
-            tokio::time::sleep(POLL).await;
-        }
-    }
-
-    /// What keeps a cluster from being an owner, or a standby that could take over.
-    async fn problem(&self, holder: usize) -> Option<String> {
-        let Holder { home, place, cluster, .. } = &self.holders[holder];
-        let named =
-            |problem: &str| Some(format!("the cluster for {} in {}: {problem}", NAMES[*home], NAMES[*place]));
-        let statuses = self.statuses(holder).await;
-        if statuses.len() < cluster.members().len() {
-            return named("a node does not answer");
-        }
-        // Until it has given up all shards, the cluster cannot say what only it has.
-        if let Some(role) = statuses.iter().find(|of| of["role"] != "owner" && of["role"] != "standby") {
-            return named(&format!("its role is {}", role["role"]));
-        }
-        let shards: Vec<&Value> =
-            statuses.iter().flat_map(|status| status["shards"].as_array()).flatten().collect();
-        if let Some(problem) = shards.iter().find_map(|shard| shard["problem"].as_str()) {
-            return named(problem);
-        }
-        let is_behind = |shard: &&&Value| {
-            shard["owned"] == false && shard["behind"].as_u64().is_none_or(|behind| behind > BEHIND_MAX)
-        };
-        shards.iter().find(is_behind).and_then(|shard| named(&format!("it is behind: {shard}")))
-    }
-
-    /// Waits until all standbys have everything, once nobody starts sessions any more.
-    pub(super) async fn until_equal(&self) -> anyhow::Result<()> {
-        for (home, name) in NAMES[..self.regions()].iter().enumerate() {
-            let what = format!("all standbys to have the sessions of {name}");
-            let equal = wait_until(&what, WHOLE_TIMEOUT, async || {
-                let all = join_all(self.holders_of(home).map(|holder| self.statuses(holder))).await;
-                let mut all = all.iter().flatten().map(positions);
-                let first = all.next()??;
-                all.all(|other| other.as_ref() == Some(&first)).then_some(())
-            });
-            equal.await?;
-        }
-        Ok(())
-    }
-
-    async fn copy_again(&mut self, holder: usize) -> anyhow::Result<()> {
-        let listed = self.list_orphans(holder).await?;
-        self.orphans.extend(listed);
-        let Holder { cluster, config, .. } = &mut self.holders[holder];
-        let nodes = cluster.members();
-        for node in &nodes {
-            cluster.kill(*node)?;
-            cluster.wipe(*node)?;
-            cluster.set_config(*node, config);
-        }
-        let first = cluster.peer(0);
-        for node in nodes {
-            cluster.set_join(node, if node == 0 { Vec::new() } else { vec![first.clone()] });
-            cluster.restart(node).await?;
-        }
-        Ok(())
-    }
-
-    /// The sessions that a replaced owner has changed since its history parted from that of the new one.
-    async fn list_orphans(&self, holder: usize) -> anyhow::Result<Vec<String>> {
-        let url = self.holders[holder].cluster.url(0);
-        let (mut found, mut cursor, mut refusal) = (Vec::new(), String::new(), String::new());
-        loop {
-            let path = format!("{url}/v1/sessions?orphaned=true&limit=500{cursor}");
-            let page = wait_until("the list of orphaned sessions", CALL_TIMEOUT, async || {
-                let response = self.http.get(&path).send().await.ok()?;
-                if response.status().is_success() {
-                    return response.json::<Value>().await.ok();
-                }
-                refusal = response.text().await.unwrap_or_default();
-                None
-            });
-            let page = page.await.with_context(|| refusal.clone())?;
-            let sessions = page["sessions"].as_array().into_iter().flatten();
-            found.extend(sessions.filter_map(|session| session["id"].as_str().map(str::to_owned)));
-            let Some(next) = page["next_cursor"].as_str() else { return Ok(found) };
-            cursor = format!("&cursor={next}");
-        }
-    }
-
-    /// Compares the replicas of every cluster, row by row. Returns what differs.
-    pub(super) async fn verify(&self) -> anyhow::Result<Vec<String>> {
-        let mut different = Vec::new();
-        for holder in &self.holders {
-            let url = format!("{}/v1/cluster/verify", holder.cluster.url(0));
-            let response = self.http.post(url).json(&json!({"scrub": true})).send().await?;
-            let verified: Value = response.error_for_status()?.json().await?;
-            if verified["equal"] != true {
-                different.push(format!("replicas in {} differ: {verified}", holder.directory.display()));
-            }
-        }
-        Ok(different)
     }
 
     /// The last lines of all logs.
