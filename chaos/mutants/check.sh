@@ -1,49 +1,55 @@
 #!/usr/bin/env bash
-# Checks that the tests catch deliberate bugs. Each patch in this directory is one, and names the test that has to fail
-# with it. Works on a copy of the source: check.sh [PART-OF-A-NAME]
+# Checks that the tests catch deliberate bugs: check.sh [PART-OF-A-NAME]
+#
+# Each patch in this directory is one bug, and names the test that has to fail with it. `MUTANT` in a patch stands for
+# "this bug is switched on", so that one build of a copy of the source contains them all.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
-target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
-copy=$target/mutants
-mkdir -p "$copy"
-git ls-files -z | tar --null --files-from=- --create | tar --extract --directory="$copy"
-settings=$(deploy/dev/rocksdb.sh "$target")
 patches=("$PWD"/chaos/mutants/*"${1:-}"*.patch)
 [ -f "${patches[0]}" ] || { echo "error: no patch is named like $1" >&2; exit 1; }
-cd "$copy"
-# In a directory of its own: programs and tests of the real source must stay as they are.
-export CARGO_TARGET_DIR=$copy/target
+# With the integration tests, Cargo builds the programs too.
+compile() { cargo test --quiet --locked --workspace --lib --test it --no-run; }
 
-# shellcheck disable=SC2086 # There are several settings.
-compile() {
-  env $settings cargo build --quiet --locked --workspace --bins
-  env $settings cargo test --quiet --locked --workspace --lib --test it --no-run
-}
-# Runs the test that a patch names, and succeeds if that does.
-# shellcheck disable=SC2046,SC2086
-passes() {
-  env $settings cargo test --locked --workspace $(sed -n 's/^Test: //p' "$1") >"$copy/test.log" 2>&1 </dev/null
-}
-
+deploy/dev/setup.sh testing
+deploy/dev/redis.sh
 compile
+target=$(realpath "${CARGO_TARGET_DIR:-target}")
+copy=$(mktemp -d "$target/mutants.XXXX")
+trap 'rm -rf "$copy"' EXIT
+# The real build must stay as it is. Starting from a copy of it, only the patched crates and their users are compiled.
+git ls-files -z | xargs -0 cp --archive --parents --target-directory="$copy"
+mkdir -p "$copy/target/debug"
+cp --archive "$target"/debug/{.fingerprint,build,deps} "$copy/target/debug"
+ln -s "$target/redis" "$copy/target/redis"
+export CXX=${CXX:-$PWD/deploy/dev/cxx.sh} CARGO_TARGET_DIR=$copy/target
+cd "$copy"
 for patch in "${patches[@]}"; do
-  if ! passes "$patch" || ! grep -q '^test result: ok. [1-9]' "$copy/test.log"; then
-    cat "$copy/test.log"
-    echo "error: the test that $patch names does not exist, or fails without the patch" >&2
-    exit 1
-  fi
+  is_on="std::env::var(\"MUTANT\").is_ok_and(|on| on == \"$(basename "$patch" .patch)\")"
+  sed "s/MUTANT/$is_on/" "$patch" | patch --quiet --strip=1
+done
+compile
+
+# Runs a test with a bug switched on, and succeeds if its result is the expected one.
+ends() {
+  local test=$1 mutant=$2 expected=$3
+  # shellcheck disable=SC2086 # The test is several arguments.
+  MUTANT=$mutant cargo test --locked --workspace $test >test.log 2>&1 </dev/null || true
+  grep -q "^test result: $expected" test.log
+}
+sed -n 's/^Test: //p' "${patches[@]}" | sort -u | while read -r test; do
+  ends "$test" none 'ok. [1-9]' && continue
+  cat test.log
+  echo "error: \`$test\` does not exist, or fails without a bug" >&2
+  exit 1
 done
 missed=0
 for patch in "${patches[@]}"; do
-  patch --quiet --strip=1 <"$patch"
-  trap 'patch --quiet --strip=1 --reverse <"$patch"' EXIT
-  compile
-  result=caught
-  if passes "$patch"; then
-    result=MISSED missed=1
+  name=$(basename "$patch" .patch)
+  if ends "$(sed -n 's/^Test: //p' "$patch")" "$name" FAILED; then
+    echo "$name: caught $(grep -m1 -o 'at [a-z/_-]*\.rs:[0-9]*' test.log)"
+  else
+    echo "$name: MISSED"
+    missed=1
   fi
-  echo "$(basename "$patch" .patch): $result"
-  patch --quiet --strip=1 --reverse <"$patch"
-  trap - EXIT
 done
 exit "$missed"

@@ -216,6 +216,17 @@ async fn sessions_move_to_the_standby_and_back_and_survive_the_loss_of_their_clu
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_standby_adds_no_entry_of_its_own() {
+    let temp = tempfile::tempdir().unwrap();
+    let Pair { owner, standby, sessions } = Pair::start(temp.path(), 1, 1).await;
+    let request =
+        reqwest::Client::new().post(format!("{}/v1/sessions/{}/cancel", standby.url(0), sessions[0]));
+    assert_eq!(request.send().await.unwrap().status(), 421);
+    check_sessions(&owner, &sessions).await;
+    until_equal(&owner, &standby).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn owner_that_was_replaced_while_it_was_cut_off_gives_up() {
     let temp = tempfile::tempdir().unwrap();
     let Pair { mut owner, mut standby, sessions } = Pair::start(temp.path(), 1, 1).await;
