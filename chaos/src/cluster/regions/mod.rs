@@ -53,6 +53,8 @@ use world::World;
 
 /// Number of clients with two regions.
 const CLIENTS: usize = 8;
+/// Number of sessions that they start before the first fault.
+const SESSIONS_MIN: usize = 100;
 /// Pause of these clients between sessions.
 const PACE: Duration = Duration::from_millis(150);
 /// Number of sessions that are read at once in the end.
@@ -186,6 +188,7 @@ async fn with_orphans(
 ) -> anyhow::Result<Seen> {
     let apis = world.apis()?;
     let clients = Clients::start(&apis, CLIENTS, PACE).await?;
+    clients.wait_for(SESSIONS_MIN).await?;
     let history = clients.history();
     let survived = inject(world, options, &history, injected).await;
     let sessions = clients.stop().await?;
@@ -226,9 +229,6 @@ async fn check_sessions(
         sessions.len(),
         world.orphans.len()
     )];
-    if sessions.len() < 100 {
-        violations.push(format!("the load had no effect: {} sessions", sessions.len()));
-    }
     Ok(Verdict { lines, violations, kept: None })
 }
 
