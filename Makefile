@@ -12,6 +12,8 @@ OTHER_RELEASE = $(if $(OTHER),--other-release $(OTHER))
 export CCACHE_DIR ?= $(HOME)/.cache/orchestra/ccache
 TARGET := $(or $(CARGO_TARGET_DIR),target)
 # Always the whole workspace: another set of packages enables other features, and recompiles most of it.
+# Tests enable further features too, so CI builds the programs together with them, once.
+BUILD = cargo build --locked --workspace --bins $(if $(CI),--tests)
 # The RocksDB library of a dev build is used again, if there is one.
 RELEASE = env $$(deploy/dev/rocksdb.sh "$(TARGET)") cargo build --locked --release --workspace --bins
 
@@ -22,7 +24,7 @@ setup: ## Installs missing build dependencies from Debian: g++, libclang and cca
 	@deploy/dev/setup.sh
 
 build: setup ## Builds the binary.
-	cargo build --locked --workspace --bins
+	$(BUILD)
 
 demo: build ## Runs a session on a small project, and kills the node with kill -9 in the middle.
 	BINARY_UNDER_TEST=$(TARGET)/debug/orchestra docs/examples/demo.sh
@@ -37,19 +39,19 @@ test: setup ## Runs every test.
 	@deploy/dev/setup.sh testing
 	@deploy/dev/previous.sh || { [ -z "$$CI" ] && echo "NOT RUN: upgrade tests between two releases"; }
 	@deploy/dev/redis.sh || { [ -z "$$CI" ] && echo "NOT RUN: tests of vectors in Redis"; }
-	cargo build --locked --workspace --bins
+	$(BUILD)
 	cargo test --locked --workspace
 
 docs-test: setup ## Runs the commands in README.md and the guides, each in an empty directory.
 	@deploy/dev/previous.sh
-	cargo build --locked --workspace --bins
+	$(BUILD)
 	for page in README.md docs/workflows.md docs/memory.md docs/schedules.md docs/queueing.md docs/regions.md docs/operations.md; do \
 	  PATH="$(abspath $(TARGET))/debug:$(abspath $(TARGET))/previous:$$PATH" docs/run-blocks.sh $$page || exit 1; \
 	done
 
 ui-test: setup ## Tests the dashboard in headless Chromium; SCREENSHOTS=docs/images updates the README's pictures.
 	@deploy/dev/setup.sh browser
-	cargo build --locked --workspace --bins
+	$(BUILD)
 	npm ci --silent --prefix crates/server/ui-test
 	BINARY="$(abspath $(TARGET))/debug/orchestra" node crates/server/ui-test/test.js
 	BINARY="$(abspath $(TARGET))/debug/orchestra" node crates/server/ui-test/breach.js
@@ -57,12 +59,12 @@ ui-test: setup ## Tests the dashboard in headless Chromium; SCREENSHOTS=docs/ima
 
 api-test: setup ## Sends valid and invalid requests generated from /openapi.json, with schemathesis: EXAMPLES=n SEED=n.
 	@deploy/dev/setup.sh testing
-	cargo build --locked --workspace --bins
+	$(BUILD)
 	BINARY="$(abspath $(TARGET))/debug/orchestra" TOOLS="$(abspath $(TARGET))/schemathesis" EXAMPLES=$(EXAMPLES) SEED=$(SEED) crates/server/api-test/run.sh
 
 sdk-test: setup ## Tests the SDKs for Python and TypeScript against real nodes, and runs the commands of their READMEs.
 	@deploy/dev/setup.sh testing
-	cargo build --locked --workspace --bins
+	$(BUILD)
 	BINARY="$(abspath $(TARGET))/debug/orchestra" TOOLS="$(abspath $(TARGET))/python" crates/sdk/python/test.sh
 	BINARY="$(abspath $(TARGET))/debug/orchestra" TOOLS="$(abspath $(TARGET))/typescript" crates/sdk/typescript/test.sh
 
@@ -119,7 +121,7 @@ dr-drill: build ## Destroys a cluster between two backups, restores it with anot
 mutants: setup ## Checks that builds with a deliberate bug are caught: SEED=first.
 	cargo build --locked --workspace --bins --features cli/mutants
 	mv $(TARGET)/debug/orchestra $(TARGET)/debug/orchestra-mutants
-	cargo build --locked --workspace --bins
+	$(BUILD)
 	$(TARGET)/debug/chaos mutants --seed $(SEED)
 	chaos/mutants/check.sh
 

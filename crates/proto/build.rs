@@ -4,6 +4,7 @@ use std::{env, fs, path::PathBuf};
 
 use prost::Message as _;
 
+const ROOT: &str = "../../proto";
 const STORAGE: &str = "orchestra/storage/v1/records.proto";
 const SLA: &str = "orchestra/sla/v1/sla.proto";
 const PEER: [&str; 3] =
@@ -16,8 +17,9 @@ const API: [&str; 4] = [
 ];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let root = PathBuf::from(env::var("CARGO_MANIFEST_DIR")?).join("../../proto");
-    println!("cargo:rerun-if-changed={}", root.display());
+    let root = PathBuf::from(env::var("CARGO_MANIFEST_DIR")?).join(ROOT);
+    // A relative path, so that a copy of the source in another directory can reuse the build.
+    println!("cargo:rerun-if-changed={ROOT}");
     let out = PathBuf::from(env::var("OUT_DIR")?);
     let public = protox::compile(API, [&root])?;
     fs::write(out.join("descriptors.bin"), public.encode_to_vec())?;
