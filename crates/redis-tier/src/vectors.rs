@@ -20,6 +20,8 @@ const KEPT_SECONDS: u32 = 24 * 60 * 60;
 const POSITION: &str = "position";
 /// Number of elements that a search looks at, at least. With more, it finds more of the nearest and takes longer.
 const EFFORT_MIN: usize = 200;
+/// Number of vectors added per round trip. Other clients of Redis wait meanwhile.
+const ADDED_AT_ONCE: usize = 4;
 /// Replaces the position of a set if it is still the expected one.
 const ADVANCE: &str = "if redis.call('VGETATTR', KEYS[1], ARGV[1]) ~= ARGV[2] then return 0 end \
                        return redis.call('VSETATTR', KEYS[1], ARGV[1], ARGV[3])";
@@ -114,11 +116,17 @@ impl Redis {
         removed: &[u64],
     ) -> Option<Position> {
         let connection = self.write_link.connection()?;
-        let mut commands = redis::pipe();
-        for (number, vector) in vectors {
-            add(&mut commands, set, &number.to_string(), vector);
-            commands.ignore();
+        for few in vectors.chunks(ADDED_AT_ONCE) {
+            let mut commands = redis::pipe();
+            for (number, vector) in few {
+                add(&mut commands, set, &number.to_string(), vector);
+                commands.ignore();
+            }
+            // If the set was lost, these vectors create one that nobody may finish.
+            commands.cmd("EXPIRE").arg(set).arg(KEPT_SECONDS).ignore();
+            connection.run::<()>(&commands, EXTEND_TIMEOUT).await?;
         }
+        let mut commands = redis::pipe();
         for number in removed {
             commands.cmd("VREM").arg(set).arg(number.to_string()).ignore();
         }
@@ -168,11 +176,21 @@ impl Redis {
     }
 }
 
-/// Adds a vector. `CAS` looks for its place in the background, so that other commands do not wait for it.
+/// Adds a vector, on Redis's main thread: Redis 8.8.0 has crashed while it added one in the background.
 fn add(commands: &mut Pipeline, set: &str, name: &str, vector: &[f32]) {
-    commands.cmd("VADD").arg(set).arg("FP32").arg(bytes(vector)).arg(name).arg("CAS");
+    commands.cmd("VADD").arg(set).arg("FP32").arg(bytes(vector)).arg(name);
 }
 
 fn bytes(vector: &[f32]) -> Vec<u8> {
     vector.iter().flat_map(|number| number.to_le_bytes()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn vectors_are_added_without_options() {
+        let mut commands = redis::pipe();
+        super::add(&mut commands, "set", "name", &[1.0]);
+        assert!(commands.get_packed_pipeline().ends_with(b"name\r\n"));
+    }
 }
