@@ -101,7 +101,7 @@ soak: build ## Runs the long tests: 20 seeds of cluster-test, an hour of full lo
 chaos-suite: build ## Injects every kind of fault into clusters of 3 and 5 nodes, with 20 seeds: SEED=first SECONDS=n (per run).
 	$(TARGET)/debug/chaos suite --seeds $(SEED)..$$(($(SEED) + 19)) --nodes 3,5 --seconds $(SECONDS) --out $(TARGET)/chaos --resume
 
-redis-suite: build ## Injects faults into Redis, with one server, a Sentinel and a cluster, 5 seeds each: SEED=first.
+redis-suite: build ## Injects every fault of Redis, with one server, a Sentinel and a cluster, 5 seeds each: SEED=first.
 	@deploy/dev/setup.sh testing
 	@deploy/dev/redis.sh
 	for scenario in redis redis-sentinel redis-cluster; do \

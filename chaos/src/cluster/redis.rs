@@ -133,9 +133,12 @@ impl Redis {
             }
             Fault::RedisRestarts => self.restart(random).await?,
             Fault::RedisSlow => {
+                let masters = self.masters();
                 for _ in 0..random.random_range(10..40) {
-                    self.run(&["CLIENT", "PAUSE", "100"]).await?;
+                    masters.iter().try_for_each(|server| server.pause())?;
                     pause(random, 80..100).await;
+                    masters.iter().try_for_each(|server| server.resume())?;
+                    pause(random, 5..20).await;
                 }
             }
             Fault::RedisFull | Fault::RedisEvicts => {
