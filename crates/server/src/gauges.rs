@@ -6,7 +6,11 @@ use consensus::Node;
 use ids::Timestamp;
 use sla::alert::{Gauge, Gauges};
 
-use crate::{app::App, capacity::Usage, partner::packet_loss_percent};
+use crate::{
+    app::App,
+    capacity::Usage,
+    partner::{Lag, packet_loss_percent},
+};
 
 /// All gauges whose value is known.
 pub(crate) fn collect(app: &App) -> Gauges {
@@ -199,12 +203,13 @@ pub(crate) fn standby(app: &App) -> String {
     let lags: Vec<_> =
         groups.filter_map(|group| Some((group.shard().0.to_string(), partner.lag(group)?))).collect();
     let mut text = String::new();
-    let help = "Entries of the shard's owner that this standby has not applied";
-    let behind = lags.iter().map(|(shard, (behind, _))| (shard.clone(), *behind)).collect();
-    family(&mut text, ("orchestra_standby_behind", help), "shard", behind);
-    let help = "Milliseconds by which this standby is behind the shard's owner";
-    let ms = lags.into_iter().map(|(shard, (_, ms))| (shard, ms)).collect();
-    family(&mut text, ("orchestra_standby_behind_ms", help), "shard", ms);
+    let mut add = |name: &str, help: &str, value: fn(&Lag) -> Option<u64>| {
+        let samples = lags.iter().filter_map(|(shard, lag)| Some((shard.clone(), value(lag)?))).collect();
+        family(&mut text, (&format!("orchestra_standby_{name}"), help), "shard", samples);
+    };
+    add("behind", "Entries of the shard's owner that this standby has not applied", |lag| Some(lag.entries));
+    add("behind_bytes", "Approximate size of these entries", |lag| lag.bytes);
+    add("behind_ms", "Milliseconds by which this standby is behind the shard's owner", |lag| Some(lag.ms));
     if let Some(percent) = packet_loss_percent(app) {
         let name = "orchestra_partner_packet_loss_percent";
         let help = "Packets to other clusters that were lost in about the last minute";

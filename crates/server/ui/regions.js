@@ -44,6 +44,7 @@ export async function regions({ signal, refresh }) {
       { title: 'Epoch', number: true, cell: (of) => of.epoch },
       { title: 'Position', number: true, cell: (of) => of.position },
       { title: 'Entries behind', number: true, cell: (of) => of.behind },
+      { title: 'Bytes behind', number: true, cell: (of) => of.behind_bytes },
       { title: 'Time behind', number: true, cell: (of) => ms(of.behind_ms) },
       { title: 'Problem', text: true, cell: (of) => of.problem },
     ], here.shards),

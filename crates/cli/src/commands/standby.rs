@@ -81,6 +81,7 @@ async fn status(remote: &Remote) -> anyhow::Result<ExitCode> {
         ("epoch", "/epoch"),
         ("position", "/position"),
         ("entries behind", "/behind"),
+        ("bytes behind", "/behind_bytes"),
         ("ms behind", "/behind_ms"),
     ];
     table(&columns, &shards);

@@ -311,3 +311,22 @@ async fn standby_takes_over_by_itself_once_the_witness_agrees() {
     until_role(&owner, "owner").await;
     assert_eq!(start_sessions(&owner, 0..30).await, sessions);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_standby_says_how_many_bytes_it_lacks() {
+    let temp = tempfile::tempdir().unwrap();
+    let Pair { owner, mut standby, .. } = Pair::start(temp.path(), 1, 2).await;
+    // Without a quorum it applies nothing, but still hears from the owner.
+    standby.kill(1).unwrap();
+    let (api, input) = (Api::new(&owner.url(0)).unwrap(), json!("x".repeat(100_000)));
+    for n in 0..30 {
+        api.start("w", &format!("large-{n}"), &input).await.unwrap();
+    }
+    let mut bytes = None;
+    let known = wait_until("a lag of 3 MB", TIMEOUT, async || {
+        let status = status(&standby).await;
+        bytes = status["shards"].as_array()?.iter().map(|shard| shard["behind_bytes"].as_u64()).sum();
+        bytes.filter(|bytes: &u64| (2_800_000..3_200_000).contains(bytes))
+    });
+    known.await.unwrap_or_else(|error| panic!("{error}: {bytes:?}"));
+}

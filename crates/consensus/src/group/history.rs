@@ -115,6 +115,12 @@ impl Group {
         self.machine.digest_at(position)
     }
 
+    /// About the mean size of the entries after a position. `None` if this process has applied no entry yet.
+    #[must_use]
+    pub fn mean_entry_bytes(&self, after: Position) -> Option<u64> {
+        self.machine.mean_entry_bytes(after)
+    }
+
     /// The history after a copy's last entry. Reads the log, so it may block.
     ///
     /// # Errors

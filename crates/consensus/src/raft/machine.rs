@@ -26,6 +26,7 @@ use super::{
     apply::{Decoded, Payload, apply_entry},
     digests::{Difference, Digests, RecordedDigest},
     records,
+    sizes::Sizes,
 };
 use crate::{
     Effects, Observer,
@@ -71,6 +72,7 @@ pub struct StateMachine {
     failing: Arc<Mutex<Option<String>>>,
     /// The digests before the latest entries that requested one.
     digests: Arc<Digests>,
+    sizes: Arc<Mutex<Sizes>>,
     /// Why this replica has stopped permanently, if it has.
     broken: Arc<Mutex<Option<String>>>,
     /// Whether it stopped because its rows differ from the majority's.
@@ -129,6 +131,7 @@ impl StateMachine {
             captured: Arc::default(),
             failing: Arc::default(),
             digests: Arc::default(),
+            sizes: Arc::default(),
             broken: Arc::default(),
             diverged: Arc::default(),
         })
@@ -195,6 +198,10 @@ impl StateMachine {
     /// Why this replica has stopped, if its rows differ from the majority's.
     pub(crate) fn diverged(&self) -> Option<String> {
         self.broken().filter(|_| self.diverged.load(Ordering::SeqCst))
+    }
+
+    pub(crate) fn mean_entry_bytes(&self, after: Position) -> Option<u64> {
+        self.sizes.lock().mean_after(after)
     }
 
     /// The latest digest that an entry requested.
@@ -267,6 +274,7 @@ impl StateMachine {
                 Payload::Normal(entry, body) => {
                     self.check_version(&entry)?;
                     begins_epoch |= entry.link().begins;
+                    self.sizes.lock().push(entry.position, body.len());
                     let mut emit = |effect| effects.push((log_id.committed_leader_id().term, effect));
                     apply_entry(&mut batch, self.observer.as_ref(), (entry, &body), &mut emit)
                 }

@@ -6,6 +6,7 @@ mod log_store;
 mod machine;
 mod network;
 pub(crate) mod records;
+mod sizes;
 
 use std::fmt;
 

@@ -38,11 +38,13 @@ pub(super) async fn promote(
 /// Tells load balancers which cluster of a pair takes requests.
 pub(super) async fn active(State(app): State<Arc<App>>) -> Response {
     let (role, errors) = (partner::role(&app), app.sessions.not_ready());
+    let lag = partner::lag(&app);
     let is_active = role == "owner" && errors.is_empty();
     let body = Json(json!({"status": if is_active { "active" } else { "not active" }, "role": role,
         "region": app.sessions.node().identity().region.0, "grpc_port": app.grpc_port,
         "epoch": partner::epoch(&app).0, "feature_level": app.sessions.node().machine_version(),
-        "position": partner::copied(&app), "behind_ms": partner::behind_ms(&app),
+        "position": partner::copied(&app), "behind_ms": lag.map(|lag| lag.ms),
+        "behind_bytes": lag.and_then(|lag| lag.bytes),
         "packet_loss_percent": partner::packet_loss_percent(&app), "errors": errors}));
     if is_active { body.into_response() } else { (StatusCode::SERVICE_UNAVAILABLE, body).into_response() }
 }

@@ -12,7 +12,7 @@ use ids::Epoch;
 use machine::{Command, Key, Read as _, Row};
 use parking_lot::Mutex;
 use proto::peer::{
-    ClockReading, ConsentRequest, ConsentResponse, DescribeResponse, consent_request,
+    ClockReading, ConsentRequest, ConsentResponse, DescribeRequest, DescribeResponse, consent_request,
     witness_service_client::WitnessServiceClient,
     witness_service_server::{WitnessService, WitnessServiceServer},
 };
@@ -286,11 +286,12 @@ impl Partner {
                 sender.send_replace(true);
             }
         };
+        let request = DescribeRequest { current: true, ..DescribeRequest::default() };
         // Without waiting for the owner, which is silent.
         let found = async { found.wait_for(|found| *found).await.is_ok() };
         tokio::select! {
             found = found => found,
-            () = self.describe(true, heard) => *sender.borrow(),
+            () = self.describe(request, heard) => *sender.borrow(),
         }
     }
 }

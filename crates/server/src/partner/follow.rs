@@ -126,7 +126,7 @@ impl Follower<'_> {
                         return Err(Status::aborted("another cluster is the owner, or has more entries"));
                     }
                     // Another node of the owner has entries that this one does not get: it may be cut off.
-                    let is_behind = partner.lag(group).is_some_and(|(behind, _)| behind > 0);
+                    let is_behind = partner.lag(group).is_some_and(|lag| lag.entries > 0);
                     quiet = if message.entries.is_empty() && in_flight.is_empty() && is_behind { quiet + 1 } else { 0 };
                     if quiet > QUIET_MAX {
                         return Err(Status::unavailable("the node lags behind the others"));

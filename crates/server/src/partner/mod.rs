@@ -68,6 +68,16 @@ const COPY_AGAIN: &str = "To make this cluster a standby, copy the other one aga
 
 type Client = PartnerServiceClient<Channel>;
 
+/// How far a standby is behind its owner.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Lag {
+    pub(crate) entries: u64,
+    /// About their size, if the owner knows it.
+    pub(crate) bytes: Option<u64>,
+    /// In the shard's time.
+    pub(crate) ms: u64,
+}
+
 /// A handle to the other clusters.
 pub(crate) struct Partner {
     routes: Vec<Route>,
@@ -147,11 +157,11 @@ impl Partner {
     }
 
     /// Asks all nodes how far their clusters have got, and records the answers. Calls `heard` with each of them as soon
-    /// as it arrives. See [`DescribeRequest::current`].
-    async fn describe(&self, current: bool, heard: impl Fn(&DescribeResponse)) {
-        let (message, sent) = (DescribeRequest { prepare: false, current }, self.clocks.now());
+    /// as it arrives.
+    async fn describe(&self, message: DescribeRequest, heard: impl Fn(&DescribeResponse)) {
+        let sent = self.clocks.now();
         let answers = self.nodes.iter().enumerate().map(|(number, node)| {
-            let request = self.request(message);
+            let request = self.request(message.clone());
             let mut node = node.clone();
             async move {
                 let answer = tokio::time::timeout(DESCRIBE_TIMEOUT, node.describe(request)).await;
@@ -175,7 +185,10 @@ impl Partner {
     async fn watch(self: Arc<Self>, app: Arc<App>) {
         let until = Instant::now() + ANSWER_TIMEOUT;
         loop {
-            self.describe(false, |described| self.recovery_point.heard(&app, described)).await;
+            let groups = app.sessions.node().groups().values();
+            let positions = groups.map(|group| group.standing().lineage.position.0).collect();
+            let request = DescribeRequest { positions, ..DescribeRequest::default() };
+            self.describe(request, |described| self.recovery_point.heard(&app, described)).await;
             self.recovery_point.sample(&app);
             if self.consent.is_none() {
                 self.permit(&app, Instant::now() >= until);
@@ -263,12 +276,15 @@ impl Partner {
         stuck.or_else(|| self.has_parted(group).then(parted))
     }
 
-    /// How far a shard of a standby is behind its owner: entries, and milliseconds of the shard's time.
-    pub(crate) fn lag(&self, group: &Group) -> Option<(u64, u64)> {
+    /// How far a shard of a standby is behind its owner.
+    pub(crate) fn lag(&self, group: &Group) -> Option<Lag> {
         let (owner, here) = (self.newest(group.shard())?, group.standing());
-        let behind = owner.position.saturating_sub(here.lineage.position.0);
-        let ms = if behind > 0 { owner.now.saturating_sub(here.now.0) / 1_000 } else { 0 };
-        Some((behind, ms))
+        let entries = owner.position.saturating_sub(here.lineage.position.0);
+        if entries == 0 {
+            return Some(Lag { entries, bytes: Some(0), ms: 0 });
+        }
+        let bytes = owner.mean_entry_bytes.map(|mean| mean.saturating_mul(entries));
+        Some(Lag { entries, bytes, ms: owner.now.saturating_sub(here.now.0) / 1_000 })
     }
 }
 
@@ -317,13 +333,17 @@ pub(crate) fn copied(app: &App) -> Option<u64> {
     positions.sum()
 }
 
-/// How many milliseconds a standby is behind its owner. `None` if this cluster owns a shard.
-pub(crate) fn behind_ms(app: &App) -> Option<u64> {
+/// How far all shards of a standby are behind their owner. `None` if this cluster owns one.
+pub(crate) fn lag(app: &App) -> Option<Lag> {
     let partner = app.partner.as_ref()?;
     let groups = app.sessions.node().groups().values();
-    let behind: Option<Vec<u64>> =
-        groups.map(|group| partner.lag(group).filter(|_| !group.is_owned()).map(|(_, ms)| ms)).collect();
-    behind?.into_iter().max()
+    let lags: Vec<Lag> =
+        groups.map(|group| partner.lag(group).filter(|_| !group.is_owned())).collect::<Option<_>>()?;
+    Some(Lag {
+        entries: lags.iter().map(|lag| lag.entries).sum(),
+        bytes: lags.iter().map(|lag| lag.bytes).sum(),
+        ms: lags.iter().map(|lag| lag.ms).max()?,
+    })
 }
 
 /// How many packets to other clusters are lost, in percent. `None` without QUIC, or if hardly any were sent.
@@ -344,9 +364,10 @@ pub(crate) fn status(app: &App) -> Value {
 fn shard_status(app: &App, group: &Group) -> Value {
     let Lineage { position, epoch, .. } = group.standing().lineage;
     let partner = app.partner.as_ref().filter(|_| !group.is_owned());
-    let (behind, ms) = partner.and_then(|partner| partner.lag(group)).unzip();
+    let lag = partner.and_then(|partner| partner.lag(group));
     json!({"shard": group.shard().0, "owned": group.is_owned(), "epoch": epoch.0, "position": position.0,
-        "behind": behind, "behind_ms": ms, "problem": partner.and_then(|partner| partner.problem(group))})
+        "behind": lag.map(|lag| lag.entries), "behind_bytes": lag.and_then(|lag| lag.bytes),
+        "behind_ms": lag.map(|lag| lag.ms), "problem": partner.and_then(|partner| partner.problem(group))})
 }
 
 /// Whether nobody has answered. A refusal, such as of the token, is an answer.

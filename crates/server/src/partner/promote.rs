@@ -5,7 +5,7 @@ use std::time::Duration;
 use consensus::{Group, Permission};
 use futures_util::future::join_all;
 use ids::Epoch;
-use proto::peer::HandOverRequest;
+use proto::peer::{DescribeRequest, HandOverRequest};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
@@ -119,15 +119,15 @@ fn refused(status: &tonic::Status) -> ApiError {
 
 /// Checks that a change of the owner would be short.
 async fn check(partner: &Partner, groups: &[&Group]) -> Result<(), String> {
-    partner.describe(false, |_| ()).await;
+    partner.describe(DescribeRequest::default(), |_| ()).await;
     let silence = partner.known.lock().silence_of(groups[0].standing().owner);
     if let Some(silence) = silence {
         return Err(refused(&silence).detail);
     }
     for group in groups {
         let shard = group.shard();
-        match partner.lag(group) {
-            Some((behind, _)) if behind > BEHIND_MAX => {
+        match partner.lag(group).map(|lag| lag.entries) {
+            Some(behind) if behind > BEHIND_MAX => {
                 return Err(format!("shard {shard} is {behind} entries behind its owner: try again later"));
             }
             Some(_) => {}

@@ -109,6 +109,7 @@ impl PartnerService for Service {
         }
         let shard = |group: &Group| {
             let Standing { lineage, now, owner, .. } = group.standing();
+            let theirs = request.get_ref().positions.get(usize::from(group.shard().0));
             describe_response::Shard {
                 shard: group.shard().0.into(),
                 position: lineage.position.0,
@@ -116,6 +117,7 @@ impl PartnerService for Service {
                 epoch: lineage.epoch.0,
                 owner: owner.to_be_bytes().to_vec().into(),
                 begin: lineage.begin.0,
+                mean_entry_bytes: theirs.and_then(|after| group.mean_entry_bytes(Position(*after))),
             }
         };
         Ok(Response::new(DescribeResponse {

@@ -45,6 +45,7 @@ struct Node {
     position: Option<u64>,
     /// How far a standby is behind its owner.
     behind_ms: Option<u64>,
+    behind_bytes: Option<u64>,
     /// How many packets to other clusters are lost.
     packet_loss_percent: Option<f64>,
     /// Whether it does not answer.
@@ -64,13 +65,10 @@ struct Health {
     region: u16,
     grpc_port: u16,
     position: Option<u64>,
-    /// Nodes of the release before do not say it.
-    #[serde(default)]
     behind_ms: Option<u64>,
-    /// Likewise.
-    #[serde(default)]
+    behind_bytes: Option<u64>,
     packet_loss_percent: Option<f64>,
-    /// Likewise.
+    /// Nodes of the release before do not say it.
     #[serde(default)]
     feature_level: u32,
     /// Likewise.
@@ -243,6 +241,7 @@ impl Region {
             epoch: (health.role == "owner").then_some(health.epoch),
             position,
             behind_ms,
+            behind_bytes: health.behind_bytes,
             packet_loss_percent,
             is_silent,
             round_trip,
@@ -261,6 +260,7 @@ impl Region {
             "epoch": latest_epoch(&nodes),
             "standby": count(|node| node.is_standby), "failing": count(|node| node.problem.is_some()),
             "standby_behind_ms": nodes.iter().filter_map(|node| node.behind_ms).min(),
+            "standby_behind_bytes": nodes.iter().filter_map(|node| node.behind_bytes).min(),
             "packet_loss_percent": loss.reduce(f64::max),
             "round_trip_ms": self.round_trip().map(|took| (took.as_secs_f64() * 1e5).round() / 100.0)})
     }
