@@ -183,10 +183,10 @@ impl PartnerService for Service {
                 if let Some(last) = last {
                     let mut stopping = app.stopping.clone();
                     let news = async {
+                        // So that entries share a message under load. A single one is confirmed at once.
+                        tokio::time::sleep(PROGRESS_PAUSE).await;
                         // Without any, the message shows that the connection works.
                         let _ = tokio::time::timeout(QUIET_MAX, group.until_beyond(last)).await;
-                        // So that entries share a message.
-                        tokio::time::sleep(PROGRESS_PAUSE).await;
                     };
                     tokio::select! {
                         () = news => {}
