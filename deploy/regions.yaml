@@ -92,6 +92,7 @@ configs:
       region = 1
       [partner]
       name = "eu"
+      location = "eu"
       urls = ["https://eu-standby:7101"]
       witness = ["https://witness:7101"]
       token_env = "API_TOKEN"
@@ -110,6 +111,7 @@ configs:
       region = 1
       [partner]
       name = "eu"
+      location = "us"
       urls = ["https://eu:7101"]
       witness = ["https://witness:7101"]
       token_env = "API_TOKEN"
@@ -128,6 +130,7 @@ configs:
       region = 2
       [partner]
       name = "us"
+      location = "us"
       urls = ["https://us-standby:7101"]
       witness = ["https://witness:7101"]
       token_env = "API_TOKEN"
@@ -146,6 +149,7 @@ configs:
       region = 2
       [partner]
       name = "us"
+      location = "eu"
       urls = ["https://us:7101"]
       witness = ["https://witness:7101"]
       token_env = "API_TOKEN"

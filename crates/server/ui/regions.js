@@ -21,6 +21,7 @@ export async function regions({ signal, refresh }) {
     h('h1', {}, 'Regions'),
     all ? table('Regions', [
       { title: 'Region', cell: (of) => of.name },
+      { title: 'Owner', cell: (of) => of.owner ? `in ${of.owner}` : '–' },
       { title: 'Nodes that take requests', number: true, cell: (of) => h('span', { class: of.acting ? null : 'bad' }, of.acting) },
       { title: 'Epoch', number: true, cell: (of) => of.epoch },
       { title: 'On standby', number: true, cell: (of) => of.standby },

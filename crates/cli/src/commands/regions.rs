@@ -53,10 +53,23 @@ pub(crate) enum Command {
         /// Name of the region.
         #[arg(value_name = "REGION")]
         name: String,
+        /// Choose the standby that runs in this region. By default, the one that is least behind.
+        #[arg(long, value_name = "REGION")]
+        to: Option<String>,
         /// Take the sessions over although their owner does not answer. What it acknowledged and the standby has not
         /// received is then missing.
         #[arg(long)]
         force: bool,
+        #[command(flatten)]
+        remote: Remote,
+    },
+    /// Move all sessions out of a region, including those that it has taken over from others.
+    ///
+    /// Nothing is lost, and no request fails. `failover REGION --to REGION` brings a region's own sessions back.
+    Drain {
+        /// Name of the region.
+        #[arg(value_name = "REGION")]
+        name: String,
         #[command(flatten)]
         remote: Remote,
     },
@@ -65,18 +78,33 @@ pub(crate) enum Command {
 pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
         Command::Status { remote } => status(&remote).await,
-        Command::Failover { name, force, remote } => {
-            let path = format!("/v1/regions/{name}/failover");
+        Command::Drain { name, remote } => drain(&name, &remote).await,
+        Command::Failover { name, to, force, remote } => {
+            let query = to.as_ref().map(|to| format!("?to={to}")).unwrap_or_default();
+            let path = format!("/v1/regions/{name}/failover{query}");
             let moved = remote.client()?.post(&path, &json!({"force": force})).await?;
             match remote.output {
                 Format::Json => print_json(&moved),
                 Format::Table | Format::Markdown => {
-                    line(format!("a standby owns the sessions of {name} now"))
+                    line(format!("{} owns the sessions of {name} now", to.as_deref().unwrap_or("a standby")))
                 }
             }
             Ok(ExitCode::SUCCESS)
         }
     }
+}
+
+async fn drain(name: &str, remote: &Remote) -> anyhow::Result<ExitCode> {
+    let drained = remote.client()?.post(&format!("/v1/regions/{name}/drain"), &json!({})).await?;
+    if remote.output == Format::Json {
+        print_json(&drained);
+    } else {
+        for moved in drained["moved"].as_array().into_iter().flatten() {
+            line(format!("moved the sessions of {} to {}", text(&moved["region"]), text(&moved["to"])));
+        }
+        line(format!("{name} owns no sessions now"));
+    }
+    Ok(ExitCode::SUCCESS)
 }
 
 async fn status(remote: &Remote) -> anyhow::Result<ExitCode> {
@@ -88,15 +116,20 @@ async fn status(remote: &Remote) -> anyhow::Result<ExitCode> {
             line(format!("region of this router: {}", text(&status["here"])));
             let columns = [
                 ("region", "/name"),
-                ("number", "/number"),
+                ("owned in", "/owner"),
                 ("epoch", "/epoch"),
                 ("nodes", "/nodes"),
                 ("taking requests", "/acting"),
                 ("on standby", "/standby"),
-                ("standby behind (ms)", "/standby_behind_ms"),
-                ("packets lost (%)", "/packet_loss_percent"),
                 ("failing", "/failing"),
+            ];
+            table(&columns, &regions);
+            let columns = [
+                ("region", "/name"),
                 ("round trip (ms)", "/round_trip_ms"),
+                ("standby behind (ms)", "/standby_behind_ms"),
+                ("(bytes)", "/standby_behind_bytes"),
+                ("packets lost (%)", "/packet_loss_percent"),
             ];
             table(&columns, &regions);
         }

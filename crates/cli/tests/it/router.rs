@@ -12,7 +12,7 @@ use testkit::{Cluster, NodeProcess, free_address, wait_until};
 
 use crate::{
     fixture::TIMEOUT,
-    standby::{Known, WORK, addresses, partner, until_equal},
+    standby::{Known, WORK, addresses, partner, status, until_equal},
 };
 
 struct Router(NodeProcess);
@@ -60,6 +60,17 @@ async fn cluster(directory: &Path, address: SocketAddr, config: &str) -> Cluster
     Cluster::start_on(Box::new(Known(vec![address])), directory, 1, config).await.unwrap()
 }
 
+/// The owner of `eu`, its standby in `us`, and the owner of `us`, which has no standby.
+async fn clusters(directory: &Path) -> [Cluster; 3] {
+    let all = addresses(3);
+    let config = format!("{}location = \"eu\"\n[node]\nregion = 1\nshards = 2\n", partner(&all[1..2]));
+    let owner = cluster(&directory.join("eu"), all[0], &config).await;
+    let us = cluster(&directory.join("us"), all[2], "[node]\nregion = 2\nshards = 2\n").await;
+    let config = format!("{}location = \"us\"\n[node]\nstandby = true\n", partner(&all[..1]));
+    let standby = cluster(&directory.join("dr"), all[1], &config).await;
+    [owner, standby, us]
+}
+
 /// The region in the id of a session.
 fn region(id: &str) -> &str {
     &id[4..6]
@@ -68,12 +79,7 @@ fn region(id: &str) -> &str {
 #[tokio::test(flavor = "multi_thread")]
 async fn sessions_are_found_through_any_router_and_survive_the_loss_of_their_region() {
     let temp = tempfile::tempdir().unwrap();
-    let all = addresses(3);
-    let config = format!("{}[node]\nregion = 1\nshards = 2\n", partner(&all[1..2]));
-    let owner = cluster(&temp.path().join("eu"), all[0], &config).await;
-    let us = cluster(&temp.path().join("us"), all[2], "[node]\nregion = 2\nshards = 2\n").await;
-    let config = format!("{}[node]\nstandby = true\n", partner(&all[..1]));
-    let standby = cluster(&temp.path().join("dr"), all[1], &config).await;
+    let [owner, standby, us] = clusters(temp.path()).await;
     let of_eu = Router::start(temp.path(), "eu", [&owner, &standby], &us).await;
     let of_us = Router::start(temp.path(), "us", [&owner, &standby], &us).await;
 
@@ -148,4 +154,29 @@ async fn nodes_refuse_requests_that_name_a_region() {
         request.header("orchestra-region", region).send().await.unwrap().status()
     };
     assert_eq!(get("eu").await, StatusCode::BAD_REQUEST);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_region_is_drained_and_gets_its_sessions_back() {
+    let temp = tempfile::tempdir().unwrap();
+    let [owner, standby, us] = clusters(temp.path()).await;
+    let router = Router::start(temp.path(), "eu", [&owner, &standby], &us).await;
+    let post = async |path: &str| router.post(&format!("/v1/regions/{path}"), None, &json!({})).await;
+    assert_eq!(post("eu/drain").await.1, json!({"moved": [{"region": "eu", "to": "us"}]}));
+    assert_eq!(post("eu/drain").await.1, json!({"moved": []}), "a repetition moves nothing back");
+    assert_eq!(post("mars/drain").await.0, StatusCode::NOT_FOUND);
+
+    let (code, problem) = post("us/drain").await;
+    assert!(
+        code == 409 && problem["detail"].as_str().unwrap().contains("no standby of region us"),
+        "{problem}"
+    );
+    assert_eq!(status(&owner).await["role"], "standby", "all or nothing");
+
+    assert_eq!(post("eu/failover?to=mars").await.0, StatusCode::CONFLICT);
+    for _ in 0..2 {
+        let (code, moved) = post("eu/failover?to=eu").await;
+        assert_eq!(code, StatusCode::OK, "{moved}");
+        assert_eq!(status(&standby).await["role"], "standby");
+    }
 }

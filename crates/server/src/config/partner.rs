@@ -27,6 +27,10 @@ pub struct Partner {
     /// durability `geo` survive the loss of any one. The same for all of them. Default: 2.
     #[serde(default = "default_clusters")]
     pub clusters: usize,
+    /// Name of the region in which this cluster runs, as routers know it. `regions drain` and `regions failover --to`
+    /// need it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub location: Option<String>,
     /// UDP address on which this node accepts QUIC connections of the other clusters, with the certificate of `[tls]`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub listen: Option<SocketAddr>,
@@ -90,6 +94,7 @@ impl Partner {
         Self {
             urls,
             clusters: default_clusters(),
+            location: None,
             listen: None,
             congestion: None,
             token_env: None,
@@ -170,7 +175,7 @@ impl Partner {
         });
         let token = token.transpose().map_err(|error| format!("partner.token_env: {error}"))?;
         let witness = (!witness.is_empty()).then(|| (witness, self.name.clone()));
-        Ok(Routes { nodes, witness, token, clusters: self.clusters })
+        Ok(Routes { nodes, witness, token, clusters: self.clusters, location: self.location.clone() })
     }
 }
 

@@ -156,7 +156,7 @@ fn create_error_series(app: &App) {
 pub(crate) type Body = Result<Bytes, BytesRejection>;
 
 /// Parses a body; an empty one is `{}`. Unknown fields are errors that name their position.
-fn parse<T: for<'de> Deserialize<'de>>(body: Body) -> Result<T, ApiError> {
+pub(crate) fn parse<T: for<'de> Deserialize<'de>>(body: Body) -> Result<T, ApiError> {
     let body = body?;
     let text = std::str::from_utf8(&body).map_err(|error| {
         ApiError::invalid(format!("the body is not UTF-8 at byte {}", error.valid_up_to()))

@@ -45,6 +45,7 @@ pub(super) async fn active(State(app): State<Arc<App>>) -> Response {
         "epoch": partner::epoch(&app).0, "feature_level": app.sessions.node().machine_version(),
         "position": partner::copied(&app), "behind_ms": lag.map(|lag| lag.ms),
         "behind_bytes": lag.and_then(|lag| lag.bytes),
+        "location": app.partner.as_ref().and_then(|partner| partner.location.as_ref()),
         "packet_loss_percent": partner::packet_loss_percent(&app), "errors": errors}));
     if is_active { body.into_response() } else { (StatusCode::SERVICE_UNAVAILABLE, body).into_response() }
 }

@@ -91,6 +91,8 @@ pub(crate) struct Partner {
     clocks: Clocks,
     /// Number of clusters that hold the shards, with this one.
     clusters: usize,
+    /// Name of the region in which this one runs.
+    pub(crate) location: Option<String>,
     recovery_point: RecoveryPoint,
     /// Packets of QUIC connections that others have opened.
     losses: Arc<quic::Losses>,
@@ -99,12 +101,24 @@ pub(crate) struct Partner {
 impl Partner {
     /// Connects when there is something to send.
     pub(crate) fn new(routes: Routes, losses: Arc<quic::Losses>, clock: Arc<dyn Clock>) -> Self {
-        let Routes { nodes: routes, witness, token, clusters } = routes;
+        let Routes { nodes: routes, witness, token, clusters, location } = routes;
         let nodes: Vec<Client> = routes.iter().map(Route::client).collect();
         let consent = witness.map(Consent::new);
         let (acts, known) = (watch::Sender::new(Permission::NONE), Mutex::new(Known::new(nodes.len())));
         let (clocks, recovery_point) = (Clocks::new(clock), RecoveryPoint::default());
-        Self { routes, nodes, token, known, acts, consent, clocks, clusters, recovery_point, losses }
+        Self {
+            routes,
+            nodes,
+            token,
+            known,
+            acts,
+            consent,
+            clocks,
+            clusters,
+            location,
+            recovery_point,
+            losses,
+        }
     }
 
     /// Whether this node may act for the shards that its cluster owns: only once it knows that no other cluster has

@@ -28,6 +28,8 @@ pub(crate) struct Routes {
     pub(crate) token: Option<AsciiMetadataValue>,
     /// Number of clusters that hold the shards, with this one.
     pub(crate) clusters: usize,
+    /// Name of the region in which this one runs.
+    pub(crate) location: Option<String>,
 }
 
 impl Route {

@@ -247,15 +247,14 @@ impl Outgoing {
         }
     }
 
-    /// Sends the request to a node of a standby, under another path.
-    pub(super) async fn send_to_standby(
+    /// Sends the request to one node, under another path.
+    pub(super) async fn send_to(
         self,
         clients: &Clients,
         region: &Region,
+        node: usize,
         path: &str,
     ) -> Result<Response, ApiError> {
-        let none = || ApiError::new(error::CONFLICT, format!("no standby of region {} answers", region.name));
-        let node = region.standby().ok_or_else(none)?;
         let sent = Self { target: path.to_owned(), ..self }.attempt(clients, region, node).await;
         sent.map(|response| named(response, region))
             .map_err(|failure| ApiError::new(error::UNAVAILABLE, failure.cause))

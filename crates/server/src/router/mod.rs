@@ -10,12 +10,14 @@
 //! | `regions.rs` | which nodes take requests, and how near they are |
 //! | `forward.rs` | sends a request, again if necessary |
 //! | `list.rs` | the sessions of all regions |
+//! | `moves.rs` | moves sessions to a standby, on command |
 //! | `calls.rs` | gRPC connections to the nodes |
 
 mod calls;
 mod forward;
 mod list;
 mod metrics;
+mod moves;
 mod place;
 mod regions;
 
@@ -23,7 +25,7 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use axum::{
     Json, Router,
-    extract::{DefaultBodyLimit, Path, Request, State},
+    extract::{DefaultBodyLimit, Request, State},
     http::{StatusCode, header, request::Parts},
     middleware::{self, Next},
     response::{IntoResponse as _, Response},
@@ -159,7 +161,8 @@ fn routes(shared: Arc<Shared>, edge: edge::Edge) -> Router {
         .route("/health/ready", get(ready))
         .route("/metrics", get(async |State(of): State<Arc<Shared>>| of.metrics.encode(&of.regions)))
         .route("/v1/regions", get(status))
-        .route("/v1/regions/{name}/failover", post(fail_over))
+        .route("/v1/regions/{name}/failover", post(moves::fail_over))
+        .route("/v1/regions/{name}/drain", post(moves::drain))
         .route("/v1/sessions/import", post(stream))
         .fallback(forward)
         .layer(middleware::from_fn_with_state(edge, edge::check))
@@ -315,15 +318,4 @@ async fn ready(State(of): State<Arc<Shared>>) -> Response {
 async fn status(State(of): State<Arc<Shared>>) -> Json<Value> {
     let regions: Vec<Value> = of.regions.iter().map(|region| region.status()).collect();
     Json(json!({"here": of.here.name, "regions": regions}))
-}
-
-/// Makes a standby the owner of a region's sessions. The node checks the token.
-async fn fail_over(
-    State(of): State<Arc<Shared>>,
-    Path(name): Path<String>,
-    parts: Parts,
-    body: Body,
-) -> Result<Response, ApiError> {
-    let region = of.find(&name).ok_or_else(|| ApiError::not_found(format!("region {name:?}")))?;
-    Outgoing::new(parts, body?).send_to_standby(&of.clients, region, "/v1/standby/promote").await
 }

@@ -39,6 +39,8 @@ struct Node {
     /// Whether its cluster owns the sessions, and it is ready.
     acts: bool,
     is_standby: bool,
+    /// Name of the region in which it runs, if it says so.
+    location: Option<String>,
     /// The epoch in which its cluster owns the sessions, if it claims to or did when it last knew.
     epoch: Option<u64>,
     /// How much of the sessions a standby has, unless its history differs from theirs.
@@ -63,6 +65,7 @@ struct Node {
 struct Health {
     role: String,
     region: u16,
+    location: Option<String>,
     grpc_port: u16,
     position: Option<u64>,
     behind_ms: Option<u64>,
@@ -96,7 +99,7 @@ impl Region {
     }
 
     /// A node that takes requests, in turns.
-    fn acting(&self) -> Option<usize> {
+    pub(super) fn acting(&self) -> Option<usize> {
         let acting: Vec<usize> = acting(&self.nodes.borrow()).collect();
         let turn = self.next.fetch_add(1, Ordering::Relaxed);
         acting.get(turn % acting.len().max(1)).copied()
@@ -113,10 +116,21 @@ impl Region {
         }
     }
 
-    /// A node of the standby that has most, which could take the sessions over.
-    pub(super) fn standby(&self) -> Option<usize> {
+    /// Whether no cluster but the first one has ever held the sessions.
+    pub(super) fn has_never_moved(&self) -> bool {
+        latest_epoch(&self.nodes.borrow()) == Some(0)
+    }
+
+    /// The region in which a node runs, if it says so.
+    pub(super) fn location(&self, node: usize) -> Option<String> {
+        self.nodes.borrow()[node].location.clone()
+    }
+
+    /// A node that could take the sessions over: of the standby that has most, among those in a suitable location.
+    pub(super) fn standby(&self, is_suitable: impl Fn(Option<&str>) -> bool) -> Option<usize> {
         let nodes = self.nodes.borrow();
         let standbys = (0..nodes.len()).filter(|number| nodes[*number].is_standby);
+        let standbys = standbys.filter(|number| is_suitable(nodes[*number].location.as_deref()));
         let copies = standbys.filter_map(|number| Some((nodes[number].position?, number)));
         copies.max().map(|(_, number)| number)
     }
@@ -200,19 +214,17 @@ impl Region {
         });
     }
 
+    /// Asks a node for its state now.
+    pub(super) async fn refresh(&self, number: usize, http: &Client) {
+        let silent = |problem| Node { problem: Some(problem), is_silent: true, ..Node::default() };
+        self.update(number, self.check(number, http).await.unwrap_or_else(silent));
+    }
+
     /// Keeps the state of a node up to date.
     pub(super) async fn watch(self: Arc<Self>, number: usize, http: Client) {
         let mut nodes = self.nodes.subscribe();
         loop {
-            let node = self.check(number, &http).await;
-            self.update(
-                number,
-                node.unwrap_or_else(|problem| Node {
-                    problem: Some(problem),
-                    is_silent: true,
-                    ..Node::default()
-                }),
-            );
+            self.refresh(number, &http).await;
             nodes.mark_unchanged();
             tokio::time::sleep(SEARCH_INTERVAL).await;
             if self.acts() {
@@ -238,6 +250,7 @@ impl Region {
         Ok(Node {
             acts,
             is_standby,
+            location: health.location,
             epoch: (health.role == "owner").then_some(health.epoch),
             position,
             behind_ms,
@@ -257,7 +270,7 @@ impl Region {
         let count = |is: fn(&Node) -> bool| nodes.iter().filter(|node| is(node)).count();
         let loss = nodes.iter().filter(|node| node.acts).filter_map(|node| node.packet_loss_percent);
         json!({"name": self.name, "number": self.number.0, "nodes": nodes.len(), "acting": acting(&nodes).count(),
-            "epoch": latest_epoch(&nodes),
+            "epoch": latest_epoch(&nodes), "owner": acting(&nodes).find_map(|number| nodes[number].location.as_ref()),
             "standby": count(|node| node.is_standby), "failing": count(|node| node.problem.is_some()),
             "standby_behind_ms": nodes.iter().filter_map(|node| node.behind_ms).min(),
             "standby_behind_bytes": nodes.iter().filter_map(|node| node.behind_bytes).min(),
@@ -311,10 +324,12 @@ mod tests {
         assert_eq!(region.node(in_a_second()).await, Some(0));
         let standby = |position| Node { is_standby: true, position, ..Node::default() };
         region.update(0, standby(None));
-        assert_eq!(region.standby(), None, "its history differs");
+        assert_eq!(region.standby(|_| true), None, "its history differs");
         region.update(1, standby(Some(7)));
         region.update(0, standby(Some(9)));
-        assert_eq!(region.standby(), Some(0));
+        assert_eq!(region.standby(|_| true), Some(0));
+        region.update(1, Node { location: Some("us".into()), ..standby(Some(7)) });
+        assert_eq!(region.standby(|location| location == Some("us")), Some(1));
     }
 
     #[test]

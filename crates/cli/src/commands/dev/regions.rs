@@ -63,6 +63,7 @@ fn holder(base: &Config, data: &Path, count: usize, home: usize, place: usize) -
     }
     config.partner = Some(Partner {
         clusters: count,
+        location: Some(at.to_owned()),
         witness: vec![format!("http://{}", from(WITNESS)[1])],
         name: of.to_owned(),
         ..Partner::new(urls)
