@@ -26,6 +26,7 @@ try {
   const all = page.getByRole('region', { name: 'Regions' });
   await all.getByText('eu', { exact: true }).waitFor({ timeout: TIMEOUT_MS });
   await page.getByRole('region', { name: 'Other clusters' }).getByText('ago').waitFor();
+  await page.getByRole('region', { name: 'Latency at this router' }).getByText('global latency').waitFor();
   await page.getByRole('button', { name: 'Move us to its standby' }).click();
   await until('the move', async () => (await role()) === 'standby');
   process.stdout.write('dashboard: a router shows all regions, and moves the sessions of one\n');

@@ -6,7 +6,7 @@ import { h, ms, table } from './dom.js';
 export async function regions({ signal, refresh }) {
   const here = await get('/v1/standby', signal);
   // Only routers know all regions.
-  const all = isRouted() ? (await get('/v1/regions', signal)).regions : null;
+  const { regions: all, latency } = isRouted() ? await get('/v1/regions', signal) : {};
   const said = h('p', { class: 'bad', role: 'alert' });
   const move = ({ name }) => async () => {
     said.textContent = '';
@@ -32,6 +32,13 @@ export async function regions({ signal, refresh }) {
       { title: '', cell: (of) => of.standby ? h('button', { 'aria-label': `Move ${of.name} to its standby`, onclick: move(of) }, 'Move to its standby') : '' },
     ], all) : h('p', { class: 'quiet' }, 'This is the view of one cluster. To see all regions, open the dashboard of a router.'),
     said,
+    latency ? table('Latency at this router', [
+      { title: 'At this router', cell: (of) => of.name },
+      { title: 'P95 target', number: true, cell: (of) => ms(of.target) },
+      ...['p50', 'p95', 'p99'].map((name) => ({ title: name.toUpperCase(), number: true, cell: (of) => ms(of[name]) })),
+      { title: 'Failed', number: true, cell: (of) => of.failed },
+      { title: 'State', cell: (of) => h('span', { class: of.state === 'breached' ? 'bad' : null }, of.state.replace('_', ' ')) },
+    ], [latency]) : '',
     h('h2', {}, 'Clusters with the same sessions'),
     h('p', {}, `The cluster that serves this page: ${here.role}.`),
     table('Other clusters', [

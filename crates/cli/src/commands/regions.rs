@@ -132,6 +132,16 @@ async fn status(remote: &Remote) -> anyhow::Result<ExitCode> {
                 ("packets lost (%)", "/packet_loss_percent"),
             ];
             table(&columns, &regions);
+            let columns = [
+                ("at this router", "/name"),
+                ("P95 target (ms)", "/target"),
+                ("P50", "/p50"),
+                ("P95", "/p95"),
+                ("P99", "/p99"),
+                ("failed", "/failed"),
+                ("state", "/state"),
+            ];
+            table(&columns, std::slice::from_ref(&status["latency"]));
         }
     }
     let is_whole = regions.iter().all(|region| region["acting"].as_u64() > Some(0));

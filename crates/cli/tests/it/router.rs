@@ -180,3 +180,19 @@ async fn a_region_is_drained_and_gets_its_sessions_back() {
         assert_eq!(status(&standby).await["role"], "standby");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn global_latency_includes_the_wait_for_a_region() {
+    let temp = tempfile::tempdir().unwrap();
+    let [owner, standby, us] = clusters(temp.path()).await;
+    let router = Router::start(temp.path(), "eu", [&owner, &standby], &us).await;
+    let (api, start) = (router.api(), json!({"workflow": "w"}));
+    api.apply(WORK).await.unwrap();
+    api.post("/v1/sessions?wait_ms=1", &start).await.unwrap();
+    drop(owner);
+    // It waits three seconds for the lost region.
+    api.get("/v1/sessions").await.unwrap();
+    let latency = api.get("/v1/regions").await.unwrap()["latency"].take();
+    assert_eq!((&latency["n"], &latency["target"]), (&json!(2), &json!(200.0)), "{latency}");
+    assert!(latency["max"].as_f64() > Some(2_900.0), "{latency}");
+}

@@ -298,7 +298,7 @@ fn about(app: &App, response: &Response, path: &str, tenant: &str) -> Option<Abo
 }
 
 /// Whether a request counts towards the promised API latency.
-fn is_measured(route: &str, method: &str) -> bool {
+pub(crate) fn is_measured(route: &str, method: &str) -> bool {
     let reads_a_stream = route.ends_with("/events");
     (route.starts_with("/v1/sessions") || route.starts_with("/v1/workflows"))
         && !(reads_a_stream && method == "GET")

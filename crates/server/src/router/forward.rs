@@ -307,7 +307,7 @@ pub(super) fn is_success(response: &Response) -> bool {
     response.status().is_success() && !response.headers().contains_key("grpc-status")
 }
 
-fn is_unavailable(response: &Response) -> bool {
+pub(super) fn is_unavailable(response: &Response) -> bool {
     let status = response.headers().get("grpc-status");
     response.status() == StatusCode::SERVICE_UNAVAILABLE || status.is_some_and(|status| status == "14")
 }

@@ -11,10 +11,12 @@
 //! | `forward.rs` | sends a request, again if necessary |
 //! | `list.rs` | the sessions of all regions |
 //! | `moves.rs` | moves sessions to a standby, on command |
+//! | `latency.rs` | response times against their target |
 //! | `calls.rs` | gRPC connections to the nodes |
 
 mod calls;
 mod forward;
+mod latency;
 mod list;
 mod metrics;
 mod moves;
@@ -31,6 +33,7 @@ use axum::{
     response::{IntoResponse as _, Response},
     routing::{get, post},
 };
+use consensus::SystemClock;
 use futures_util::future::join_all;
 use ids::RegionId;
 use reqwest::{Client, redirect};
@@ -41,7 +44,8 @@ use tonic::Status;
 pub(crate) use self::place::REGION_HEADER;
 use self::{
     calls::Calls,
-    forward::{Clients, Outgoing, is_call, is_success},
+    forward::{Clients, Outgoing, is_call, is_success, is_unavailable},
+    latency::{Latency, is_measured},
     metrics::Metrics,
     place::{Place, Subject, check_path},
     regions::Region,
@@ -79,6 +83,7 @@ struct Shared {
     here: Arc<Region>,
     clients: Clients,
     metrics: Metrics,
+    latency: Arc<Latency>,
 }
 
 impl RegionRouter {
@@ -104,12 +109,15 @@ impl RegionRouter {
             }
         }
         let grpc = Calls::new(config.ca.as_deref()).map_err(|error| invalid(format!("ca: {error}")))?;
+        let latency = Arc::new(Latency::new(Arc::new(SystemClock)));
+        watching.push(tokio::spawn(Arc::clone(&latency).tidy()));
         let shared = Arc::new(Shared {
             numbers: regions.iter().map(|region| region.number).collect(),
             regions,
             here,
             clients: Clients { http, grpc },
             metrics: Metrics::new(),
+            latency,
         });
         let files = config.tls.map(|tls| tls::Files { cert: tls.cert, key: tls.key, ca: tls.ca });
         let tls = files.map(tls::Tls::load).transpose()?;
@@ -204,8 +212,27 @@ impl Shared {
         place.map_err(|error| ApiError::invalid(format!("{REGION_HEADER}: {error}")))
     }
 
+    /// Answers a request. If it `is_measured`, its duration counts towards the service level.
+    async fn answer(
+        &self,
+        place: Place,
+        is_measured: bool,
+        request: &Outgoing,
+    ) -> Result<Response, ApiError> {
+        let began = Instant::now();
+        let answer = self.route(place, request).await;
+        if is_measured {
+            let failed = match &answer {
+                Ok(response) => response.status().is_server_error() || is_unavailable(response),
+                Err(error) => error.code.status >= 500,
+            };
+            self.latency.record(began.elapsed(), failed);
+        }
+        answer
+    }
+
     /// Sends a request to where it belongs.
-    async fn answer(&self, place: Place, request: &Outgoing) -> Result<Response, ApiError> {
+    async fn route(&self, place: Place, request: &Outgoing) -> Result<Response, ApiError> {
         match place {
             Place::Region(number) => self.send(self.region(number)?, request, PATIENCE).await,
             Place::Here => self.send(&self.here, request, PATIENCE).await,
@@ -271,7 +298,7 @@ impl Shared {
 async fn forward(State(of): State<Arc<Shared>>, parts: Parts, body: Body) -> Result<Response, ApiError> {
     let body = body?;
     let place = of.place(&Subject::of_request(&parts, &body), &parts)?;
-    of.answer(place, &Outgoing::new(parts, body)).await
+    of.answer(place, is_measured(&parts, &body), &Outgoing::new(parts, body)).await
 }
 
 /// Forwards a gRPC call that has a single request.
@@ -284,7 +311,7 @@ async fn call(State(of): State<Arc<Shared>>, parts: Parts, body: Body) -> Respon
         }
         let subject = Subject::of_call(parts.uri.path(), body.get(5..).unwrap_or_default());
         let place = of.place(&subject, &parts)?;
-        of.answer(place, &Outgoing::of_call(parts, body, &subject)).await
+        of.answer(place, is_measured(&parts, &body), &Outgoing::of_call(parts, body, &subject)).await
     };
     answer.await.unwrap_or_else(|error| Status::from(error).into_http())
 }
@@ -317,5 +344,5 @@ async fn ready(State(of): State<Arc<Shared>>) -> Response {
 /// The state of all regions, without the addresses of their nodes: the router does not know whom it may tell them.
 async fn status(State(of): State<Arc<Shared>>) -> Json<Value> {
     let regions: Vec<Value> = of.regions.iter().map(|region| region.status()).collect();
-    Json(json!({"here": of.here.name, "regions": regions}))
+    Json(json!({"here": of.here.name, "regions": regions, "latency": of.latency.outcome()}))
 }
