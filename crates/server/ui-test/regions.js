@@ -14,7 +14,7 @@ const ROUTER = 'http://127.0.0.1:7000';
 const OWNER = 'http://127.0.0.1:7400';
 
 const directory = await mkdtemp(join(tmpdir(), 'orchestra-regions-'));
-const world = orchestra(['dev', '--regions', '2', '--data-dir', directory]);
+const world = orchestra(['dev', '--regions', '2', '--nodes', '2', '--data-dir', directory]);
 let browser;
 try {
   await until('both regions', () => world.says('is ready'));

@@ -31,7 +31,7 @@ pub(crate) struct DevArgs {
     #[arg(long, default_value = "orchestra-dev")]
     data_dir: PathBuf,
     /// Number of nodes. A single node runs in this process; several run in child processes, which stop when
-    /// this process does.
+    /// this process does. With --regions, the size of every owner and standby.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=i64::from(NODES_MAX)))]
     nodes: u16,
     /// Number of regions, 2 or 3. Each has a router and sessions of its own, and takes over those of a lost region.

@@ -17,11 +17,20 @@ const NAMES: [&str; 3] = ["eu", "us", "ap"];
 const ROUTER: u16 = 7000;
 const PORTS_PER_ROUTER: u16 = 10;
 const WITNESS: u16 = 7050;
+/// Distance between the ports of the nodes of a cluster.
+const PORTS_PER_MEMBER: u16 = 10;
 
-/// HTTP, gRPC and peer address of the cluster that holds the sessions of region `home` in region `place`.
-fn addresses(count: usize, home: usize, place: usize) -> anyhow::Result<[SocketAddr; 3]> {
-    let number = u16::try_from(place * count + home)?;
-    Ok(from(HTTP + number * PORTS_PER_NODE))
+/// Number of regions, and of nodes in each cluster.
+#[derive(Clone, Copy)]
+struct Size {
+    count: usize,
+    nodes: u16,
+}
+
+/// HTTP, gRPC and peer addresses of the nodes that hold the sessions of region `home` in region `place`.
+fn addresses(size: Size, home: usize, place: usize) -> anyhow::Result<Vec<[SocketAddr; 3]>> {
+    let first = HTTP + u16::try_from(place * size.count + home)? * PORTS_PER_NODE;
+    Ok((0..size.nodes).map(|number| from(first + number * PORTS_PER_MEMBER)).collect())
 }
 
 fn from(port: u16) -> [SocketAddr; 3] {
@@ -51,33 +60,46 @@ fn with_addresses(config: &Config, directory: &Path, [http, grpc, peer]: [Socket
 }
 
 /// The cluster that holds the sessions of region `home` in region `place`. It owns them if that is the same.
-fn holder(base: &Config, data: &Path, count: usize, home: usize, place: usize) -> anyhow::Result<Process> {
+fn holder(base: &Config, data: &Path, size: Size, home: usize, place: usize) -> anyhow::Result<Vec<Process>> {
     let (at, of) = (NAMES[place], NAMES[home]);
-    let directory = data.join(at).join(format!("sessions-{of}"));
-    let mut config = with_addresses(base, &directory, addresses(count, home, place)?);
-    config.node.region = u16::try_from(home + 1)?;
-    (config.node.found, config.node.standby) = (home == place, home != place);
     let mut urls = Vec::new();
-    for other in (0..count).filter(|other| *other != place) {
-        urls.push(format!("http://{}", addresses(count, home, other)?[1]));
+    for other in (0..size.count).filter(|other| *other != place) {
+        urls.extend(addresses(size, home, other)?.iter().map(|[_, grpc, _]| format!("http://{grpc}")));
     }
-    config.partner = Some(Partner {
-        clusters: count,
+    let partner = Partner {
+        clusters: size.count,
         location: Some(at.to_owned()),
         witness: vec![format!("http://{}", from(WITNESS)[1])],
         name: of.to_owned(),
         ..Partner::new(urls)
-    });
-    node(&directory, &format!("{at}/sessions-{of}"), &config)
+    };
+    let all = addresses(size, home, place)?;
+    let member = |(number, own): (usize, &[SocketAddr; 3])| {
+        let suffix = if number == 0 { String::new() } else { format!("-{number}") };
+        let name = format!("{at}/sessions-{of}{suffix}");
+        let directory = data.join(&name);
+        let mut config = with_addresses(base, &directory, *own);
+        config.node.region = u16::try_from(home + 1)?;
+        if number == 0 {
+            (config.node.found, config.node.standby) = (home == place, home != place);
+        }
+        config.node.join =
+            all.iter().filter(|other| *other != own).map(|[.., peer]| peer.to_string()).collect();
+        config.partner = Some(partner.clone());
+        node(&directory, &name, &config)
+    };
+    all.iter().enumerate().map(member).collect()
 }
 
-fn router(data: &Path, count: usize, place: usize) -> anyhow::Result<Process> {
+fn router(data: &Path, size: Size, place: usize) -> anyhow::Result<Process> {
     let name = NAMES[place];
     let address = SocketAddr::from(([127, 0, 0, 1], ROUTER + u16::try_from(place)? * PORTS_PER_ROUTER));
     let mut text = format!("region = \"{name}\"\nlisten = \"{address}\"\n");
-    for (home, of) in NAMES[..count].iter().enumerate() {
-        let urls = (0..count).map(|place| Ok(format!("http://{}", addresses(count, home, place)?[0])));
-        let urls = urls.collect::<anyhow::Result<Vec<_>>>()?;
+    for (home, of) in NAMES[..size.count].iter().enumerate() {
+        let mut urls = Vec::new();
+        for place in 0..size.count {
+            urls.extend(addresses(size, home, place)?.iter().map(|[http, ..]| format!("http://{http}")));
+        }
         text += &format!("\n[regions.{of}]\nnumber = {}\nurls = {urls:?}\n", home + 1);
     }
     let file = data.join(name).join("router.toml");
@@ -93,9 +115,10 @@ fn router(data: &Path, count: usize, place: usize) -> anyhow::Result<Process> {
 
 pub(super) async fn run(args: &DevArgs, count: usize) -> anyhow::Result<ExitCode> {
     let base = load(&args.common)?;
-    if args.common.sets_an_address() || args.nodes > 1 || base.partner.is_some() {
-        bail!("--regions does not work with --nodes, --http, --grpc, --peer or [partner]");
+    if args.common.sets_an_address() || base.partner.is_some() {
+        bail!("--regions does not work with --http, --grpc, --peer or [partner]");
     }
+    let size = Size { count, nodes: args.nodes };
     let data = std::path::absolute(&args.data_dir)?;
     let directory = data.join("witness");
     let mut config = with_addresses(&base, &directory, from(WITNESS));
@@ -105,12 +128,12 @@ pub(super) async fn run(args: &DevArgs, count: usize) -> anyhow::Result<ExitCode
     let pairs = (0..count).flat_map(|home| (0..count).map(move |place| (home, place)));
     let (owners, standbys): (Vec<_>, Vec<_>) = pairs.partition(|(home, place)| home == place);
     for (home, place) in owners.into_iter().chain(standbys) {
-        processes.push(holder(&base, &data, count, home, place)?);
+        processes.extend(holder(&base, &data, size, home, place)?);
     }
     for place in 0..count {
-        processes.push(router(&data, count, place)?);
+        processes.push(router(&data, size, place)?);
     }
-    let (owners, rest) = processes.split_at_mut(1 + count);
+    let (owners, rest) = processes.split_at_mut(1 + count * usize::from(size.nodes));
     for process in owners.iter_mut() {
         process.start()?;
     }
