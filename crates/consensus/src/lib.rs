@@ -26,6 +26,7 @@ pub use clock::{Clock, ClusterClock, SystemClock};
 pub use group::{
     Group, Leadership, Progress, ProposeError, ReadError,
     consistency::{ConsistencyCheck, ScrubReport, Verdict},
+    copies::Copied,
     effects::{Effects, SessionUpdate},
     history::{Backwards, History, HistoryError, Past, Standing},
 };

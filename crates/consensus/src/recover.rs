@@ -230,6 +230,7 @@ fn sessions_of(command: &Command) -> Vec<SessionId> {
         | Command::Schedule { .. }
         | Command::Finalize { .. }
         | Command::BeginEpoch { .. }
+        | Command::SetDegraded(_)
         | Command::RecordOwnership { .. }
         | Command::Alert { .. } => Vec::new(),
     }

@@ -124,7 +124,7 @@ impl Job {
         };
         while self.context.group.has_copies() {
             match self.read(needed) {
-                Ok(Some(Some(at))) if self.context.group.until_copied(at).await => return,
+                Ok(Some(Some(at))) if self.context.group.until_copied(at).await.may_proceed() => return,
                 // Losing leadership ends the wait.
                 Ok(Some(Some(_))) => tokio::time::sleep(REPROPOSE_PAUSE).await,
                 Ok(None) if self.unreadable.swap(false, Ordering::Relaxed) => {
@@ -271,7 +271,9 @@ pub(crate) async fn until_durable(group: &Group, session: SessionId) -> bool {
     let is_readable = view.check().is_ok();
     drop(view);
     match row {
-        Some(row) if row.durability == Durability::Geo => group.until_copied(row.updated_at).await,
+        Some(row) if row.durability == Durability::Geo => {
+            group.until_copied(row.updated_at).await.may_proceed()
+        }
         _ => is_readable,
     }
 }

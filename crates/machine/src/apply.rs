@@ -61,7 +61,12 @@ pub(crate) fn apply_one<T: Tables>(
         Command::Finalize { machine_version } => finalize(tables, *machine_version),
         Command::BeginEpoch { owner, .. } => {
             let row = tables.shard();
-            tables.put(Key::Shard, Row::Shard(Box::new(ShardRow { owner: *owner, ..row })));
+            tables.put(Key::Shard, Row::Shard(Box::new(ShardRow { owner: *owner, degraded: false, ..row })));
+            Ok(Outcome::Done)
+        }
+        Command::SetDegraded(degraded) => {
+            let row = tables.shard();
+            tables.put(Key::Shard, Row::Shard(Box::new(ShardRow { degraded: *degraded, ..row })));
             Ok(Outcome::Done)
         }
         Command::RecordOwnership { of, ownership } => {

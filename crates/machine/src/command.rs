@@ -156,6 +156,8 @@ pub enum Command {
         /// Number of the epoch, which must be later than the present one; 0 for the next one.
         epoch: Epoch,
     },
+    /// Sets whether `geo` sessions go on without waiting for another cluster; since feature level 3.
+    SetDegraded(bool),
     /// Records who owns the shards of other clusters, whose witness this one is; since feature level 3.
     RecordOwnership {
         /// Name of these clusters.

@@ -28,6 +28,8 @@ pub struct ShardRow {
     pub chain: u128,
     /// Id of the cluster that owns the shard; 0 while there is no other one that could.
     pub owner: u128,
+    /// Whether `geo` sessions go on without waiting for another cluster. Ends with the epoch.
+    pub degraded: bool,
 }
 
 /// A session.

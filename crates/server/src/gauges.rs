@@ -39,6 +39,9 @@ pub(crate) fn collect(app: &App) -> Gauges {
         let expiring = material.expiries().iter().filter(|of| seconds_left(of, now) < EXPIRES_SOON_SECONDS);
         gauges.add(Gauge::CertificatesExpiring, to_f64(expiring.count()));
     }
+    if app.partner.is_some() {
+        gauges.add(Gauge::GeoDegraded, to_f64(usize::from(app.sessions.is_degraded())));
+    }
     if app.backups.is_enabled() {
         gauges.add(Gauge::BackupOverdue, to_f64(usize::from(app.backups.is_overdue())));
     }

@@ -41,6 +41,7 @@ export async function regions({ signal, refresh }) {
     ], [latency]) : '',
     h('h2', {}, 'Clusters with the same sessions'),
     h('p', {}, `The cluster that serves this page: ${here.role}.`),
+    here.degraded ? h('p', { class: 'bad' }, 'Degraded: geo sessions do not wait for another region.') : '',
     table('Other clusters', [
       { title: 'Cluster', cell: (of) => h('code', {}, of.cluster.slice(0, 12)) },
       { title: 'Last contact', number: true, cell: (of) => of.last_contact_ms === null ? '–' : `${ms(of.last_contact_ms)} ago` },

@@ -10,6 +10,8 @@ use crate::{
     output::{Format, json as print_json, line, table, text},
 };
 
+const DEGRADED: &str = "DEGRADED: `geo` sessions wait for no other region until `orchestra standby resume`";
+
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Show whether this cluster owns the sessions, and how far it is behind its owner otherwise. Exit code 4 if a
@@ -29,11 +31,25 @@ pub(crate) enum Command {
         #[command(flatten)]
         remote: Remote,
     },
+    /// Let `geo` sessions of the owner at --url go on although no other region confirms them.
+    ///
+    /// Until `resume`, what they do is lost with this region, and responses report their durability as `degraded`.
+    Degrade {
+        #[command(flatten)]
+        remote: Remote,
+    },
+    /// Make `geo` sessions wait for another region again, after `degrade`.
+    Resume {
+        #[command(flatten)]
+        remote: Remote,
+    },
 }
 
 pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
         Command::Status { remote } => status(&remote).await,
+        Command::Degrade { remote } => degrade(true, &remote).await,
+        Command::Resume { remote } => degrade(false, &remote).await,
         Command::Promote { force, remote } => {
             let promoted = remote.client()?.post("/v1/standby/promote", &json!({"force": force})).await?;
             match remote.output {
@@ -50,6 +66,17 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
     }
 }
 
+async fn degrade(degraded: bool, remote: &Remote) -> anyhow::Result<ExitCode> {
+    let body = json!({"degraded": degraded});
+    remote.client()?.post("/v1/standby/degrade", &body).await?;
+    match remote.output {
+        Format::Json => print_json(&body),
+        _ if degraded => line(DEGRADED),
+        _ => line("`geo` sessions wait for another region"),
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
 async fn status(remote: &Remote) -> anyhow::Result<ExitCode> {
     let status = remote.client()?.get("/v1/standby").await?;
     let shards = status["shards"].as_array().cloned().unwrap_or_default();
@@ -59,6 +86,9 @@ async fn status(remote: &Remote) -> anyhow::Result<ExitCode> {
         return Ok(ExitCode::from(code));
     }
     line(format!("role of this cluster: {}", text(&status["role"])));
+    if status["degraded"] == true {
+        line(DEGRADED);
+    }
     let partner = &status["partner"];
     if partner.is_null() {
         line("no other cluster is configured");

@@ -175,3 +175,39 @@ async fn a_witness_without_a_quorum_does_not_consent() {
     }
     assert_eq!(consent(witness.grpc_url(leader)).await, None);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn geo_sessions_go_on_alone_only_by_command_and_say_so() {
+    let temp = tempfile::tempdir().unwrap();
+    let (_witness, mut clusters) = start_all(temp.path(), WORK).await;
+    let api = Api::new(&clusters[0].url(0)).unwrap();
+    let degrade =
+        async |degraded: bool| api.post("/v1/standby/degrade", &json!({"degraded": degraded})).await.unwrap();
+    let listed = async || api.get("/v1/sessions").await.unwrap();
+    clusters[1].kill(0).unwrap();
+    clusters[2].kill(0).unwrap();
+
+    // The command releases a request that is waiting already.
+    let body = json!({"workflow": "w", "input": {"n": 1}});
+    let (started, _) = tokio::join!(api.post("/v1/sessions", &body), async {
+        let waits = async || listed().await["geo_pending"].is_array().then_some(());
+        wait_until("the start to wait", TIMEOUT, waits).await.unwrap();
+        degrade(true).await
+    });
+    let started = started.unwrap();
+    let path = format!("/v1/sessions/{}", started["id"].as_str().unwrap());
+    for shown in [&started, &api.get(&path).await.unwrap(), &listed().await["sessions"][0]] {
+        assert_eq!(shown["durability"], "degraded", "{shown}");
+    }
+    degrade(false).await;
+    assert_eq!(listed().await["geo_pending"], json!([started["id"]]));
+
+    // A new owner does not inherit the decision.
+    degrade(true).await;
+    clusters[1].restart(0).await.unwrap();
+    until_equal(&clusters[0], &clusters[1]).await;
+    assert_eq!(status(&clusters[1]).await["degraded"], true);
+    assert_eq!(promote(&clusters[1], false).await.0, 200);
+    assert_eq!(until_owned(&clusters).await, 1);
+    assert_eq!(Api::new(&clusters[1].url(0)).unwrap().get(&path).await.unwrap()["durability"], "geo");
+}

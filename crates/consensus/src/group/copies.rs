@@ -1,12 +1,34 @@
 //! What other clusters have of a shard, as its owner learns it.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use ids::{Position, Timestamp};
-use machine::Lineage;
+use machine::{Lineage, Read as _};
 use tokio::sync::watch;
 
 use crate::Group;
+
+/// How often a call that waits checks whether an operator has degraded the shard.
+const DEGRADED_POLL: Duration = Duration::from_millis(500);
+
+/// How the wait for another cluster has ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Copied {
+    /// It has the entries.
+    Confirmed,
+    /// An operator has decided to go on without it.
+    Degraded,
+    /// This node may no longer act as owner, and a new owner may lack the entries.
+    Uncertain,
+}
+
+impl Copied {
+    /// Whether the entries may have effects outside the cluster.
+    #[must_use]
+    pub fn may_proceed(self) -> bool {
+        self != Self::Uncertain
+    }
+}
 
 /// The copies of a shard in other clusters.
 #[derive(Debug, Default)]
@@ -33,11 +55,16 @@ impl Group {
         self.copies.is_some()
     }
 
+    /// Whether an operator has decided that nothing waits for the other clusters.
+    #[must_use]
+    pub fn is_degraded(&self) -> bool {
+        self.has_copies() && self.latest().shard().degraded
+    }
+
     /// Waits until another cluster has every entry that this node has applied, up to a shard time, so that they survive
-    /// the loss of this cluster. Returns whether this node may still act as owner then: otherwise, a new owner may lack
-    /// them. Does not wait if no other cluster is configured.
-    pub async fn until_copied(&self, until: Timestamp) -> bool {
-        let Some(copies) = &self.copies else { return true };
+    /// the loss of this cluster. Does not wait if no other cluster is configured.
+    pub async fn until_copied(&self, until: Timestamp) -> Copied {
+        let Some(copies) = &self.copies else { return Copied::Confirmed };
         let applied = self.standing().lineage;
         let is_copied = |known: &BTreeMap<u128, (Lineage, Timestamp)>| {
             // Copies of a later epoch do not tell whether they have everything of an earlier one.
@@ -49,13 +76,22 @@ impl Group {
             known.values().any(|(copy, now)| is_after(copy, *now) || needed.is_held_by(copy))
         };
         let mut known = copies.known.subscribe();
-        if self.is_owned() && !is_copied(&known.borrow_and_update()) {
+        let mut is_degraded = self.is_degraded();
+        if self.is_owned() && !is_degraded && !is_copied(&known.borrow_and_update()) {
             copies.waiting.send_modify(|waiting| *waiting += 1);
             let _waiting = Waiting(copies);
             // The sender lives as long as `self`.
-            let _ = known.wait_for(is_copied).await;
+            while !is_degraded
+                && tokio::time::timeout(DEGRADED_POLL, known.wait_for(is_copied)).await.is_err()
+            {
+                is_degraded = self.is_degraded();
+            }
         }
-        self.is_owned() && self.may_act()
+        match (self.is_owned() && self.may_act(), is_degraded) {
+            (true, false) => Copied::Confirmed,
+            (true, true) => Copied::Degraded,
+            (false, _) => Copied::Uncertain,
+        }
     }
 
     /// Records where the copy in another cluster ends, and the shard time of its last entry.

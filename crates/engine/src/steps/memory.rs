@@ -92,7 +92,7 @@ impl Job {
         update(namespace, of).await?;
         let session = self.context.group.latest().session(self.work.session);
         if session.is_some_and(|session| session.durability == Durability::Geo) {
-            while !namespace.group.until_copied(Timestamp(u64::MAX)).await {
+            while !namespace.group.until_copied(Timestamp(u64::MAX)).await.may_proceed() {
                 tokio::time::sleep(RETRY_PAUSE).await;
             }
         }

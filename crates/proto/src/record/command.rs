@@ -95,6 +95,7 @@ pub(super) fn encode(command: &Command) -> storage::Command {
             owner: owner.to_be_bytes().to_vec().into(),
             epoch: epoch.0,
         }),
+        Command::SetDegraded(degraded) => Kind::SetDegraded(*degraded),
         Command::RecordOwnership { of, ownership } => Kind::RecordOwnership(storage::RecordOwnership {
             of: of.clone(),
             ownership: Some(common::ownership(*ownership)),
@@ -261,6 +262,7 @@ pub(super) fn decode(command: storage::Command) -> Result<Command, Error> {
         },
         Kind::Finalize(machine_version) => Command::Finalize { machine_version },
         Kind::BeginEpoch(of) => Command::BeginEpoch { owner: to_u128(&of.owner)?, epoch: Epoch(of.epoch) },
+        Kind::SetDegraded(degraded) => Command::SetDegraded(degraded),
         Kind::RecordOwnership(record) => Command::RecordOwnership {
             of: record.of,
             ownership: to_ownership(&record.ownership.ok_or_else(|| missing("an ownership"))?)?,

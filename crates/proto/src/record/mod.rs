@@ -174,6 +174,7 @@ pub fn command_len(command: &Command) -> usize {
         | Command::ClearCache { .. }
         | Command::Finalize { .. }
         | Command::BeginEpoch { .. }
+        | Command::SetDegraded(_)
         | Command::RecordOwnership { .. }
         | Command::Alert { .. } => 0,
     }

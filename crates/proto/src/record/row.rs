@@ -36,6 +36,7 @@ pub(super) fn encode(row: &Row) -> Bytes {
             begin: row.begin.0,
             chain: optional_u128(row.chain),
             owner: optional_u128(row.owner),
+            degraded: row.degraded,
         }),
         Row::Definition(row) => seal_row(&definition::encode(row)),
         Row::Workflow(row) => seal_row(&storage::WorkflowRow {
@@ -89,6 +90,7 @@ pub(super) fn decode(key: &Key, bytes: &[u8]) -> Result<Row, Error> {
                 begin: Position(row.begin),
                 chain: to_optional_u128(&row.chain)?,
                 owner: to_optional_u128(&row.owner)?,
+                degraded: row.degraded,
             }))
         }
         Key::Definition(_) => Row::Definition(Arc::new(definition::decode(unseal(bytes)?)?)),

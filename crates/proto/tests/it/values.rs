@@ -197,6 +197,7 @@ pub(crate) fn commands() -> Vec<(String, Command)> {
     }));
     all.extend(admission::commands());
     all.push(Command::Delete { session: session() });
+    all.extend([true, false].map(Command::SetDegraded));
     all.into_iter().map(|command| (command_name(&command).to_owned(), command)).collect()
 }
 
@@ -229,6 +230,7 @@ fn command_name(command: &Command) -> &'static str {
         Command::CheckDigest { .. } => "CheckDigest",
         Command::Finalize { .. } => "Finalize",
         Command::BeginEpoch { .. } => "BeginEpoch",
+        Command::SetDegraded(_) => "SetDegraded",
         Command::RecordOwnership { .. } => "RecordOwnership",
         Command::ClearCache { .. } => "ClearCache",
         Command::Memory { .. } => "Memory",
@@ -415,6 +417,7 @@ pub(crate) fn rows() -> Vec<(String, Key, Row)> {
     all.push((Key::Unreferenced(Digest([96; 32])), Row::Unreferenced(unreferenced)));
     all.push((Key::CacheCleared("t".into()), Row::CacheCleared(Position(125))));
     all.push((Key::Ownership("o".into()), Row::Ownership(Box::new(ownership()))));
+    all.push((Key::Shard, Row::Shard(Box::new(ShardRow { degraded: true, ..ShardRow::default() }))));
     all.extend(memory::rows());
     all.extend(schedules::rows());
     all.extend(admission::rows(&session_row));

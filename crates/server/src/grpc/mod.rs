@@ -254,7 +254,7 @@ impl SessionService for Service {
             }
         }
         let (id, status) = (started.id.to_string(), status.name().to_owned());
-        let (created, durability) = (started.created, started.durability.name().to_owned());
+        let (created, durability) = (started.created, self.app.sessions.durability_of(&started).to_owned());
         let started = api::StartSessionResponse { id, status, created, output_json, output_url, durability };
         let mut response = Response::new(started);
         if wait > Duration::ZERO {

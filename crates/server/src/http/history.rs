@@ -93,8 +93,8 @@ fn created(app: &App, started: &Started) -> Response {
     if started.created {
         app.metrics.sessions_started.inc();
     }
-    let body = json!({"id": started.id.to_string(), "status": started.status.name(), "durability": started.durability.name(),
-        "position": started.position});
+    let body = json!({"id": started.id.to_string(), "status": started.status.name(),
+        "durability": app.sessions.durability_of(started), "position": started.position});
     let status = if started.created { StatusCode::CREATED } else { StatusCode::OK };
     (status, Json(body)).into_response()
 }

@@ -123,6 +123,7 @@ pub(crate) fn routes(app: Arc<App>) -> Router {
         .route("/health/active", get(standby::active))
         .route("/v1/standby", get(standby::status))
         .route("/v1/standby/promote", post(standby::promote))
+        .route("/v1/standby/degrade", post(standby::degrade))
         .route("/openapi.json", get(system::openapi))
         .route("/errors/{code}", get(system::error_page))
         .fallback(system::not_found)

@@ -141,8 +141,7 @@ pub(super) async fn start(
     }
     let code = if started.created { StatusCode::CREATED } else { StatusCode::OK };
     let mut status = started.status;
-    let mut body = json!({"id": started.id.to_string(), "durability": started.durability.name(),
-        "position": started.position});
+    let mut body = json!({"id": started.id.to_string(), "position": started.position});
     if query.wait_ms > 0 {
         let wait = Duration::from_millis(query.wait_ms.min(WAIT_MS_MAX));
         status = app.sessions.wait_ended(started.id, wait).await?;
@@ -153,6 +152,7 @@ pub(super) async fn start(
             }
         }
     }
+    body["durability"] = app.sessions.durability_of(&started).into();
     body["status"] = status.name().into();
     let mut response = (code, Extension(About(started.id, trace)), Json(body)).into_response();
     if query.wait_ms > 0 {

@@ -35,6 +35,24 @@ pub(super) async fn promote(
     partner::promote(&app, force).await.map(Json)
 }
 
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Degrade {
+    degraded: bool,
+}
+
+/// Sets whether `geo` sessions go on without waiting for another cluster.
+pub(super) async fn degrade(
+    State(app): State<Arc<App>>,
+    _admin: Admin,
+    body: Body,
+) -> Result<Json<Value>, ApiError> {
+    let Degrade { degraded } = parse(body)?;
+    app.sessions.set_degraded(degraded).await?;
+    tracing::warn!(degraded, "an operator has set whether `geo` sessions go on without another region");
+    Ok(Json(json!({})))
+}
+
 /// Tells load balancers which cluster of a pair takes requests.
 pub(super) async fn active(State(app): State<Arc<App>>) -> Response {
     let (role, errors) = (partner::role(&app), app.sessions.not_ready());

@@ -372,7 +372,7 @@ pub(crate) fn status(app: &App) -> Value {
     let others = app.partner.as_ref().map(|partner| partner.known.lock().status(partner.consent.is_some()));
     let shards: Vec<Value> = node.groups().values().map(|group| shard_status(app, group)).collect();
     json!({"role": role(app), "cluster": format!("{:032x}", node.identity().cluster), "partner": others,
-        "shards": shards})
+        "degraded": app.sessions.is_degraded(), "shards": shards})
 }
 
 fn shard_status(app: &App, group: &Group) -> Value {

@@ -1,16 +1,16 @@
 //! Sessions that survive the loss of their cluster. Nobody learns anything about them, and nothing follows from their
 //! state outside, before another cluster has it.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use consensus::Group;
-use futures_util::future::join_all;
+use consensus::{Copied, Group};
+use futures_util::future::{join_all, try_join_all};
 use ids::{Seq, SessionId, Timestamp};
-use machine::{Definition, Durability, History, Read as _};
+use machine::{Command, Definition, Durability, History, Read as _};
 
 use super::{
     Filter, Result, Sessions,
-    types::{Audit, Description, EventPage, Session, SessionPage},
+    types::{Audit, Description, EventPage, Session, SessionPage, Started, Summary},
 };
 use crate::error::{self, ApiError};
 
@@ -18,11 +18,52 @@ use crate::error::{self, ApiError};
 const COPY_TIMEOUT: Duration = Duration::from_secs(15);
 /// The same for a list: one session that waits must not hold up all others.
 const LIST_TIMEOUT: Duration = Duration::from_secs(1);
+/// The durability that responses report for a `geo` session that did not wait for another cluster.
+const DEGRADED: &str = "degraded";
+/// First feature level with standbys.
+const SINCE_MACHINE_VERSION: u32 = 3;
+
+impl Summary {
+    fn report(&mut self, copied: Copied) {
+        if copied == Copied::Degraded {
+            self.durability = DEGRADED;
+        }
+    }
+}
 
 impl Sessions {
+    /// Sets whether `geo` sessions go on without waiting for another cluster. Idempotent.
+    pub(crate) async fn set_degraded(&self, degraded: bool) -> Result<()> {
+        let set = self.node.groups().values().map(|group| async move {
+            if !group.has_copies() {
+                let detail = "[partner] is not configured, so no session waits for another cluster";
+                return Err(ApiError::new(error::CONFLICT, detail));
+            }
+            self.check_level(group, SINCE_MACHINE_VERSION, "degrading needs").await?;
+            self.propose(group, Command::SetDegraded(degraded)).await
+        });
+        try_join_all(set).await.map(drop)
+    }
+
+    /// Whether `geo` sessions of any shard go on without waiting for another cluster.
+    pub(crate) fn is_degraded(&self) -> bool {
+        self.node.groups().values().any(Group::is_degraded)
+    }
+
+    /// The durability in the response to a start. Call it last: the shard may be degraded while the request waits.
+    pub(crate) fn durability_of(&self, started: &Started) -> &'static str {
+        let is_degraded =
+            || started.copied == Copied::Degraded || self.group_of(started.id).is_ok_and(Group::is_degraded);
+        if started.durability == Durability::Geo && is_degraded() {
+            DEGRADED
+        } else {
+            started.durability.name()
+        }
+    }
+
     /// Refuses to start a session that could not go on once a cluster is lost.
     pub(super) fn check_durability(&self, durability: Durability) -> Result<()> {
-        if durability == Durability::Local || self.has_geo {
+        if durability == Durability::Local || self.has_geo || self.is_degraded() {
             return Ok(());
         }
         let detail =
@@ -32,9 +73,9 @@ impl Sessions {
 
     /// A session with its steps and output.
     pub(crate) async fn get(&self, tenant: &str, id: SessionId, stale: bool) -> Result<Session> {
-        let session = self.read_session(tenant, id, stale).await?;
+        let mut session = self.read_session(tenant, id, stale).await?;
         if !stale {
-            self.until_durable(id).await?;
+            session.summary.report(self.until_durable(id).await?);
         }
         Ok(session)
     }
@@ -51,17 +92,24 @@ impl Sessions {
         if stale {
             return Ok(page);
         }
-        let pending = join_all(geo.into_iter().map(|(id, changed)| self.still_pending(id, changed))).await;
-        let pending: BTreeSet<SessionId> = pending.into_iter().flatten().collect();
-        page.sessions.retain(|session| !pending.contains(&session.id));
-        page.geo_pending = pending.iter().map(SessionId::to_string).collect();
+        let copied =
+            geo.into_iter().map(|(id, changed)| async move { (id, self.copied_in_time(id, changed).await) });
+        let copied: BTreeMap<SessionId, Copied> = join_all(copied).await.into_iter().collect();
+        page.sessions.retain_mut(|session| {
+            let copied = copied.get(&session.id).copied().unwrap_or(Copied::Confirmed);
+            session.report(copied);
+            copied.may_proceed()
+        });
+        let pending = copied.iter().filter(|(_, copied)| !copied.may_proceed());
+        page.geo_pending = pending.map(|(id, _)| id.to_string()).collect();
         Ok(page)
     }
 
-    /// Returns the id of a session unless another cluster confirms its last change in time for a list.
-    async fn still_pending(&self, id: SessionId, changed: Timestamp) -> Option<SessionId> {
-        let copied = tokio::time::timeout(LIST_TIMEOUT, self.group_of(id).ok()?.until_copied(changed)).await;
-        (copied != Ok(true)).then_some(id)
+    /// Whether another cluster confirms the last change of a session in time for a list.
+    async fn copied_in_time(&self, id: SessionId, changed: Timestamp) -> Copied {
+        let Ok(group) = self.group_of(id) else { return Copied::Uncertain };
+        let copied = tokio::time::timeout(LIST_TIMEOUT, group.until_copied(changed)).await;
+        copied.unwrap_or(Copied::Uncertain)
     }
 
     /// Events from a sequence number on.
@@ -87,8 +135,8 @@ impl Sessions {
 
     /// Why a session is not moving.
     pub(crate) async fn describe(&self, tenant: &str, id: SessionId) -> Result<Description> {
-        let description = self.read_description(tenant, id).await?;
-        self.until_durable(id).await?;
+        let mut description = self.read_description(tenant, id).await?;
+        description.summary.report(self.until_durable(id).await?);
         Ok(description)
     }
 
@@ -106,10 +154,10 @@ impl Sessions {
 
     /// Waits until another cluster has all that this node knows of a session, if the session needs that. Call it last:
     /// the response must not contain anything newer.
-    pub(crate) async fn until_durable(&self, id: SessionId) -> Result<()> {
+    pub(crate) async fn until_durable(&self, id: SessionId) -> Result<Copied> {
         let group = self.group_of(id)?;
         if !group.has_copies() {
-            return Ok(());
+            return Ok(Copied::Confirmed);
         }
         let view = group.latest();
         let row = view.session(id).filter(|row| row.durability == Durability::Geo);
@@ -117,20 +165,20 @@ impl Sessions {
         drop(view);
         match row {
             Some(row) => until_copied(group, row.updated_at).await,
-            None => Ok(()),
+            None => Ok(Copied::Confirmed),
         }
     }
 
     /// The same before a refusal that names a session.
     pub(super) async fn until_all_durable(&self, group: &Group) -> Result<()> {
-        if self.has_geo { until_copied(group, Timestamp(u64::MAX)).await } else { Ok(()) }
+        if self.has_geo { until_copied(group, Timestamp(u64::MAX)).await.map(drop) } else { Ok(()) }
     }
 }
 
-async fn until_copied(group: &Group, until: Timestamp) -> Result<()> {
+async fn until_copied(group: &Group, until: Timestamp) -> Result<Copied> {
     let detail = match tokio::time::timeout(COPY_TIMEOUT, group.until_copied(until)).await {
-        Ok(true) => return Ok(()),
-        Ok(false) => "this cluster may have been replaced as the owner of the sessions",
+        Ok(copied) if copied.may_proceed() => return Ok(copied),
+        Ok(_) => "this cluster may have been replaced as the owner of the sessions",
         Err(_) => "no other cluster has confirmed the latest state: see `orchestra standby status`",
     };
     Err(ApiError::new(error::NOT_COPIED, detail))

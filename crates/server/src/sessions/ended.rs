@@ -88,7 +88,7 @@ impl Sessions {
         match self.until_durable(id).await {
             // Nobody may know yet that it has ended.
             Err(error) if error.code == error::NOT_COPIED => Ok(SessionStatus::Running),
-            durable => durable.map(|()| status),
+            durable => durable.map(|_| status),
         }
     }
 }

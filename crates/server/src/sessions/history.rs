@@ -193,8 +193,8 @@ impl Sessions {
         let position = view.shard().position.0;
         view.check()?;
         drop(view);
-        self.until_durable(session).await?;
-        Ok(Started { id: session, created, status: row.status, position, durability: row.durability })
+        let copied = self.until_durable(session).await?;
+        Ok(Started { id: session, created, status: row.status, position, durability: row.durability, copied })
     }
 }
 

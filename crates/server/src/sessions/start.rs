@@ -69,8 +69,8 @@ impl Sessions {
         let position = view.shard().position.0;
         view.check()?;
         drop(view);
-        self.until_durable(session).await?;
-        Ok(Started { id: session, created, status, position, durability })
+        let copied = self.until_durable(session).await?;
+        Ok(Started { id: session, created, status, position, durability, copied })
     }
 
     /// Refuses an id in another shard than that of the lock, where the session would not find the lock.

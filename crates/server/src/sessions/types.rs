@@ -5,6 +5,7 @@
 
 use std::{collections::BTreeMap, fmt::Display};
 
+use consensus::Copied;
 use ids::{Digest, Seq, SessionId, StepId, Timestamp, TraceContext};
 use machine::{Durability, SessionLimits, SessionStatus, StepStatus};
 use serde::{Serialize, Serializer};
@@ -43,6 +44,7 @@ pub(crate) struct Started {
     pub(crate) status: SessionStatus,
     pub(crate) position: u64,
     pub(crate) durability: Durability,
+    pub(crate) copied: Copied,
 }
 
 /// A session without its input, output and steps.

@@ -25,11 +25,13 @@ pub enum Gauge {
     ShardsWithoutQuorum,
     /// Certificates of nodes and authorities that expire within 30 days; unknown without TLS.
     CertificatesExpiring,
+    /// 1 if `geo` sessions go on without another region; unknown without standbys.
+    GeoDegraded,
 }
 
 impl Gauge {
     /// All gauges.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 11] = [
         Self::QueueDepth,
         Self::Workers,
         Self::ProcessMemoryShare,
@@ -40,6 +42,7 @@ impl Gauge {
         Self::BackupOverdue,
         Self::ShardsWithoutQuorum,
         Self::CertificatesExpiring,
+        Self::GeoDegraded,
     ];
 
     /// The name in rules, and in `/metrics` after `orchestra_`.
@@ -56,6 +59,7 @@ impl Gauge {
             Self::BackupOverdue => "backup_overdue",
             Self::ShardsWithoutQuorum => "shards_without_quorum",
             Self::CertificatesExpiring => "certificates_expiring",
+            Self::GeoDegraded => "geo_degraded",
         }
     }
 
