@@ -16,6 +16,8 @@ use serde_json::Value;
 
 use crate::output::warn;
 
+use crate::output::warn;
+
 /// How long to keep retrying after a connection is lost.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Names the region of a request to a router, and of its response.
@@ -35,6 +37,13 @@ pub(crate) struct Client {
     region: Option<HeaderValue>,
     /// The region that the first response came from.
     answered: OnceLock<HeaderValue>,
+}
+
+/// Where a stream of events resumes.
+struct Cursor {
+    /// Number of the first event, until there is an id.
+    from: u64,
+    last_id: Option<String>,
 }
 
 impl Client {
@@ -212,16 +221,17 @@ impl Client {
         }
     }
 
-    /// Follows a session's events, starting with number `next`, until it ends. Reconnects after lost connections.
+    /// Follows a session's events, starting with number `from`, until it ends. Reconnects after lost connections.
     pub(crate) async fn follow(
         &self,
         id: &str,
-        mut next: u64,
+        from: u64,
         mut event: impl FnMut(&Value) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
         let mut until = tokio::time::Instant::now() + RECONNECT_TIMEOUT;
+        let mut cursor = Cursor { from, last_id: None };
         loop {
-            match self.follow_once(id, &mut next, &mut event).await {
+            match self.follow_once(id, &mut cursor, &mut event).await {
                 Ok(true) => return Ok(()),
                 Ok(false) => until = tokio::time::Instant::now() + RECONNECT_TIMEOUT,
                 Err(error) if tokio::time::Instant::now() >= until => return Err(error),
@@ -236,11 +246,14 @@ impl Client {
     async fn follow_once(
         &self,
         id: &str,
-        next: &mut u64,
+        cursor: &mut Cursor,
         event: &mut impl FnMut(&Value) -> anyhow::Result<()>,
     ) -> anyhow::Result<bool> {
-        let request = self.request(Method::GET, &format!("/v1/sessions/{id}/events?from={next}"))?;
-        let request = request.header("accept", "text/event-stream");
+        let request = self.request(Method::GET, &format!("/v1/sessions/{id}/events?from={}", cursor.from))?;
+        let mut request = request.header("accept", "text/event-stream");
+        if let Some(last) = &cursor.last_id {
+            request = request.header("last-event-id", last);
+        }
         let response = checked(self.execute(request).await?).await?;
         // The session has ended, and there are no further events.
         if response.status() == StatusCode::NO_CONTENT {
@@ -255,9 +268,15 @@ impl Client {
                 let block = String::from_utf8_lossy(&block);
                 let Some(data) = block.lines().find_map(|line| line.strip_prefix("data:")) else { continue };
                 let value: Value = serde_json::from_str(data.trim()).context("cannot parse an event")?;
+                if value["type"] == "reset" {
+                    warn("another region has taken over without the last events: starting again");
+                    *cursor = Cursor { from: 0, last_id: None };
+                    continue;
+                }
                 event(&value)?;
                 received = true;
-                *next = value["seq"].as_u64().unwrap_or(*next) + 1;
+                cursor.last_id =
+                    block.lines().find_map(|line| Some(line.strip_prefix("id:")?.trim().to_owned()));
                 let kind = value["type"].as_str().unwrap_or_default();
                 if ["session_completed", "session_failed", "session_canceled"].contains(&kind) {
                     return Ok(true);

@@ -330,3 +330,30 @@ async fn a_standby_says_how_many_bytes_it_lacks() {
     });
     known.await.unwrap_or_else(|error| panic!("{error}: {bytes:?}"));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_event_stream_starts_again_if_a_takeover_lost_its_last_event() {
+    let temp = tempfile::tempdir().unwrap();
+    let Pair { mut owner, mut standby, sessions } = Pair::start(temp.path(), 1, 1).await;
+    let (http, path) = (reqwest::Client::new(), format!("/v1/sessions/{}", sessions[0]));
+    // One field of each event after `last`.
+    let stream = async |url: String, last: &str, field: &str| -> Vec<String> {
+        let request = http.get(format!("{url}{path}/events")).header("accept", "text/event-stream");
+        let text = request.header("last-event-id", last).send().await.unwrap().text().await.unwrap();
+        text.lines().filter_map(|line| Some(line.strip_prefix(field)?.to_owned())).collect()
+    };
+    standby.kill(0).unwrap();
+    check_sessions(&owner, &sessions[..1]).await;
+    let ids = stream(owner.url(0), "0", "id: ").await;
+    owner.kill(0).unwrap();
+    standby.restart(0).await.unwrap();
+    assert_eq!(promote(&standby, true).await.0, 200);
+    Api::new(&standby.url(0)).unwrap().post(&format!("{path}/cancel"), &json!({})).await.unwrap();
+
+    assert_eq!(stream(standby.url(0), &ids[0], "event: ").await, ["session_canceled"]);
+    // The new owner has another event with the number of the first, and none with that of the last.
+    for lost in [&ids[1], ids.last().unwrap()] {
+        let all = ["reset", "session_started", "wait_started", "session_canceled"];
+        assert_eq!(stream(standby.url(0), lost, "event: ").await, all);
+    }
+}

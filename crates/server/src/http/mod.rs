@@ -7,6 +7,7 @@ mod changes;
 mod cluster;
 mod consistency;
 pub(crate) mod edge;
+mod events;
 mod history;
 mod memory;
 mod problem;
@@ -61,7 +62,7 @@ pub(crate) fn routes(app: Arc<App>) -> Router {
         .route("/v1/sessions", post(sessions::start).get(sessions::list))
         .route("/v1/sessions/{id}", get(sessions::get).delete(sessions::delete))
         .route("/v1/sessions/{id}/output", get(sessions::output))
-        .route("/v1/sessions/{id}/events", get(sessions::events))
+        .route("/v1/sessions/{id}/events", get(events::events))
         .route("/v1/sessions/{id}/describe", get(sessions::describe))
         .route("/v1/sessions/{id}/audit", get(sessions::audit))
         .route("/v1/sessions/{id}/files/{*path}", get(sessions::file))

@@ -1,42 +1,36 @@
 //! Routes of sessions.
 
-use std::{collections::BTreeMap, convert::Infallible, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use axum::{
     Extension, Json,
     body::Body as ResponseBody,
     extract::{Path, Query, State, rejection::QueryRejection},
     http::{HeaderMap, StatusCode, header},
-    response::{IntoResponse as _, Response, Sse, sse},
+    response::{IntoResponse as _, Response},
 };
-use futures_util::{Stream, stream};
-use ids::{Seq, SessionId, TRACE_LABEL};
+use futures_util::stream;
+use ids::{SessionId, TRACE_LABEL};
 use machine::{Decision, SessionStatus, limits};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use tokio::sync::broadcast;
 
 use super::{
-    About, Body, Tenant, UNBUFFERED, Waited, accepts,
+    About, Body, Tenant, Waited,
     consistency::{ReadQuery, is_stale},
     parse,
 };
 use crate::{
     app::App,
-    error::{self, ApiError},
-    limits::WaitPermit,
+    error::ApiError,
     partner::orphaned_since,
-    sessions::{BeginFields, EVENTS_PAGE_MAX, Filter, Start, WorkflowRef, budget, durability, whole_number},
+    sessions::{BeginFields, Filter, Start, WorkflowRef, budget, durability, whole_number},
 };
 
 type Reply = Result<Response, ApiError>;
 
 /// Maximum time that a start waits for its session to end.
 const WAIT_MS_MAX: u64 = 3_600_000;
-/// Keep-alive interval of an idle stream.
-const KEEP_ALIVE: Duration = Duration::from_secs(15);
-/// How long a stream waits for updates before it checks for events anyway.
-const UPDATE_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) fn parse_id(id: &str) -> Result<SessionId, ApiError> {
     id.parse().map_err(|error: ids::ParseError| ApiError::invalid(error.to_string()))
@@ -251,134 +245,6 @@ pub(super) async fn file(
             let hint = url.map(|url| format!("; the full output is at {url}")).unwrap_or_default();
             let detail = format!("file {path:?} in the output of session {id}{hint}");
             Err(ApiError::not_found(detail))
-        }
-    }
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct EventsQuery {
-    #[serde(default)]
-    from: u64,
-    #[serde(default = "default_events")]
-    limit: usize,
-    consistency: Option<String>,
-}
-
-fn default_events() -> usize {
-    EVENTS_PAGE_MAX
-}
-
-pub(super) async fn events(
-    State(app): State<Arc<App>>,
-    Tenant(tenant): Tenant,
-    Path(id): Path<String>,
-    query: Result<Query<EventsQuery>, QueryRejection>,
-    headers: HeaderMap,
-) -> Reply {
-    let Query(query) = query?;
-    let id = parse_id(&id)?;
-    if !accepts(&headers, "text/event-stream") {
-        let (from, limit) = (Seq(query.from), query.limit);
-        let page = match is_stale(query.consistency.as_deref())? {
-            true => app.sessions.read_events(&tenant, id, from, limit, false).await?,
-            false => app.sessions.events(&tenant, id, from, limit, true).await?,
-        };
-        return ok(json!({"events": page.events, "next": page.next.0, "ended": page.ended}));
-    }
-    let from = match headers.get("last-event-id").map(|value| value.to_str().map(str::parse::<u64>)) {
-        None => query.from,
-        Some(Ok(Ok(last))) => last.saturating_add(1),
-        Some(_) => return Err(ApiError::invalid("Last-Event-ID: expected the number of an event")),
-    };
-    let permit = app.wait_limit.acquire(&tenant)?;
-    // The first page shows whether the session exists.
-    let first = app.sessions.events(&tenant, id, Seq(from), 1, true).await?;
-    if first.events.is_empty() && first.ended {
-        // Without this status, a browser that has all events would reconnect forever (WHATWG, server-sent events).
-        return Ok(StatusCode::NO_CONTENT.into_response());
-    }
-    let keep_alive = sse::KeepAlive::new().interval(KEEP_ALIVE);
-    let stream = Sse::new(follow(app, tenant, id, Seq(from), permit)).keep_alive(keep_alive);
-    Ok((UNBUFFERED, stream).into_response())
-}
-
-struct Follow {
-    app: Arc<App>,
-    tenant: String,
-    id: SessionId,
-    next: Seq,
-    updates: Option<broadcast::Receiver<consensus::SessionUpdate>>,
-    ready: Vec<sse::Event>,
-    ended: bool,
-    _permit: WaitPermit,
-}
-
-/// Streams a session's events until it ends. Each has its sequence number as id, so that a client can resume.
-fn follow(
-    app: Arc<App>,
-    tenant: String,
-    id: SessionId,
-    next: Seq,
-    permit: WaitPermit,
-) -> impl Stream<Item = Result<sse::Event, Infallible>> {
-    let updates = app.sessions.watch(id).ok();
-    let state = Follow { app, tenant, id, next, updates, ready: Vec::new(), ended: false, _permit: permit };
-    stream::unfold(state, |mut state| async move {
-        loop {
-            if let Some(event) = state.ready.pop() {
-                return Some((Ok(event), state));
-            }
-            if state.ended || *state.app.stopping.borrow() {
-                return None;
-            }
-            let sessions = &state.app.sessions;
-            let page =
-                match sessions.events(&state.tenant, state.id, state.next, EVENTS_PAGE_MAX, false).await {
-                    // No other region has them yet.
-                    Err(error) if error.code == error::NOT_COPIED => {
-                        state.wait().await;
-                        continue;
-                    }
-                    page => page.ok()?,
-                };
-            (state.next, state.ended) = (page.next, page.ended);
-            state.ready = page
-                .events
-                .iter()
-                .rev()
-                .map(|event| {
-                    let data = serde_json::to_string(event).unwrap_or_default();
-                    sse::Event::default().id(event.seq.to_string()).event(event.kind).data(data)
-                })
-                .collect();
-            if state.ready.is_empty() && !state.ended {
-                state.wait().await;
-            }
-        }
-    })
-}
-
-impl Follow {
-    /// Returns when there may be more events.
-    async fn wait(&mut self) {
-        let Some(updates) = &mut self.updates else { return tokio::time::sleep(UPDATE_TIMEOUT).await };
-        let mut stopping = self.app.stopping.clone();
-        let (id, next) = (self.id, self.next);
-        let more = async {
-            loop {
-                match updates.recv().await {
-                    Ok(watch) if watch.session == id && watch.next > next => return,
-                    Ok(_) => {}
-                    // Updates were missed: check for events.
-                    Err(_) => return,
-                }
-            }
-        };
-        tokio::select! {
-            () = more => {}
-            () = tokio::time::sleep(UPDATE_TIMEOUT) => {}
-            _ = stopping.wait_for(|stopping| *stopping) => {}
         }
     }
 }
