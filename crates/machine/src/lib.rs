@@ -64,7 +64,7 @@ pub use row::{
 };
 pub use schedule::{Fired, Schedule, ScheduleRow, ScheduleSlot, ScheduleUpdate, SlotAction, due_schedules};
 pub use session::{
-    admission::{Admission, Lock, LockRow, Priority, QueuedRow},
+    admission::{Admission, IfLocked, Lock, LockRow, Priority, QueuedRow},
     chain::{chain, event_digest},
     once::request_id,
     replay::{Diverged, limits_at_start, replay},

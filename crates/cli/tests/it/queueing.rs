@@ -138,3 +138,20 @@ async fn locks_work_at_the_command_line_and_over_grpc() {
         client.start_session(api::StartSessionRequest { if_locked: "refuse".into(), ..request }).await;
     assert_eq!(refused.unwrap_err().code(), tonic::Code::FailedPrecondition);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_session_replaces_its_predecessor() {
+    let node = Fixture::start("").await;
+    let later =
+        start(&node, json!({"lock_key": "k", "if_locked": "replace_queued", "delay_ms": 600_000})).await;
+    let node = node.killed_and_restarted().await;
+    let running = start(&node, json!({"lock_key": "k", "if_locked": "replace_queued"})).await;
+    let last = start(&node, json!({"lock_key": "k", "if_locked": "replace"})).await;
+    for (id, by) in [(&later, &running), (&running, &last)] {
+        assert_eq!(
+            node.until(id, &["canceled"]).await["error"]["message"],
+            format!("replaced by session {by}")
+        );
+    }
+    go(&node, &last).await;
+}

@@ -9,7 +9,7 @@ use alloc::{boxed::Box, string::String, vec::Vec};
 use ids::{SessionId, Timestamp};
 
 use crate::{
-    Effect, EventData, Key, Read, Row, ScopeKind, SessionRow, Tables, TimerKind, limits,
+    Effect, EventData, Key, Read, Row, ScopeKind, SessionRow, StartSession, Tables, TimerKind, limits,
     session::update::Update,
 };
 
@@ -35,11 +35,45 @@ pub struct Lock {
     pub key: String,
     /// How many sessions may hold it at once. The session that asked for it last decides.
     pub limit: u32,
-    /// Whether the session is refused if it would have to wait for the lock.
-    pub refuse: bool,
+    /// What happens if other sessions use it.
+    pub if_locked: IfLocked,
     /// Minimum time that the session holds it, in milliseconds, even if it ends earlier. At most `limit` sessions
     /// begin within any period of this length.
     pub hold_ms: u64,
+}
+
+/// What a new session does about others that use its lock.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum IfLocked {
+    /// It waits in line.
+    #[default]
+    Wait,
+    /// It is refused if it would have to wait.
+    Refuse,
+    /// It cancels its predecessor: the last session that was started with this option or the next.
+    Replace,
+    /// It cancels its predecessor unless that has begun. Together with a delay, this debounces.
+    ReplaceQueued,
+}
+
+impl IfLocked {
+    /// All options.
+    pub const ALL: [Self; 4] = [Self::Wait, Self::Refuse, Self::Replace, Self::ReplaceQueued];
+
+    /// The name in the API.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Wait => "wait",
+            Self::Refuse => "refuse",
+            Self::Replace => "replace",
+            Self::ReplaceQueued => "replace_queued",
+        }
+    }
+
+    fn replaces(self) -> bool {
+        matches!(self, Self::Replace | Self::ReplaceQueued)
+    }
 }
 
 /// Who goes first among those that wait. Each level is worth [`limits::PRIORITY_MS`] of waiting, so that nobody waits
@@ -82,7 +116,7 @@ impl Priority {
     }
 }
 
-/// A lock. Its row exists while a session holds it or waits for it.
+/// A lock. Its row exists while a session holds it, waits for it or can be replaced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct LockRow {
     /// How many sessions may hold it at once.
@@ -95,6 +129,8 @@ pub struct LockRow {
     pub holder: SessionId,
     /// No session that waits has an earlier place. Scans start here, behind the rows that others have left.
     pub first: Timestamp,
+    /// The session that the next one replaces, if that asks for it. It has not ended.
+    pub replaceable: Option<SessionId>,
 }
 
 /// A session that has not begun.
@@ -111,6 +147,24 @@ pub(crate) fn held_by(tables: &impl Read, tenant: &str, lock: &Lock) -> Option<S
     let row = read_lock(tables, tenant, &lock.key).unwrap_or_default();
     let is_free = row.waiting == 0 && row.holders < lock.limit;
     (!is_free).then_some(row.holder)
+}
+
+/// Cancels the predecessor of a new session that asks for it, and lets the new one be replaced in its turn.
+pub(crate) fn replace<T: Tables>(
+    tables: &mut T,
+    now: Timestamp,
+    start: &StartSession,
+    effects: &mut Vec<Effect>,
+) {
+    let Some(lock) = start.admission.lock.as_ref().filter(|lock| lock.if_locked.replaces()) else { return };
+    let mut previous = None;
+    change_lock(tables, &start.tenant, &lock.key, |row| previous = row.replaceable.replace(start.session));
+    if let Some(previous) = previous
+        && let Ok(update) = Update::load(tables, now, previous, effects)
+        && (lock.if_locked == IfLocked::Replace || !update.has_begun())
+    {
+        update.cancel(&alloc::format!("replaced by session {}", start.session));
+    }
 }
 
 fn read_lock(tables: &impl Read, tenant: &str, key: &str) -> Option<LockRow> {
@@ -181,7 +235,7 @@ fn change_lock<T: Tables>(tables: &mut T, tenant: &str, key: &str, change: impl 
     let mut row = read_lock(tables, tenant, key).unwrap_or_default();
     change(&mut row);
     let key = Key::Lock(tenant.into(), key.into());
-    if row.holders + row.waiting == 0 {
+    if row.holders + row.waiting == 0 && row.replaceable.is_none() {
         tables.delete(&key);
     } else {
         tables.put(key, Row::Lock(Box::new(row)));
@@ -314,8 +368,21 @@ impl<T: Tables> Update<'_, T> {
         timer.map(|timer| self.tables.delete(&timer)).is_some()
     }
 
+    /// For a session that goes on after its end: lets the next one replace it, unless it has a successor already.
+    pub(crate) fn become_replaceable(&mut self) {
+        self.update_replaceable(|latest, id| latest.or(Some(id)));
+    }
+
+    fn update_replaceable(&mut self, change: fn(Option<SessionId>, SessionId) -> Option<SessionId>) {
+        if self.row.admission.lock.as_ref().is_some_and(|lock| lock.if_locked.replaces()) {
+            let id = self.id;
+            self.update_lock(|row| row.replaceable = change(row.replaceable, id));
+        }
+    }
+
     /// Gives up the session's lock, or its place among those that wait.
     pub(crate) fn leave(&mut self) {
+        self.update_replaceable(|latest, id| latest.filter(|latest| *latest != id));
         if self.has_begun() {
             let hold_ms = self.row.admission.lock.as_ref().map_or(0, |lock| lock.hold_ms);
             let until = self.row.began_at().plus_millis(hold_ms);

@@ -23,11 +23,16 @@ pub(crate) fn cancel<T: Tables>(
     if tables.session(session).is_some_and(|row| row.status == SessionStatus::Canceled) {
         return Ok(Outcome::Done);
     }
-    let mut update = Update::load(tables, now, session, effects)?;
-    update.event(None, EventData::SessionCanceled { reason: reason.into() });
-    let failure = Failure::new(FailureClass::Permanent, "canceled", reason);
-    update.row.error = Some(SessionError { step: None, failure });
-    update.end(SessionStatus::Canceled);
-    update.finish();
+    Update::load(tables, now, session, effects)?.cancel(reason);
     Ok(Outcome::Done)
+}
+
+impl<T: Tables> Update<'_, T> {
+    pub(crate) fn cancel(mut self, reason: &str) {
+        self.event(None, EventData::SessionCanceled { reason: reason.into() });
+        let failure = Failure::new(FailureClass::Permanent, "canceled", reason);
+        self.row.error = Some(SessionError { step: None, failure });
+        self.end(SessionStatus::Canceled);
+        self.finish();
+    }
 }

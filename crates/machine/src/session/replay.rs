@@ -9,8 +9,8 @@ use alloc::{boxed::Box, collections::BTreeMap, sync::Arc, vec, vec::Vec};
 use ids::{Seq, SessionId, StepId, Timestamp};
 
 use crate::{
-    Admission, Approval, Command, Decision, Definition, Event, EventData, Failure, Input, Key, Lock,
-    MemoryTables, NodeKind, Outcome, Pause, Read as _, Resolution, ResolveStep, Row, SessionLimits,
+    Admission, Approval, Command, Decision, Definition, Event, EventData, Failure, IfLocked, Input, Key,
+    Lock, MemoryTables, NodeKind, Outcome, Pause, Read as _, Resolution, ResolveStep, Row, SessionLimits,
     SessionRow, ShardRow, StartSession, StepDetail, StepRow, StepStatus, Tables as _, TaskWait, TimerKind,
     Value, Wait, apply,
     session::{
@@ -44,7 +44,7 @@ pub fn replay(
 ) -> Result<MemoryTables, Diverged> {
     if let Some(EventData::SessionQueued { lock, until }) = events.get(1).map(|event| &event.data) {
         // A lock that nobody may hold, so that the session waits until an event says that it began.
-        let lock = lock.clone().map(|key| Lock { key, limit: 0, refuse: false, hold_ms: 0 });
+        let lock = lock.clone().map(|key| Lock { key, limit: 0, if_locked: IfLocked::Wait, hold_ms: 0 });
         start.admission = Admission { not_before: *until, lock, ..start.admission };
     }
     let limits = definition.limits.tightened(&start.limits);

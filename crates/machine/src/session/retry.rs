@@ -38,6 +38,7 @@ pub(crate) fn retry<T: Tables>(
         }
         update.take_lock(now);
     }
+    update.become_replaceable();
     if let Some(at) = update.row.ended_at.take() {
         let at = at.plus_millis(update.definition.retention_ms);
         update.tables.delete(&Key::Timer(at, session, TimerKind::Retention));

@@ -10,7 +10,10 @@ use crate::{
     apply::{Result, check_len, check_value},
     catalog::reference_definition,
     limits,
-    session::{admission::held_by, update::Update},
+    session::{
+        admission::{IfLocked, held_by, replace},
+        update::Update,
+    },
 };
 
 pub(crate) fn start<T: Tables>(
@@ -40,13 +43,14 @@ pub(crate) fn start<T: Tables>(
             Err(Refusal::IdReused(id))
         };
     }
-    if let Some(lock) = start.admission.lock.as_ref().filter(|lock| lock.refuse)
+    if let Some(lock) = start.admission.lock.as_ref().filter(|lock| lock.if_locked == IfLocked::Refuse)
         && let Some(holder) = held_by(tables, &start.tenant, lock)
     {
         return Err(Refusal::Locked(holder));
     }
     let definition =
         reference_definition(tables, start.definition).ok_or(Refusal::UnknownDefinition(start.definition))?;
+    replace(tables, now, start, effects);
 
     let row = SessionRow {
         tenant: start.tenant.clone(),

@@ -112,6 +112,10 @@ fn locks_match_their_sessions(change: &Change<'_>) {
             row.waiting == 0 || row.holders >= row.limit,
             "lock {key} is free, but sessions wait: {row:?}"
         );
+        match row.replaceable {
+            Some(id) => assert!(!after.session(id).unwrap().status.is_ended(), "lock {key} outlives {id}"),
+            None => assert!(row.holders + row.waiting > 0, "nobody uses lock {key}"),
+        }
         let is_first = |place: &Key| matches!(place, Key::LockPlace(.., at, _) if *at >= row.first);
         let of_lock = |place: &&Key| matches!(place, Key::LockPlace(_, of, ..) if of == key);
         assert!(waiting.iter().filter(of_lock).all(is_first), "lock {key} overlooks a session: {row:?}");

@@ -7,9 +7,9 @@ use ids::{
 };
 use machine::{
     Admission, Approval, Command, Decision, Definition, Durability, Effect, Event, EventData, Failure,
-    FailureClass, Idempotency, Input, Key, Lock, MemoryTables, Outcome, Pause, Priority, Read as _, Report,
-    Resolution, ResolveStep, Row, SavedResult, SessionLimits, ShardRow, StartSession, Tables as _, TaskWait,
-    UncleanEnd, Usage, Value, apply, unreferenced_definitions,
+    FailureClass, Idempotency, IfLocked, Input, Key, Lock, MemoryTables, Outcome, Pause, Priority, Read as _,
+    Report, Resolution, ResolveStep, Row, SavedResult, SessionLimits, ShardRow, StartSession, Tables as _,
+    TaskWait, UncleanEnd, Usage, Value, apply, unreferenced_definitions,
 };
 
 /// A shard in memory, driven by the commands of a script.
@@ -251,7 +251,7 @@ impl Script {
     }
 }
 
-/// When a session may begin: `priority=`, `delay=`, `after=`, `lock=`, `limit=`, `hold=` and `refuse`.
+/// When a session may begin: `priority=`, `delay=`, `after=`, `lock=`, `limit=`, `hold=` and a value of `if_locked`.
 fn admission(now: Timestamp, rest: &[&str]) -> Admission {
     let option = |key: &str| rest.iter().find_map(|word| word.strip_prefix(key));
     Admission {
@@ -263,7 +263,7 @@ fn admission(now: Timestamp, rest: &[&str]) -> Admission {
         lock: option("lock=").map(|key| Lock {
             key: key.into(),
             limit: option("limit=").map_or(1, |limit| limit.parse().unwrap()),
-            refuse: rest.contains(&"refuse"),
+            if_locked: IfLocked::ALL.into_iter().find(|of| rest.contains(&of.name())).unwrap_or_default(),
             hold_ms: option("hold=").map_or(0, |ms| ms.parse().unwrap()),
         }),
         fairness_key: String::new(),

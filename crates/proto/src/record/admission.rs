@@ -1,7 +1,7 @@
 //! When sessions begin: requests, and the rows of those that wait.
 
 use ids::Timestamp;
-use machine::{Admission, Lock, LockRow, Priority, QueuedRow};
+use machine::{Admission, IfLocked, Lock, LockRow, Priority, QueuedRow};
 
 use super::{
     common::{session, to_session},
@@ -25,8 +25,14 @@ pub(super) fn encode(of: &Admission) -> Option<storage::Admission> {
     };
     let lock = of.lock.as_ref();
     let lock = lock.map(|of| {
-        let Lock { key, limit, refuse, hold_ms } = of.clone();
-        admission::Lock { key, limit, refuse, hold_ms }
+        let Lock { key, limit, if_locked, hold_ms } = of.clone();
+        let if_locked = match if_locked {
+            IfLocked::Wait => 0,
+            IfLocked::Refuse => 1,
+            IfLocked::Replace => 2,
+            IfLocked::ReplaceQueued => 3,
+        };
+        admission::Lock { key, limit, if_locked, hold_ms }
     });
     let (not_before, delay_ms) = (of.not_before.map(|at| at.0), of.delay_ms);
     Some(storage::Admission { priority, not_before, lock, delay_ms, fairness_key: of.fairness_key.clone() })
@@ -42,10 +48,7 @@ pub(super) fn decode(of: Option<storage::Admission>) -> Result<Admission, Error>
         4 => Priority::Lowest,
         _ => return Err(missing("a priority")),
     };
-    let lock = of.lock.map(|of| {
-        let admission::Lock { key, limit, refuse, hold_ms } = of;
-        Lock { key, limit, refuse, hold_ms }
-    });
+    let lock = of.lock.map(to_lock).transpose()?;
     Ok(Admission {
         priority,
         not_before: of.not_before.map(Timestamp),
@@ -53,6 +56,17 @@ pub(super) fn decode(of: Option<storage::Admission>) -> Result<Admission, Error>
         lock,
         fairness_key: of.fairness_key,
     })
+}
+
+fn to_lock(admission::Lock { key, limit, if_locked, hold_ms }: admission::Lock) -> Result<Lock, Error> {
+    let if_locked = match if_locked {
+        0 => IfLocked::Wait,
+        1 => IfLocked::Refuse,
+        2 => IfLocked::Replace,
+        3 => IfLocked::ReplaceQueued,
+        _ => return Err(missing("an option of a lock")),
+    };
+    Ok(Lock { key, limit, if_locked, hold_ms })
 }
 
 pub(super) fn encode_queued(row: QueuedRow) -> storage::QueuedRow {
@@ -64,11 +78,20 @@ pub(super) fn decode_queued(row: storage::QueuedRow) -> QueuedRow {
 }
 
 pub(super) fn encode_lock(row: LockRow) -> storage::LockRow {
-    let LockRow { limit, holders, waiting, holder, first } = row;
-    storage::LockRow { limit, holders, waiting, holder: session(holder), first: first.0 }
+    let LockRow { limit, holders, waiting, holder, first, replaceable } = row;
+    let replaceable = replaceable.map(session);
+    storage::LockRow { limit, holders, waiting, holder: session(holder), first: first.0, replaceable }
 }
 
 pub(super) fn decode_lock(row: &storage::LockRow) -> Result<LockRow, Error> {
     let storage::LockRow { limit, holders, waiting, first, .. } = *row;
-    Ok(LockRow { limit, holders, waiting, holder: to_session(&row.holder)?, first: Timestamp(first) })
+    let replaceable = row.replaceable.as_deref().map(to_session).transpose()?;
+    Ok(LockRow {
+        limit,
+        holders,
+        waiting,
+        holder: to_session(&row.holder)?,
+        first: Timestamp(first),
+        replaceable,
+    })
 }

@@ -1,16 +1,21 @@
 //! Values of sessions that wait before they begin.
 
 use ids::Timestamp;
-use machine::{Admission, Command, Key, Lock, LockRow, Priority, QueuedRow, Row, SessionRow, SessionStatus};
+use machine::{
+    Admission, Command, IfLocked, Key, Lock, LockRow, Priority, QueuedRow, Row, SessionRow, SessionStatus,
+};
 
 use crate::values::{session, start};
 
-/// One with every priority, and one with a rate limit and a fairness key.
+/// One with every priority, and some with a rate limit and a fairness key.
 fn admissions() -> impl Iterator<Item = Admission> {
-    let lock = Some(Lock { key: "lock".into(), limit: 173, refuse: false, hold_ms: 184 });
-    let limited = Admission { lock, fairness_key: "fair".into(), ..Admission::default() };
+    let limited = [IfLocked::Wait, IfLocked::Replace, IfLocked::ReplaceQueued].map(|if_locked| {
+        let lock = Some(Lock { key: "lock".into(), limit: 173, if_locked, hold_ms: 184 });
+        Admission { lock, fairness_key: "fair".into(), ..Admission::default() }
+    });
     let priorities = Priority::ALL.into_iter().map(|priority| {
-        let lock = Lock { key: "lock".into(), limit: 173, refuse: priority == Priority::Normal, hold_ms: 0 };
+        let if_locked = if priority == Priority::Normal { IfLocked::Refuse } else { IfLocked::Wait };
+        let lock = Lock { key: "lock".into(), limit: 173, if_locked, hold_ms: 0 };
         Admission {
             priority,
             not_before: Some(Timestamp(174)),
@@ -19,7 +24,7 @@ fn admissions() -> impl Iterator<Item = Admission> {
             fairness_key: String::new(),
         }
     });
-    priorities.chain([limited])
+    priorities.chain(limited)
 }
 
 pub(crate) fn commands() -> impl Iterator<Item = Command> {
@@ -49,7 +54,12 @@ pub(crate) fn rows(of: &SessionRow) -> Vec<(Key, Row)> {
                 waiting: 180,
                 holder: id,
                 first: Timestamp(184),
+                replaceable: None,
             })),
+        ),
+        (
+            Key::Lock("t".into(), "lock".into()),
+            Row::Lock(Box::new(LockRow { replaceable: Some(id), ..LockRow::default() })),
         ),
         (Key::LockPlace("t".into(), "lock".into(), Timestamp(181), id), Row::Present),
     ];

@@ -41,6 +41,8 @@ export interface StartOptions {
   lockLimit?: number;
   /** How long the session holds the lock at least, in milliseconds: no more than `lockLimit` begin within that time. */
   lockHold?: number;
+  /** `replace` cancels the previous such session; `replace_queued` only if that has not begun. By default, `wait`. */
+  ifLocked?: "wait" | "refuse" | "replace" | "replace_queued";
   /** Who goes first among those that wait for a lock or a worker. */
   priority?: "highest" | "high" | "normal" | "low" | "lowest";
   /** While tasks wait for a worker, those of sessions with different keys take turns, whatever their priority. */
@@ -122,6 +124,7 @@ export class Client {
       lock_key: options.lock,
       lock_limit: options.lock ? (options.lockLimit ?? 1) : 0,
       lock_hold_ms: Math.round(options.lockHold ?? 0),
+      if_locked: options.ifLocked,
       priority: options.priority,
       fairness_key: options.fairnessKey,
       delay_ms: Math.round(options.delay ?? 0),

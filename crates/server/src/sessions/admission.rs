@@ -2,7 +2,7 @@
 
 use consensus::Group;
 use ids::{SessionId, Timestamp};
-use machine::{Admission, Key, Lock, Priority, QueuedRow, Read, Row, SessionRow, limits};
+use machine::{Admission, IfLocked, Key, Lock, Priority, QueuedRow, Read, Row, SessionRow, limits};
 
 use super::{Result, Sessions};
 use crate::error::{self, ApiError};
@@ -45,35 +45,22 @@ pub(crate) struct BeginFields {
 
 impl BeginFields {
     pub(crate) fn parse(self) -> Result<Begin> {
-        let priority = match &self.priority {
-            None => Priority::default(),
-            Some(name) => Priority::ALL.into_iter().find(|of| of.name() == name).ok_or_else(|| {
-                let known = Priority::ALL.map(Priority::name).join(", ");
-                ApiError::invalid(format!("priority: expected one of {known}; found {name:?}"))
-            })?,
-        };
+        let priority = option("priority", self.priority.as_deref(), &Priority::ALL, Priority::name)?;
         let delay = match (self.delay_ms.filter(|ms| *ms > 0), &self.start_at) {
             (None, None) => Delay::None,
             (Some(ms), None) => Delay::For(ms),
             (None, Some(at)) => Delay::Until(parse_time(at)?),
             (Some(_), Some(_)) => return Err(invalid("delay_ms, start_at: expected only one of them")),
         };
-        let refuse = match self.if_locked.as_deref() {
-            None | Some("wait") => false,
-            Some("refuse") => true,
-            Some(other) => {
-                let detail = format!("if_locked: expected wait or refuse; found {other:?}");
-                return Err(ApiError::invalid(detail));
-            }
-        };
-        if refuse && delay != Delay::None {
-            return Err(invalid("if_locked: a session that starts later can only wait for its lock"));
+        let if_locked = option("if_locked", self.if_locked.as_deref(), &IfLocked::ALL, IfLocked::name)?;
+        if if_locked == IfLocked::Refuse && delay != Delay::None {
+            return Err(invalid("if_locked: a session that starts later cannot be refused"));
         }
         let needs_lock = self.lock_limit.is_some() || self.lock_hold_ms.is_some() || self.if_locked.is_some();
         let lock = match self.lock_key.filter(|key| !key.is_empty()) {
             Some(key) => {
                 let (limit, hold_ms) = (lock_limit(self.lock_limit)?, lock_hold(self.lock_hold_ms)?);
-                Some(Lock { key, limit, refuse, hold_ms })
+                Some(Lock { key, limit, if_locked, hold_ms })
             }
             None if needs_lock => {
                 return Err(invalid("lock_limit, lock_hold_ms, if_locked: they need a lock_key"));
@@ -82,6 +69,20 @@ impl BeginFields {
         };
         Ok(Begin { lock, priority, delay, fairness_key: self.fairness_key.unwrap_or_default() })
     }
+}
+
+/// The option with this name, or the default.
+fn option<T: Copy + Default>(
+    field: &str,
+    name: Option<&str>,
+    all: &[T],
+    name_of: fn(T) -> &'static str,
+) -> Result<T> {
+    let Some(name) = name else { return Ok(T::default()) };
+    all.iter().copied().find(|of| name_of(*of) == name).ok_or_else(|| {
+        let known: Vec<&str> = all.iter().copied().map(name_of).collect();
+        ApiError::invalid(format!("{field}: expected one of {}; found {name:?}", known.join(", ")))
+    })
 }
 
 fn invalid(detail: &str) -> ApiError {
@@ -123,8 +124,11 @@ impl Begin {
     /// For the fingerprint of a request: what is not the default, apart from the lock key.
     pub(super) fn fingerprint(&self) -> String {
         let hold_ms = self.lock.as_ref().map_or(0, |lock| lock.hold_ms);
-        let lock =
-            self.lock.as_ref().map(|lock| (lock.limit, lock.refuse)).filter(|lock| *lock != (1, false));
+        let lock = self
+            .lock
+            .as_ref()
+            .map(|lock| (lock.limit, lock.if_locked))
+            .filter(|lock| *lock != (1, IfLocked::Wait));
         if lock.is_none() && hold_ms == 0 && self.is_simple() {
             return String::new();
         }
@@ -192,7 +196,10 @@ mod tests {
         let begin =
             BeginFields { lock_limit: Some(2), start_at: Some("1970-01-01T00:00:01Z".into()), ..fields() };
         let begin = begin.parse().unwrap();
-        assert_eq!(begin.lock, Some(Lock { key: "k".into(), limit: 2, refuse: false, hold_ms: 0 }));
+        assert_eq!(
+            begin.lock,
+            Some(Lock { key: "k".into(), limit: 2, if_locked: IfLocked::Wait, hold_ms: 0 })
+        );
         assert_eq!(begin.delay, Delay::Until(Timestamp(1_000_000)));
         let priority = BeginFields { priority: Some("high".into()), ..fields() }.parse().unwrap();
         let fair = BeginFields { fairness_key: Some("f".into()), ..fields() }.parse().unwrap();
@@ -218,9 +225,9 @@ mod tests {
             (BeginFields { if_locked: text("refuse"), ..BeginFields::default() }, "they need a lock_key"),
             (
                 BeginFields { if_locked: text("retry"), ..fields() },
-                "expected wait or refuse; found \"retry\"",
+                "expected one of wait, refuse, replace, replace_queued; found \"retry\"",
             ),
-            (BeginFields { if_locked: text("refuse"), delay_ms: Some(1), ..fields() }, "can only wait"),
+            (BeginFields { if_locked: text("refuse"), delay_ms: Some(1), ..fields() }, "cannot be refused"),
             (
                 BeginFields { priority: text("5"), ..fields() },
                 "expected one of highest, high, normal, low, lowest",

@@ -1,7 +1,9 @@
 //! Random operations, which become commands once the state is known.
 
 use ids::{RegionId, SessionId, ShardId, Timestamp};
-use machine::{Admission, Lock, MemoryPolicy, MemoryRequest, MemoryUpdate, NewMemory, Priority, Value};
+use machine::{
+    Admission, IfLocked, Lock, MemoryPolicy, MemoryRequest, MemoryUpdate, NewMemory, Priority, Value,
+};
 use proptest::prelude::*;
 
 #[derive(Debug, Clone)]
@@ -62,8 +64,14 @@ pub(super) fn op() -> impl Strategy<Value = Op> {
 
 /// Half of the sessions may begin at once. The others share two locks, or are delayed, or both.
 pub(super) fn admission(now: Timestamp, how: u8) -> Admission {
+    let if_locked = match how {
+        1 => IfLocked::Refuse,
+        4 | 6 => IfLocked::Replace,
+        5 | 7 => IfLocked::ReplaceQueued,
+        _ => IfLocked::Wait,
+    };
     let hold_ms = if how % 4 == 2 { 700 } else { 0 };
-    let lock = |key: &str| Lock { key: key.into(), limit: 1 + u32::from(how % 3), refuse: how == 1, hold_ms };
+    let lock = |key: &str| Lock { key: key.into(), limit: 1 + u32::from(how % 3), if_locked, hold_ms };
     Admission {
         priority: Priority::ALL[usize::from(how % 5)],
         not_before: (how % 4 == 3).then(|| now.plus_millis(u64::from(how) * 50)),

@@ -105,6 +105,7 @@ class Client:
         lock: str = "",
         lock_limit: int = 1,
         lock_hold: float = 0,
+        if_locked: str = "",
         priority: str = "normal",
         fairness_key: str = "",
         delay: float = 0,
@@ -121,6 +122,9 @@ class Client:
         first among those that wait for a lock or a worker: highest, high, normal, low or lowest. While tasks wait for a
         worker, those of sessions with different `fairness_key` take turns, whatever their priority. The session begins
         after `delay` seconds. `durability` is `local` or `geo`, and by default what the workflow says.
+
+        `if_locked` is `wait` by default, or `refuse`, `replace` (cancels the previous such session) or `replace_queued`
+        (only if that has not begun; with `delay`, this debounces).
         """
         started = await self._call(
             "StartSession",
@@ -132,6 +136,7 @@ class Client:
             lock_key=lock,
             lock_limit=lock_limit if lock else 0,
             lock_hold_ms=round(lock_hold * 1000),
+            if_locked=if_locked,
             priority=priority,
             fairness_key=fairness_key,
             delay_ms=round(delay * 1000),
