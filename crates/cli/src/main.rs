@@ -61,7 +61,7 @@ enum Command {
     Export(commands::export::ExportArgs),
     /// Create sessions from the output of `export`. They get new ids and continue from the exported state.
     Import(commands::audit::ImportArgs),
-    /// Show external workers and their queues.
+    /// Show external workers, and limit their queues.
     #[command(subcommand)]
     Workers(commands::workers::Command),
     RunWorker(commands::workers::RunWorkerArgs),

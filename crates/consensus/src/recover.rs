@@ -225,6 +225,7 @@ fn sessions_of(command: &Command) -> Vec<SessionId> {
         | Command::Unreferenced { .. }
         | Command::FireTimers
         | Command::CheckDigest { .. }
+        | Command::LimitQueue { .. }
         | Command::ClearCache { .. }
         | Command::Memory { .. }
         | Command::Schedule { .. }

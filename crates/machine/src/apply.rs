@@ -6,7 +6,7 @@ use ids::{SessionId, StepId, Timestamp};
 
 use crate::{
     Command, Effect, Input, Key, Outcome, Output, PendingRow, Read, Refusal, Row, ShardRow, Tables, Value,
-    Work, alert, cache, catalog, limits, memory, schedule,
+    Work, alert, cache, catalog, limits, memory, queue, schedule,
     session::{
         approve, cancel, import, once, redispatch, resolve, retry, signal, start, suspect, sweep, timers,
     },
@@ -58,6 +58,7 @@ pub(crate) fn apply_one<T: Tables>(
         Command::Schedule { tenant, name, update } => {
             schedule::update(tables, now, (tenant, name), update, effects)
         }
+        Command::LimitQueue { tenant, queue, limit } => queue::set_limit(tables, (tenant, queue), *limit),
         Command::Finalize { machine_version } => finalize(tables, *machine_version),
         Command::BeginEpoch { owner, .. } => {
             let row = tables.shard();

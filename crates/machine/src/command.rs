@@ -143,6 +143,15 @@ pub enum Command {
         /// The update.
         update: ScheduleUpdate,
     },
+    /// Sets how many tasks of a queue may run at once; since feature level 3.
+    LimitQueue {
+        /// Owning tenant.
+        tenant: String,
+        /// Name of the queue.
+        queue: String,
+        /// `None` removes the limit.
+        limit: Option<u32>,
+    },
     /// Raises the feature level in effect; never lowers it.
     Finalize {
         /// Feature level that every node of the cluster supports.

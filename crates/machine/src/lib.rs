@@ -31,6 +31,7 @@ mod lineage;
 mod memory;
 mod outcome;
 mod ownership;
+mod queue;
 mod row;
 mod schedule;
 mod session;
@@ -57,6 +58,7 @@ pub use memory::{
 };
 pub use outcome::{Effect, Outcome, Output, Refusal, Work};
 pub use ownership::OwnershipRow;
+pub use queue::queue_limits;
 pub use row::{
     Durability, Embedding, IdempotencyRow, MemoryChangeRow, MemoryRow, MemoryUsageRow, NamespaceRow,
     OutputRef, PendingRow, ScopeKind, ScopeRow, SessionError, SessionRow, SessionStatus, SessionUsage,

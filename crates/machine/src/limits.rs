@@ -90,6 +90,9 @@ pub const SCHEDULE_INPUT_BYTES_MAX: usize = 16 * 1024;
 /// Sessions that may hold a lock at once.
 pub const LOCK_HOLDERS_MAX: usize = 1_000;
 
+/// Maximum number of queues with a limit, per tenant. Every node reads them all several times a second.
+pub const QUEUE_LIMITS_MAX: usize = 256;
+
 /// How long an ended session may hold its lock, in milliseconds since it began: a day.
 pub const LOCK_HOLD_MS_MAX: u64 = 86_400_000;
 

@@ -75,6 +75,8 @@ pub enum Key {
     Lock(String, String),
     /// A session that waits for a lock, by the tenant and key of the lock and by its place: the earliest goes first.
     LockPlace(String, String, Timestamp, SessionId),
+    /// The limit of a queue, by tenant and name.
+    QueueLimit(String, String),
 }
 
 /// What a timer of a namespace is for.
@@ -150,6 +152,8 @@ pub enum Row {
     Queued(QueuedRow),
     /// Of [`Key::Lock`].
     Lock(Box<LockRow>),
+    /// Of [`Key::QueueLimit`]: how many tasks may run at once.
+    QueueLimit(u32),
     /// Of keys that carry all their information themselves.
     Present,
 }

@@ -44,6 +44,7 @@ enum Tag {
     Queued = 29,
     Lock = 30,
     LockPlace = 31,
+    QueueLimit = 32,
 }
 
 /// Key prefix of one incarnation of a shard.
@@ -132,6 +133,7 @@ pub fn encode_key(key: &Key) -> Vec<u8> {
         Key::LockPlace(tenant, key, place, id) => {
             out.tag(Tag::LockPlace).text(tenant).text(key).number(place.0).session(*id)
         }
+        Key::QueueLimit(tenant, queue) => out.tag(Tag::QueueLimit).text(tenant).text(queue),
     };
     out.0
 }
@@ -193,6 +195,7 @@ pub fn decode_key(bytes: &[u8]) -> Option<Key> {
         29 => Key::Queued(read.session()?),
         30 => Key::Lock(read.text()?, read.text()?),
         31 => Key::LockPlace(read.text()?, read.text()?, Timestamp(read.number()?), read.session()?),
+        32 => Key::QueueLimit(read.text()?, read.text()?),
         _ => return None,
     };
     read.0.is_empty().then_some(key)
@@ -353,6 +356,7 @@ mod tests {
             any::<[u8; 32]>().prop_map(|bytes| Key::Unreferenced(Digest(bytes))),
             text().prop_map(Key::CacheCleared),
             text().prop_map(Key::Ownership),
+            (text(), text()).prop_map(|(tenant, name)| Key::QueueLimit(tenant, name)),
             (text(), text()).prop_map(|(tenant, name)| Key::Schedule(tenant, name)),
             (0u64..3, text(), text()).prop_map(|(at, tenant, name)| Key::ScheduleSlot(
                 Timestamp(at),

@@ -4,6 +4,7 @@ use std::{process::ExitCode, sync::Arc, time::Duration};
 
 use anyhow::Context as _;
 use clap::{Args, Subcommand};
+use reqwest::Method;
 use sdk::worker::{Failure, Options, Task};
 use serde_json::Value;
 use tokio::{process::Command as Process, sync::watch, time::Instant};
@@ -27,6 +28,19 @@ const PERMANENT_FAILURE: i32 = 65;
 pub(crate) enum Command {
     /// List connected workers, and the queues that have workers or tasks.
     List {
+        #[command(flatten)]
+        remote: Remote,
+    },
+    /// Limit how many tasks of a queue run at once, on all workers together. Running tasks continue.
+    Limit {
+        /// Name of the queue.
+        queue: String,
+        /// Number of tasks; 0 pauses the queue.
+        #[arg(required_unless_present = "remove")]
+        limit: Option<u32>,
+        /// Remove the limit.
+        #[arg(long, conflicts_with = "limit")]
+        remove: bool,
         #[command(flatten)]
         remote: Remote,
     },
@@ -73,7 +87,25 @@ pub(crate) struct RunWorkerArgs {
 }
 
 pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
-    let Command::List { remote } = command;
+    match command {
+        Command::List { remote } => list(&remote).await,
+        Command::Limit { queue, limit, remote, .. } => set_limit(&queue, limit, &remote).await,
+    }
+}
+
+async fn set_limit(queue: &str, limit: Option<u32>, remote: &Remote) -> anyhow::Result<ExitCode> {
+    let (client, body) = (remote.client()?, serde_json::json!({"limit": limit}));
+    client.send(client.request(Method::PUT, &format!("/v1/queues/{queue}"))?.json(&body)).await?;
+    match limit {
+        _ if remote.output == Format::Json => json(&body),
+        None => line(format!("queue {queue} has no limit")),
+        Some(0) => line(format!("queue {queue} is paused")),
+        Some(limit) => line(format!("queue {queue} runs at most {limit} at once")),
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn list(remote: &Remote) -> anyhow::Result<ExitCode> {
     let client = remote.client()?;
     let (mut workers, mut queues) = (client.get("/v1/workers").await?, client.get("/v1/queues").await?);
     if remote.output == Format::Json {
@@ -96,6 +128,7 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
         ("running", "/running"),
         ("workers", "/workers"),
         ("slots", "/slots"),
+        ("limit", "/limit"),
     ];
     table(&columns, &rows(&queues["queues"]));
     Ok(ExitCode::SUCCESS)

@@ -26,6 +26,7 @@ mod parts;
 mod placement;
 mod prometheus;
 mod queueing;
+mod queues;
 mod quorum;
 mod regions;
 mod rejoin;

@@ -82,6 +82,7 @@ impl Workers {
         let tasks = vec![
             tokio::spawn(pool::announce(Arc::clone(&pool))),
             tokio::spawn(pool::expire_workers(Arc::clone(&pool))),
+            tokio::spawn(pool::share_limits(Arc::clone(&pool), Arc::clone(&matching))),
             tokio::spawn(matching::expire_leases(Arc::clone(&matching))),
         ];
         Self { peers, matching, pool, tasks }
@@ -127,6 +128,7 @@ impl Workers {
             question::Body::Lost(tasks) => self.matching.lost(&tasks),
             question::Body::Present(tasks) => self.matching.present(&tasks),
             question::Body::InHand(shard) => answer::Body::InHand(self.pool.tasks_of_shard(shard)),
+            question::Body::Claims(_) => answer::Body::Claims(self.pool.claims()),
             question::Body::Revoke(id) => {
                 self.pool.revoke(&id);
                 done

@@ -379,6 +379,7 @@ impl World {
                 | Key::Alert(_)
                 | Key::Unreferenced(_)
                 | Key::CacheCleared(_)
+                | Key::QueueLimit(..)
                 | Key::NamespaceName(..)
                 | Key::Namespace(_)
                 | Key::Memory(..)

@@ -79,6 +79,11 @@ pub(super) fn encode(command: &Command) -> storage::Command {
             position: agreed.map(|(position, _)| position.0),
             digest: agreed.map(|(_, digest)| digest.to_be_bytes().to_vec().into()).unwrap_or_default(),
         }),
+        Command::LimitQueue { tenant, queue, limit } => Kind::LimitQueue(storage::LimitQueue {
+            tenant: tenant.clone(),
+            queue: queue.clone(),
+            limit: *limit,
+        }),
         Command::ClearCache { tenant } => Kind::ClearCache(storage::ClearCache { tenant: tenant.clone() }),
         Command::Memory { tenant, namespace, update } => Kind::UpdateMemory(storage::UpdateMemory {
             tenant: tenant.clone(),
@@ -249,6 +254,7 @@ pub(super) fn decode(command: storage::Command) -> Result<Command, Error> {
                 None => None,
             },
         },
+        Kind::LimitQueue(of) => Command::LimitQueue { tenant: of.tenant, queue: of.queue, limit: of.limit },
         Kind::ClearCache(clear) => Command::ClearCache { tenant: clear.tenant },
         Kind::UpdateMemory(of) => Command::Memory {
             tenant: of.tenant,

@@ -171,6 +171,7 @@ pub fn command_len(command: &Command) -> usize {
         | Command::Delete { .. }
         | Command::FireTimers
         | Command::CheckDigest { .. }
+        | Command::LimitQueue { .. }
         | Command::ClearCache { .. }
         | Command::Finalize { .. }
         | Command::BeginEpoch { .. }

@@ -61,6 +61,7 @@ pub(super) fn encode(row: &Row) -> Bytes {
         }),
         Row::Alert(row) => seal_row(&alert::encode_row(row)),
         Row::Unreferenced(row) => seal_row(&storage::UnreferencedRow { since: row.since.0 }),
+        Row::QueueLimit(limit) => seal_row(&storage::QueueLimitRow { limit: *limit }),
         Row::CacheCleared(at) => seal_row(&storage::CacheClearedRow { at: at.0 }),
         Row::NamespaceName(id) => seal_row(&storage::NamespaceNameRow { id: id.0 }),
         Row::Namespace(row) => seal_row(&memory::encode_namespace(row)),
@@ -134,6 +135,7 @@ pub(super) fn decode(key: &Key, bytes: &[u8]) -> Result<Row, Error> {
             let row: storage::UnreferencedRow = unseal(bytes)?;
             Row::Unreferenced(UnreferencedRow { since: Position(row.since) })
         }
+        Key::QueueLimit(..) => Row::QueueLimit(unseal::<storage::QueueLimitRow>(bytes)?.limit),
         Key::CacheCleared(_) => {
             let row: storage::CacheClearedRow = unseal(bytes)?;
             Row::CacheCleared(Position(row.at))

@@ -28,11 +28,13 @@ fn admissions() -> impl Iterator<Item = Admission> {
 }
 
 pub(crate) fn commands() -> impl Iterator<Item = Command> {
-    admissions().map(|admission| {
+    let limit = |limit| Command::LimitQueue { tenant: "t".into(), queue: "q".into(), limit };
+    let starts = admissions().map(|admission| {
         let mut start = start();
         start.admission = admission;
         Command::StartSession(start)
-    })
+    });
+    starts.chain([None, Some(0), Some(200)].map(limit))
 }
 
 pub(crate) fn rows(of: &SessionRow) -> Vec<(Key, Row)> {
@@ -61,6 +63,7 @@ pub(crate) fn rows(of: &SessionRow) -> Vec<(Key, Row)> {
             Key::Lock("t".into(), "lock".into()),
             Row::Lock(Box::new(LockRow { replaceable: Some(id), ..LockRow::default() })),
         ),
+        (Key::QueueLimit("t".into(), "q".into()), Row::QueueLimit(201)),
         (Key::LockPlace("t".into(), "lock".into(), Timestamp(181), id), Row::Present),
     ];
     queued.chain(others).collect()

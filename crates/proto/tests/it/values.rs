@@ -232,6 +232,7 @@ fn command_name(command: &Command) -> &'static str {
         Command::BeginEpoch { .. } => "BeginEpoch",
         Command::SetDegraded(_) => "SetDegraded",
         Command::RecordOwnership { .. } => "RecordOwnership",
+        Command::LimitQueue { .. } => "LimitQueue",
         Command::ClearCache { .. } => "ClearCache",
         Command::Memory { .. } => "Memory",
         Command::Schedule { .. } => "Schedule",
@@ -445,6 +446,7 @@ pub(crate) fn rows() -> Vec<(String, Key, Row)> {
             Row::Schedule(_) => "Schedule".to_owned(),
             Row::Queued(_) => "Queued".to_owned(),
             Row::Lock(_) => "Lock".to_owned(),
+            Row::QueueLimit(_) => "QueueLimit".to_owned(),
             Row::Present => "Present".to_owned(),
         };
         (name, key, row)

@@ -31,7 +31,7 @@ use axum::{
     http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header, request::Parts},
     middleware::{self, Next},
     response::{IntoResponse as _, Response},
-    routing::{delete, get, post},
+    routing::{delete, get, post, put},
 };
 use bytes::Bytes;
 use ids::{SessionId, TraceContext};
@@ -80,6 +80,7 @@ pub(crate) fn routes(app: Arc<App>) -> Router {
         .route("/v1/workflows/{name}", get(workflows::get))
         .route("/v1/workers", get(workers::workers))
         .route("/v1/queues", get(workers::queues))
+        .route("/v1/queues/{name}", put(workers::set_queue))
         .route("/v1/cluster", get(cluster::status))
         .route("/v1/cluster/replicas", get(cluster::replicas))
         .route("/v1/cluster/init", post(cluster::init))

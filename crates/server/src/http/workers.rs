@@ -2,11 +2,15 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use axum::{Json, extract::State};
+use axum::{
+    Json,
+    extract::{Path, State},
+};
+use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::Tenant;
-use crate::app::App;
+use super::{Body, Tenant, parse};
+use crate::{app::App, error::ApiError, sessions::whole_number};
 
 /// The tenant's entries under `what` from every node that responds, each with the node's id.
 async fn collect(app: &App, tenant: &str, what: &str) -> Vec<(u64, Value)> {
@@ -37,14 +41,18 @@ pub(super) async fn workers(State(app): State<Arc<App>>, Tenant(tenant): Tenant)
     Json(json!({"workers": workers}))
 }
 
-/// Every queue with workers or tasks, with the number of waiting and running tasks, workers and slots.
-pub(super) async fn queues(State(app): State<Arc<App>>, Tenant(tenant): Tenant) -> Json<Value> {
+/// Every queue with workers, tasks or a limit, with the number of waiting and running tasks, workers and slots.
+pub(super) async fn queues(
+    State(app): State<Arc<App>>,
+    Tenant(tenant): Tenant,
+) -> Result<Json<Value>, ApiError> {
     #[derive(Default)]
     struct Queue {
         waiting: u64,
         running: u64,
         workers: u64,
         slots: u64,
+        limit: Option<u32>,
     }
     let mut queues: BTreeMap<String, Queue> = BTreeMap::new();
     for (_, of) in collect(&app, &tenant, "queues").await {
@@ -59,9 +67,34 @@ pub(super) async fn queues(State(app): State<Arc<App>>, Tenant(tenant): Tenant) 
             queue.slots += of["capacity"].as_u64().unwrap_or(0);
         }
     }
+    for (name, limit) in app.sessions.queue_limits(&tenant)? {
+        queues.entry(name).or_default().limit = Some(limit);
+    }
     let shown = |(name, of): (String, Queue)| {
         json!({"queue": name, "waiting": of.waiting, "running": of.running, "workers": of.workers,
-            "slots": of.slots})
+            "slots": of.slots, "limit": of.limit})
     };
-    Json(json!({"queues": queues.into_iter().map(shown).collect::<Vec<_>>()}))
+    Ok(Json(json!({"queues": queues.into_iter().map(shown).collect::<Vec<_>>()})))
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct QueueBody {
+    limit: Option<Value>,
+}
+
+/// Sets or removes the limit of a queue.
+pub(super) async fn set_queue(
+    State(app): State<Arc<App>>,
+    Tenant(tenant): Tenant,
+    Path(queue): Path<String>,
+    body: Body,
+) -> Result<Json<Value>, ApiError> {
+    let QueueBody { limit } = parse(body)?;
+    let limit = limit.map(|limit| {
+        let number = whole_number(&limit).and_then(|number| u32::try_from(number).ok());
+        number.ok_or_else(|| ApiError::invalid(format!("limit: expected 0 to {}, or null", u32::MAX)))
+    });
+    app.sessions.limit_queue(tenant, queue, limit.transpose()?).await?;
+    Ok(Json(json!({})))
 }

@@ -186,6 +186,21 @@ impl Sessions {
         self.propose(group, Command::ClearCache { tenant }).await.map(drop)
     }
 
+    /// Sets how many tasks of a queue may run at once; `None` removes the limit.
+    pub(crate) async fn limit_queue(&self, tenant: String, queue: String, limit: Option<u32>) -> Result<()> {
+        let group = self.group(ShardId(0))?;
+        self.check_level(group, 3, "the limit of a queue needs").await?;
+        self.propose(group, Command::LimitQueue { tenant, queue, limit }).await.map(drop)
+    }
+
+    /// The limits of a tenant's queues, as this node has them.
+    pub(crate) fn queue_limits(&self, tenant: &str) -> Result<Vec<(String, u32)>> {
+        let view = self.group(ShardId(0))?.latest();
+        let limits = machine::queue_limits(&view, Some(tenant));
+        view.check()?;
+        Ok(limits.into_iter().map(|(_, queue, limit)| (queue, limit)).collect())
+    }
+
     pub(crate) fn is_simulated(&self) -> bool {
         self.router.is_simulated()
     }

@@ -2,7 +2,7 @@
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
-use ids::NodeId;
+use ids::{NodeId, ShardId};
 use proto::peer;
 use tokio::time::Instant;
 
@@ -16,6 +16,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 #[derive(Default)]
 pub(super) struct NodeSlots {
     pub(super) capacity: u32,
+    /// Its workers could take more without the limit of the queue.
+    pub(super) limited: bool,
     /// Slots taken by tasks of this leader.
     pub(super) used: u32,
     /// The node declined a task because tasks of other leaders fill its slots. It then reports free slots,
@@ -31,6 +33,19 @@ impl NodeSlots {
 }
 
 impl Matching {
+    /// Whether a node has announced itself within the lease of its workers.
+    pub(in crate::workers) fn hears_from(&self, node: NodeId) -> bool {
+        self.state.lock().heartbeats.contains_key(&node)
+    }
+
+    /// The limits of queues, as this node's replica has them; `None` if they cannot be read.
+    pub(in crate::workers) fn limits(&self) -> Option<HashMap<QueueKey, u32>> {
+        let view = self.groups.get(&ShardId(0))?.latest();
+        let limits = machine::queue_limits(&view, None);
+        view.check().ok()?;
+        Some(limits.into_iter().map(|(tenant, queue, limit)| (QueueKey { tenant, queue }, limit)).collect())
+    }
+
     /// Handles a node's announcement of its workers, which is also its heartbeat.
     pub(in crate::workers) fn announced(self: &Arc<Self>, announce: peer::Announce) {
         let node = NodeId(announce.node);
@@ -43,14 +58,14 @@ impl Matching {
                 |leased: &&mut Leased| leased.node == node && leased.incarnation != announce.incarnation;
             state.leased.values_mut().filter(is_stale).for_each(|leased| leased.lost_at = Some(lost_at));
         }
-        let mut capacities: HashMap<Arc<QueueKey>, u32> = HashMap::new();
+        let mut capacities: HashMap<Arc<QueueKey>, (u32, bool)> = HashMap::new();
         for served in announce.queues {
             let key = QueueKey { tenant: served.tenant, queue: served.queue };
-            capacities.insert(Arc::new(key), served.capacity);
+            capacities.insert(Arc::new(key), (served.capacity, served.limited));
         }
         for (key, queue) in &mut state.queues {
             if let Some(slots) = queue.nodes.get_mut(&node) {
-                slots.capacity = capacities.get(key).copied().unwrap_or(0);
+                (slots.capacity, slots.limited) = capacities.get(key).copied().unwrap_or_default();
             }
             if queue.entries.is_empty() {
                 queue.nodes.retain(|_, slots| slots.capacity > 0 || slots.used > 0);
@@ -60,8 +75,9 @@ impl Matching {
         for (key, capacity) in &capacities {
             let queue = state.queues.entry(Arc::clone(key)).or_default();
             let slots = queue.nodes.entry(node).or_default();
+            (slots.capacity, slots.limited) = *capacity;
             // A notice of free slots may have been lost, so the node is tried again.
-            (slots.capacity, slots.full, slots.credit) = (*capacity, false, 0);
+            (slots.full, slots.credit) = (false, 0);
         }
         drop(state);
         for queue in capacities.keys() {

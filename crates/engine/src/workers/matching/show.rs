@@ -1,22 +1,28 @@
 //! Human-readable queues and leases.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::collections::BTreeMap;
 
 use ids::{SessionId, StepId};
 use serde_json::{Value, json};
 
-use super::Matching;
+use super::{Matching, NodeSlots, State};
 use crate::{engine::Running, workers::QueueKey};
+
+impl State {
+    fn slots(&self, queue: &QueueKey) -> impl Iterator<Item = &NodeSlots> {
+        self.queues.get(queue).into_iter().flat_map(|queue| queue.nodes.values())
+    }
+}
 
 impl Matching {
     pub(in crate::workers) fn running(&self, session: SessionId) -> Vec<Running> {
         let (state, range) =
             (self.state.lock(), (session, StepId::default())..(session.successor(), StepId::default()));
-        let capacity = |queue: &Arc<QueueKey>| {
-            state.queues.get(queue).map_or(0, |queue| queue.nodes.values().map(|slots| slots.capacity).sum())
-        };
         let waiting = state.waiting.range(range.clone()).map(|(key, task)| {
-            let detail = match capacity(&task.queue) {
+            let detail = match state.slots(&task.queue).map(|slots| slots.capacity).sum::<u32>() {
+                slots if state.slots(&task.queue).any(|slots| slots.limited) => {
+                    format!("queue `{}`, whose limit allows {slots} tasks at once", task.queue.queue)
+                }
                 0 => format!("a worker for queue `{}`: none is connected", task.queue.queue),
                 slots => format!("one of the {slots} slots of queue `{}`", task.queue.queue),
             };

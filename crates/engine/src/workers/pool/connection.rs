@@ -1,6 +1,6 @@
 //! A worker's connection to this node.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use proto::{
     api,
@@ -57,6 +57,10 @@ impl Pool {
     /// Adds a worker that has connected. `None` if the node is about to stop.
     pub fn connect(self: &Arc<Self>, hello: Hello) -> Option<(Connection, mpsc::Receiver<ToWorker>)> {
         let tenant = hello.tenant.clone();
+        // So that a limit applies to a worker that starts right after it was set.
+        if let Some(matching) = self.matching.get().and_then(Weak::upgrade) {
+            self.read_limits(&matching);
+        }
         let Added { worker, messages, tasks } = self.registry.lock().add(hello)?;
         for (shard, tasks) in tasks {
             tokio::spawn(Arc::clone(self).claim_tasks(shard, tasks, tenant.clone()));

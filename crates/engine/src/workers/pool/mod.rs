@@ -4,7 +4,9 @@
 //! module communicates with the leaders of shards.
 
 mod connection;
+mod limits;
 mod registry;
+mod shares;
 
 use std::{
     collections::HashSet,
@@ -23,6 +25,7 @@ use serde_json::Value;
 use tokio::{sync::Notify, time::Instant};
 
 pub use self::connection::{Connection, Hello, ToWorker};
+pub(super) use self::limits::share_limits;
 use self::registry::{Registry, WaitingLeader};
 use super::{Assignment, Matching, QueueKey, TaskId, TaskResult, Timeouts, request, request_leader};
 
@@ -41,6 +44,7 @@ pub struct Pool {
     incarnation: u64,
     started: Instant,
     registry: Mutex<Registry>,
+    reading_limits: Mutex<()>,
     changed: Notify,
 }
 
@@ -59,6 +63,7 @@ impl Pool {
             incarnation: rand::random_range(1..=u64::MAX),
             started: Instant::now(),
             registry: Mutex::default(),
+            reading_limits: Mutex::default(),
             changed: Notify::new(),
         }
     }
@@ -282,10 +287,10 @@ pub(super) async fn announce(pool: Arc<Pool>) {
         }
         let announce = {
             let registry = pool.registry.lock();
-            let queues = registry.capacities().map(|(key, capacity)| peer::announce::Queue {
-                tenant: key.tenant.clone(),
-                queue: key.queue.clone(),
-                capacity,
+            let queues = registry.capacities().map(|(key, slots)| {
+                let capacity = registry.shares.get(key).map_or(slots, |share| share.allowed().min(slots));
+                let QueueKey { tenant, queue } = key.clone();
+                peer::announce::Queue { tenant, queue, capacity, limited: capacity < slots }
             });
             let queues = queues.collect();
             peer::Announce { node: pool.peers.me().0, incarnation: pool.incarnation, queues }

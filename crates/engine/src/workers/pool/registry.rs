@@ -13,6 +13,7 @@ use tokio::{sync::mpsc, time::Instant};
 use super::{
     super::{Assignment, QueueKey, TaskId},
     Hello, ToWorker,
+    shares::{Share, Shares},
 };
 
 /// Capacity of a worker's message channel beyond two messages per task.
@@ -27,6 +28,7 @@ pub(super) struct Registry {
     last_worker: u64,
     queues: HashMap<Arc<QueueKey>, QueueState>,
     tasks: HashMap<TaskId, HeldTask>,
+    pub(super) shares: Shares,
     leaving: bool,
 }
 
@@ -48,6 +50,8 @@ struct QueueState {
 
 struct HeldTask {
     tenant: String,
+    /// Its queue. A worker that brings a task from another node does not name it, so then all that it serves.
+    queues: Vec<Arc<QueueKey>>,
     worker: Option<u64>,
     /// When its worker disconnected. `None` also for a worker that was silent for a whole lease.
     orphaned_at: Option<Instant>,
@@ -58,8 +62,21 @@ struct HeldTask {
 }
 
 impl HeldTask {
-    fn new(tenant: &str, worker: Option<u64>) -> Self {
-        Self { tenant: tenant.to_owned(), worker, orphaned_at: None, finishing: false, reporting: false }
+    fn new(tenant: &str, queues: Vec<Arc<QueueKey>>, worker: Option<u64>) -> Self {
+        let tenant = tenant.to_owned();
+        Self { tenant, queues, worker, orphaned_at: None, finishing: false, reporting: false }
+    }
+
+    /// Counts the task against the limit of its queue, or stops doing so.
+    fn count(&self, id: TaskId, shares: &mut Shares, is_running: bool) {
+        for queue in &self.queues {
+            let Some(share) = shares.get_mut(queue) else { continue };
+            if is_running {
+                share.running.insert(id);
+            } else {
+                share.running.remove(&id);
+            }
+        }
     }
 }
 
@@ -98,11 +115,13 @@ impl Registry {
         let mut tasks: HashMap<ShardId, Vec<TaskId>> = HashMap::new();
         let mut busy = 0;
         for task in &hello.tasks {
-            let held = self.tasks.entry(*task).or_insert_with(|| HeldTask::new(&hello.tenant, None));
+            let held =
+                self.tasks.entry(*task).or_insert_with(|| HeldTask::new(&hello.tenant, queues.clone(), None));
             if held.tenant != hello.tenant {
                 continue;
             }
             (held.worker, held.orphaned_at) = (Some(worker), None);
+            held.count(*task, &mut self.shares, !held.finishing);
             busy += u32::from(!held.finishing);
             tasks.entry(task.session.shard()).or_default().push(*task);
         }
@@ -157,7 +176,8 @@ impl Registry {
 
     /// Gives a task to the next worker of its queue that has a free slot, and returns the worker's name.
     pub(super) fn assign(&mut self, assignment: Assignment) -> Option<String> {
-        let state = self.queues.get_mut(&assignment.queue)?;
+        let has_room = self.shares.get(&assignment.queue).is_none_or(Share::has_room);
+        let state = self.queues.get_mut(&assignment.queue).filter(|_| has_room)?;
         for _ in 0..state.workers.len() {
             state.workers.rotate_left(1);
             let Some(&id) = state.workers.back() else { break };
@@ -166,10 +186,11 @@ impl Registry {
                 continue;
             }
             let Ok(room) = worker.messages.try_reserve() else { continue };
-            let task = assignment.id;
+            let held = HeldTask::new(&worker.hello.tenant, vec![Arc::clone(&assignment.queue)], Some(id));
+            held.count(assignment.id, &mut self.shares, true);
+            self.tasks.insert(assignment.id, held);
             room.send(ToWorker::Task(assignment));
             worker.busy += 1;
-            self.tasks.insert(task, HeldTask::new(&worker.hello.tenant, Some(id)));
             return Some(worker.hello.name.clone());
         }
         None
@@ -189,7 +210,8 @@ impl Registry {
         let worker = self.workers.get_mut(&worker?)?;
         worker.busy = worker.busy.saturating_sub(1);
         // One slot goes to one leader: the first that waits for any of the worker's queues, in their order.
-        let queues = worker.queues.iter();
+        let queues =
+            worker.queues.iter().filter(|queue| self.shares.get(queue.as_ref()).is_none_or(Share::has_room));
         let (all, pop) = (&mut self.queues, |queue: &mut QueueState| queue.waiting_leaders.pop_front());
         queues.filter_map(|queue| Some((all.get_mut(queue).and_then(pop)?, Arc::clone(queue)))).next()
     }
@@ -226,6 +248,7 @@ impl Registry {
         if std::mem::replace(&mut held.finishing, true) {
             return None;
         }
+        held.count(task, &mut self.shares, false);
         let tenant = held.tenant.clone();
         Some((tenant, self.free_slot(Some(worker))))
     }
@@ -233,6 +256,7 @@ impl Registry {
     /// Removes a task and sends its worker the reason. Returns the leader to notify of the free slot.
     pub(super) fn remove_task(&mut self, task: TaskId, reason: ToWorker) -> Option<WaitingLeader> {
         let held = self.tasks.remove(&task)?;
+        held.count(task, &mut self.shares, false);
         let freed = if held.finishing { None } else { self.free_slot(held.worker) };
         self.send(held.worker, reason);
         freed
@@ -254,10 +278,25 @@ impl Registry {
 
     /// The queues that are served, and how many tasks each can take at a time.
     pub(super) fn capacities(&self) -> impl Iterator<Item = (&QueueKey, u32)> {
-        self.queues.iter().map(|(key, state)| {
-            let workers = state.workers.iter().filter_map(|id| self.workers.get(id));
-            (key.as_ref(), workers.map(|worker| worker.hello.capacity).sum())
-        })
+        self.queues.keys().map(|key| (key.as_ref(), self.capacity(key)))
+    }
+
+    /// How many tasks the workers of a queue can take at a time.
+    pub(super) fn capacity(&self, queue: &QueueKey) -> u32 {
+        let ids = self.queues.get(queue).into_iter().flat_map(|state| &state.workers);
+        ids.filter_map(|id| self.workers.get(id)).map(|worker| worker.hello.capacity).sum()
+    }
+
+    /// Replaces the limits of all queues. Tasks that are running already count against a new one.
+    pub(super) fn set_limits(&mut self, limits: HashMap<QueueKey, u32>) {
+        self.shares.retain(|queue, _| limits.contains_key(queue));
+        let has_new = limits.len() > self.shares.len();
+        for (queue, limit) in limits {
+            self.shares.entry(queue).or_default().set_limit(limit);
+        }
+        if has_new {
+            self.tasks.iter().for_each(|(id, held)| held.count(*id, &mut self.shares, !held.finishing));
+        }
     }
 
     /// Removes workers that were silent for a whole lease, and returns their names.

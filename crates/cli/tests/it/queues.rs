@@ -1,0 +1,79 @@
+//! Queues as operators see and steer them.
+
+use std::sync::Arc;
+
+use chaos::api::Api;
+use sdk::worker;
+use serde_json::{Value, json};
+use testkit::{Cluster, wait_until};
+use tokio::sync::{Semaphore, watch};
+
+use crate::fixture::TIMEOUT;
+
+/// Tasks that run now, and the most that ever ran at once.
+#[derive(Clone, Copy, Default)]
+struct Running {
+    now: usize,
+    most: usize,
+}
+
+/// Starts a worker whose tasks each take a permit of `gate` before they end.
+fn start_worker(endpoint: String, running: &watch::Sender<Running>, gate: &Arc<Semaphore>) {
+    let (endpoints, queues) = (vec![endpoint], vec!["q".to_owned()]);
+    let options = worker::Options { endpoints, name: "w".into(), queues, capacity: 8, ca: None, token: None };
+    let shared = (running.clone(), Arc::clone(gate));
+    let handler = move |_| {
+        let (running, gate) = shared.clone();
+        async move {
+            running.send_modify(|of| *of = Running { now: of.now + 1, most: of.most.max(of.now + 1) });
+            gate.acquire().await.unwrap().forget();
+            running.send_modify(|of| of.now -= 1);
+            Ok(Value::Null)
+        }
+    };
+    tokio::spawn(worker::run(options, handler, std::future::pending()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_queue_runs_no_more_tasks_than_its_limit_on_all_nodes() {
+    const TASKS: usize = 30;
+    let temp = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(temp.path(), 3, "").await.unwrap();
+    let api = Api::new(&cluster.url(0)).unwrap();
+    let limit = async |limit: Option<u32>| {
+        let request = reqwest::Client::new().put(api.url("/v1/queues/q")).json(&json!({"limit": limit}));
+        request.send().await.unwrap().error_for_status().unwrap();
+    };
+    let until_queue = async |field: &str, value: usize| {
+        let has_it = async || (api.get("/v1/queues").await.ok()?["queues"][0][field] == value).then_some(());
+        wait_until(&format!("{field} to be {value}"), TIMEOUT, has_it).await.unwrap();
+    };
+    let (running, gate) = (watch::Sender::new(Running::default()), Arc::new(Semaphore::new(0)));
+    let until_running = async |count: usize| {
+        let runs = async || (running.borrow().now == count).then_some(());
+        wait_until(&format!("{count} running tasks"), TIMEOUT, runs).await.unwrap();
+    };
+    limit(Some(0)).await;
+    let mut last = Value::Null;
+    for _ in 0..TASKS {
+        last = api.post("/v1/sessions", &json!({"queue": "q"})).await.unwrap();
+    }
+    (0..3).for_each(|node| start_worker(cluster.grpc_url(node), &running, &gate));
+    let path = format!("/v1/sessions/{}/describe", last["id"].as_str().unwrap());
+    let is_paused =
+        async || api.get(&path).await.ok()?["coming"][0]["waits_for"].as_str()?.find("limit allows 0");
+    wait_until("a task to wait for the limit", TIMEOUT, is_paused).await.unwrap();
+    assert_eq!(running.borrow().most, 0);
+
+    limit(Some(4)).await;
+    until_running(4).await;
+    // Its worker takes its tasks to another node, and the others divide its share.
+    cluster.kill(2).unwrap();
+    gate.add_permits(10);
+    until_queue("waiting", TASKS - 10 - 4).await;
+    until_running(4).await;
+    assert_eq!(running.borrow().most, 4);
+
+    limit(None).await;
+    until_running(TASKS - 10).await;
+}

@@ -1,0 +1,78 @@
+//! Reads the limits of queues, and agrees with the other nodes on their [shares](super::shares).
+
+use std::{collections::HashMap, sync::Arc, time::Duration};
+
+use futures_util::future::join_all;
+use proto::peer::{self, Empty, answer, question};
+
+use super::{Pool, shares::Claim};
+use crate::workers::{Matching, QueueKey, request};
+
+/// Interval between two rounds. A change of a limit or of the workers takes two or three of them.
+const ROUND_INTERVAL: Duration = Duration::from_millis(200);
+
+impl Pool {
+    /// What this node claims.
+    pub(in crate::workers) fn claims(&self) -> peer::Claims {
+        let registry = self.registry.lock();
+        let queues = registry.shares.iter().map(|(key, share)| peer::claims::Queue {
+            tenant: key.tenant.clone(),
+            queue: key.queue.clone(),
+            capacity: registry.capacity(key),
+            claimed: share.claimed(),
+        });
+        let queues = queues.filter(|queue| queue.capacity > 0 || queue.claimed > 0).collect();
+        peer::Claims { queues, starting: self.started.elapsed() < self.timeouts.reconnect }
+    }
+
+    /// Applies the limits that this node's replica has. Keeps the previous ones if it cannot be read.
+    pub(super) fn read_limits(&self, matching: &Matching) {
+        // Otherwise an earlier reading could overwrite a later one.
+        let _alone = self.reading_limits.lock();
+        if let Some(limits) = matching.limits() {
+            self.registry.lock().set_limits(limits);
+        }
+    }
+
+    /// The claims of the other nodes, by queue. `None` unless all answer whose workers may still run tasks.
+    async fn ask_others(&self, matching: &Matching) -> Option<HashMap<QueueKey, Vec<Claim>>> {
+        let mut nodes = self.peers.nodes();
+        let has_listened = self.started.elapsed() > self.timeouts.lease;
+        nodes.retain(|node| *node != self.peers.me() && (!has_listened || matching.hears_from(*node)));
+        let answers = nodes.iter().map(|node| request(&self.peers, *node, question::Body::Claims(Empty {})));
+        let answers = join_all(answers).await;
+        let mut claims: HashMap<QueueKey, Vec<Claim>> = HashMap::new();
+        for (node, answer) in nodes.into_iter().zip(answers) {
+            let Ok(answer::Body::Claims(peer::Claims { queues, starting: false })) = answer else {
+                return None;
+            };
+            for peer::claims::Queue { tenant, queue, capacity, claimed } in queues {
+                claims.entry(QueueKey { tenant, queue }).or_default().push(Claim { node, capacity, claimed });
+            }
+        }
+        Some(claims)
+    }
+}
+
+/// Keeps this node's shares up to date.
+pub(in crate::workers) async fn share_limits(pool: Arc<Pool>, matching: Arc<Matching>) {
+    loop {
+        tokio::time::sleep(ROUND_INTERVAL).await;
+        pool.read_limits(&matching);
+        let own = pool.claims();
+        if own.starting || own.queues.is_empty() {
+            continue;
+        }
+        let Some(others) = pool.ask_others(&matching).await else { continue };
+        let mut registry = pool.registry.lock();
+        for peer::claims::Queue { tenant, queue, capacity, .. } in own.queues {
+            let key = QueueKey { tenant, queue };
+            let Some(share) = registry.shares.get_mut(&key) else { continue };
+            let before = share.allowed();
+            share.settle(pool.peers.me(), capacity, others.get(&key).map_or(&[], Vec::as_slice));
+            if share.allowed() != before {
+                pool.changed.notify_one();
+            }
+        }
+    }
+}

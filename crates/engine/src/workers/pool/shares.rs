@@ -1,0 +1,132 @@
+//! This node's shares of the limits of queues: the bookkeeping, without the network.
+//!
+//! A limit is divided among the nodes in proportion to the slots of their workers. Any leader can offer a task to any
+//! node, so the shares depend neither on where tasks wait nor on who leads.
+//!
+//! **Invariant:** the shares never add up to more than the limit. A node first raises its claim, then asks all others
+//! for theirs, and only then uses what they leave. Of two nodes that do so at once, at least one sees the other's claim
+//! (the flag principle of mutual exclusion).
+
+use std::collections::{HashMap, HashSet};
+
+use ids::NodeId;
+
+use crate::workers::{QueueKey, TaskId};
+
+/// What another node reports about a queue.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Claim {
+    pub(super) node: NodeId,
+    /// Slots of its workers.
+    pub(super) capacity: u32,
+    pub(super) claimed: u32,
+}
+
+/// The queues that have a limit.
+pub(super) type Shares = HashMap<QueueKey, Share>;
+
+/// This node's share of a limit.
+#[derive(Debug, Default)]
+pub(super) struct Share {
+    limit: u32,
+    /// What this node is entitled to, as far as it knows.
+    wanted: u32,
+    /// The part of that which no other node claims.
+    allowed: u32,
+    pub(super) running: HashSet<TaskId>,
+}
+
+impl Share {
+    /// How many tasks may run on this node's workers.
+    pub(super) fn allowed(&self) -> u32 {
+        self.allowed
+    }
+
+    pub(super) fn has_room(&self) -> bool {
+        self.running.len() < self.allowed as usize
+    }
+
+    /// What other nodes must leave to this one.
+    pub(super) fn claimed(&self) -> u32 {
+        self.wanted.max(u32::try_from(self.running.len()).unwrap_or(u32::MAX))
+    }
+
+    /// Sets the limit. A share of a lower one has to be claimed anew.
+    pub(super) fn set_limit(&mut self, limit: u32) {
+        if limit < self.limit {
+            (self.wanted, self.allowed) = (0, 0);
+        }
+        self.limit = limit;
+    }
+
+    /// Uses what the others leave, and claims what is due to `capacity` slots. They must have been asked after the last
+    /// call.
+    pub(super) fn settle(&mut self, me: NodeId, capacity: u32, others: &[Claim]) {
+        let left = others.iter().fold(self.limit, |left, other| left.saturating_sub(other.claimed));
+        let slots = |other: &Claim| u64::from(other.capacity);
+        let before: u64 = others.iter().filter(|other| other.node < me).map(slots).sum();
+        let all = others.iter().map(slots).sum::<u64>() + u64::from(capacity);
+        // Rounding the running totals makes the shares add up to the limit.
+        let due = |slots: u64| u128::from(self.limit) * u128::from(slots) / u128::from(all.max(1));
+        let wanted = u32::try_from(due(before + u64::from(capacity)) - due(before)).unwrap_or(self.limit);
+        self.allowed = self.wanted.min(left).min(wanted);
+        self.wanted = wanted;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ids::{Dispatch, SessionId, StepId};
+    use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
+
+    use super::*;
+
+    #[derive(Default)]
+    struct Node {
+        share: Share,
+        capacity: u32,
+        answers: Vec<Claim>,
+    }
+
+    /// A node asks the next other one, or uses the answers of both.
+    fn step(nodes: &mut [Node; 3], me: usize) {
+        let other = (me + 1 + nodes[me].answers.len()) % 3;
+        let (node, capacity) = (NodeId(other as u64), nodes[other].capacity);
+        if other == me {
+            let answers = std::mem::take(&mut nodes[me].answers);
+            nodes[me].share.settle(node, capacity, &answers);
+        } else {
+            let claimed = nodes[other].share.claimed();
+            nodes[me].answers.push(Claim { node, capacity, claimed });
+        }
+    }
+
+    #[test]
+    fn nodes_use_the_whole_limit_and_never_more() {
+        for seed in 0..500 {
+            let mut random = StdRng::seed_from_u64(seed);
+            let (limit, mut nodes) = (random.random_range(0..8), <[Node; 3]>::default());
+            nodes.iter_mut().for_each(|node| node.share.set_limit(limit));
+            for number in 0..2_000 {
+                let me = random.random_range(0..3);
+                let task = TaskId {
+                    session: SessionId::default(),
+                    step: StepId::default(),
+                    dispatch: Dispatch(number),
+                };
+                match random.random_range(0..20) {
+                    0..2 => nodes[me].capacity = random.random_range(0..3) * 10,
+                    2 => nodes[me].share.running.clear(),
+                    3..10 if nodes[me].share.has_room() => assert!(nodes[me].share.running.insert(task)),
+                    _ => step(&mut nodes, me),
+                }
+                let running: usize = nodes.iter().map(|node| node.share.running.len()).sum();
+                assert!(running <= limit as usize, "seed {seed}: {running} tasks with a limit of {limit}");
+            }
+            nodes[0].capacity = 10;
+            nodes.iter_mut().for_each(|node| node.share.running.clear());
+            (0..45).for_each(|turn| step(&mut nodes, turn % 3));
+            assert_eq!(nodes.iter().map(|node| node.share.allowed).sum::<u32>(), limit, "seed {seed}");
+        }
+    }
+}

@@ -1,0 +1,59 @@
+//! `LimitQueue`: how many tasks of a queue may run at once. Limits live in shard 0, and the engine enforces them.
+
+use alloc::{format, string::String, vec::Vec};
+
+use crate::{
+    Key, Outcome, Read, Row, Tables,
+    apply::{Result, check_len},
+    limits,
+};
+
+pub(crate) fn set_limit(
+    tables: &mut impl Tables,
+    (tenant, queue): (&str, &str),
+    limit: Option<u32>,
+) -> Result {
+    check_len("name", tenant.len().max(queue.len()), limits::NAME_BYTES_MAX)?;
+    let key = Key::QueueLimit(tenant.into(), queue.into());
+    let Some(limit) = limit else {
+        tables.delete(&key);
+        return Ok(Outcome::Done);
+    };
+    if tables.get(&key).is_none() {
+        let count = queue_limits(tables, Some(tenant)).len() + 1;
+        check_len("queues with a limit", count, limits::QUEUE_LIMITS_MAX)?;
+    }
+    tables.put(key, Row::QueueLimit(limit));
+    Ok(Outcome::Done)
+}
+
+/// Tenant, name and limit of the queues that have one: of one tenant, or of all.
+pub fn queue_limits(tables: &impl Read, tenant: Option<&str>) -> Vec<(String, String, u32)> {
+    let from = Key::QueueLimit(tenant.unwrap_or_default().into(), String::new());
+    let to = Key::QueueLimit(
+        tenant.map_or_else(|| char::MAX.into(), |tenant| format!("{tenant}\0")),
+        String::new(),
+    );
+    let limit = |row| match row {
+        (Key::QueueLimit(tenant, queue), Row::QueueLimit(limit)) => Some((tenant, queue, limit)),
+        _ => None,
+    };
+    tables.scan(&from, &to, usize::MAX).into_iter().filter_map(limit).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::MemoryTables;
+
+    #[test]
+    fn each_tenant_has_a_bounded_number_of_limits() {
+        let mut tables = MemoryTables::default();
+        let mut set = |tenant, queue: &str, limit| set_limit(&mut tables, (tenant, queue), limit).is_ok();
+        assert!((0..limits::QUEUE_LIMITS_MAX).all(|number| set("a", &format!("{number}"), Some(1))));
+        assert!(!set("a", "more", Some(1)) && set("a", "0", Some(2)) && set("ab", "q", Some(0)));
+        assert!(set("a", "0", None) && set("a", "more", Some(1)));
+        assert_eq!(queue_limits(&tables, Some("ab")), [("ab".into(), "q".into(), 0)]);
+        assert_eq!(queue_limits(&tables, None).len(), limits::QUEUE_LIMITS_MAX + 1);
+    }
+}
