@@ -79,6 +79,16 @@ groups:
         for: 60s
         labels: {rule: "Redis down", severity: warning, action: "start Redis; meanwhile, nodes do not share answers"}
         annotations: {summary: "Redis down: redis_down > 0 for 1m"}
+      - alert: OrchestraThreshold
+        expr: "max(orchestra_geo_degraded) > 0"
+        for: 60s
+        labels: {rule: "geo degraded", severity: warning, action: "run orchestra standby resume once another region is back"}
+        annotations: {summary: "geo degraded: geo_degraded > 0 for 1m"}
+      - alert: OrchestraThreshold
+        expr: "sum(orchestra_stranded_tasks) > 0"
+        for: 60s
+        labels: {rule: "stranded tasks", severity: warning, action: "run orchestra workers stranded, and start workers for these queues"}
+        annotations: {summary: "stranded tasks: stranded_tasks > 0 for 1m"}
   - name: "orchestra: session initialization"
     rules:
       - record: orchestra:missed:share_1h

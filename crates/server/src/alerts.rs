@@ -244,6 +244,7 @@ pub(crate) fn gauges(known: &Gauges, nodes_down: Option<usize>) -> String {
         (Gauge::Workers, "Workers connected to this node; absent if no queue is in use"),
         (Gauge::ProcessMemoryShare, "Memory of the process, as a share of its limit"),
         (Gauge::GeoDegraded, "1 if `geo` sessions go on without another region; unknown without standbys"),
+        (Gauge::StrandedTasks, "Tasks that wait in a queue without workers"),
         (Gauge::RedisDown, "1 if this node cannot reach Redis; absent without Redis"),
         (Gauge::RedisMemoryShare, "Memory of the fullest Redis server, as a share of its limit"),
         (Gauge::CertificatesExpiring, "Certificates of this node that expire within 30 days"),

@@ -17,6 +17,7 @@ pub(crate) fn collect(app: &App) -> Gauges {
     let mut gauges = Gauges::default();
     let load = app.sessions.workers().load();
     gauges.add(Gauge::QueueDepth, to_f64(load.waiting));
+    gauges.add(Gauge::StrandedTasks, to_f64(app.sessions.workers().stranded()));
     if load.is_used {
         gauges.add(Gauge::Workers, to_f64(load.workers));
     }

@@ -31,6 +31,12 @@ pub(crate) enum Command {
         #[command(flatten)]
         remote: Remote,
     },
+    /// List the sessions whose tasks wait in a queue without workers, up to 100 per queue and node. Exit code 4 if
+    /// there are any.
+    Stranded {
+        #[command(flatten)]
+        remote: Remote,
+    },
     /// Limit how many tasks of a queue run at once, on all workers together. Running tasks continue.
     Limit {
         /// Name of the queue.
@@ -89,8 +95,23 @@ pub(crate) struct RunWorkerArgs {
 pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
         Command::List { remote } => list(&remote).await,
+        Command::Stranded { remote } => stranded(&remote).await,
         Command::Limit { queue, limit, remote, .. } => set_limit(&queue, limit, &remote).await,
     }
+}
+
+async fn stranded(remote: &Remote) -> anyhow::Result<ExitCode> {
+    let (queues, mut stranded) = (remote.client()?.get("/v1/queues").await?, Vec::new());
+    for queue in queues["queues"].as_array().into_iter().flatten() {
+        let sessions = queue["stranded"].as_array().into_iter().flatten();
+        stranded.extend(sessions.map(|id| serde_json::json!({"queue": queue["queue"], "session": id})));
+    }
+    match remote.output {
+        Format::Json => json(&serde_json::json!({"stranded": stranded})),
+        _ if stranded.is_empty() => line("every queue with tasks has a worker"),
+        _ => table(&[("queue", "/queue"), ("session", "/session")], &stranded),
+    }
+    Ok(ExitCode::from(if stranded.is_empty() { 0 } else { 4 }))
 }
 
 async fn set_limit(queue: &str, limit: Option<u32>, remote: &Remote) -> anyhow::Result<ExitCode> {

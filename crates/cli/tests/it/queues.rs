@@ -8,7 +8,10 @@ use serde_json::{Value, json};
 use testkit::{Cluster, wait_until};
 use tokio::sync::{Semaphore, watch};
 
-use crate::fixture::TIMEOUT;
+use crate::{
+    fixture::{Fixture, TIMEOUT},
+    workers::{WorkerProcess, one_task},
+};
 
 /// Tasks that run now, and the most that ever ran at once.
 #[derive(Clone, Copy, Default)]
@@ -76,4 +79,27 @@ async fn a_queue_runs_no_more_tasks_than_its_limit_on_all_nodes() {
 
     limit(None).await;
     until_running(TASKS - 10).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_task_that_no_worker_serves_is_reported_and_kept() {
+    let node = Fixture::start("").await;
+    let id = node.start_inline(&one_task(), &json!(7)).await;
+    let until_stranded = async |sessions: &[&str]| {
+        let are_listed = async || {
+            (node.get("/v1/queues").await.1["queues"][0]["stranded"] == json!(sessions)).then_some(())
+        };
+        wait_until("the list of stranded sessions", TIMEOUT, are_listed).await.unwrap();
+        let gauge = format!("orchestra_stranded_tasks {}", sessions.len());
+        assert!(node.get("/metrics").await.1.as_str().unwrap().contains(&gauge), "{gauge}");
+    };
+    until_stranded(&[&id]).await;
+    // A task that waits for the limit is not stranded.
+    let limit =
+        |limit: u32| node.request(reqwest::Method::PUT, "/v1/queues/q").json(&json!({"limit": limit}));
+    node.send(limit(0)).await;
+    let _worker = WorkerProcess::start(&format!("http://{}", node.grpc), "q", &["cat"]);
+    until_stranded(&[]).await;
+    node.send(limit(1)).await;
+    assert_eq!(node.until(&id, &["completed"]).await["output"], 7);
 }

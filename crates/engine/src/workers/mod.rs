@@ -161,6 +161,12 @@ impl Workers {
         Load { waiting, workers, is_used: tasks > 0 || workers > 0 }
     }
 
+    /// Number of tasks that wait in a queue without workers, in the shards that this node leads.
+    #[must_use]
+    pub fn stranded(&self) -> usize {
+        self.matching.stranded()
+    }
+
     /// The workers and queues of all reachable nodes, one human-readable list per node.
     pub async fn list(&self) -> Vec<(NodeId, Value)> {
         let lists = self.peers.nodes().into_iter().map(|node| async move {

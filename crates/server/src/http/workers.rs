@@ -6,6 +6,7 @@ use axum::{
     Json,
     extract::{Path, State},
 };
+use machine::limits::NAME_BYTES_MAX;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -53,11 +54,13 @@ pub(super) async fn queues(
         workers: u64,
         slots: u64,
         limit: Option<u32>,
+        stranded: Vec<Value>,
     }
     let mut queues: BTreeMap<String, Queue> = BTreeMap::new();
     for (_, of) in collect(&app, &tenant, "queues").await {
         let queue = queues.entry(of["queue"].as_str().unwrap_or_default().to_owned()).or_default();
         queue.waiting += of["waiting"].as_u64().unwrap_or(0);
+        queue.stranded.extend(of["stranded"].as_array().into_iter().flatten().cloned());
         queue.running += of["running"].as_u64().unwrap_or(0);
     }
     for (_, of) in collect(&app, &tenant, "workers").await {
@@ -72,7 +75,7 @@ pub(super) async fn queues(
     }
     let shown = |(name, of): (String, Queue)| {
         json!({"queue": name, "waiting": of.waiting, "running": of.running, "workers": of.workers,
-            "slots": of.slots, "limit": of.limit})
+            "slots": of.slots, "limit": of.limit, "stranded": of.stranded})
     };
     Ok(Json(json!({"queues": queues.into_iter().map(shown).collect::<Vec<_>>()})))
 }
@@ -91,6 +94,12 @@ pub(super) async fn set_queue(
     body: Body,
 ) -> Result<Json<Value>, ApiError> {
     let QueueBody { limit } = parse(body)?;
+    if queue.len() > NAME_BYTES_MAX {
+        return Err(ApiError::invalid(format!(
+            "name: expected at most {NAME_BYTES_MAX} bytes, found {}",
+            queue.len()
+        )));
+    }
     let limit = limit.map(|limit| {
         let number = whole_number(&limit).and_then(|number| u32::try_from(number).ok());
         number.ok_or_else(|| ApiError::invalid(format!("limit: expected 0 to {}, or null", u32::MAX)))

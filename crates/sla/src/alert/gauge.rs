@@ -27,11 +27,13 @@ pub enum Gauge {
     CertificatesExpiring,
     /// 1 if `geo` sessions go on without another region; unknown without standbys.
     GeoDegraded,
+    /// Tasks that wait in a queue without workers.
+    StrandedTasks,
 }
 
 impl Gauge {
     /// All gauges.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 12] = [
         Self::QueueDepth,
         Self::Workers,
         Self::ProcessMemoryShare,
@@ -43,6 +45,7 @@ impl Gauge {
         Self::ShardsWithoutQuorum,
         Self::CertificatesExpiring,
         Self::GeoDegraded,
+        Self::StrandedTasks,
     ];
 
     /// The name in rules, and in `/metrics` after `orchestra_`.
@@ -60,6 +63,7 @@ impl Gauge {
             Self::ShardsWithoutQuorum => "shards_without_quorum",
             Self::CertificatesExpiring => "certificates_expiring",
             Self::GeoDegraded => "geo_degraded",
+            Self::StrandedTasks => "stranded_tasks",
         }
     }
 
@@ -70,6 +74,7 @@ impl Gauge {
             self,
             Self::QueueDepth
                 | Self::Workers
+                | Self::StrandedTasks
                 | Self::RedisDown
                 | Self::WritesStopped
                 | Self::CertificatesExpiring

@@ -294,6 +294,8 @@ fn exported_thresholds_fire_beyond_their_limit_only() {
         (vec![("certificates_expiring{instance=\"a\"}", "0x30")], vec![]),
         (vec![("geo_degraded{instance=\"a\"}", "1x30")], vec!["geo degraded"]),
         (vec![("geo_degraded{instance=\"a\"}", "0x30")], vec![]),
+        (vec![("stranded_tasks{instance=\"a\"}", "1x30")], vec!["stranded tasks"]),
+        (vec![("stranded_tasks{instance=\"a\"}", "0x30")], vec![]),
     ];
     let fired: std::collections::BTreeSet<&str> = cases.iter().flat_map(|(_, fire)| fire.clone()).collect();
     assert_eq!(fired.len(), sla::alert::built_in().len(), "each threshold fires in a case");

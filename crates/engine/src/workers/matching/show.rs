@@ -1,14 +1,26 @@
 //! Human-readable queues and leases.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ids::{SessionId, StepId};
 use serde_json::{Value, json};
 
-use super::{Matching, NodeSlots, State};
+use super::{Matching, NodeSlots, State, Waiting};
 use crate::{engine::Running, workers::QueueKey};
 
+/// Maximum number of stranded sessions that a leader lists for each queue.
+const STRANDED_MAX: usize = 100;
+
 impl State {
+    /// The tasks that wait in a queue without workers.
+    fn stranded(&self) -> impl Iterator<Item = &Waiting> {
+        let is_served = |queue: &QueueKey| self.slots(queue).any(|slots| slots.capacity > 0 || slots.limited);
+        let unserved: BTreeSet<_> = self.queues.keys().filter(|queue| !is_served(queue)).collect();
+        // Usually there is none, and many tasks may wait.
+        let tasks = (!unserved.is_empty()).then(|| self.waiting.values());
+        tasks.into_iter().flatten().filter(move |task| unserved.contains(&task.queue))
+    }
+
     fn slots(&self, queue: &QueueKey) -> impl Iterator<Item = &NodeSlots> {
         self.queues.get(queue).into_iter().flat_map(|queue| queue.nodes.values())
     }
@@ -53,13 +65,27 @@ impl Matching {
         (state.waiting.len(), state.waiting.len() + state.leased.len())
     }
 
+    pub(in crate::workers) fn stranded(&self) -> usize {
+        self.state.lock().stranded().count()
+    }
+
     /// The queues of this leader, human-readable.
     pub(in crate::workers) fn list(&self) -> Vec<Value> {
         let state = self.state.lock();
         let mut counts: BTreeMap<&QueueKey, (usize, usize)> = BTreeMap::new();
         state.waiting.values().for_each(|task| counts.entry(&task.queue).or_default().0 += 1);
         state.leased.values().for_each(|task| counts.entry(&task.queue).or_default().1 += 1);
-        let shown = |(key, (waiting, running)): (&QueueKey, (usize, usize))| json!({"tenant": key.tenant, "queue": key.queue, "waiting": waiting, "running": running});
+        let mut stranded: BTreeMap<&QueueKey, BTreeSet<String>> = BTreeMap::new();
+        for task in state.stranded() {
+            let sessions = stranded.entry(&task.queue).or_default();
+            if sessions.len() < STRANDED_MAX {
+                sessions.insert(task.work.session.to_string());
+            }
+        }
+        let shown = |(key, (waiting, running)): (&QueueKey, (usize, usize))| {
+            json!({"tenant": key.tenant, "queue": key.queue, "waiting": waiting, "running": running,
+                "stranded": stranded.get(key)})
+        };
         counts.into_iter().map(shown).collect()
     }
 }
