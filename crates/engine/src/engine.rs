@@ -44,6 +44,8 @@ pub struct Running {
     pub started_at: Option<Timestamp>,
     /// Human-readable: what it waits for, or which worker has it. Empty for a task of this node.
     pub detail: String,
+    /// The latest report of its worker; empty for none.
+    pub progress: String,
 }
 
 #[derive(Debug)]
@@ -133,6 +135,7 @@ impl Engine {
             dispatch: task.dispatch,
             started_at: task.started_at,
             detail: task.hold.map(|hold| hold.reason().to_owned()).unwrap_or_default(),
+            progress: String::new(),
         }));
         running
     }

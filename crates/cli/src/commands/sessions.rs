@@ -46,6 +46,9 @@ pub(crate) enum Command {
         /// Only sessions that were started or changed here after another cluster had taken over without these changes.
         #[arg(long)]
         orphaned: bool,
+        /// Show what workers report about running sessions.
+        #[arg(long)]
+        progress: bool,
         #[command(flatten)]
         remote: Remote,
     },
@@ -142,10 +145,15 @@ pub(crate) enum Command {
 
 pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
-        Command::List { status, workflow, label, limit, orphaned, remote } => {
-            let orphaned = orphaned.then(|| "true".to_owned());
-            let given =
-                [("status", status), ("workflow", workflow), ("label", label), ("orphaned", orphaned)];
+        Command::List { status, workflow, label, limit, orphaned, progress, remote } => {
+            let [orphaned, progress] = [orphaned, progress].map(|is_set| is_set.then(|| "true".to_owned()));
+            let given = [
+                ("status", status),
+                ("workflow", workflow),
+                ("label", label),
+                ("orphaned", orphaned),
+                ("progress", progress),
+            ];
             let given = given.into_iter().filter_map(|(name, value)| Some((name, value?)));
             list(&given.chain([("limit", limit.to_string())]).collect::<Vec<_>>(), &remote).await?;
         }
@@ -217,14 +225,13 @@ async fn list(wanted: &[(&str, String)], remote: &Remote) -> anyhow::Result<()> 
         return Ok(());
     }
     let sessions = page["sessions"].as_array().cloned().unwrap_or_default();
-    let columns = [
-        ("session", "/id"),
-        ("status", "/status"),
-        ("workflow", "/workflow"),
-        ("created", "/created_at"),
-        ("steps", "/usage/steps"),
-    ];
-    table(&columns, &sessions);
+    let columns = [("session", "/id"), ("status", "/status"), ("workflow", "/workflow")];
+    let more = if wanted.iter().any(|(name, _)| *name == "progress") {
+        [("%", "/progress/percent"), ("progress", "/progress/message")]
+    } else {
+        [("created", "/created_at"), ("steps", "/usage/steps")]
+    };
+    table(&[&columns[..], &more].concat(), &sessions);
     for region in page["missing_regions"].as_array().into_iter().flatten() {
         line(format!("region {} does not answer: its sessions are missing", text(region)));
     }

@@ -7,7 +7,7 @@ use clap::{Args, Subcommand};
 use reqwest::Method;
 use sdk::worker::{Failure, Options, Task};
 use serde_json::Value;
-use tokio::{process::Command as Process, sync::watch, time::Instant};
+use tokio::{process::Command as Process, sync::watch};
 
 use crate::{
     Remote,
@@ -227,14 +227,13 @@ impl Sink for Stdout {
 }
 
 /// Standard error of a command: reports lines as progress, and keeps the last bytes for the error message.
-struct Stderr<'a> {
-    task: &'a Task,
+struct Stderr {
+    latest: watch::Sender<String>,
     kept: Vec<u8>,
     line: Vec<u8>,
-    reported: Option<Instant>,
 }
 
-impl Sink for Stderr<'_> {
+impl Sink for Stderr {
     fn push(&mut self, chunk: &[u8]) {
         for line in chunk.split_inclusive(|byte| *byte == b'\n') {
             let room = STDERR_BYTES_MAX.saturating_sub(self.line.len());
@@ -243,10 +242,7 @@ impl Sink for Stderr<'_> {
                 break;
             }
             let text = String::from_utf8_lossy(&std::mem::take(&mut self.line)).trim_end().to_owned();
-            if self.reported.is_none_or(|at| at.elapsed() >= PROGRESS_INTERVAL) {
-                self.task.progress(text);
-                self.reported = Some(Instant::now());
-            }
+            self.latest.send_replace(text);
         }
         self.kept.extend_from_slice(chunk);
         let excess = self.kept.len().saturating_sub(STDERR_BYTES_MAX);
@@ -254,10 +250,20 @@ impl Sink for Stderr<'_> {
     }
 }
 
+/// Reports the latest line as progress, until the command has ended.
+async fn report(task: Task, mut lines: watch::Receiver<String>) {
+    while lines.changed().await.is_ok() {
+        task.progress(lines.borrow_and_update().clone());
+        tokio::time::sleep(PROGRESS_INTERVAL).await;
+    }
+}
+
 async fn run_command(commands: Commands, command: Arc<Vec<String>>, task: Task) -> Result<Value, Failure> {
     let failed = |code: &str, permanent, message: String| Failure { code: code.into(), message, permanent };
     let mut output = Stdout::default();
-    let mut errors = Stderr { task: &task, kept: Vec::new(), line: Vec::new(), reported: None };
+    let (latest, lines) = watch::channel(String::new());
+    tokio::spawn(report(task.clone(), lines));
+    let mut errors = Stderr { latest, kept: Vec::new(), line: Vec::new() };
     let mut process = Process::new(&command[0]);
     process
         .args(&command[1..])

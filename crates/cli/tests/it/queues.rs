@@ -103,3 +103,18 @@ async fn a_task_that_no_worker_serves_is_reported_and_kept() {
     node.send(limit(1)).await;
     assert_eq!(node.until(&id, &["completed"]).await["output"], 7);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lists_show_the_progress_of_running_tasks() {
+    let node = Fixture::start("").await;
+    let id = node.start_inline(&one_task(), &json!(7)).await;
+    // The command ends when its worker stops reading.
+    let script = "echo 0% >&2; sleep 0.1; echo '40% indexing' >&2; while echo; do sleep 0.1; done";
+    let _worker = WorkerProcess::start(&format!("http://{}", node.grpc), "q", &["sh", "-c", script]);
+    let expected = json!({"percent": 40, "message": "indexing"});
+    let is_listed = async || {
+        (node.get("/v1/sessions?progress=true").await.1["sessions"][0]["progress"] == expected).then_some(())
+    };
+    wait_until("the progress", TIMEOUT, is_listed).await.unwrap();
+    assert_eq!(node.until(&id, &["running"]).await["progress"], expected);
+}

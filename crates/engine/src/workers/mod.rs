@@ -108,6 +108,7 @@ impl Workers {
                     dispatch: work.dispatch.0,
                     started_at: work.started_at.map(|at| at.0),
                     detail: work.detail,
+                    progress: work.progress,
                 });
                 answer::Body::Running(peer::Running { pieces: pieces.collect() })
             }
@@ -188,6 +189,7 @@ impl Workers {
                 dispatch: Dispatch(piece.dispatch),
                 started_at: piece.started_at.map(Timestamp),
                 detail: piece.detail,
+                progress: piece.progress,
             })
         };
         Some(running.pieces.into_iter().filter_map(read).collect())

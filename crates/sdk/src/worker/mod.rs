@@ -91,7 +91,7 @@ pub struct Task {
 }
 
 impl Task {
-    /// Reports the progress of the task as human-readable text.
+    /// Reports the progress of the task as human-readable text, which may start with a percentage: "40% indexing".
     ///
     /// At most 1 KiB is kept. Reports are dropped while the queue of messages is full.
     pub fn progress(&self, text: impl Into<String>) {

@@ -63,7 +63,7 @@ export interface Task {
   /** Aborted once the result is no longer needed, such as after the session was canceled. Pass it to what takes long. */
   readonly canceled: AbortSignal;
 
-  /** Reports progress as text for people, of which the cluster keeps 1 KiB. */
+  /** Reports progress as text for people, of at most 1 KiB. It may start with a percentage: `40% indexing`. */
   progress(text: string): void;
 
   /**

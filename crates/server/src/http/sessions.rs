@@ -167,6 +167,8 @@ pub(super) struct ListQuery {
     consistency: Option<String>,
     #[serde(default)]
     orphaned: bool,
+    #[serde(default)]
+    progress: bool,
 }
 
 fn default_limit() -> usize {
@@ -184,7 +186,11 @@ pub(super) async fn list(
         filter = filter.changed_since(orphaned_since(&app).await?);
     }
     let stale = is_stale(query.consistency.as_deref())? || query.orphaned;
-    ok(app.sessions.list(&tenant, (query.limit, query.cursor.as_deref()), &filter, stale).await?)
+    let mut page = app.sessions.list(&tenant, (query.limit, query.cursor.as_deref()), &filter, stale).await?;
+    if query.progress {
+        app.sessions.add_progress(&mut page).await;
+    }
+    ok(page)
 }
 
 pub(super) async fn get(

@@ -39,6 +39,7 @@ mod filter;
 mod history;
 mod memory;
 mod output;
+mod progress;
 mod read;
 mod schedules;
 mod show;

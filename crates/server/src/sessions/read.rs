@@ -13,8 +13,8 @@ use super::{
     EVENTS_PAGE_MAX, Filter, Result, Sessions, admission, output, pending,
     show::{failure_of, kind, needs, waits_for},
     types::{
-        Audit, Circuit, Description, Event, EventPage, ModelUse, PendingStep, Session, SessionPage, Step,
-        Summary, Tokens,
+        Audit, Circuit, Description, Event, EventPage, ModelUse, PendingStep, Progress, Session, SessionPage,
+        Step, Summary, Tokens,
     },
 };
 use crate::error::ApiError;
@@ -77,7 +77,8 @@ impl Sessions {
         let input = values.input().unwrap_or_else(unavailable);
         let as_of = stale.then(|| view.shard().now);
         view.check()?;
-        let summary = Summary::new(id, row);
+        let progress = Progress::of(&running).filter(|_| row.status == SessionStatus::Running);
+        let summary = Summary { progress, ..Summary::new(id, row) };
         Ok(Session { summary, input, output, output_url, steps, steps_truncated, as_of })
     }
 

@@ -90,6 +90,7 @@ impl Summary {
             events: row.next_seq.0,
             usage,
             error: row.error.map(|error| Failure::from(&error.failure)),
+            progress: None,
         }
     }
 }

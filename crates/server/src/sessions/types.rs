@@ -70,6 +70,15 @@ pub(crate) struct Summary {
     pub(crate) events: u64,
     pub(crate) usage: SessionUsage,
     pub(crate) error: Option<Failure>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) progress: Option<Progress>,
+}
+
+/// The latest report of a worker.
+#[derive(Debug, Serialize)]
+pub(crate) struct Progress {
+    pub(crate) message: String,
+    pub(crate) percent: Option<u8>,
 }
 
 /// Budget that a session has used.

@@ -38,18 +38,26 @@ impl Matching {
                 0 => format!("a worker for queue `{}`: none is connected", task.queue.queue),
                 slots => format!("one of the {slots} slots of queue `{}`", task.queue.queue),
             };
-            Running { step: key.1, dispatch: task.work.dispatch, started_at: None, detail }
+            Running {
+                step: key.1,
+                dispatch: task.work.dispatch,
+                started_at: None,
+                detail,
+                progress: String::new(),
+            }
         });
         let unclaimed = state.unclaimed.range(range.clone()).map(|(key, task)| Running {
             step: key.1,
             dispatch: task.work.dispatch,
             started_at: None,
             detail: "the worker that may still run it to reconnect".into(),
+            progress: String::new(),
         });
         let leased = state.leased.range(range).map(|(key, task)| Running {
             step: key.1,
             dispatch: task.dispatch,
             started_at: Some(task.since),
+            progress: task.progress.clone(),
             detail: match (task.worker.as_str(), task.progress.as_str()) {
                 ("", _) => format!("a worker connected to node {}", task.node),
                 (worker, "") => format!("worker {worker}"),

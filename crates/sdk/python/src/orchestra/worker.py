@@ -83,7 +83,7 @@ class Task:
     _parts: Parts = field(repr=False, compare=False)
 
     def progress(self, text: str) -> None:
-        """Reports progress as text for people, of which the cluster keeps 1 KiB."""
+        """Reports progress as text for people, of at most 1 KiB. It may start with a percentage: `40% indexing`."""
         self._report(self.id, text)
 
     async def run(self, name: str, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
