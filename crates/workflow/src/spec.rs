@@ -93,6 +93,9 @@ pub struct Tool {
     pub description: String,
     /// The JSON Schema of its arguments, which are an object.
     pub arguments: serde_json::Value,
+    /// Whether a call gets the result of an earlier one with the same arguments. The model is not told.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub reuse: bool,
 }
 
 /// A use of agent memory.

@@ -208,6 +208,12 @@ impl Read for Text {
     }
 }
 
+impl Read for bool {
+    fn read(tree: &Tree, reader: Reader<'_>) -> Option<Self> {
+        reader.keyword(tree, &[("true", true), ("false", false)])
+    }
+}
+
 impl Read for u16 {
     fn read(tree: &Tree, reader: Reader<'_>) -> Option<Self> {
         reader.number(tree, "an integer")

@@ -1,12 +1,14 @@
 //! Agents with tools: the model calls steps of the workflow and continues with their results.
 
+use axum::Json;
+use chaos::{api::Api, crash::node_config};
 use providers::simulated::{Options, Rule};
 use reqwest::StatusCode;
 use serde_json::{Value, json};
-use testkit::wait_until;
+use testkit::{Cluster, wait_until};
 
 use crate::{
-    fixture::{Fixture, TIMEOUT},
+    fixture::{Fixture, TIMEOUT, any_port},
     workers::{WorkerProcess, events, of_type},
 };
 
@@ -97,4 +99,50 @@ async fn rejected_tool_call_is_reported_to_the_model() {
     assert!(status.is_success(), "{response}");
     let done = node.until(&id, &["completed", "failed"]).await;
     assert_eq!(done["output"], "I am sorry.", "{done}");
+}
+
+/// A model that calls one of these tools in each turn, and then answers with their results.
+async fn scripted_model(Json(request): Json<Value>) -> impl axum::response::IntoResponse {
+    const CALLS: [(&str, &str); 6] = [
+        ("once", r#"{"a":1,"b":2}"#),
+        ("always", r#"{"a":1,"b":2}"#),
+        ("once", r#"{"a":1,"b":2}"#),
+        ("once", r#"{"b": 2, "a": 1}"#),
+        ("once", r#"{"a":1,"b":3}"#),
+        ("always", r#"{"a":1,"b":2}"#),
+    ];
+    let results = request["messages"].as_array().unwrap().iter().filter(|message| message["role"] == "tool");
+    let results: Vec<&str> = results.map(|message| message["content"].as_str().unwrap()).collect();
+    let (delta, reason) = match CALLS.get(results.len()) {
+        Some((name, arguments)) => {
+            let call = json!({"index": 0, "id": format!("call-{}", results.len()), "type": "function",
+                "function": {"name": name, "arguments": arguments}});
+            (json!({"tool_calls": [call]}), "tool_calls")
+        }
+        None => (json!({"content": results[1..].join(" ")}), "stop"),
+    };
+    let chunk = json!({"choices": [{"index": 0, "delta": delta, "finish_reason": reason}]});
+    ([("content-type", "text/event-stream")], format!("data: {chunk}\n\ndata: [DONE]\n\n"))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_tool_with_reuse_succeeds_once_for_the_same_arguments() {
+    let (temp, listener) =
+        (tempfile::tempdir().unwrap(), tokio::net::TcpListener::bind(any_port()).await.unwrap());
+    let config = node_config(&[format!("http://{}/v1", listener.local_addr().unwrap())], 30_000);
+    tokio::spawn(axum::serve(listener, axum::Router::new().fallback(scripted_model)).into_future());
+    let node = Cluster::start(temp.path(), 1, &config).await.unwrap();
+    // Counts its runs. The first one fails for good.
+    let script = format!(
+        "cd {}; echo >> runs; n=$(wc -l < runs); [ $n = 1 ] && exit 65; echo $n",
+        temp.path().display()
+    );
+    let _worker = WorkerProcess::start(&node.grpc_url(0), "q", &["sh", "-c", &script]);
+    let tool =
+        |name, reuse| json!({"name": name, "description": "d", "task": {"queue": "q"}, "reuse": reuse});
+    let agent =
+        json!({"role": "support", "prompt": "p", "tools": [tool("once", true), tool("always", false)]});
+    let body = json!({"workflow": {"name": "w", "steps": [{"id": "a", "agent": agent}]}});
+    let ended = Api::new(&node.url(0)).unwrap().post("/v1/sessions?wait_ms=25000", &body).await.unwrap();
+    assert_eq!(ended["output"], "2 3 3 4 5", "{ended}\n{}", node.log_tails());
 }

@@ -109,6 +109,12 @@ impl Job {
                 None => Plan::Gone,
             },
             Task::External(text) => {
+                // A task that has saved parts finishes what it began.
+                if detail == StepDetail::None
+                    && let Some(plan) = self.reuse_call()?
+                {
+                    return Ok(plan);
+                }
                 let Some(input) = self.value(text, stored).await? else { return Ok(Plan::Gone) };
                 let assignment = self.assignment(node, input, task, trace)?;
                 assignment.map_or(Plan::Gone, |(assignment, rank)| Plan::Assign(assignment, rank))

@@ -3,16 +3,42 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use ids::{Timestamp, TraceContext};
-use machine::{Failure, FailureClass, Node, NodeKind, Read as _, Work, limits};
+use ids::{ScopeId, Timestamp, TraceContext};
+use machine::{Failure, FailureClass, Node, NodeKind, Read as _, ScopeKind, ScopeRow, Work, limits};
+use workflow::{Spec, Task};
 
-use super::TaskInfo;
+use super::{Plan, TaskInfo};
 use crate::{
-    work::{self, Job, check_len},
+    work::{self, Job, check_len, completed},
     workers::{Assignment, Ended, Lease, OfferResult, QueueKey, Rank, Slot, TaskId, resolution},
 };
 
 impl Job {
+    /// If the task is a tool with `reuse`: the output of an earlier call with the same arguments.
+    pub(super) fn reuse_call(&self) -> Result<Option<Plan>, Failure> {
+        let Work { session, step, .. } = self.work;
+        // Most tasks are in the root scope, which is no call.
+        if step.scope == ScopeId(0) {
+            return Ok(None);
+        }
+        let output = self.read(|rows| {
+            let Some(ScopeRow { parent: Some(parent), block, kind: ScopeKind::Call { place, .. }, .. }) =
+                rows.view.scope(session, step.scope)
+            else {
+                return Ok(None);
+            };
+            let spec = self.context.services.specs.get(rows.definition, parent.node);
+            let Ok(Spec { task: Task::Agent(agent), .. }) = spec.as_deref() else { return Ok(None) };
+            let name = rows.values.tool(parent, block);
+            let reuses = agent.tools.iter().any(|tool| tool.reuse && tool.name == name);
+            if reuses { rows.values.output_of_same_call(parent, block, place) } else { Ok(None) }
+        });
+        match output? {
+            Some(output) => Ok(output.map(completed).transpose()?.map(Plan::Resolved)),
+            None => Ok(Some(Plan::Gone)),
+        }
+    }
+
     /// The work as a worker receives it, and what decides when one does.
     pub(super) fn assignment(
         &self,

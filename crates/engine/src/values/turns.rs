@@ -1,8 +1,10 @@
 //! The turns of agents: which tools their models called, and the results.
 
+use bytes::Bytes;
 use ids::{ScopeId, StepId};
 use machine::{EventData, NodeKind, Read, StepDetail, limits};
 use providers::{ToolResult, Turn};
+use serde_json::Value;
 
 use super::{Error, JsonWriter, OUTPUT_BYTES_MAX, Values};
 
@@ -16,26 +18,38 @@ impl<R: Read> Values<'_, R> {
     ///
     /// The turns are too large, or part of them is missing.
     pub fn turns(&self, detail: StepDetail) -> Result<Vec<Turn>, Error> {
-        let StepDetail::Turn { answered, .. } = detail else { return Ok(Vec::new()) };
-        let (mut turns, mut next, mut bytes) = (Vec::new(), Some(answered), 0);
-        while let Some(seq) = next {
-            let Some(EventData::ToolsCalled { answer, first, calls, previous, .. }) =
-                self.view.event(self.session, seq).map(|event| event.data)
-            else {
-                return Err(Error::Missing(seq));
-            };
-            let mut turn: Turn = serde_json::from_slice(&answer).map_err(|_| Error::NotJson)?;
-            let scopes = (first.0..).take(calls.len()).map(ScopeId);
+        let (mut turns, mut bytes) = (Vec::new(), 0);
+        for turn in self.latest_turns(detail) {
+            let (mut turn, first, answer_bytes) = turn?;
+            let scopes = (first.0..).take(turn.calls.len()).map(ScopeId);
             turn.results = scopes.map(|scope| self.result(scope)).collect::<Result<_, _>>()?;
-            bytes += answer.len() + turn.results.iter().map(|result| result.text.len()).sum::<usize>();
+            bytes += answer_bytes + turn.results.iter().map(|result| result.text.len()).sum::<usize>();
             if bytes > OUTPUT_BYTES_MAX {
                 return Err(Error::TooLarge);
             }
             turns.push(turn);
-            next = previous;
         }
         turns.reverse();
         Ok(turns)
+    }
+
+    /// The turns of an agent without their results, newest first: each with the scope of its first call, and its size.
+    fn latest_turns(
+        &self,
+        detail: StepDetail,
+    ) -> impl Iterator<Item = Result<(Turn, ScopeId, usize), Error>> {
+        let mut next = if let StepDetail::Turn { answered, .. } = detail { Some(answered) } else { None };
+        std::iter::from_fn(move || {
+            let seq = next.take()?;
+            let Some(EventData::ToolsCalled { answer, first, previous, .. }) =
+                self.view.event(self.session, seq).map(|event| event.data)
+            else {
+                return Some(Err(Error::Missing(seq)));
+            };
+            next = previous;
+            let turn = serde_json::from_slice(&answer).map_err(|_| Error::NotJson);
+            Some(turn.map(|turn| (turn, first, answer.len())))
+        })
     }
 
     /// The result of a tool call, as the model sees it.
@@ -75,8 +89,36 @@ impl<R: Read> Values<'_, R> {
         Ok(call.map_or_else(|| "null".to_owned(), |call| std::mem::take(&mut call.arguments)))
     }
 
+    /// The output of a completed call of an agent with the same tool and arguments as one in its current turn.
+    pub(crate) fn output_of_same_call(
+        &self,
+        agent: StepId,
+        block: u16,
+        place: u16,
+    ) -> Result<Option<Bytes>, Error> {
+        // Models vary the order of fields and the spaces between them, and may write nothing for no arguments.
+        let parse =
+            |arguments: &str| serde_json::from_str(arguments).unwrap_or_else(|_| Value::from(arguments));
+        let arguments = parse(&self.arguments(agent, place)?);
+        let detail = self.view.step(self.session, agent).map(|row| row.detail).unwrap_or_default();
+        for turn in self.latest_turns(detail) {
+            let (turn, first, _) = turn?;
+            for (scope, call) in (first.0..).map(ScopeId).zip(&turn.calls) {
+                let row = self.view.scope(self.session, scope);
+                let is_completed =
+                    row.is_some_and(|row| row.block == block && row.open == 0 && row.failed.is_none());
+                if is_completed && parse(&call.arguments) == arguments {
+                    let mut json = JsonWriter::default();
+                    self.write_scope(scope, &mut json)?;
+                    return Ok(Some(json.text.into()));
+                }
+            }
+        }
+        Ok(None)
+    }
+
     /// The name of the tool whose block a call runs.
-    pub(super) fn tool(&self, agent: StepId, block: u16) -> &str {
+    pub(crate) fn tool(&self, agent: StepId, block: u16) -> &str {
         match self.definition.nodes.get(usize::from(agent.node)).map(|node| &node.kind) {
             Some(NodeKind::Agent { tools, .. }) => {
                 tools.iter().find(|(_, other)| *other == block).map_or("?", |(name, _)| name)

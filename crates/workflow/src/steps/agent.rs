@@ -155,7 +155,12 @@ fn described(tool: &Tool) -> spec::Tool {
     if let Some(schema) = arguments.as_object_mut() {
         schema.entry("properties").or_insert_with(|| json!({}));
     }
-    spec::Tool { name: tool.name.value.clone(), description: tool.description.value.clone(), arguments }
+    spec::Tool {
+        name: tool.name.value.clone(),
+        description: tool.description.value.clone(),
+        arguments,
+        reuse: tool.reuse,
+    }
 }
 
 /// The required format of an answer.
@@ -186,6 +191,7 @@ pub(crate) struct Tool {
     pub(crate) description: Text,
     pub(crate) arguments: Option<(Value, Position)>,
     pub(crate) steps: Steps,
+    pub(crate) reuse: bool,
 }
 
 impl Read for Tool {
@@ -196,10 +202,14 @@ impl Read for Tool {
         let given = (fields.has("task"), fields.has("steps"));
         let task = fields.optional::<Task>("task").map(|task| Steps::of_tool(task, tree.at));
         let steps = fields.optional("steps");
+        let reuse = fields.optional("reuse").unwrap_or(false);
+        if reuse && given.1 {
+            reader.diagnostics.add(fields.position("reuse"), "reuse requires `task` instead of `steps`");
+        }
         // A misspelt field has already been reported.
         if fields.deny_unknown() && given.0 == given.1 {
             reader.diagnostics.add(tree.at, "a tool must have either `task` or `steps`");
         }
-        Some(Self { name: name?, description: description?, arguments, steps: steps.or(task)? })
+        Some(Self { name: name?, description: description?, arguments, steps: steps.or(task)?, reuse })
     }
 }

@@ -100,12 +100,6 @@ impl Read for MemoryReason {
     }
 }
 
-impl Read for bool {
-    fn read(tree: &Tree, reader: Reader<'_>) -> Option<Self> {
-        reader.keyword(tree, &[("true", true), ("false", false)])
-    }
-}
-
 impl Memory {
     pub(super) fn compile(&self, compiler: &Compiler<'_>, scope: &Scope<'_>) -> spec::Task {
         let template = |text: &Text| {
