@@ -2,7 +2,7 @@
 
 use std::{
     sync::{
-        Arc,
+        Arc, Mutex,
         atomic::{AtomicU32, Ordering},
     },
     time::Duration,
@@ -59,18 +59,15 @@ async fn ship(task: Task, done: Arc<Done>) -> Result<Value, Failure> {
     Ok(json!([receipt, mailed, picked, complained]))
 }
 
+fn options(node: &Fixture, queue: &str) -> Options {
+    let (endpoints, queues) = (vec![format!("http://{}", node.grpc)], vec![queue.into()]);
+    Options { endpoints, name: "w".into(), queues, capacity: 1, ca: None, token: None }
+}
+
 fn start_worker(node: &Fixture, done: &Arc<Done>) -> JoinHandle<Result<(), worker::Error>> {
-    let options = Options {
-        endpoints: vec![format!("http://{}", node.grpc)],
-        name: "w".into(),
-        queues: vec!["orders".into()],
-        capacity: 1,
-        ca: None,
-        token: None,
-    };
     let done = Arc::clone(done);
     let handler = move |task| ship(task, Arc::clone(&done));
-    tokio::spawn(worker::run(options, handler, std::future::pending()))
+    tokio::spawn(worker::run(options(node, "orders"), handler, std::future::pending()))
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -109,4 +106,56 @@ async fn tasks_go_on_with_what_they_have_saved() {
     let names = |kind| of_type(&events, kind).iter().map(|of| of["data"]["name"].clone()).collect::<Vec<_>>();
     assert_eq!(names("result_saved"), ["charge", "mail", "pack"]);
     assert_eq!(names("task_resumed"), ["sleep", "picked up", "complaint"]);
+}
+
+/// Runs a program of `conformance.json`.
+async fn interpret(task: Task, calls: Arc<Mutex<Vec<String>>>) -> Result<Value, Failure> {
+    let mut results = Vec::new();
+    for op in task.input.as_array().unwrap() {
+        let ms = |field: &str| op[field].as_u64().map(Duration::from_millis);
+        if op.get("attempt").is_some_and(|attempt| *attempt != task.attempt) {
+            continue;
+        }
+        if let Some(name) = op["run"].as_str() {
+            let part = || async {
+                let mut calls = calls.lock().unwrap();
+                calls.push(name.to_owned());
+                let times = calls.iter().filter(|call| *call == name).count() as u64;
+                if Some(times) <= op["fails"].as_u64() {
+                    Err(failure("broken"))
+                } else {
+                    Ok(json!(calls.len()))
+                }
+            };
+            results.push(match task.run(name, part).await {
+                Err(failure) if op["catch"] == true => json!(failure.code),
+                result => result?,
+            });
+        } else if let Some(name) = op["signal"].as_str() {
+            results.push(json!(task.signal(name, ms("timeout")).await?));
+        } else {
+            task.sleep(ms("sleep").unwrap()).await?;
+        }
+    }
+    Ok(json!(results))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_rust_sdk_passes_the_conformance_suite() {
+    let suite: Value = serde_json::from_str(include_str!("../../../sdk/conformance.json")).unwrap();
+    let (node, calls) = (Fixture::start("").await, Arc::<Mutex<Vec<String>>>::default());
+    let api = chaos::api::Api::new(&node.node.url()).unwrap();
+    api.apply(suite["workflow"].as_str().unwrap()).await.unwrap();
+    let recorded = Arc::clone(&calls);
+    let handler = move |task| interpret(task, Arc::clone(&recorded));
+    tokio::spawn(worker::run(options(&node, "payments"), handler, std::future::pending()));
+    for case in suite["cases"].as_array().unwrap() {
+        let id = node.start_inline(&json!("case"), &case["program"]).await;
+        for payload in case["signals"].as_array().unwrap() {
+            node.post(&format!("/v1/sessions/{id}/signal"), &json!({"name": "go", "payload": payload})).await;
+        }
+        let ended = node.until(&id, &["completed", "failed"]).await;
+        let calls = json!(std::mem::take(&mut *calls.lock().unwrap()));
+        assert_eq!((&ended["output"], &calls), (&case["output"], &case["calls"]), "{}", case["name"]);
+    }
 }

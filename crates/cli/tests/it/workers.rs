@@ -95,8 +95,14 @@ pub(crate) struct WorkerProcess(Child);
 
 impl WorkerProcess {
     pub(crate) fn start(endpoints: &str, queue: &str, command: &[&str]) -> Self {
+        Self::with_options(&["--endpoints", endpoints, "--queue", queue], command)
+    }
+
+    fn with_options(options: &[&str], command: &[&str]) -> Self {
         let child = Command::new(binary().unwrap())
-            .args(["run-worker", "--endpoints", endpoints, "--queue", queue, "--"])
+            .arg("run-worker")
+            .args(options)
+            .arg("--")
             .args(command)
             .stdin(Stdio::null())
             .stdout(Stdio::null())
@@ -117,7 +123,8 @@ impl WorkerProcess {
             Self::may_end(node, name).display()
         );
         let endpoint = format!("http://{}", node.grpc);
-        let process = Self::start(&endpoint, "q", &["sh", "-c", &script]);
+        let options = ["--endpoints", &endpoint, "--queue", "q", "--drain-seconds", "1"];
+        let process = Self::with_options(&options, &["sh", "-c", &script]);
         let what = format!("{name} to begin");
         wait_until(&what, TIMEOUT, async || begun.exists().then_some(())).await.unwrap();
         process
@@ -210,7 +217,7 @@ async fn run_worker_executes_tasks_with_a_command() {
     let (_, queues) = node.get("/v1/queues").await;
     assert_eq!(
         queues["queues"][0],
-        json!({"queue": "shell", "waiting": 0, "running": 0, "workers": 1, "slots": 1})
+        json!({"queue": "shell", "waiting": 0, "running": 0, "workers": 1, "slots": 1, "limit": null, "stranded": []})
     );
     let (_, workers) = node.get("/v1/workers").await;
     assert_eq!(workers["workers"][0]["queues"], json!(["shell"]));
@@ -283,11 +290,11 @@ async fn task_of_a_lost_worker_is_redispatched_and_its_late_result_refused() {
 
 /// Tasks of killed and paused worker processes move to another worker.
 ///
-/// Like the test above, but with real processes.
+/// Like the test above, but with real processes. The task of the terminated one outlasts its time to drain.
 #[tokio::test(flavor = "multi_thread")]
 async fn tasks_of_killed_and_paused_worker_processes_are_redispatched() {
     let node = Fixture::with_node(SHORT_TIMEOUTS).await;
-    for (name, signal) in [("killed", Signal::KILL), ("paused", Signal::STOP)] {
+    for (name, signal) in [("killed", Signal::KILL), ("terminated", Signal::TERM), ("paused", Signal::STOP)] {
         let id = node.start_inline(&one_task(), &json!(7)).await;
         let first = WorkerProcess::start_blocked(&node, name).await;
         first.signal(signal);

@@ -18,6 +18,8 @@ from orchestra import Client, Error, Session, Task, TaskFailed, Worker
 # Far longer than anything here takes.
 LIMIT = 60
 
+SUITE = json.loads((Path(__file__).resolve().parents[2] / "conformance.json").read_text())
+
 WORKFLOW = """
 name: order
 steps:
@@ -121,6 +123,49 @@ class Tests(unittest.IsolatedAsyncioTestCase):
         self.assertIn("step_failed", seen)
         worker.stop()
         await asyncio.wait_for(running, LIMIT)
+
+    async def test_conformance_suite(self) -> None:
+        cluster = await self.cluster(1)
+        client = await self.client(cluster)
+        await client.apply_workflow(SUITE["workflow"])
+        worker = Worker(*cluster.urls)
+        calls: list[str] = []
+
+        def part(name: str, fails: int) -> int:
+            calls.append(name)
+            if calls.count(name) <= fails:
+                raise TaskFailed("as the case wants it", code="broken")
+            return len(calls)
+
+        @worker.task("payments")
+        async def interpret(task: Task) -> list[object]:
+            results: list[object] = []
+            for op in task.input:
+                if op.get("attempt", task.attempt) != task.attempt:
+                    continue
+                try:
+                    if "run" in op:
+                        results.append(await task.run(op["run"], part, op["run"], op.get("fails", 0)))
+                    elif "signal" in op:
+                        results.append(await task.signal(op["signal"], op.get("timeout", 0) / 1000 or None))
+                    else:
+                        await task.sleep(op["sleep"] / 1000)
+                except TimeoutError:
+                    results.append(None)
+                except TaskFailed as failed:
+                    if not op.get("catch"):
+                        raise
+                    results.append(failed.code)
+            return results
+
+        self.run_worker(worker)
+        for case in SUITE["cases"]:
+            calls.clear()
+            session = await client.start("case", case["program"])
+            for payload in case["signals"]:
+                await client.signal(session, "go", payload)
+            ended = await client.wait(session, LIMIT)
+            self.assertEqual((ended.output, calls), (case["output"], case["calls"]), case["name"])
 
     async def test_tasks_go_on_with_what_they_have_saved(self) -> None:
         cluster = await self.cluster(1)

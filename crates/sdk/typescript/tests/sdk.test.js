@@ -258,3 +258,35 @@ function deferred() {
   });
   return made;
 }
+
+test("conformance suite", async (t) => {
+  const suite = JSON.parse(readFileSync(new URL("../../conformance.json", import.meta.url)));
+  const { urls, client } = await cluster(t, 1);
+  await client.applyWorkflow(suite.workflow);
+  const calls = [];
+  const part = ({ run, fails = 0 }) => {
+    calls.push(run);
+    if (calls.filter((call) => call === run).length > fails) return calls.length;
+    throw new TaskFailed("as the case wants it", { code: "broken" });
+  };
+  const { stop } = serve(urls, async (task) => {
+    const results = [];
+    for (const op of task.input.filter((op) => (op.attempt ?? task.attempt) === task.attempt)) {
+      const caught = (error) => (op.catch ? error.code : Promise.reject(error));
+      if (op.run) results.push(await task.run(op.run, () => part(op)).catch(caught));
+      else if (op.signal) results.push((await task.signal(op.signal, op.timeout)) ?? null);
+      else await task.sleep(op.sleep);
+    }
+    return results;
+  });
+  try {
+    for (const expected of suite.cases) {
+      const session = await client.start("case", expected.program);
+      for (const payload of expected.signals) await client.signal(session, "go", payload);
+      const { output } = await client.wait(session, limited());
+      assert.deepEqual([output, calls.splice(0)], [expected.output, expected.calls], expected.name);
+    }
+  } finally {
+    await stop();
+  }
+});
