@@ -24,7 +24,7 @@ ln -s "$target/redis" "$copy/target/redis"
 export CXX=${CXX:-$PWD/deploy/dev/cxx.sh} CARGO_TARGET_DIR=$copy/target
 cd "$copy"
 for patch in "${patches[@]}"; do
-  is_on="std::env::var(\"MUTANT\").is_ok_and(|on| on == \"$(basename "$patch" .patch)\")"
+  is_on="({ extern crate std; std::env::var(\"MUTANT\").is_ok_and(|on| on == \"$(basename "$patch" .patch)\") })"
   sed "s/MUTANT/$is_on/" "$patch" | patch --quiet --strip=1
 done
 compile

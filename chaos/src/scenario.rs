@@ -8,13 +8,14 @@ use serde::Deserialize;
 use crate::cluster::{Fault, RedisKind};
 
 /// Built-in scenarios by name.
-const BUILT_IN: [(&str, &str); 12] = [
+const BUILT_IN: [(&str, &str); 13] = [
     ("all", include_str!("../scenarios/all.toml")),
     ("nodes", include_str!("../scenarios/nodes.toml")),
     ("network", include_str!("../scenarios/network.toml")),
     ("disks", include_str!("../scenarios/disks.toml")),
     ("clocks", include_str!("../scenarios/clocks.toml")),
     ("certificates", include_str!("../scenarios/certificates.toml")),
+    ("locks", include_str!("../scenarios/locks.toml")),
     ("redis", include_str!("../scenarios/redis.toml")),
     ("redis-sentinel", include_str!("../scenarios/redis-sentinel.toml")),
     ("redis-cluster", include_str!("../scenarios/redis-cluster.toml")),
@@ -49,6 +50,9 @@ pub struct Scenario {
     /// Number of clients that start sessions and wait for them to end.
     #[serde(default = "default_session_clients")]
     pub session_clients: u64,
+    /// Whether further clients compete for locks, with tasks that wait for signals.
+    #[serde(default)]
+    pub locks: bool,
     /// How Redis is set up, if the faults need one.
     #[serde(default)]
     pub redis: RedisKind,
@@ -86,6 +90,7 @@ impl Scenario {
             slow_task_ms: default_slow_task(),
             register_clients: default_register_clients(),
             session_clients: default_session_clients(),
+            locks: false,
             redis: RedisKind::default(),
             other_release: None,
         }

@@ -164,7 +164,8 @@ impl Load {
             .map(|client| tokio::spawn(Arc::clone(&self).start_sessions(register_clients + client)));
         let sizes = memory::SIZES.into_iter().filter(|_| self.with_redis);
         let memories = sizes.map(|size| tokio::spawn(Arc::clone(&self).use_memory(size)));
-        registers.into_iter().chain(sessions).chain(memories).collect()
+        let locks = scenario.locks.then(|| tokio::spawn(Arc::clone(&self).use_locks()));
+        registers.into_iter().chain(sessions).chain(memories).chain(locks).collect()
     }
 
     pub(super) fn stop(&self) {

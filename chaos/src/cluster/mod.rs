@@ -8,6 +8,7 @@ mod disk;
 mod faults;
 mod judge;
 mod load;
+mod locks;
 mod memory;
 mod network;
 mod redis;

@@ -56,6 +56,11 @@ async fn no_session_notices_the_loss_of_redis() {
     cluster_survives(14, 3, Scenario::load("redis").unwrap()).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn locks_exclude_and_signals_arrive_under_faults() {
+    cluster_survives(18, 3, Scenario::load("locks").unwrap()).await;
+}
+
 /// The first region's clusters have `nodes` nodes.
 async fn regions_survive(name: &str, seed: u64, nodes: usize, faults: Vec<Fault>) {
     cluster_survives(seed, nodes, Scenario { faults, ..Scenario::load(name).unwrap() }).await;
