@@ -2,7 +2,7 @@
 
 use std::{path::Path, sync::Arc};
 
-use crate::{answers, cluster, edge, etcd, layers, line, local, recall, router, slo};
+use crate::{answers, cluster, edge, etcd, layers, line, local, queues, recall, router, slo};
 
 /// The target of a benchmark.
 #[derive(Clone, Copy)]
@@ -94,6 +94,7 @@ pub(crate) async fn run(runs: usize, only: &str, directory: &Path, kills: usize)
     reused_answers(runs, only, directory).await?;
     agent_memory(runs, only, directory).await?;
     untrusted_input(runs, only, directory).await?;
+    task_queues(runs, only, directory).await?;
     routers(runs, only, directory).await?;
     telemetry(runs, only, directory).await?;
     with_workers(runs, only, directory, (1, "one node", 12_000.0, 3.0)).await?;
@@ -178,6 +179,33 @@ async fn reused_answers(runs: usize, only: &str, directory: &Path) -> anyhow::Re
         bench.report(ratios);
         let name = "time until half of the usual rate, after its loss";
         Bench { name, unit: "s", target: Target::AtMost(2.0) }.report(dips);
+    }
+    Ok(())
+}
+
+/// Single tasks, and fairness between lock keys.
+async fn task_queues(runs: usize, only: &str, directory: &Path) -> anyhow::Result<()> {
+    let benches = [
+        ("queues, empty tasks, 256 clients", "tasks/s", Target::AtLeast(6_000.0)),
+        ("queues, from start to result, one client, p50", "ms", Target::AtMost(4.0)),
+        ("queues, 1,000 keys, first task of the median key", "s", Target::AtMost(1.8)),
+        ("queues, 1,000 keys, first task of the last key", "s", Target::AtMost(3.8)),
+        ("queues, 1,000 keys, 8 slots, 25 ms a task", "tasks/s", Target::AtLeast(304.0)),
+    ];
+    if !benches.iter().any(|(name, ..)| name.contains(only)) {
+        return Ok(());
+    }
+    let mut samples = Vec::new();
+    for _ in 0..runs {
+        let queues::Fairness { first_pickups: firsts, tasks_per_second } =
+            queues::fairness(directory).await?;
+        let node = Arc::new(cluster::BenchCluster::start(directory, 1).await?);
+        let p50 = node.tasks(1, 3).await?.percentile_ms(50.0);
+        let rate = node.tasks(256, 5).await?.per_second;
+        samples.push([rate, p50, firsts[firsts.len() / 2], firsts[firsts.len() - 1], tasks_per_second]);
+    }
+    for (number, (name, unit, target)) in benches.into_iter().enumerate() {
+        Bench { name, unit, target }.report(samples.iter().map(|run| run[number]).collect());
     }
     Ok(())
 }

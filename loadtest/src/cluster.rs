@@ -23,6 +23,10 @@ use crate::drive::{self, LoadStats};
 /// Three steps, each done by an external worker.
 const TASKS: &str = "name: tasks\nsteps:\n  - {id: a, task: {queue: q, input: input}}\n  \
      - {id: b, task: {queue: q, input: input}}\n  - {id: c, task: {queue: q, input: input}}\n";
+/// A single task.
+const TASK: &str = "name: task\nsteps:\n  - {id: a, task: {queue: q, input: input}}\n";
+/// A single task whose handler has three parts.
+const PARTS: &str = "name: parts\nsteps:\n  - {id: parts, task: {queue: q, input: input}}\n";
 /// One command and one commit, after which the session waits.
 const ONE_COMMIT: &str = "name: one\nsteps:\n  - {id: a, wait: {signal: never}}\n";
 pub(crate) const CONFIG: &str = "[log]\nlevel = \"warn\"\n[node]\nshards = 4\ndisk_free_min_mib = 1\n";
@@ -38,6 +42,15 @@ impl Hosts for Release {
     fn place(&mut self, number: usize, directory: &Path) -> anyhow::Result<HostSpec> {
         Ok(HostSpec { program: Some(self.0.clone()), ..Loopback.place(number, directory)? })
     }
+}
+
+async fn echo(task: sdk::worker::Task) -> Result<Value, sdk::worker::Failure> {
+    if task.step == "parts" {
+        for part in ["a", "b", "c"] {
+            Box::pin(task.run(part, || async { Ok(task.input.clone()) })).await?;
+        }
+    }
+    Ok(task.input)
 }
 
 /// A cluster under load, with a worker on every node.
@@ -80,15 +93,14 @@ impl BenchCluster {
                 token: None,
             };
             let (stop, stopped) = oneshot::channel::<()>();
-            let handler = |task: sdk::worker::Task| async move { Ok(task.input) };
-            tokio::spawn(sdk::worker::run(options, handler, async {
+            tokio::spawn(sdk::worker::run(options, echo, async {
                 // Also stops when the sender is dropped.
                 let _ = stopped.await;
             }));
             workers.push(stop);
         }
         let loaded = Self { cluster, channels, _workers: workers, temp };
-        for source in [TASKS, ONE_COMMIT] {
+        for source in [TASKS, TASK, PARTS, ONE_COMMIT] {
             loaded.apply(source).await?;
         }
         Ok(loaded)
@@ -107,17 +119,24 @@ impl BenchCluster {
         self.temp
     }
 
+    pub(crate) async fn start_session(
+        &self,
+        client: usize,
+        request: api::StartSessionRequest,
+    ) -> anyhow::Result<api::StartSessionResponse> {
+        let mut client = SessionServiceClient::new(self.channels[client % self.channels.len()].clone());
+        Ok(tokio::time::timeout(CALL_TIMEOUT, client.start_session(request)).await??.into_inner())
+    }
+
     /// Starts a session, and waits for its end if asked to.
     pub(crate) async fn call(&self, client: usize, workflow: &str, wait: bool) -> anyhow::Result<()> {
-        let channel = self.channels[client % self.channels.len()].clone();
         let request = api::StartSessionRequest {
             workflow: workflow.into(),
             input_json: INPUT.into(),
             wait_ms: if wait { 20_000 } else { 0 },
             ..Default::default()
         };
-        let mut client = SessionServiceClient::new(channel);
-        let response = tokio::time::timeout(CALL_TIMEOUT, client.start_session(request)).await??.into_inner();
+        let response = self.start_session(client, request).await?;
         if wait && response.status != "completed" {
             bail!("unexpected session status {}", response.status);
         }
@@ -165,6 +184,16 @@ impl BenchCluster {
         seconds: u64,
     ) -> anyhow::Result<LoadStats> {
         self.drive(clients, seconds, ("tasks", true)).await
+    }
+
+    /// Runs sessions of one task.
+    pub(crate) async fn tasks(self: &Arc<Self>, clients: usize, seconds: u64) -> anyhow::Result<LoadStats> {
+        self.drive(clients, seconds, ("task", true)).await
+    }
+
+    /// Runs sessions of one task, which saves the results of three parts.
+    pub(crate) async fn parts(self: &Arc<Self>, clients: usize, seconds: u64) -> anyhow::Result<LoadStats> {
+        self.drive(clients, seconds, ("parts", true)).await
     }
 
     /// Starts sessions with a single commit each.

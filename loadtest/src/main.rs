@@ -12,6 +12,7 @@ mod load;
 mod local;
 mod orka;
 mod peers;
+mod queues;
 mod recall;
 mod restate;
 mod router;

@@ -110,12 +110,16 @@ pub(crate) async fn run(args: PeersArgs) -> anyhow::Result<bool> {
     let version = String::from_utf8_lossy(&version.stdout).trim().replace("restate-server", "Restate");
     let mut one = Measured::new("Orchestra, one node", "none", "3 steps", 3.0);
     let mut three = Measured::new("Orchestra, three nodes", "3, majority", "3 steps", 3.0);
+    let mut code = Measured::new("Orchestra, one node", "none", "3 parts of a handler", 3.0);
     let mut peer = Measured::new("Restate, one node", "none", "3 steps", 3.0);
     let mut commits = Measured::new("Orchestra, three nodes", "3, majority", "1 commit", 1.0);
     let mut puts = Measured::new("etcd, three nodes", "3, majority", "1 put", 1.0);
     for turn in 1..=turns {
         line(format!("round {turn} of {turns}"));
-        sessions(&mut one, &directory, 1, clients, seconds).await?;
+        let loaded = sessions(&mut one, &directory, 1, clients, seconds).await?;
+        code.one.push(loaded.parts(1, seconds).await?);
+        code.many.push(loaded.parts(clients, seconds).await?);
+        drop(loaded);
         let running = Restate::start(&restate, &directory).await?;
         peer.one.push(running.sessions(1, seconds).await?);
         peer.many.push(running.sessions(clients, seconds).await?);
@@ -132,6 +136,7 @@ pub(crate) async fn run(args: PeersArgs) -> anyhow::Result<bool> {
     let verdicts = [
         at_least("steps per second, one node vs. Restate", one.rate() / peer.rate(), 5.0),
         at_least("steps per second, three nodes vs. one Restate node", three.rate() / peer.rate(), 2.0),
+        at_least("parts of a handler per second, one node vs. Restate", code.rate() / peer.rate(), 2.5),
         at_most("p99, one node vs. Restate", one.many_ms(99.0) / peer.many_ms(99.0), 1.0),
         at_most("p99, three nodes vs. Restate", three.many_ms(99.0) / peer.many_ms(99.0), 1.0),
         at_most("p50 with one client, one node vs. Restate", one.one_ms(50.0) / peer.one_ms(50.0), 1.0),
@@ -141,8 +146,12 @@ pub(crate) async fn run(args: PeersArgs) -> anyhow::Result<bool> {
             1.3,
         ),
     ];
-    let text =
-        report(&[&one, &three, &peer, &commits, &puts], &verdicts, &version, (clients, seconds, turns));
+    let text = report(
+        &[&one, &code, &three, &peer, &commits, &puts],
+        &verdicts,
+        &version,
+        (clients, seconds, turns),
+    );
     line(&text);
     if let Some(path) = write {
         replace(&path, &text)?;
