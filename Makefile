@@ -132,6 +132,15 @@ bench: setup ## Runs the benchmarks of docs/benchmarks.md against their targets,
 	$(RELEASE)
 	$(TARGET)/release/loadtest bench --directory $(TARGET) --only "$(ONLY)"
 	[ -n "$(ONLY)" ] || taskset -c 0 $(TARGET)/release/chaos switch
+	[ -n "$(ONLY)" ] || $(MAKE) --no-print-directory bench-regions
+
+bench-regions: setup ## Benchmarks replication and takeovers over emulated links. Needs root.
+	$(RELEASE)
+	$(TARGET)/release/chaos link --steps 3000 --seconds 30
+	$(TARGET)/release/chaos link --backlog 100 --loss 0 --mbit 100 --queue 50
+	$(TARGET)/release/chaos link --backlog 100 --loss 0 --mbit 40 --queue 320
+	$(TARGET)/release/chaos moves
+	$(TARGET)/release/chaos takeover
 
 bench-previous: setup ## Compares the throughput with that of the previous release, in alternation.
 	@deploy/dev/previous.sh --release
@@ -151,4 +160,4 @@ bench-memory: setup ## Compares agent memory with that of OrKa, which needs an e
 	$(RELEASE)
 	python=$$(deploy/dev/orka.sh "$(abspath $(TARGET))") && $(TARGET)/release/loadtest memory --orka "$$python" --redis "$(REDIS)" --directory $(TARGET)
 
-.PHONY: help setup build demo cluster regions test docs-test ui-test api-test sdk-test sim fuzz lint fix crash cluster-test soak chaos-suite redis-suite region-suite majority dr-drill mutants vendor-chaos bench bench-previous load bench-peers bench-memory
+.PHONY: help setup build demo cluster regions test docs-test ui-test api-test sdk-test sim fuzz lint fix crash cluster-test soak chaos-suite redis-suite region-suite majority dr-drill mutants vendor-chaos bench bench-regions bench-previous load bench-peers bench-memory

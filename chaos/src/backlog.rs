@@ -7,14 +7,14 @@ use tokio::time::Instant;
 
 use crate::{
     net::{Network, Traffic},
-    pair::{Pair, Shape, TIMEOUT, Transport, cut},
+    pair::{Pair, SHARDS, Shape, TIMEOUT, Transport, cut},
 };
 
 /// Size of the input of a session.
 const INPUT_BYTES: usize = 100_000;
 /// Number of sessions that start at once.
 const CLIENTS: usize = 8;
-const POLL: Duration = Duration::from_millis(50);
+const POLL: Duration = Duration::from_millis(5);
 
 /// What was measured.
 #[derive(Debug)]
@@ -29,17 +29,21 @@ pub struct Measured {
     pub lost: f64,
     /// Mean time that a packet waited for the link.
     pub queued: Duration,
+    /// How long new entries of a shard without a backlog took meanwhile: the 99th percentile.
+    pub lag_p99: Duration,
 }
 
 impl fmt::Display for Measured {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { transport, took, mbit, lost, queued } = self;
+        let Self { transport, took, mbit, lost, queued, lag_p99 } = self;
         write!(
             f,
-            "{transport:<10} {:>6.1} s, {mbit:.1} Mbit/s, {:.2} % of the packets lost, {} ms in the queue",
+            "{transport:<10} {:>6.1} s, {mbit:.1} Mbit/s, {:.2} % of the packets lost, {} ms in the queue; \
+             new entries lag {} ms (p99)",
             took.as_secs_f64(),
             lost * 100.0,
-            queued.as_millis()
+            queued.as_millis(),
+            lag_p99.as_millis()
         )
     }
 }
@@ -58,20 +62,26 @@ pub async fn measure(
     let Some(pair) = Pair::start(transport, shape).await? else { return Ok(None) };
     cut(&pair.network);
     let sessions = megabytes * 1_000_000 / INPUT_BYTES;
-    let start = |_| pair.start_session(INPUT_BYTES);
-    stream::iter(0..sessions).map(start).buffer_unordered(CLIENTS).try_collect::<Vec<()>>().await?;
+    // Shard 0 gets none of them.
+    let start = |shard| pair.start_in(shard, INPUT_BYTES);
+    stream::iter((1..SHARDS).cycle().take(sessions))
+        .map(start)
+        .buffer_unordered(CLIENTS)
+        .try_collect::<Vec<()>>()
+        .await?;
     let all = pair.positions(0).await?;
     shape.apply(&pair.network);
     let began = Instant::now();
-    loop {
-        let here = pair.positions(1).await?;
-        if here.iter().zip(&all).all(|(here, there)| here >= there) {
-            break;
-        }
-        anyhow::ensure!(began.elapsed() < 10 * TIMEOUT, "the standby does not catch up: {here:?} of {all:?}");
-        tokio::time::sleep(POLL).await;
+    let mut lags = Vec::new();
+    tokio::select! {
+        caught_up = until_reached(&pair, &all) => caught_up?,
+        failed = probe(&pair, &mut lags) => failed?,
     }
     let took = began.elapsed();
+    // The first entry has waited for the connection.
+    let lags = lags.get_mut(1..).unwrap_or_default();
+    lags.sort_unstable();
+    let lag_p99 = lags.get(lags.len() * 99 / 100).copied().unwrap_or(took);
     let Traffic { carried, lost, waited } = pair.network.switch().traffic(Network::host(0), Network::host(1));
     #[expect(clippy::cast_precision_loss, reason = "far below 2^52")]
     let bits = (sessions * INPUT_BYTES * 8) as f64;
@@ -81,5 +91,32 @@ pub async fn measure(
         mbit: bits / 1e6 / took.as_secs_f64(),
         lost: f64::from(lost) / f64::from(lost + carried),
         queued: waited / carried.max(1),
+        lag_p99,
     }))
+}
+
+/// Waits until the first shards of the standby have reached these positions.
+async fn until_reached(pair: &Pair, positions: &[u64]) -> anyhow::Result<()> {
+    let began = Instant::now();
+    loop {
+        let here = pair.positions(1).await?;
+        if here.iter().zip(positions).all(|(here, there)| here >= there) {
+            return Ok(());
+        }
+        anyhow::ensure!(
+            began.elapsed() < 10 * TIMEOUT,
+            "the standby does not catch up: {here:?} of {positions:?}"
+        );
+        tokio::time::sleep(POLL).await;
+    }
+}
+
+/// Starts one small session after another in shard 0, and records how long each takes to the standby.
+async fn probe(pair: &Pair, lags: &mut Vec<Duration>) -> anyhow::Result<()> {
+    loop {
+        pair.start_in(0, 1_000).await?;
+        let began = Instant::now();
+        until_reached(pair, &pair.positions(0).await?[..1]).await?;
+        lags.push(began.elapsed());
+    }
 }

@@ -4,6 +4,7 @@ use std::{fmt, path::Path, process::Command, time::Duration};
 
 use anyhow::Context as _;
 use clap::ValueEnum as _;
+use ids::{RegionId, SessionId, ShardId, Timestamp};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use testkit::{NodeProcess, NodeSpec, binary, client, positions, wait_until};
@@ -14,6 +15,7 @@ use crate::net::{CONFIG, Link, Network};
 const QUIC_PORT: u16 = 7103;
 /// Number of sessions until every shard has some.
 const FIRST_SESSIONS: usize = 64;
+pub(crate) const SHARDS: u16 = 4;
 /// Number of steps of every session.
 pub(crate) const STEPS: usize = 3;
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
@@ -97,7 +99,8 @@ impl Pair {
         let ca = std::fs::read(directory.path().join("ca.pem"))?;
         let http = client(Some(network.token()), Some(&ca))?.timeout(TIMEOUT).build()?;
         let mut nodes = [None, None];
-        for (number, role) in ["shards = 4", "standby = true"].into_iter().enumerate() {
+        for (number, role) in [format!("shards = {SHARDS}"), "standby = true".into()].into_iter().enumerate()
+        {
             let (host, partner) = (&hosts[number], &hosts[1 - number]);
             let (url, congestion) = match transport {
                 Transport::Tcp => (format!("https://{}", partner.grpc), "cubic"),
@@ -158,13 +161,19 @@ impl Pair {
 
     /// Starts a session of [`STEPS`] steps whose input consists of random letters.
     pub(crate) async fn start_session(&self, input_bytes: usize) -> anyhow::Result<()> {
+        self.start_in(rand::random_range(0..SHARDS), input_bytes).await
+    }
+
+    /// The same in a given shard.
+    pub(crate) async fn start_in(&self, shard: u16, input_bytes: usize) -> anyhow::Result<()> {
+        let id = SessionId::mint(RegionId(0), ShardId(shard), Timestamp(0), rand::random());
         let input: String = std::iter::repeat_with(|| char::from(rand::random_range(b'a'..=b'z')))
             .take(input_bytes)
             .collect();
         let steps: Vec<_> =
             (0..STEPS).map(|number| json!({"id": format!("s{number}"), "value": "size(input)"})).collect();
         let workflow = json!({"name": "link", "steps": steps});
-        let body = json!({"workflow": workflow, "input": input});
+        let body = json!({"workflow": workflow, "input": input, "id": id.to_string()});
         let response = self.http.post(format!("{}/v1/sessions", self.urls[0])).json(&body).send().await?;
         anyhow::ensure!(response.status().is_success(), "{}", response.text().await?);
         Ok(())
