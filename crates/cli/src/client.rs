@@ -16,8 +16,6 @@ use serde_json::Value;
 
 use crate::output::warn;
 
-use crate::output::warn;
-
 /// How long to keep retrying after a connection is lost.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Names the region of a request to a router, and of its response.
@@ -229,13 +227,17 @@ impl Client {
         mut event: impl FnMut(&Value) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
         let mut until = tokio::time::Instant::now() + RECONNECT_TIMEOUT;
+        // The others are over once an election or a takeover is.
+        let is_final = |problem: &Problem| {
+            !["standby", "unavailable", "region_unavailable", "geo_pending"].contains(&problem.code.as_str())
+        };
         let mut cursor = Cursor { from, last_id: None };
         loop {
             match self.follow_once(id, &mut cursor, &mut event).await {
                 Ok(true) => return Ok(()),
                 Ok(false) => until = tokio::time::Instant::now() + RECONNECT_TIMEOUT,
                 Err(error) if tokio::time::Instant::now() >= until => return Err(error),
-                Err(error) if error.is::<Problem>() => return Err(error),
+                Err(error) if error.downcast_ref::<Problem>().is_some_and(is_final) => return Err(error),
                 Err(_) => {}
             }
             tokio::time::sleep(RECONNECT_DELAY).await;
@@ -268,12 +270,12 @@ impl Client {
                 let block = String::from_utf8_lossy(&block);
                 let Some(data) = block.lines().find_map(|line| line.strip_prefix("data:")) else { continue };
                 let value: Value = serde_json::from_str(data.trim()).context("cannot parse an event")?;
+                event(&value)?;
                 if value["type"] == "reset" {
                     warn("another region has taken over without the last events: starting again");
                     *cursor = Cursor { from: 0, last_id: None };
                     continue;
                 }
-                event(&value)?;
                 received = true;
                 cursor.last_id =
                     block.lines().find_map(|line| Some(line.strip_prefix("id:")?.trim().to_owned()));

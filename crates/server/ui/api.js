@@ -39,9 +39,11 @@ export async function post(path, body) {
   return (await checked(await fetch(relative(path), init))).json();
 }
 
-// The data of server-sent events, until the stream ends. Sets `stream.isOver` if there will never be more.
+// The data of server-sent events, until the stream ends. Sets `stream.isOver` if there will never be more, and
+// resumes after `stream.lastId`.
 async function* messages(path, signal, stream = {}) {
-  const response = await checked(await fetch(relative(path), { headers: headers({ accept: 'text/event-stream' }), signal }));
+  const sent = headers({ accept: 'text/event-stream', ...(stream.lastId && { 'last-event-id': stream.lastId }) });
+  const response = await checked(await fetch(relative(path), { headers: sent, signal }));
   stream.isOver = response.status === 204;
   if (stream.isOver) return;
   const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
@@ -52,8 +54,9 @@ async function* messages(path, signal, stream = {}) {
     const parts = (rest + value).split('\n\n');
     rest = parts.pop();
     for (const part of parts) {
-      const data = part.split('\n').find((line) => line.startsWith('data:'));
-      if (data) yield data.slice(5);
+      const field = (name) => part.split('\n').find((line) => line.startsWith(name))?.slice(name.length).trim();
+      stream.lastId = field('id:') ?? stream.lastId;
+      if (field('data:') !== undefined) yield field('data:');
     }
   }
 }
@@ -63,15 +66,13 @@ export async function whenChanged(changed) {
   for await (const _ of messages('/v1/changes')) changed();
 }
 
-// The events of a session from a sequence number on, as they happen. Ends with the session, or when `signal` aborts.
-export async function* follow(id, from, signal) {
-  let next = from;
+// The events of a session, as they happen. Ends with the session, or when `signal` aborts.
+export async function* follow(id, signal) {
+  const stream = {};
   while (!signal.aborted) {
-    const path = `/v1/sessions/${encodeURIComponent(id)}/events?from=${next}`;
-    const stream = {};
+    const path = `/v1/sessions/${encodeURIComponent(id)}/events`;
     for await (const data of messages(path, signal, stream)) {
       const event = JSON.parse(data);
-      next = event.seq + 1;
       yield event;
       if (['session_completed', 'session_failed', 'session_canceled'].includes(event.type)) return;
     }

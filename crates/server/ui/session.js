@@ -174,7 +174,14 @@ async function fork(id, at, said) {
 async function followEvents(id, { body, said, failures, fellBack }, signal, changed) {
   try {
     let waiting = false;
-    for await (const event of follow(id, 0, signal)) {
+    for await (const event of follow(id, signal)) {
+      if (event.type === 'reset') {
+        // A takeover has lost the last events. All that remain follow.
+        body.replaceChildren();
+        failures.length = 0;
+        fellBack.clear();
+        continue;
+      }
       body.prepend(eventRow(id, event, said));
       if (event.step && event.data?.error) failures.push({ step: event.step, at: Date.parse(event.at), error: event.data.error });
       // Like the table, of the last attempt only.

@@ -29,7 +29,8 @@ pub(super) async fn follow(client: &Client, id: &str, shown: bool) -> anyhow::Re
         match event["type"].as_str() {
             Some("step_completed") => latest = event["data"]["output"].clone(),
             // The receiver may be gone.
-            Some("wait_started" | "task_suspended") => drop(waits.send(latest.clone())),
+            Some("wait_started" | "task_suspended") => drop(waits.send(Some(latest.clone()))),
+            Some("reset") => drop(waits.send(None)),
             _ => {}
         }
         progress.event(event);
@@ -48,12 +49,17 @@ pub(super) async fn follow(client: &Client, id: &str, shown: bool) -> anyhow::Re
 async fn handle_waits(
     client: &Client,
     id: &str,
-    mut waiting: mpsc::UnboundedReceiver<Value>,
+    mut waiting: mpsc::UnboundedReceiver<Option<Value>>,
     bar: Option<&ProgressBar>,
 ) {
     let interactive = bar.filter(|_| std::io::stdin().is_terminal());
     let mut announced = BTreeSet::new();
     while let Some(latest) = waiting.recv().await {
+        let Some(latest) = latest else {
+            // A takeover has lost events, and perhaps a decision with them.
+            announced.clear();
+            continue;
+        };
         let Ok(described) = client.get(&format!("/v1/sessions/{id}/describe")).await else { continue };
         for step in described["coming"].as_array().into_iter().flatten() {
             let name = text(&step["step"]);
@@ -162,6 +168,7 @@ impl Progress {
             "session_queued" => "queued".to_owned(),
             "session_admitted" => "started".to_owned(),
             "recovery_started" => format!("recover {step}"),
+            "reset" => return (self.done, self.tokens, self.cost_microusd) = (0, 0, 0),
             _ => return,
         };
         self.done += u64::from(kind == "step_completed");

@@ -211,3 +211,32 @@ async fn geo_sessions_go_on_alone_only_by_command_and_say_so() {
     assert_eq!(until_owned(&clusters).await, 1);
     assert_eq!(Api::new(&clusters[1].url(0)).unwrap().get(&path).await.unwrap()["durability"], "geo");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_command_line_follows_a_session_through_a_hand_over_and_a_takeover() {
+    let temp = tempfile::tempdir().unwrap();
+    let (_witness, mut clusters) = start_all(temp.path(), WORK).await;
+    let id = start_session(&clusters[0], 0).await.unwrap();
+    let (urls, printed) =
+        (clusters.iter().map(|cluster| cluster.url(0)).collect::<Vec<_>>(), temp.path().join("printed"));
+    let mut follow = tokio::process::Command::new(testkit::binary().unwrap());
+    follow.args(["sessions", "events", &id, "--follow", "--url", &urls.join(",")]).kill_on_drop(true);
+    let _follower = follow.stdout(std::fs::File::create(&printed).unwrap()).spawn().unwrap();
+    let until_printed = async |event: &str| {
+        wait_until(event, TIMEOUT, async || std::fs::read_to_string(&printed).ok()?.find(event))
+            .await
+            .unwrap();
+    };
+    until_printed("wait_started").await;
+
+    until_equal(&clusters[0], &clusters[1]).await;
+    assert_eq!(promote(&clusters[1], false).await.0, 200);
+    assert_eq!(until_owned(&clusters).await, 1);
+    let (path, signal) = (format!("/v1/sessions/{id}/signal"), json!({"name": "unexpected"}));
+    Api::new(&urls[1]).unwrap().post(&path, &signal).await.unwrap();
+    until_printed("unexpected").await;
+
+    clusters[1].kill(0).unwrap();
+    check_sessions(&clusters[until_owned(&clusters).await], &[id]).await;
+    until_printed("session_completed").await;
+}

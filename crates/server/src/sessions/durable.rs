@@ -121,6 +121,10 @@ impl Sessions {
         limit: usize,
         linearizable: bool,
     ) -> Result<EventPage> {
+        // Ends a stream that began before another cluster took over. Its client resumes there.
+        if !linearizable && !self.group_of(id)?.is_owned() {
+            return Err(ApiError::standby());
+        }
         let page = self.read_events(tenant, id, from, limit, linearizable).await?;
         self.until_durable(id).await?;
         Ok(page)
