@@ -156,11 +156,11 @@ pub async fn create_cluster<E: From<Error>>(
 /// Makes whoever holds a shard its owner.
 fn release(db: &StateDb, shard: ShardId, applied: &Bytes) -> Result<(), storage::Error> {
     let row = db.latest(shard).shard();
-    if row.owner == 0 {
+    if row.owner == 0 && !row.degraded {
         return Ok(());
     }
     let mut batch = db.batch(shard);
-    batch.put(Key::Shard, Row::Shard(Box::new(ShardRow { owner: 0, ..row })));
+    batch.put(Key::Shard, Row::Shard(Box::new(ShardRow { owner: 0, degraded: false, ..row })));
     batch.commit(applied)
 }
 

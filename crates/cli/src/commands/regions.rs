@@ -65,7 +65,7 @@ pub(crate) enum Command {
     },
     /// Move all sessions out of a region, including those that it has taken over from others.
     ///
-    /// Nothing is lost, and no request fails. `failover REGION --to REGION` brings a region's own sessions back.
+    /// Nothing is lost. `failover REGION --to REGION` brings a region's own sessions back.
     Drain {
         /// Name of the region.
         #[arg(value_name = "REGION")]

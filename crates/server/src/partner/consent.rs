@@ -261,8 +261,10 @@ impl Partner {
         if !known.needs_consent(owner) {
             return None;
         }
-        // Another standby has what is missing.
-        if self.clusters > 2 {
+        let went_on_alone =
+            |group: &&Group| known.shard_of(owner, group.shard()).is_some_and(|(there, _)| there.degraded);
+        // Otherwise, another standby has what is missing.
+        if self.clusters > 2 && !groups.iter().any(went_on_alone) {
             return Some(Duration::ZERO);
         }
         let age = |group: &&Group| {

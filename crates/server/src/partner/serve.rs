@@ -118,6 +118,7 @@ impl PartnerService for Service {
                 owner: owner.to_be_bytes().to_vec().into(),
                 begin: lineage.begin.0,
                 mean_entry_bytes: theirs.and_then(|after| group.mean_entry_bytes(Position(*after))),
+                degraded: group.is_degraded(),
             }
         };
         Ok(Response::new(DescribeResponse {

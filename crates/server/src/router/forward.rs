@@ -255,7 +255,11 @@ impl Outgoing {
         node: usize,
         path: &str,
     ) -> Result<Response, ApiError> {
-        let sent = Self { target: path.to_owned(), ..self }.attempt(clients, region, node).await;
+        let request = Self { target: path.to_owned(), ..self };
+        let sent = tokio::select! {
+            sent = request.attempt(clients, region, node) => sent,
+            () = region.silent(node) => return Err(unknown("the node does not answer")),
+        };
         sent.map(|response| named(response, region))
             .map_err(|failure| ApiError::new(error::UNAVAILABLE, failure.cause))
     }

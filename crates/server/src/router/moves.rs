@@ -14,7 +14,7 @@ use serde::Deserialize;
 use serde_json::json;
 use tokio::time::Instant;
 
-use super::{LOCAL_PATIENCE, Shared, forward::Outgoing, regions::Region};
+use super::{PATIENCE, Shared, forward::Outgoing, regions::Region};
 use crate::{
     error::{self, ApiError},
     http::{Body, parse},
@@ -53,8 +53,7 @@ pub(super) async fn fail_over(
     let region = of.find(&name).ok_or_else(|| ApiError::not_found(format!("region {name:?}")))?;
     let node = if let Some(to) = query?.0.to {
         refresh(&of, region).await;
-        let owner = region.acting().filter(|node| region.location(*node).as_ref() == Some(&to));
-        let node = owner.or_else(|| region.standby(|location| location == Some(&to)));
+        let node = region.standby(|location| location == Some(&to)).or_else(|| region.owner_in(&to));
         node.ok_or_else(|| {
             conflict(format!("no standby of region {name} with partner.location = {to:?} answers"))
         })?
@@ -76,10 +75,10 @@ pub(super) async fn drain(
     let successors = join_all(of.regions.iter().map(|region| successor(&of, region, &name))).await;
     let runs_there =
         |region: &Arc<Region>| (0..region.len()).any(|node| region.location(node).as_ref() == Some(&name));
-    if of.find(&name).is_none() && !of.regions.iter().any(runs_there) {
-        return Err(ApiError::not_found(format!("region {name:?}")));
-    }
     let successors: Vec<Option<usize>> = successors.into_iter().collect::<Result<_, _>>()?;
+    if !of.regions.iter().any(runs_there) {
+        return Err(ApiError::not_found(format!("a cluster with partner.location = {name:?}")));
+    }
     let (request, mut moved) = (Outgoing::new(parts, Bytes::from_static(b"{}")), Vec::new());
     for (region, successor) in of.regions.iter().zip(successors) {
         let Some(node) = successor else { continue };
@@ -89,6 +88,11 @@ pub(super) async fn drain(
         }
         moved.push(json!({"region": region.name, "to": region.location(node)}));
     }
+    for left in join_all(of.regions.iter().map(|region| successor(&of, region, &name))).await {
+        if left?.is_some() {
+            return Err(conflict(format!("other sessions were moved to {name} meanwhile: drain it again")));
+        }
+    }
     Ok(Json(json!({"moved": moved})).into_response())
 }
 
@@ -96,7 +100,7 @@ pub(super) async fn drain(
 async fn successor(of: &Shared, region: &Region, drained: &str) -> Result<Option<usize>, ApiError> {
     let name = &region.name;
     refresh(of, region).await;
-    let owner = region.node(Instant::now() + LOCAL_PATIENCE).await;
+    let owner = region.node(Instant::now() + PATIENCE).await;
     let owner = owner.ok_or_else(|| conflict(format!("no node takes requests for region {name}")))?;
     // A cluster without standbys has no `[partner]`, and has never moved.
     let location = region.location(owner).or_else(|| region.has_never_moved().then(|| name.clone()));

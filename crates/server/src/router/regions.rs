@@ -99,7 +99,7 @@ impl Region {
     }
 
     /// A node that takes requests, in turns.
-    pub(super) fn acting(&self) -> Option<usize> {
+    fn acting(&self) -> Option<usize> {
         let acting: Vec<usize> = acting(&self.nodes.borrow()).collect();
         let turn = self.next.fetch_add(1, Ordering::Relaxed);
         acting.get(turn % acting.len().max(1)).copied()
@@ -119,6 +119,15 @@ impl Region {
     /// Whether no cluster but the first one has ever held the sessions.
     pub(super) fn has_never_moved(&self) -> bool {
         latest_epoch(&self.nodes.borrow()) == Some(0)
+    }
+
+    /// A node in a location whose cluster owns the sessions, or is about to. Leaves out a replaced owner.
+    pub(super) fn owner_in(&self, location: &str) -> Option<usize> {
+        let nodes = self.nodes.borrow();
+        let is_replaced = |node: &Node| node.epoch.is_some() && node.epoch < latest_epoch(&nodes);
+        nodes.iter().position(|node| {
+            node.location.as_deref() == Some(location) && !node.is_standby && !is_replaced(node)
+        })
     }
 
     /// The region in which a node runs, if it says so.
