@@ -90,7 +90,7 @@ pub const SCHEDULE_INPUT_BYTES_MAX: usize = 16 * 1024;
 /// Sessions that may hold a lock at once.
 pub const LOCK_HOLDERS_MAX: usize = 1_000;
 
-/// Maximum number of queues with a limit, per tenant. Every node reads them all several times a second.
+/// Maximum number of queues with a limit, per tenant. Every node keeps them all in memory.
 pub const QUEUE_LIMITS_MAX: usize = 256;
 
 /// How long an ended session may hold its lock, in milliseconds since it began: a day.

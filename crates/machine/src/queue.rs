@@ -1,9 +1,9 @@
 //! `LimitQueue`: how many tasks of a queue may run at once. Limits live in shard 0, and the engine enforces them.
 
-use alloc::{format, string::String, vec::Vec};
+use alloc::{boxed::Box, format, string::String, vec::Vec};
 
 use crate::{
-    Key, Outcome, Read, Row, Tables,
+    Key, Outcome, Read, Row, ShardRow, Tables,
     apply::{Result, check_len},
     limits,
 };
@@ -15,15 +15,16 @@ pub(crate) fn set_limit(
 ) -> Result {
     check_len("name", tenant.len().max(queue.len()), limits::NAME_BYTES_MAX)?;
     let key = Key::QueueLimit(tenant.into(), queue.into());
-    let Some(limit) = limit else {
-        tables.delete(&key);
-        return Ok(Outcome::Done);
-    };
-    if tables.get(&key).is_none() {
+    if limit.is_some() && tables.get(&key).is_none() {
         let count = queue_limits(tables, Some(tenant)).len() + 1;
         check_len("queues with a limit", count, limits::QUEUE_LIMITS_MAX)?;
     }
-    tables.put(key, Row::QueueLimit(limit));
+    match limit {
+        Some(limit) => tables.put(key, Row::QueueLimit(limit)),
+        None => tables.delete(&key),
+    }
+    let row = tables.shard();
+    tables.put(Key::Shard, Row::Shard(Box::new(ShardRow { limited_at: row.position, ..row })));
     Ok(Outcome::Done)
 }
 

@@ -30,6 +30,8 @@ pub struct ShardRow {
     pub owner: u128,
     /// Whether `geo` sessions go on without waiting for another cluster. Ends with the epoch.
     pub degraded: bool,
+    /// Position of the last change to the limit of a queue. Nodes poll this instead of the limits.
+    pub limited_at: Position,
 }
 
 /// A session.

@@ -41,7 +41,7 @@ fn start_worker(endpoint: String, running: &watch::Sender<Running>, gate: &Arc<S
 async fn a_queue_runs_no_more_tasks_than_its_limit_on_all_nodes() {
     const TASKS: usize = 30;
     let temp = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::start(temp.path(), 3, "").await.unwrap();
+    let mut cluster = Cluster::start(temp.path(), 3, "[node]\nworker_reconnect_ms = 8000\n").await.unwrap();
     let api = Api::new(&cluster.url(0)).unwrap();
     let limit = async |limit: Option<u32>| {
         let request = reqwest::Client::new().put(api.url("/v1/queues/q")).json(&json!({"limit": limit}));
@@ -72,6 +72,7 @@ async fn a_queue_runs_no_more_tasks_than_its_limit_on_all_nodes() {
     until_running(4).await;
     // Its worker takes its tasks to another node, and the others divide its share.
     cluster.kill(2).unwrap();
+    until_queue("workers", 3).await;
     gate.add_permits(10);
     until_queue("waiting", TASKS - 10 - 4).await;
     until_running(4).await;

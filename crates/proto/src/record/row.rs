@@ -37,6 +37,7 @@ pub(super) fn encode(row: &Row) -> Bytes {
             chain: optional_u128(row.chain),
             owner: optional_u128(row.owner),
             degraded: row.degraded,
+            limited_at: row.limited_at.0,
         }),
         Row::Definition(row) => seal_row(&definition::encode(row)),
         Row::Workflow(row) => seal_row(&storage::WorkflowRow {
@@ -92,6 +93,7 @@ pub(super) fn decode(key: &Key, bytes: &[u8]) -> Result<Row, Error> {
                 chain: to_optional_u128(&row.chain)?,
                 owner: to_optional_u128(&row.owner)?,
                 degraded: row.degraded,
+                limited_at: Position(row.limited_at),
             }))
         }
         Key::Definition(_) => Row::Definition(Arc::new(definition::decode(unseal(bytes)?)?)),

@@ -418,7 +418,10 @@ pub(crate) fn rows() -> Vec<(String, Key, Row)> {
     all.push((Key::Unreferenced(Digest([96; 32])), Row::Unreferenced(unreferenced)));
     all.push((Key::CacheCleared("t".into()), Row::CacheCleared(Position(125))));
     all.push((Key::Ownership("o".into()), Row::Ownership(Box::new(ownership()))));
-    all.push((Key::Shard, Row::Shard(Box::new(ShardRow { degraded: true, ..ShardRow::default() }))));
+    all.push((
+        Key::Shard,
+        Row::Shard(Box::new(ShardRow { degraded: true, limited_at: Position(202), ..ShardRow::default() })),
+    ));
     all.extend(memory::rows());
     all.extend(schedules::rows());
     all.extend(admission::rows(&session_row));

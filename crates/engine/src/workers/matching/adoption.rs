@@ -116,8 +116,11 @@ impl Matching {
         }
         let ids = tasks.tasks.iter().filter_map(TaskId::from_message);
         let kept = self.claim(ids, Some(&tasks.tenant), NodeId(tasks.node), tasks.incarnation);
+        let state = self.state.lock();
+        let queue = |id: &TaskId| Some(state.leased.get(&(id.session, id.step))?.queue.queue.clone());
+        let queues = kept.iter().map(|id| queue(id).unwrap_or_default()).collect();
         let tasks = kept.into_iter().map(TaskId::message).collect();
-        answer::Body::Kept(peer::Tasks { tasks, ..peer::Tasks::default() })
+        answer::Body::Kept(peer::Tasks { tasks, queues, ..peer::Tasks::default() })
     }
 
     /// Handles the list of tasks that a node's workers have lost.

@@ -2,7 +2,8 @@
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
-use ids::{NodeId, ShardId};
+use ids::{NodeId, Position, ShardId};
+use machine::Read as _;
 use proto::peer;
 use tokio::time::Instant;
 
@@ -38,12 +39,16 @@ impl Matching {
         self.state.lock().heartbeats.contains_key(&node)
     }
 
-    /// The limits of queues, as this node's replica has them; `None` if they cannot be read.
-    pub(in crate::workers) fn limits(&self) -> Option<HashMap<QueueKey, u32>> {
+    /// The limits of queues, and when they were set. `None` if they have not changed, or cannot be read.
+    pub(in crate::workers) fn limits_after(
+        &self,
+        known: Position,
+    ) -> Option<(Position, HashMap<QueueKey, u32>)> {
         let view = self.groups.get(&ShardId(0))?.latest();
-        let limits = machine::queue_limits(&view, None);
+        let at = Some(view.shard().limited_at).filter(|at| *at != known)?;
+        let limits = machine::queue_limits(&view, None).into_iter();
         view.check().ok()?;
-        Some(limits.into_iter().map(|(tenant, queue, limit)| (QueueKey { tenant, queue }, limit)).collect())
+        Some((at, limits.map(|(tenant, queue, limit)| (QueueKey { tenant, queue }, limit)).collect()))
     }
 
     /// Handles a node's announcement of its workers, which is also its heartbeat.
@@ -68,7 +73,7 @@ impl Matching {
                 (slots.capacity, slots.limited) = capacities.get(key).copied().unwrap_or_default();
             }
             if queue.entries.is_empty() {
-                queue.nodes.retain(|_, slots| slots.capacity > 0 || slots.used > 0);
+                queue.nodes.retain(|_, slots| slots.capacity > 0 || slots.limited || slots.used > 0);
             }
         }
         state.queues.retain(|_, queue| !queue.entries.is_empty() || !queue.nodes.is_empty());

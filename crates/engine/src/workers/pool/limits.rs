@@ -3,6 +3,7 @@
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
+use ids::NodeId;
 use proto::peer::{self, Empty, answer, question};
 
 use super::{Pool, shares::Claim};
@@ -19,6 +20,7 @@ impl Pool {
             tenant: key.tenant.clone(),
             queue: key.queue.clone(),
             capacity: registry.capacity(key),
+            usable: registry.usable(key),
             claimed: share.claimed(),
         });
         let queues = queues.filter(|queue| queue.capacity > 0 || queue.claimed > 0).collect();
@@ -27,9 +29,9 @@ impl Pool {
 
     /// Applies the limits that this node's replica has. Keeps the previous ones if it cannot be read.
     pub(super) fn read_limits(&self, matching: &Matching) {
-        // Otherwise an earlier reading could overwrite a later one.
-        let _alone = self.reading_limits.lock();
-        if let Some(limits) = matching.limits() {
+        let mut limited_at = self.limited_at.lock();
+        if let Some((at, limits)) = matching.limits_after(*limited_at) {
+            *limited_at = at;
             self.registry.lock().set_limits(limits);
         }
     }
@@ -46,12 +48,17 @@ impl Pool {
             let Ok(answer::Body::Claims(peer::Claims { queues, starting: false })) = answer else {
                 return None;
             };
-            for peer::claims::Queue { tenant, queue, capacity, claimed } in queues {
-                claims.entry(QueueKey { tenant, queue }).or_default().push(Claim { node, capacity, claimed });
+            for (key, claim) in queues.into_iter().map(|queue| to_claim(node, queue)) {
+                claims.entry(key).or_default().push(claim);
             }
         }
         Some(claims)
     }
+}
+
+fn to_claim(node: NodeId, message: peer::claims::Queue) -> (QueueKey, Claim) {
+    let peer::claims::Queue { tenant, queue, capacity, usable, claimed } = message;
+    (QueueKey { tenant, queue }, Claim { node, capacity, usable, claimed })
 }
 
 /// Keeps this node's shares up to date.
@@ -65,11 +72,10 @@ pub(in crate::workers) async fn share_limits(pool: Arc<Pool>, matching: Arc<Matc
         }
         let Some(others) = pool.ask_others(&matching).await else { continue };
         let mut registry = pool.registry.lock();
-        for peer::claims::Queue { tenant, queue, capacity, .. } in own.queues {
-            let key = QueueKey { tenant, queue };
+        for (key, claim) in own.queues.into_iter().map(|queue| to_claim(pool.peers.me(), queue)) {
             let Some(share) = registry.shares.get_mut(&key) else { continue };
             let before = share.allowed();
-            share.settle(pool.peers.me(), capacity, others.get(&key).map_or(&[], Vec::as_slice));
+            share.settle(claim, others.get(&key).map_or(&[], Vec::as_slice));
             if share.allowed() != before {
                 pool.changed.notify_one();
             }

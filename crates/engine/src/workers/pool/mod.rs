@@ -15,7 +15,7 @@ use std::{
 };
 
 use consensus::Peers;
-use ids::{NodeId, ShardId};
+use ids::{NodeId, Position, ShardId};
 use parking_lot::Mutex;
 use proto::{
     api::{self, TaskFailure},
@@ -44,7 +44,8 @@ pub struct Pool {
     incarnation: u64,
     started: Instant,
     registry: Mutex<Registry>,
-    reading_limits: Mutex<()>,
+    /// When the limits of queues that the registry has were set.
+    limited_at: Mutex<Position>,
     changed: Notify,
 }
 
@@ -63,7 +64,7 @@ impl Pool {
             incarnation: rand::random_range(1..=u64::MAX),
             started: Instant::now(),
             registry: Mutex::default(),
-            reading_limits: Mutex::default(),
+            limited_at: Mutex::default(),
             changed: Notify::new(),
         }
     }
@@ -80,6 +81,9 @@ impl Pool {
         loop {
             let body = question::Body::Present(self.tasks(&tasks, &tenant));
             if let Ok(answer::Body::Kept(kept)) = request_leader(&self.peers, shard, body).await {
+                for (id, queue) in kept.tasks.iter().filter_map(TaskId::from_message).zip(&kept.queues) {
+                    self.registry.lock().set_queue(id, queue);
+                }
                 let kept: HashSet<TaskId> = kept.tasks.iter().filter_map(TaskId::from_message).collect();
                 for task in tasks.iter().filter(|task| !kept.contains(task)) {
                     // The outcome of a finished task is delivered separately.
@@ -103,6 +107,7 @@ impl Pool {
             node: self.peers.me().0,
             incarnation: self.incarnation,
             tenant: tenant.to_owned(),
+            queues: Vec::new(),
         }
     }
 

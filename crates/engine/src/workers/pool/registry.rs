@@ -50,7 +50,7 @@ struct QueueState {
 
 struct HeldTask {
     tenant: String,
-    /// Its queue. A worker that brings a task from another node does not name it, so then all that it serves.
+    /// Its queue. For a task from another node: all queues of its worker, until the leader has named the right one.
     queues: Vec<Arc<QueueKey>>,
     worker: Option<u64>,
     /// When its worker disconnected. `None` also for a worker that was silent for a whole lease.
@@ -209,9 +209,11 @@ impl Registry {
     fn free_slot(&mut self, worker: Option<u64>) -> Option<WaitingLeader> {
         let worker = self.workers.get_mut(&worker?)?;
         worker.busy = worker.busy.saturating_sub(1);
-        // One slot goes to one leader: the first that waits for any of the worker's queues, in their order.
-        let queues =
-            worker.queues.iter().filter(|queue| self.shares.get(queue.as_ref()).is_none_or(Share::has_room));
+        // One slot goes to one leader: the first that waits for any of the worker's queues, in their order. Those with
+        // a limit go first, as far as it allows.
+        let has_room = |queue: &Arc<QueueKey>| self.shares.get(queue).map(Share::has_room);
+        let limited = worker.queues.iter().filter(|queue| has_room(queue) == Some(true));
+        let queues = limited.chain(worker.queues.iter().filter(|queue| has_room(queue).is_none()));
         let (all, pop) = (&mut self.queues, |queue: &mut QueueState| queue.waiting_leaders.pop_front());
         queues.filter_map(|queue| Some((all.get_mut(queue).and_then(pop)?, Arc::clone(queue)))).next()
     }
@@ -283,8 +285,27 @@ impl Registry {
 
     /// How many tasks the workers of a queue can take at a time.
     pub(super) fn capacity(&self, queue: &QueueKey) -> u32 {
+        self.workers_of(queue).map(|worker| worker.hello.capacity).sum()
+    }
+
+    fn workers_of(&self, queue: &QueueKey) -> impl Iterator<Item = &Worker> {
         let ids = self.queues.get(queue).into_iter().flat_map(|state| &state.workers);
-        ids.filter_map(|id| self.workers.get(id)).map(|worker| worker.hello.capacity).sum()
+        ids.filter_map(|id| self.workers.get(id))
+    }
+
+    /// The part of a limited queue's capacity that tasks of other queues leave.
+    pub(super) fn usable(&self, queue: &QueueKey) -> u32 {
+        let free: u32 =
+            self.workers_of(queue).map(|worker| worker.hello.capacity.saturating_sub(worker.busy)).sum();
+        (free + self.shares.get(queue).map_or(0, Share::in_use)).min(self.capacity(queue))
+    }
+
+    /// Records the queue of a task that a worker has brought from another node.
+    pub(super) fn set_queue(&mut self, id: TaskId, name: &str) {
+        let Some(held) = self.tasks.get_mut(&id).filter(|_| !name.is_empty()) else { return };
+        held.count(id, &mut self.shares, false);
+        held.queues.retain(|queue| queue.queue == name);
+        held.count(id, &mut self.shares, !held.finishing);
     }
 
     /// Replaces the limits of all queues. Tasks that are running already count against a new one.
@@ -336,6 +357,7 @@ impl Registry {
             let Some(held) = self.tasks.get_mut(&id) else { continue };
             held.reporting = false;
             if is_known {
+                self.shares.values_mut().for_each(|share| share.give_up(id));
                 // Its worker may have reconnected meanwhile, and then learns that the task is no longer
                 // needed.
                 freed.extend(self.remove_task(id, ToWorker::Revoked(id)));
@@ -368,120 +390,4 @@ impl Worker {
 }
 
 #[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
-
-    use bytes::Bytes;
-    use ids::{Dispatch, RegionId, SessionId, StepId};
-
-    use super::*;
-
-    const NEVER: Duration = Duration::from_secs(3_600);
-
-    fn hello(instance: &str, capacity: u32, tasks: Vec<TaskId>) -> Hello {
-        Hello {
-            tenant: "t".to_owned(),
-            name: instance.to_owned(),
-            instance: instance.to_owned(),
-            queues: vec!["a".to_owned(), "b".to_owned()],
-            capacity,
-            tasks,
-        }
-    }
-
-    fn queue(name: &str) -> Arc<QueueKey> {
-        Arc::new(QueueKey { tenant: "t".to_owned(), queue: name.to_owned() })
-    }
-
-    fn task(number: u64) -> TaskId {
-        let session = SessionId::new(RegionId(1), ShardId(2), number.into());
-        TaskId { session, step: StepId::default(), dispatch: Dispatch(1) }
-    }
-
-    fn assignment(number: u64, queue_name: &str) -> Assignment {
-        Assignment {
-            id: task(number),
-            queue: queue(queue_name),
-            path: "step".to_owned(),
-            attempt: 1,
-            input: Bytes::new(),
-            timeout_ms: 1_000,
-            traceparent: String::new(),
-            saved: Vec::new(),
-        }
-    }
-
-    #[test]
-    fn tasks_go_round_robin_and_free_slots_to_waiting_leaders() {
-        let mut registry = Registry::default();
-        let Added { worker: first, messages: _kept, .. } = registry.add(hello("first", 1, vec![])).unwrap();
-        let _second = registry.add(hello("second", 1, vec![])).unwrap();
-        let took = [registry.assign(assignment(1, "a")), registry.assign(assignment(2, "b"))];
-        assert_eq!(took, [Some("first".to_owned()), Some("second".to_owned())]);
-        assert_eq!(registry.assign(assignment(3, "a")), None, "no worker has a free slot");
-        registry.notify_when_free(NodeId(7), &queue("b"));
-        assert!(registry.has(first, task(1)) && !registry.has(first, task(2)));
-        let (tenant, freed) = registry.finish(first, task(1)).unwrap();
-        assert_eq!((tenant.as_str(), freed), ("t", Some((NodeId(7), queue("b")))));
-        assert!(registry.finish(first, task(1)).is_none(), "reported once");
-        assert_eq!(registry.assign(assignment(3, "a")).as_deref(), Some("first"));
-        assert!(registry.remove_task(task(1), ToWorker::Recorded(task(1))).is_none(), "its slot is free");
-        assert_eq!(registry.assign(assignment(4, "a")), None);
-    }
-
-    #[test]
-    fn reconnected_workers_keep_their_tasks_and_silent_ones_lose_them() {
-        let mut registry = Registry::default();
-        let before = registry.add(hello("w", 2, vec![])).unwrap();
-        registry.assign(assignment(1, "a"));
-        registry.remove(before.worker, false);
-        assert!(registry.take_lost(NEVER).is_empty(), "it may reconnect");
-        let again = registry.add(hello("w", 2, vec![task(1), task(9)])).unwrap();
-        assert_eq!(again.tasks[&ShardId(2)], [task(1), task(9)]);
-        assert_eq!(registry.assign(assignment(2, "a")), None, "both slots are taken");
-        assert!(registry.take_lost(Duration::ZERO).is_empty());
-
-        assert_eq!(registry.remove_silent(NEVER), Vec::<String>::new());
-        assert_eq!(registry.remove_silent(Duration::ZERO), ["w"]);
-        let mut lost: Vec<TaskId> = registry.take_lost(NEVER).into_values().flatten().collect();
-        lost.sort();
-        assert_eq!(lost, [task(1), task(9)]);
-        assert!(registry.take_lost(NEVER).is_empty(), "they are being reported");
-        registry.reported(vec![task(1)], true);
-        registry.reported(vec![task(9)], false);
-        assert!(!registry.has_any(&[task(1)]));
-        assert_eq!(registry.take_lost(NEVER).into_values().flatten().collect::<Vec<_>>(), [task(9)]);
-    }
-
-    /// A stopping node sends its workers to other nodes, and may still be asked for their tasks.
-    #[test]
-    fn tasks_of_disconnected_workers_are_not_listed() {
-        let mut registry = Registry::default();
-        let before = registry.add(hello("w", 2, vec![])).unwrap();
-        registry.assign(assignment(1, "a"));
-        let shard = u32::from(task(1).session.shard().0);
-        assert_eq!(registry.of_shard(shard).collect::<Vec<_>>(), [task(1)]);
-        assert_eq!(registry.last_orphaned(shard), None);
-        registry.remove(before.worker, false);
-        assert_eq!(registry.of_shard(shard).count(), 0);
-        assert!(registry.last_orphaned(shard).is_some(), "it may reconnect, here or elsewhere");
-        let _again = registry.add(hello("w", 2, vec![task(1)])).unwrap();
-        assert_eq!((registry.of_shard(shard).count(), registry.last_orphaned(shard)), (1, None));
-    }
-
-    #[test]
-    fn tasks_reclaimed_after_being_reported_lost_are_revoked() {
-        let mut registry = Registry::default();
-        let before = registry.add(hello("w", 1, vec![])).unwrap();
-        registry.assign(assignment(1, "a"));
-        registry.remove(before.worker, true);
-        assert_eq!(registry.take_lost(NEVER).len(), 1);
-        let mut again = registry.add(hello("w", 1, vec![task(1)])).unwrap();
-        registry.notify_when_free(NodeId(3), &queue("a"));
-        assert_eq!(registry.reported(vec![task(1)], true), [(NodeId(3), queue("a"))]);
-        assert!(matches!(again.messages.try_recv(), Ok(ToWorker::Revoked(id)) if id == task(1)));
-        assert_eq!(registry.assign(assignment(2, "a")).as_deref(), Some("w"));
-        registry.leave();
-        assert!(registry.add(hello("late", 1, vec![])).is_none());
-    }
-}
+mod tests;

@@ -13,12 +13,14 @@ use ids::NodeId;
 
 use crate::workers::{QueueKey, TaskId};
 
-/// What another node reports about a queue.
+/// What a node reports about a queue.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Claim {
     pub(super) node: NodeId,
     /// Slots of its workers.
     pub(super) capacity: u32,
+    /// Those that tasks of other queues leave.
+    pub(super) usable: u32,
     pub(super) claimed: u32,
 }
 
@@ -46,29 +48,41 @@ impl Share {
         self.running.len() < self.allowed as usize
     }
 
-    /// What other nodes must leave to this one.
-    pub(super) fn claimed(&self) -> u32 {
-        self.wanted.max(u32::try_from(self.running.len()).unwrap_or(u32::MAX))
+    pub(super) fn in_use(&self) -> u32 {
+        u32::try_from(self.running.len()).unwrap_or(u32::MAX)
     }
 
-    /// Sets the limit. A share of a lower one has to be claimed anew.
+    /// What other nodes must leave to this one.
+    pub(super) fn claimed(&self) -> u32 {
+        self.wanted.max(self.in_use())
+    }
+
+    /// Gives up the place of a task whose worker has left, until the next round. It may run on at another node.
+    pub(super) fn give_up(&mut self, task: TaskId) {
+        self.allowed = self.allowed.saturating_sub(self.running.remove(&task).into());
+    }
+
+    /// Sets the limit. If it is lower, all nodes reduce their shares in proportion without asking each other.
     pub(super) fn set_limit(&mut self, limit: u32) {
         if limit < self.limit {
-            (self.wanted, self.allowed) = (0, 0);
+            let reduced = u64::from(self.allowed) * u64::from(limit) / u64::from(self.limit);
+            self.allowed = u32::try_from(reduced).unwrap_or(0);
+            self.wanted = self.allowed;
         }
         self.limit = limit;
     }
 
-    /// Uses what the others leave, and claims what is due to `capacity` slots. They must have been asked after the last
-    /// call.
-    pub(super) fn settle(&mut self, me: NodeId, capacity: u32, others: &[Claim]) {
+    /// Uses what the others leave, and claims what is due to this node. They must have been asked after the last call.
+    pub(super) fn settle(&mut self, own: Claim, others: &[Claim]) {
         let left = others.iter().fold(self.limit, |left, other| left.saturating_sub(other.claimed));
-        let slots = |other: &Claim| u64::from(other.capacity);
-        let before: u64 = others.iter().filter(|other| other.node < me).map(slots).sum();
-        let all = others.iter().map(slots).sum::<u64>() + u64::from(capacity);
+        // If other queues keep all workers busy, any slot may be free next.
+        let are_busy = others.iter().chain([&own]).all(|of| of.usable == 0);
+        let slots = |of: &Claim| u64::from(if are_busy { of.capacity } else { of.usable });
+        let before: u64 = others.iter().filter(|other| other.node < own.node).map(slots).sum();
+        let all: u64 = others.iter().chain([&own]).map(slots).sum();
         // Rounding the running totals makes the shares add up to the limit.
         let due = |slots: u64| u128::from(self.limit) * u128::from(slots) / u128::from(all.max(1));
-        let wanted = u32::try_from(due(before + u64::from(capacity)) - due(before)).unwrap_or(self.limit);
+        let wanted = u32::try_from(due(before + slots(&own)) - due(before)).unwrap_or(self.limit);
         self.allowed = self.wanted.min(left).min(wanted);
         self.wanted = wanted;
     }
@@ -92,12 +106,14 @@ mod tests {
     fn step(nodes: &mut [Node; 3], me: usize) {
         let other = (me + 1 + nodes[me].answers.len()) % 3;
         let (node, capacity) = (NodeId(other as u64), nodes[other].capacity);
+        // Other queues keep the workers of node 2 busy.
+        let usable = if other == 2 { 0 } else { capacity };
+        let claim = Claim { node, capacity, usable, claimed: nodes[other].share.claimed() };
         if other == me {
             let answers = std::mem::take(&mut nodes[me].answers);
-            nodes[me].share.settle(node, capacity, &answers);
+            nodes[me].share.settle(claim, &answers);
         } else {
-            let claimed = nodes[other].share.claimed();
-            nodes[me].answers.push(Claim { node, capacity, claimed });
+            nodes[me].answers.push(claim);
         }
     }
 
@@ -126,7 +142,7 @@ mod tests {
             nodes[0].capacity = 10;
             nodes.iter_mut().for_each(|node| node.share.running.clear());
             (0..45).for_each(|turn| step(&mut nodes, turn % 3));
-            assert_eq!(nodes.iter().map(|node| node.share.allowed).sum::<u32>(), limit, "seed {seed}");
+            assert_eq!(nodes[..2].iter().map(|node| node.share.allowed).sum::<u32>(), limit, "seed {seed}");
         }
     }
 }

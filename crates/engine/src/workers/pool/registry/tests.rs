@@ -1,0 +1,136 @@
+//! Tests of the registry.
+
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
+
+use bytes::Bytes;
+use ids::{Dispatch, RegionId, SessionId, StepId};
+
+use super::{super::shares::Claim, *};
+
+const NEVER: Duration = Duration::from_secs(3_600);
+
+fn hello(instance: &str, capacity: u32, tasks: Vec<TaskId>) -> Hello {
+    Hello {
+        tenant: "t".to_owned(),
+        name: instance.to_owned(),
+        instance: instance.to_owned(),
+        queues: vec!["a".to_owned(), "b".to_owned()],
+        capacity,
+        tasks,
+    }
+}
+
+fn queue(name: &str) -> Arc<QueueKey> {
+    Arc::new(QueueKey { tenant: "t".to_owned(), queue: name.to_owned() })
+}
+
+fn task(number: u64) -> TaskId {
+    let session = SessionId::new(RegionId(1), ShardId(2), number.into());
+    TaskId { session, step: StepId::default(), dispatch: Dispatch(1) }
+}
+
+fn assignment(number: u64, queue_name: &str) -> Assignment {
+    Assignment {
+        id: task(number),
+        queue: queue(queue_name),
+        path: "step".to_owned(),
+        attempt: 1,
+        input: Bytes::new(),
+        timeout_ms: 1_000,
+        traceparent: String::new(),
+        saved: Vec::new(),
+    }
+}
+
+#[test]
+fn tasks_go_round_robin_and_free_slots_to_waiting_leaders() {
+    let mut registry = Registry::default();
+    let Added { worker: first, messages: _kept, .. } = registry.add(hello("first", 1, vec![])).unwrap();
+    let _second = registry.add(hello("second", 1, vec![])).unwrap();
+    let took = [registry.assign(assignment(1, "a")), registry.assign(assignment(2, "b"))];
+    assert_eq!(took, [Some("first".to_owned()), Some("second".to_owned())]);
+    assert_eq!(registry.assign(assignment(3, "a")), None, "no worker has a free slot");
+    registry.notify_when_free(NodeId(7), &queue("b"));
+    assert!(registry.has(first, task(1)) && !registry.has(first, task(2)));
+    let (tenant, freed) = registry.finish(first, task(1)).unwrap();
+    assert_eq!((tenant.as_str(), freed), ("t", Some((NodeId(7), queue("b")))));
+    assert!(registry.finish(first, task(1)).is_none(), "reported once");
+    assert_eq!(registry.assign(assignment(3, "a")).as_deref(), Some("first"));
+    assert!(registry.remove_task(task(1), ToWorker::Recorded(task(1))).is_none(), "its slot is free");
+    assert_eq!(registry.assign(assignment(4, "a")), None);
+}
+
+#[test]
+fn reconnected_workers_keep_their_tasks_and_silent_ones_lose_them() {
+    let mut registry = Registry::default();
+    let before = registry.add(hello("w", 2, vec![])).unwrap();
+    registry.assign(assignment(1, "a"));
+    registry.remove(before.worker, false);
+    assert!(registry.take_lost(NEVER).is_empty(), "it may reconnect");
+    let again = registry.add(hello("w", 2, vec![task(1), task(9)])).unwrap();
+    assert_eq!(again.tasks[&ShardId(2)], [task(1), task(9)]);
+    assert_eq!(registry.assign(assignment(2, "a")), None, "both slots are taken");
+    assert!(registry.take_lost(Duration::ZERO).is_empty());
+
+    assert_eq!(registry.remove_silent(NEVER), Vec::<String>::new());
+    assert_eq!(registry.remove_silent(Duration::ZERO), ["w"]);
+    let mut lost: Vec<TaskId> = registry.take_lost(NEVER).into_values().flatten().collect();
+    lost.sort();
+    assert_eq!(lost, [task(1), task(9)]);
+    assert!(registry.take_lost(NEVER).is_empty(), "they are being reported");
+    registry.reported(vec![task(1)], true);
+    registry.reported(vec![task(9)], false);
+    assert!(!registry.has_any(&[task(1)]));
+    assert_eq!(registry.take_lost(NEVER).into_values().flatten().collect::<Vec<_>>(), [task(9)]);
+}
+
+/// A stopping node sends its workers to other nodes, and may still be asked for their tasks.
+#[test]
+fn tasks_of_disconnected_workers_are_not_listed() {
+    let mut registry = Registry::default();
+    let before = registry.add(hello("w", 2, vec![])).unwrap();
+    registry.assign(assignment(1, "a"));
+    let shard = u32::from(task(1).session.shard().0);
+    assert_eq!(registry.of_shard(shard).collect::<Vec<_>>(), [task(1)]);
+    assert_eq!(registry.last_orphaned(shard), None);
+    registry.remove(before.worker, false);
+    assert_eq!(registry.of_shard(shard).count(), 0);
+    assert!(registry.last_orphaned(shard).is_some(), "it may reconnect, here or elsewhere");
+    let _again = registry.add(hello("w", 2, vec![task(1)])).unwrap();
+    assert_eq!((registry.of_shard(shard).count(), registry.last_orphaned(shard)), (1, None));
+}
+
+#[test]
+fn tasks_reclaimed_after_being_reported_lost_are_revoked() {
+    let mut registry = Registry::default();
+    let before = registry.add(hello("w", 1, vec![])).unwrap();
+    registry.assign(assignment(1, "a"));
+    registry.remove(before.worker, true);
+    assert_eq!(registry.take_lost(NEVER).len(), 1);
+    let mut again = registry.add(hello("w", 1, vec![task(1)])).unwrap();
+    registry.notify_when_free(NodeId(3), &queue("a"));
+    assert_eq!(registry.reported(vec![task(1)], true), [(NodeId(3), queue("a"))]);
+    assert!(matches!(again.messages.try_recv(), Ok(ToWorker::Revoked(id)) if id == task(1)));
+    assert_eq!(registry.assign(assignment(2, "a")).as_deref(), Some("w"));
+    registry.leave();
+    assert!(registry.add(hello("late", 1, vec![])).is_none());
+}
+
+#[test]
+fn a_limit_counts_the_tasks_that_workers_bring_and_take_away() {
+    let mut registry = Registry::default();
+    registry.set_limits([(QueueKey::clone(&queue("a")), 2)].into());
+    let own = Claim { node: NodeId(1), capacity: 9, usable: 9, claimed: 0 };
+    (0..2).for_each(|_| registry.shares.values_mut().for_each(|share| share.settle(own, &[])));
+    let moved = registry.add(hello("moved", 9, vec![task(1), task(2)])).unwrap();
+    assert_eq!(registry.assign(assignment(3, "a")), None, "both may be of this queue");
+    registry.set_queue(task(1), "a");
+    registry.set_queue(task(2), "b");
+    assert_eq!(registry.usable(&queue("a")), 8);
+    assert!(registry.assign(assignment(3, "a")).is_some() && registry.assign(assignment(4, "a")).is_none());
+
+    let _other = registry.add(hello("other", 9, vec![])).unwrap();
+    registry.remove(moved.worker, false);
+    registry.reported(vec![task(1), task(2), task(3)], true);
+    assert_eq!(registry.assign(assignment(4, "a")), None, "they may run on at another node");
+}
