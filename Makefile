@@ -155,9 +155,14 @@ bench-peers: setup ## Benchmarks the same work on Orchestra, Restate and etcd, a
 	$(RELEASE)
 	server=$$(deploy/dev/peers.sh "$(abspath $(TARGET))") && $(TARGET)/release/loadtest peers --restate "$$server" --directory $(TARGET) --write docs/benchmarks.md
 
+bench-queues: setup ## Benchmarks the same tasks on Orchestra and agentexec: PYTHON=a Python 3.12 or later.
+	$(RELEASE)
+	$(TARGET)/release/loadtest bench --directory $(TARGET) --runs 3 --only queues
+	python=$$(deploy/dev/agentexec.sh "$(abspath $(TARGET))") && "$$python" $(abspath loadtest/src/agentexec_bench.py)
+
 bench-memory: setup ## Compares agent memory with that of OrKa, which needs an empty Redis with the query engine: REDIS=url.
 	@[ -n "$(REDIS)" ] || { echo "error: set REDIS to the URL of an empty Redis with the query engine, such as Redis 8 from redis.io" >&2; exit 1; }
 	$(RELEASE)
 	python=$$(deploy/dev/orka.sh "$(abspath $(TARGET))") && $(TARGET)/release/loadtest memory --orka "$$python" --redis "$(REDIS)" --directory $(TARGET)
 
-.PHONY: help setup build demo cluster regions test docs-test ui-test api-test sdk-test sim fuzz lint fix crash cluster-test soak chaos-suite redis-suite region-suite majority dr-drill mutants vendor-chaos bench bench-regions bench-previous load bench-peers bench-memory
+.PHONY: help setup build demo cluster regions test docs-test ui-test api-test sdk-test sim fuzz lint fix crash cluster-test soak chaos-suite redis-suite region-suite majority dr-drill mutants vendor-chaos bench bench-regions bench-previous load bench-peers bench-queues bench-memory
