@@ -23,7 +23,9 @@ use std::{
     time::Duration,
 };
 
-use quinn::{Connection, RecvStream, SendStream, TransportConfig, VarInt, congestion::CubicConfig};
+use quinn::{
+    AckFrequencyConfig, Connection, RecvStream, SendStream, TransportConfig, VarInt, congestion::CubicConfig,
+};
 use tokio::{
     io::{AsyncRead, AsyncWrite, Join, ReadBuf},
     time::timeout,
@@ -47,6 +49,9 @@ const WINDOW: u32 = 8 << 20;
 /// Number of later packets that must arrive before one counts as lost. Networks that balance load over several ways
 /// change the order of more than the three packets of RFC 9002, and each of them would slow the connection down.
 const REORDERED_MAX: u32 = 64;
+/// How long the other end may hold back an acknowledgement. A sender allows for that before it repeats the last packet
+/// of an entry, so the default of 25 ms would add to the lag of a standby (RFC 9002, 6.2.1).
+const ACK_DELAY_MAX: Duration = Duration::from_millis(2);
 
 /// How a sender finds out how much a network can carry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -60,8 +65,10 @@ pub enum Congestion {
 }
 
 fn transport(congestion: Congestion) -> Arc<TransportConfig> {
-    let mut transport = TransportConfig::default();
+    let (mut transport, mut acks) = (TransportConfig::default(), AckFrequencyConfig::default());
+    acks.max_ack_delay(Some(ACK_DELAY_MAX));
     transport
+        .ack_frequency_config(Some(acks))
         .max_concurrent_bidi_streams(VarInt::from_u32(1))
         .max_concurrent_uni_streams(VarInt::from_u32(0))
         .max_idle_timeout(SILENCE_MAX.try_into().ok())
