@@ -58,7 +58,8 @@ pub async fn measure(
     let started = AtomicU64::new(0);
     let clients = async {
         let clients = (0..CLIENTS).map(|_| async {
-            let mut next = Instant::now();
+            // Independent clients do not all call at the same moments.
+            let mut next = Instant::now() + interval.clone().unwrap_or_default().mul_f64(rand::random());
             while Instant::now() < until {
                 // Without a limit, there is no interval.
                 next += interval.clone().unwrap_or_default();
