@@ -1,6 +1,7 @@
 //! The `chaos` command line.
 
 use std::{
+    collections::BTreeSet,
     path::Path,
     process::{Command, Stdio},
     time::Duration,
@@ -22,14 +23,12 @@ fn mounts_below(directory: &Path) -> usize {
     places.filter(|place| Path::new(place).starts_with(directory)).count()
 }
 
-/// Processes with this text in their command line.
+/// Processes with this text in their command line. A child has that of its parent until it runs its own program, so
+/// equal ones count once.
 fn processes_of(text: &str) -> usize {
-    let mut count = 0;
-    for process in std::fs::read_dir("/proc").unwrap().flatten() {
-        let line = std::fs::read(process.path().join("cmdline")).unwrap_or_default();
-        count += usize::from(String::from_utf8_lossy(&line).contains(text));
-    }
-    count
+    let processes = std::fs::read_dir("/proc").unwrap().flatten();
+    let lines = processes.filter_map(|process| std::fs::read_to_string(process.path().join("cmdline")).ok());
+    lines.filter(|line| line.contains(text)).collect::<BTreeSet<_>>().len()
 }
 
 #[tokio::test(flavor = "multi_thread")]
