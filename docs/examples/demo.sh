@@ -4,7 +4,8 @@ set -euo pipefail
 cd "$(dirname "$0")/../.."
 bin=$(realpath "${BINARY_UNDER_TEST:?set BINARY_UNDER_TEST to the orchestra binary}")
 work=$(mktemp -d)
-port=$((20000 + RANDOM % 20000))
+# Below the ports that the system gives to outgoing connections.
+port=$((20000 + RANDOM % 10000))
 url=http://127.0.0.1:$port
 trap 'kill -9 $(jobs -p) 2>/dev/null || true; wait; rm -rf "$work"' EXIT
 
