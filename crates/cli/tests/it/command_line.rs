@@ -332,7 +332,7 @@ async fn errors_have_clear_messages_and_exit_codes() {
     let (http, grpc) = (format!("127.0.0.1:{port}"), testkit::free_address().unwrap().to_string());
     let output = run(&node, &["dev", "--data-dir", "other", "--http", &http, "--grpc", &grpc]);
     assert_eq!(output.status.code(), Some(1));
-    assert!(text(&output).contains("another process listens there"), "{}", text(&output));
+    assert!(text(&output).contains("choose another address: Address already in use"), "{}", text(&output));
     assert!(!node.directory().join("other").exists());
     // So is a data directory in use.
     let http = testkit::free_address().unwrap().to_string();

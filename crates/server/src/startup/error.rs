@@ -14,7 +14,7 @@ pub enum StartError {
     #[error(transparent)]
     Node(#[from] consensus::Error),
     /// An address is unavailable.
-    #[error("cannot listen on {address} ({what}): {source}{}", if source.kind() == std::io::ErrorKind::AddrInUse { "; another process listens there: stop it, or choose another address with --{what}" } else { "" })]
+    #[error("cannot listen on {address} ({what}){}", advice(source))]
     Listen {
         /// The name of the listener, such as `http`.
         what: &'static str,
@@ -50,4 +50,13 @@ pub enum StartError {
     /// The evaluator of workflow texts does not work.
     #[error("evaluation: {0}")]
     Evaluation(evaluator::Error),
+}
+
+fn advice(error: &std::io::Error) -> &'static str {
+    match error.kind() {
+        std::io::ErrorKind::AddrInUse => {
+            "; another process listens there, so stop it or choose another address"
+        }
+        _ => "",
+    }
 }
