@@ -27,6 +27,10 @@ for patch in "${patches[@]}"; do
   is_on="({ extern crate std; std::env::var(\"MUTANT\").is_ok_and(|on| on == \"$(basename "$patch" .patch)\") })"
   sed "s/MUTANT/$is_on/" "$patch" | patch --quiet --strip=1
 done
+# These take longest to optimize, and the tests do not need them to be fast.
+for crate in chaos cli loadtest server; do
+  sed -i "/^\[profile.dev.package\]$/a $crate.opt-level = 0" Cargo.toml
+done
 compile
 
 # Runs a test with a bug switched on, and succeeds if its result is the expected one.
