@@ -71,8 +71,9 @@ sdk-test: setup ## Tests the SDKs for Python and TypeScript against real nodes, 
 sim: ## Simulates takeovers between regions in virtual time, with 10,000 seeds.
 	SEEDS=10000 cargo test --locked -p geo --test it -- --nocapture
 
-fuzz: setup ## Feeds random and damaged input to every decoder, for SECONDS=n each.
+fuzz: setup ## Feeds random and damaged input to every decoder, for SECONDS=n each, and random commands to the state machine.
 	BOLERO_RANDOM_TEST_TIME_MS=$$(($(SECONDS) * 1000)) cargo test --locked --workspace fuzz
+	FUZZ_SECONDS=300 cargo test --locked --workspace --test it random_commands
 
 lint: setup ## Checks formatting, clippy, and the licences and sources of dependencies. Edits nothing.
 	@deploy/dev/setup.sh cargo-deny
