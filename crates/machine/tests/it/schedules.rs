@@ -99,6 +99,8 @@ fn each_slot_of_a_schedule_is_fired_once() {
     assert_eq!((world.due(9), world.due(10)), (vec![], vec![at(10)]));
     assert_eq!(world.start(9, [10, 20], 1), Outcome::Done, "too early");
     assert_eq!(world.start(10, [10, 20], 1), started(1));
+    // A running session would prevent the second one anyway.
+    world.apply(10, Command::Cancel { session: id(1), reason: String::new() });
     assert_eq!(world.start(10, [10, 20], 2), Outcome::Done, "another leader was first");
     assert!(world.tables.session(id(2)).is_none());
     assert_eq!((world.row().started, world.due(20)), (1, vec![at(20)]));
