@@ -24,7 +24,8 @@ ln -s "$target/redis" "$copy/target/redis"
 export CXX=${CXX:-$PWD/deploy/dev/cxx.sh} CARGO_TARGET_DIR=$copy/target
 cd "$copy"
 for patch in "${patches[@]}"; do
-  is_on="({ extern crate std; std::env::var(\"MUTANT\").is_ok_and(|on| on == \"$(basename "$patch" .patch)\") })"
+  # Also in crates without `std`.
+  is_on="core::result::Result::is_ok_and({ extern crate std; std::env::var(\"MUTANT\") }, |on| on == \"$(basename "$patch" .patch)\")"
   sed "s/MUTANT/$is_on/" "$patch" | patch --quiet --strip=1
 done
 # These take longest to optimize, and the tests do not need them to be fast.
