@@ -27,7 +27,11 @@ try {
   await all.getByText('eu', { exact: true }).waitFor({ timeout: TIMEOUT_MS });
   await page.getByRole('region', { name: 'Other clusters' }).getByText('ago').waitFor();
   await page.getByRole('region', { name: 'Latency at this router' }).getByText('global latency').waitFor();
-  await page.getByRole('button', { name: 'Move us to its standby' }).click();
+  const [moved] = await Promise.all([
+    page.waitForResponse('**/failover'),
+    page.getByRole('button', { name: 'Move us to its standby' }).click(),
+  ]);
+  assert.ok(moved.ok(), await moved.text());
   await until('the move', async () => (await role()) === 'standby');
   process.stdout.write('dashboard: a router shows all regions, and moves the sessions of one\n');
 } catch (error) {
