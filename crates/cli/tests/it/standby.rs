@@ -357,3 +357,14 @@ async fn an_event_stream_starts_again_if_a_takeover_lost_its_last_event() {
         assert_eq!(stream(standby.url(0), lost, "event: ").await, all);
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_hand_over_waits_for_an_election_at_the_owner() {
+    let temp = tempfile::tempdir().unwrap();
+    let Pair { mut owner, standby, sessions } = Pair::start(temp.path(), 3, 1).await;
+    let leader = owner.leader(0).await.unwrap();
+    owner.kill(leader).unwrap();
+    let (code, promoted) = promote(&standby, false).await;
+    assert_eq!(code, 200, "{promoted}");
+    check_sessions(&standby, &sessions).await;
+}

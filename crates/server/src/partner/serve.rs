@@ -11,9 +11,10 @@ use proto::peer::{
     HandOverRequest, HandOverResponse, ProgressRequest, ProgressResponse, SnapshotPart, describe_response,
     partner_service_server::{PartnerService, PartnerServiceServer},
 };
+use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
-use super::{MESSAGE_BYTES_MAX, compare, promote::begin_all, to_cluster};
+use super::{MESSAGE_BYTES_MAX, WAITING_INTERVAL, compare, promote::begin_all, to_cluster};
 use crate::{
     accept::{self, Gate},
     app::App,
@@ -24,6 +25,8 @@ use crate::{
 const QUIET_MAX: Duration = Duration::from_secs(1);
 /// Shortest time between two messages about progress.
 const PROGRESS_PAUSE: Duration = Duration::from_millis(1);
+/// How long a hand-over waits for shards that are changing their leader.
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(4);
 /// First feature level at which shards can change their owner.
 const SINCE_MACHINE_VERSION: u32 = 3;
 
@@ -212,7 +215,13 @@ impl PartnerService for Service {
         let request = request.into_inner();
         let to = to_cluster(&request.to)?;
         // Without a quorum, an entry would stay in the log, and might be committed once another cluster has taken over.
-        self.catch_up().await?;
+        let until = Instant::now() + ELECTION_TIMEOUT;
+        while let Err(status) = self.catch_up().await {
+            if Instant::now() >= until {
+                return Err(status);
+            }
+            tokio::time::sleep(WAITING_INTERVAL).await;
+        }
         let mut groups = Vec::new();
         for copy in &request.shards {
             let group = self.group(copy.shard)?;
