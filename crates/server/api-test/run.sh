@@ -62,8 +62,9 @@ import sys
 from prometheus_client.openmetrics.parser import text_string_to_metric_families as read
 print(len(list(read(sys.stdin.read()))), "families")'
 echo "--- a reader of HDR histograms"
+# Whether three seconds of load are steady depends on the machine, and does not matter here.
 "$(dirname "$binary")/loadtest" run one --url "http://127.0.0.1:$http" --rate 20 --seconds 3 --warm-up-seconds 0 --out load > out 2>&1 \
-  || { cat out; exit 1; }
+  || [ "$(grep VIOLATION out | cut -d: -f2)" = " not steady" ] || { cat out; exit 1; }
 "$tools/bin/python" -c '
 from hdrh.histogram import HdrHistogram
 from hdrh.log import HistogramLogReader
