@@ -87,7 +87,7 @@ impl Matching {
             }
             let (before, queue) = (leased.node, Arc::clone(&leased.queue));
             (leased.node, leased.incarnation, leased.lost_at) = (node, incarnation, None);
-            if before != node {
+            if before != node && !leased.is_released {
                 let nodes = &mut state.queues.entry(queue).or_default().nodes;
                 let from = nodes.entry(before).or_default();
                 from.used = from.used.saturating_sub(1);

@@ -23,7 +23,10 @@ use tokio::{
 };
 
 pub(crate) use self::line::Rank;
-use self::{line::Line, nodes::NodeSlots};
+use self::{
+    line::Line,
+    nodes::{NodeSlots, release_slot},
+};
 use super::{Assignment, Pool, QueueKey, TaskId, TaskResult, Timeouts, request};
 
 /// Number of lost workers at which an attempt fails.
@@ -96,6 +99,8 @@ struct Leased {
     /// When the task counts as lost unless a worker claims it first. Set when its node restarted.
     lost_at: Option<Instant>,
     ended: Option<oneshot::Sender<Ended>>,
+    /// Its slot has gone to the next task while its outcome is being committed.
+    is_released: bool,
 }
 
 /// How a lease ends.
@@ -112,6 +117,8 @@ struct Queue {
     /// Entries that are not in `waiting` under this dispatch are skipped.
     entries: Line,
     nodes: BTreeMap<NodeId, NodeSlots>,
+    /// Number of leases whose slots are released already.
+    released: u32,
 }
 
 struct Heartbeat {
@@ -392,6 +399,7 @@ impl Matching {
             since: self.clock.wall(),
             lost_at: None,
             ended: Some(sender),
+            is_released: false,
         };
         if let Some(before) = state.leased.insert((id.session, id.step), leased) {
             release_slot(state, &before);
@@ -481,12 +489,5 @@ impl Matching {
     /// Resets the count of lost workers of a step that has an outcome.
     pub(crate) fn clear_losses(&self, work: &Work) {
         self.state.lock().losses.remove(&(work.session, work.step));
-    }
-}
-
-fn release_slot(state: &mut State, leased: &Leased) {
-    let slots = state.queues.get_mut(&leased.queue).and_then(|queue| queue.nodes.get_mut(&leased.node));
-    if let Some(slots) = slots {
-        slots.used = slots.used.saturating_sub(1);
     }
 }

@@ -7,11 +7,13 @@ use machine::Read as _;
 use proto::peer;
 use tokio::time::Instant;
 
-use super::{Ended, Heartbeat, Leased, Matching};
+use super::{Ended, Heartbeat, Key, Leased, Matching, State};
 use crate::workers::{QueueKey, TaskId};
 
 /// Interval between checks for silent nodes.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// By how many tasks of a queue its workers may be ahead of the commits.
+const RELEASED_MAX: u32 = 16;
 
 /// The worker slots of a queue on one node, as this leader knows them.
 #[derive(Default)]
@@ -31,6 +33,31 @@ impl NodeSlots {
     pub(super) fn has_free_slot(&self) -> bool {
         self.used < self.capacity && (!self.full || self.credit > 0)
     }
+}
+
+/// Frees the slot of a lease that has ended.
+pub(super) fn release_slot(state: &mut State, leased: &Leased) {
+    let Some(queue) = state.queues.get_mut(&leased.queue) else { return };
+    if leased.is_released {
+        queue.released = queue.released.saturating_sub(1);
+    } else if let Some(slots) = queue.nodes.get_mut(&leased.node) {
+        slots.used = slots.used.saturating_sub(1);
+    }
+}
+
+/// Frees the slot of a finished task if others wait for it, so that the worker is not idle during the commit. Returns
+/// their queue.
+pub(super) fn release_early(state: &mut State, key: Key) -> Option<Arc<QueueKey>> {
+    let leased = state.leased.get_mut(&key)?;
+    let queue = state.queues.get_mut(&leased.queue)?;
+    if queue.entries.is_empty() || queue.released >= RELEASED_MAX {
+        return None;
+    }
+    let slots = queue.nodes.get_mut(&leased.node)?;
+    slots.used = slots.used.saturating_sub(1);
+    queue.released += 1;
+    leased.is_released = true;
+    Some(Arc::clone(&leased.queue))
 }
 
 impl Matching {

@@ -1,5 +1,7 @@
 //! Results that workers report for their tasks.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use consensus::Group;
 use machine::{
@@ -12,7 +14,7 @@ use proto::{
 use serde_json::Value;
 use tokio::sync::oneshot;
 
-use super::{Ended, Matching};
+use super::{Ended, Matching, nodes::release_early};
 use crate::{
     work,
     workers::{TaskId, TaskResult},
@@ -30,23 +32,28 @@ enum Receiver {
 }
 
 impl Matching {
-    fn receiver(&self, id: TaskId, tenant: &str) -> Receiver {
+    fn receiver(self: &Arc<Self>, id: TaskId, tenant: &str) -> Receiver {
         let mut state = self.state.lock();
         if !state.engines.contains_key(&id.session.shard()) {
             return Receiver::Unavailable;
         }
-        let leased = state.leased.get_mut(&(id.session, id.step));
-        match leased.filter(|leased| leased.dispatch == id.dispatch) {
-            Some(leased) if leased.queue.tenant != tenant => Receiver::OtherTenant,
-            // Reported twice, or lost. The first report is being handled; the sender repeats this one and
-            // learns the outcome.
-            Some(leased) => leased.ended.take().map_or(Receiver::Unavailable, Receiver::Job),
-            None => Receiver::NoJob,
+        let key = (id.session, id.step);
+        let Some(leased) = state.leased.get_mut(&key).filter(|leased| leased.dispatch == id.dispatch) else {
+            return Receiver::NoJob;
+        };
+        if leased.queue.tenant != tenant {
+            return Receiver::OtherTenant;
         }
+        // Without a job, it was reported twice, or lost. The sender repeats this report and learns the outcome.
+        let Some(job) = leased.ended.take() else { return Receiver::Unavailable };
+        if let Some(queue) = release_early(&mut state, key) {
+            self.start_queued(state, &queue);
+        }
+        Receiver::Job(job)
     }
 
     /// Handles a result from a worker of another node.
-    pub(in crate::workers) async fn finished(&self, finished: peer::Finished) -> answer::Body {
+    pub(in crate::workers) async fn finished(self: &Arc<Self>, finished: peer::Finished) -> answer::Body {
         let id = finished.id.as_ref().and_then(TaskId::from_message);
         let accepted = match (id, finished.result) {
             (Some(id), Some(result)) => {
@@ -61,7 +68,7 @@ impl Matching {
     /// Handles a worker's result. Returns whether it was accepted, or `None` if the sender must report it
     /// again.
     pub(in crate::workers) async fn finish(
-        &self,
+        self: &Arc<Self>,
         id: TaskId,
         tenant: &str,
         result: TaskResult,

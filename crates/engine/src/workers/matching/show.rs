@@ -82,7 +82,11 @@ impl Matching {
         let state = self.state.lock();
         let mut counts: BTreeMap<&QueueKey, (usize, usize)> = BTreeMap::new();
         state.waiting.values().for_each(|task| counts.entry(&task.queue).or_default().0 += 1);
-        state.leased.values().for_each(|task| counts.entry(&task.queue).or_default().1 += 1);
+        state
+            .leased
+            .values()
+            .filter(|task| !task.is_released)
+            .for_each(|task| counts.entry(&task.queue).or_default().1 += 1);
         let mut stranded: BTreeMap<&QueueKey, BTreeSet<String>> = BTreeMap::new();
         for task in state.stranded() {
             let sessions = stranded.entry(&task.queue).or_default();

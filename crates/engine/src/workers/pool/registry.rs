@@ -17,7 +17,7 @@ use super::{
 };
 
 /// Capacity of a worker's message channel beyond two messages per task.
-const SPARE_MESSAGES: usize = 64;
+const SPARE_MESSAGES: usize = 1_024;
 
 /// A leader that waits for a free slot, and the queue it has tasks for.
 pub(super) type WaitingLeader = (NodeId, Arc<QueueKey>);
