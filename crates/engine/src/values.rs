@@ -1,6 +1,6 @@
 //! The values of a session: resolves references to stored outputs and builds the variables of a step.
 
-mod saved;
+pub(crate) mod saved;
 mod turns;
 
 use std::collections::BTreeSet;

@@ -266,6 +266,7 @@ impl History {
             | EventData::SessionAdmitted
             | EventData::ResultSaved { .. }
             | EventData::TaskSuspended { .. }
+            | EventData::TaskRenewed { .. }
             | EventData::TaskResumed { .. } => true,
             EventData::StepCompleted { report: Some(report), .. }
             | EventData::StepFailed { report: Some(report), .. } => {
@@ -334,6 +335,8 @@ pub enum Resolution {
     },
     /// A task waits, and no worker has it meanwhile; since feature level 3.
     Suspended(TaskWait),
+    /// A task starts over with this input, and without its saved results. Since feature level 3.
+    Renewed(Value),
 }
 
 /// The result of a part of a task. It is computed only once, however often the task is worked on.

@@ -129,6 +129,11 @@ pub enum EventData {
         /// Event of the signal that ended it; `None` if it timed out.
         signal: Option<Seq>,
     },
+    /// A task starts over, without its saved results. Since feature level 3.
+    TaskRenewed {
+        /// Its input from now on.
+        input: Value,
+    },
     /// A step's condition did not hold.
     StepSkipped,
     /// A branch chose a case.
@@ -273,6 +278,7 @@ impl EventData {
             Self::ResultSaved { .. } => "result_saved",
             Self::TaskSuspended { .. } => "task_suspended",
             Self::TaskResumed { .. } => "task_resumed",
+            Self::TaskRenewed { .. } => "task_renewed",
             Self::StepSkipped => "step_skipped",
             Self::BranchChosen { .. } => "branch_chosen",
             Self::Forked => "forked",
@@ -306,7 +312,7 @@ impl EventData {
     #[must_use]
     pub fn value(&self) -> Option<&Value> {
         match self {
-            Self::SessionStarted { input, .. } => Some(input),
+            Self::SessionStarted { input, .. } | Self::TaskRenewed { input } => Some(input),
             Self::StepCompleted { output, .. } => output.as_ref(),
             Self::ToolsCalled { answer, .. } => Some(answer),
             Self::ResultSaved { saved, .. } => saved.result.as_ref().ok(),

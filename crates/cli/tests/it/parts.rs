@@ -108,6 +108,21 @@ async fn tasks_go_on_with_what_they_have_saved() {
     assert_eq!(names("task_resumed"), ["sleep", "picked up", "complaint"]);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_task_that_renews_itself_outgrows_the_limit_of_its_results() {
+    let node = Fixture::start("").await;
+    let handler = async |task: Task| {
+        task.run("page", async || Ok("x".repeat(200_000))).await?;
+        let mut keys = task.input.as_array().unwrap().clone();
+        assert!(!keys.contains(&json!(task.idempotency_key)), "{keys:?}");
+        keys.push(json!(task.idempotency_key));
+        if keys.len() < 8 { task.renew(&json!(keys)).await } else { Ok(json!(keys.len())) }
+    };
+    tokio::spawn(worker::run(options(&node, "q"), handler, std::future::pending()));
+    let (_, ended) = node.post("/v1/sessions?wait_ms=60000", &json!({"queue": "q", "input": []})).await;
+    assert_eq!(ended["output"], 8, "{ended}");
+}
+
 /// Runs a program of `conformance.json`.
 async fn interpret(task: Task, calls: Arc<Mutex<Vec<String>>>) -> Result<Value, Failure> {
     let mut results = Vec::new();
@@ -133,6 +148,8 @@ async fn interpret(task: Task, calls: Arc<Mutex<Vec<String>>>) -> Result<Value, 
             });
         } else if let Some(name) = op["signal"].as_str() {
             results.push(json!(task.signal(name, ms("timeout")).await?));
+        } else if let Some(program) = op.get("renew") {
+            return task.renew(program).await;
         } else {
             task.sleep(ms("sleep").unwrap()).await?;
         }

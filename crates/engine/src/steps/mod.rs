@@ -11,11 +11,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use ids::{TRACE_LABEL, TraceContext};
 use machine::{Definition, Failure, FailureClass, Resolution, StepDetail};
-use proto::api;
 use workflow::{Agent, Spec, Task};
 
 use self::agent::ModelRequest;
 use crate::{
+    values::saved::Journal,
     work::{Job, completed},
     workers::{Assignment, Rank},
 };
@@ -56,7 +56,7 @@ struct TaskInfo {
     /// Path of the step.
     path: String,
     /// What earlier workers have saved.
-    saved: Vec<api::SavedResult>,
+    journal: Journal,
     rank: Rank,
 }
 
@@ -76,7 +76,7 @@ impl Job {
                 let (tenant, path) = (rows.session.tenant.clone(), rows.values.path(step));
                 let admission = &rows.session.admission;
                 let rank = Rank { priority: admission.priority, key: admission.fairness_key.as_str().into() };
-                Ok(TaskInfo { tenant, path, saved: rows.values.saved(rows.row.detail)?, rank })
+                Ok(TaskInfo { tenant, path, journal: rows.values.journal(rows.row.detail)?, rank })
             };
             Ok(StepInfo {
                 stored: text.and_then(|text| rows.values.stored(step.scope, text)),
@@ -115,6 +115,8 @@ impl Job {
                 {
                     return Ok(plan);
                 }
+                let renewal = task.as_ref().and_then(|task| task.journal.renewal.as_ref());
+                let stored = renewal.map(|(_, input)| input.clone()).or(stored);
                 let Some(input) = self.value(text, stored).await? else { return Ok(Plan::Gone) };
                 let assignment = self.assignment(node, input, task, trace)?;
                 assignment.map_or(Plan::Gone, |(assignment, rank)| Plan::Assign(assignment, rank))

@@ -48,7 +48,7 @@ impl Job {
         trace: TraceContext,
     ) -> Result<Option<(Assignment, Rank)>, Failure> {
         check_len("the input", input.len(), limits::VALUE_BYTES_MAX)?;
-        let (NodeKind::Task { queue }, Some(TaskInfo { tenant, path, saved, rank })) = (&node.kind, task)
+        let (NodeKind::Task { queue }, Some(TaskInfo { tenant, path, journal, rank })) = (&node.kind, task)
         else {
             return Ok(None);
         };
@@ -56,8 +56,9 @@ impl Job {
         let Work { session, step, attempt, dispatch, .. } = self.work;
         let id = TaskId { session, step, dispatch };
         let (timeout_ms, traceparent) = (node.timeout_ms, trace.of_step(step, dispatch).to_string());
-        let attempt = attempt.0;
-        let assignment = Assignment { id, queue, path, attempt, input, timeout_ms, traceparent, saved };
+        let (attempt, saved, renewal) = (attempt.0, journal.results, journal.renewal.map(|(seq, _)| seq.0));
+        let assignment =
+            Assignment { id, queue, path, attempt, input, timeout_ms, traceparent, saved, renewal };
         Ok(Some((assignment, rank)))
     }
 
@@ -84,8 +85,8 @@ impl Job {
             |code: &str, message: String| self.failed(Failure::new(FailureClass::Transient, code, message));
         match ended {
             Ok(Ended::Finished(result, reply)) => {
-                let accepted = self.propose(started_at, resolution(result), None).await;
                 self.context.services.workers.matching.clear_losses(&self.work);
+                let accepted = self.propose(started_at, resolution(result), None).await;
                 // Until then, the worker must not forget the result.
                 let is_durable = work::until_durable(&self.context.group, self.work.session).await;
                 let accepted = accepted.filter(|_| is_durable);

@@ -1,19 +1,26 @@
 //! What the workers of a task have saved.
 
+use bytes::Bytes;
+use ids::Seq;
 use machine::{EventData, Read, SavedResult, StepDetail};
 use proto::api::{self, saved_result::Result as Saved};
 
 use super::{Error, Values};
 
+/// What a task has done since it began, or last started over.
+#[derive(Default)]
+pub(crate) struct Journal {
+    /// The results of its finished parts and waits, oldest first.
+    pub(crate) results: Vec<api::SavedResult>,
+    /// The event with which it started over, and its input since then.
+    pub(crate) renewal: Option<(Seq, Bytes)>,
+}
+
 impl<R: Read> Values<'_, R> {
-    /// The results of finished parts of a task and of its waits, oldest first.
-    ///
-    /// # Errors
-    ///
-    /// One of them is missing.
-    pub fn saved(&self, detail: StepDetail) -> Result<Vec<api::SavedResult>, Error> {
-        let StepDetail::Saved { last, .. } = detail else { return Ok(Vec::new()) };
-        let (mut results, mut next) = (Vec::new(), Some(last));
+    /// Reads the journal of a task. Fails if one of its events is missing.
+    pub(crate) fn journal(&self, detail: StepDetail) -> Result<Journal, Error> {
+        let StepDetail::Saved { last, .. } = detail else { return Ok(Journal::default()) };
+        let (mut results, mut renewal, mut next) = (Vec::new(), None, Some(last));
         while let Some(seq) = next {
             let event = self.view.event(self.session, seq).ok_or(Error::Missing(seq))?;
             let (name, result, previous) = match event.data {
@@ -41,13 +48,17 @@ impl<R: Read> Values<'_, R> {
                     next = previous;
                     continue;
                 }
+                EventData::TaskRenewed { input } => {
+                    renewal = Some((seq, input));
+                    break;
+                }
                 _ => return Err(Error::Missing(seq)),
             };
             results.push(api::SavedResult { name, result: Some(result) });
             next = previous;
         }
         results.reverse();
-        Ok(results)
+        Ok(Journal { results, renewal })
     }
 }
 

@@ -84,6 +84,8 @@ pub struct Assignment {
     pub traceparent: String,
     /// What earlier workers have saved.
     pub saved: Vec<api::SavedResult>,
+    /// Number of the event with which the task last started over.
+    pub renewal: Option<u64>,
 }
 
 impl Assignment {
@@ -91,7 +93,11 @@ impl Assignment {
     /// again.
     #[must_use]
     pub fn idempotency_key(&self) -> String {
-        format!("{}/{}/{}", self.id.session, self.id.step, self.attempt)
+        let key = format!("{}/{}/{}", self.id.session, self.id.step, self.attempt);
+        match self.renewal {
+            Some(renewal) => format!("{key}/{renewal}"),
+            None => key,
+        }
     }
 }
 
@@ -111,6 +117,8 @@ pub enum TaskResult {
     },
     /// It waits, and is then assigned again.
     Waits(api::TaskWait),
+    /// It starts over with this input, which is JSON.
+    Renews(Bytes),
 }
 
 impl TaskResult {
@@ -125,6 +133,7 @@ impl TaskResult {
                 })
             }
             Self::Waits(wait) => peer::finished::Result::Wait(wait.clone()),
+            Self::Renews(input) => peer::finished::Result::Renew(input.clone()),
         };
         peer::Finished { id: Some(id.message()), tenant: tenant.to_owned(), result: Some(result) }
     }
@@ -136,6 +145,7 @@ impl TaskResult {
                 Self::Failed { code: failed.code, message: failed.message, permanent: failed.permanent }
             }
             peer::finished::Result::Wait(wait) => Self::Waits(wait),
+            peer::finished::Result::Renew(input) => Self::Renews(input),
         }
     }
 }

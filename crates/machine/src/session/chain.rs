@@ -177,6 +177,7 @@ impl Hash {
             }
             EventData::ResultSaved { .. }
             | EventData::TaskSuspended { .. }
+            | EventData::TaskRenewed { .. }
             | EventData::TaskResumed { .. } => self.task_data(data),
             EventData::BranchChosen { case } => self.option(*case, |hash, case| hash.number(u64::from(case))),
             EventData::MapExpanded { count: number }
@@ -243,6 +244,7 @@ impl Hash {
                 self.option(signal.as_ref(), |hash, signal| hash.text(signal));
                 self.option(*until, Self::time);
             }
+            EventData::TaskRenewed { input } => self.bytes(input),
             EventData::TaskResumed { previous, name, signal } => {
                 self.number(previous.0);
                 self.text(name);

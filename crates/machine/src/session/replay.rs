@@ -242,6 +242,7 @@ impl Replay<'_> {
                 let (name, signal) = (name.clone(), signal.clone());
                 Resolution::Suspended(TaskWait { name, signal, for_ms: u64::try_from(for_ms).ok()? })
             }
+            EventData::TaskRenewed { input } => Resolution::Renewed(input.clone()),
             EventData::StepSkipped => Resolution::Skipped,
             EventData::Forked | EventData::WaitStarted { .. } => Resolution::Entered,
             // A loop that reaches the session's limit of iterations fails the session instead.

@@ -54,6 +54,7 @@ pub(crate) fn resolve<T: Tables>(
         Resolution::Called { answer, calls } => update.call_tools(*step, row, answer, calls, report.clone()),
         Resolution::Saved { after, results } => update.save_results(*step, row, *after, results),
         Resolution::Suspended(wait) => update.suspend(*step, row, wait),
+        Resolution::Renewed(input) => update.renew(*step, row, input),
     }
     update.finish();
     Ok(Outcome::Done)
@@ -62,6 +63,7 @@ pub(crate) fn resolve<T: Tables>(
 fn check_size(row: &StepRow, resolution: &Resolution) -> core::result::Result<(), Refusal> {
     match resolution {
         Resolution::Completed(output) => check_value("output", output),
+        Resolution::Renewed(input) => check_value("input", input),
         Resolution::Called { answer, calls } => {
             check_len("calls", calls.len(), limits::CALLS_MAX)?;
             check_value("answer", answer)

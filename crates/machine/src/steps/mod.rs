@@ -56,7 +56,7 @@ pub(crate) fn accepts(node: &Node, row: &StepRow, resolution: &Resolution) -> bo
     match &node.kind {
         NodeKind::Work | NodeKind::Memory => matches!(resolution, Resolution::Completed(_)),
         NodeKind::Task { .. } => match resolution {
-            Resolution::Completed(_) => true,
+            Resolution::Completed(_) | Resolution::Renewed(_) => true,
             Resolution::Saved { after, .. } => *after <= task::saved(row).0,
             Resolution::Suspended(wait) => wait.signal.is_some() || wait.for_ms > 0,
             _ => false,

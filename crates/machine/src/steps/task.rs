@@ -1,14 +1,14 @@
 //! Task: its worker saves the results of finished parts, and can wait without keeping the task.
 //!
 //! Results and waits are events. Each leads to the one before it, so that the next worker learns what the task has done
-//! without looking through the whole session.
+//! without looking through the whole session. A renewal begins a new chain.
 
 use alloc::string::String;
 
 use ids::{Dispatch, Seq, StepId};
 
 use crate::{
-    EventData, Refusal, SavedResult, StepDetail, StepRow, Tables, TaskWait,
+    EventData, Refusal, SavedResult, StepDetail, StepRow, Tables, TaskWait, Value,
     apply::{check_len, check_value},
     limits,
     session::update::Update,
@@ -96,6 +96,24 @@ impl<T: Tables> Update<'_, T> {
         let bytes = RESULT_BYTES + name.len() + payload;
         let event = self.event(Some(step), EventData::TaskResumed { previous, name, signal });
         add_result(&mut row, bytes, event);
+        self.dispatch_again(step, row);
+    }
+
+    /// Lets a task start over with another input.
+    pub(crate) fn renew(&mut self, step: StepId, mut row: StepRow, input: &Value) {
+        self.clear_pending(step, &mut row);
+        let last = self.event(Some(step), EventData::TaskRenewed { input: input.clone() });
+        row.detail = StepDetail::Saved { results: 0, bytes: 0, last };
+        // It counts as a step, so that a budget ends a handler that renews itself forever.
+        if let Some(failure) = self.limit_reached(true) {
+            self.fail_step_and_session(step, row, failure);
+            return;
+        }
+        self.row.usage.steps += 1;
+        self.dispatch_again(step, row);
+    }
+
+    fn dispatch_again(&mut self, step: StepId, mut row: StepRow) {
         if let Some(failure) = self.limit_reached(false) {
             self.fail_step_and_session(step, row, failure);
             return;

@@ -213,6 +213,7 @@ impl World {
             2 => Resolution::Skipped,
             3 => Resolution::Again(how > 100),
             _ => match node.kind {
+                NodeKind::Task { .. } if how > 235 => Resolution::Renewed(Value::from_static(b"7")),
                 NodeKind::Task { .. } if how > 180 => Resolution::Suspended(TaskWait {
                     name: how.to_string(),
                     signal: how.is_multiple_of(2).then(|| "go".into()),

@@ -150,6 +150,7 @@ impl Script {
                 signal: option("signal=").map(Into::into),
                 for_ms: number("for="),
             })),
+            "renew" => resolve(Resolution::Renewed(json(rest[2]))),
             "choose" => resolve(Resolution::Chosen(rest[2].parse().ok())),
             "skip" => resolve(Resolution::Skipped),
             "enter" => resolve(Resolution::Entered),

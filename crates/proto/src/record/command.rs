@@ -183,6 +183,7 @@ fn encode_resolve(resolve: &ResolveStep) -> storage::ResolveStep {
                 after: *after,
                 results: results.iter().map(saved_result).collect(),
             }),
+            Resolution::Renewed(input) => Message::Renewed(input.clone()),
             Resolution::Suspended(TaskWait { name, signal, for_ms }) => {
                 Message::Suspended(storage::TaskWait {
                     name: name.clone(),
@@ -311,6 +312,7 @@ fn decode_resolve(resolve: storage::ResolveStep) -> Result<ResolveStep, Error> {
                     .map(|result| to_saved_result(Some(result)))
                     .collect::<Result<_, _>>()?,
             },
+            Message::Renewed(input) => Resolution::Renewed(input),
             Message::Suspended(of) => {
                 Resolution::Suspended(TaskWait { name: of.name, signal: of.signal, for_ms: of.for_ms })
             }

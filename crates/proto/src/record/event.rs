@@ -98,6 +98,7 @@ fn encode_data(data: &EventData) -> Data {
                 until: until.map(|at| at.0),
             })
         }
+        EventData::TaskRenewed { input } => Data::TaskRenewed(input.clone()),
         EventData::TaskResumed { previous, name, signal } => Data::TaskResumed(storage::TaskResumed {
             previous: previous.0,
             name: name.clone(),
@@ -203,6 +204,7 @@ fn decode_data(data: Data) -> Result<EventData, Error> {
         Data::TaskResumed(of) => {
             EventData::TaskResumed { previous: Seq(of.previous), name: of.name, signal: of.signal.map(Seq) }
         }
+        Data::TaskRenewed(input) => EventData::TaskRenewed { input },
         Data::StepSkipped(_) => EventData::StepSkipped,
         Data::BranchChosen(case) => EventData::BranchChosen { case: case.value.map(to_u16).transpose()? },
         Data::Forked(_) => EventData::Forked,

@@ -119,7 +119,9 @@ pub fn command_len(command: &Command) -> usize {
         Command::ResolveStep(resolve) => {
             resolve.report.as_ref().map_or(0, report)
                 + match &resolve.resolution {
-                    Resolution::Completed(value) | Resolution::Called { answer: value, .. } => value.len(),
+                    Resolution::Completed(value)
+                    | Resolution::Renewed(value)
+                    | Resolution::Called { answer: value, .. } => value.len(),
                     Resolution::Items(items) => items.iter().map(|item| item.len() + 8).sum(),
                     Resolution::Failed { failure, .. } => failure.message.len(),
                     Resolution::Saved { results, .. } => results.iter().map(result_len).sum(),

@@ -119,5 +119,6 @@ pub(crate) fn newer_events() -> Vec<Event> {
             until: Some(Timestamp(192)),
         }),
         event(EventData::TaskResumed { previous: Seq(193), name: "nap".into(), signal: Some(Seq(194)) }),
+        event(EventData::TaskRenewed { input: "202".into() }),
     ]
 }

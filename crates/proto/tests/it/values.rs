@@ -178,6 +178,7 @@ pub(crate) fn commands() -> Vec<(String, Command)> {
     all.push(resolve(Resolution::Saved { after: 195, results: saved_results() }, None));
     let wait = TaskWait { name: "nap".into(), signal: Some("wake up".into()), for_ms: 196 };
     all.push(resolve(Resolution::Suspended(wait), None));
+    all.push(resolve(Resolution::Renewed("203".into()), None));
     all.push(resolve(Resolution::Skipped, Some(Report { cached: cached(), ..report() })));
     all.extend([Some("t".into()), None].map(|tenant| Command::ClearCache { tenant }));
     all.extend(memory::updates().map(|update| Command::Memory {

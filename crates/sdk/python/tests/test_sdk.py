@@ -146,6 +146,8 @@ class Tests(unittest.IsolatedAsyncioTestCase):
                 try:
                     if "run" in op:
                         results.append(await task.run(op["run"], part, op["run"], op.get("fails", 0)))
+                    elif "renew" in op:
+                        await task.renew(op["renew"])
                     elif "signal" in op:
                         results.append(await task.signal(op["signal"], op.get("timeout", 0) / 1000 or None))
                     else:

@@ -362,7 +362,7 @@ where
             let handled = AssertUnwindSafe(parts.run(async { handler(task).await })).catch_unwind().await;
             let failed = |failure: Failure| outcome::Result::Failure(failure.truncated().into());
             let result = match handled {
-                Ok(Err(wait)) => outcome::Result::Wait(wait),
+                Ok(Err(given_back)) => given_back,
                 Ok(Ok(Ok(output))) => match output.to_string() {
                     output if output.len() > OUTPUT_BYTES_MAX => failed(Failure::too_large(output.len())),
                     output => outcome::Result::OutputJson(output),

@@ -7,7 +7,7 @@
 //!
 //! - **Invariant:** an outcome is kept and re-sent until the cluster confirms that it is recorded.
 //! - A handler can save results on the way and wait without occupying the worker: [`Task::run`], [`Task::sleep`],
-//!   [`Task::signal`].
+//!   [`Task::signal`], [`Task::renew`].
 //! - The handler of a revoked task is dropped. Handlers should pass the idempotency key to the systems they
 //!   change.
 //! - **Not here:** what the tasks do.

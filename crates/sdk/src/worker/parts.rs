@@ -5,7 +5,9 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use proto::api::{Save, SavedResult, TaskFailure, TaskWait, saved_result::Result as Saved};
+use proto::api::{
+    Save, SavedResult, TaskFailure, TaskWait, outcome::Result as Outcome, saved_result::Result as Saved,
+};
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 use tokio::sync::{mpsc, oneshot};
@@ -34,7 +36,8 @@ struct State {
     /// Failures that count only if the handler goes on after them.
     failures: Vec<SavedResult>,
     running: u32,
-    wait: Option<TaskWait>,
+    /// Name of the wait, and the outcome with which the worker gives the task back.
+    wait: Option<(String, Outcome)>,
 }
 
 /// Counts a part that is running.
@@ -64,7 +67,7 @@ impl Parts {
     }
 
     /// Runs a handler until it returns, or until all that it does is wait.
-    pub(super) async fn run<F: Future>(self: &Arc<Self>, handler: F) -> Result<F::Output, TaskWait> {
+    pub(super) async fn run<F: Future>(self: &Arc<Self>, handler: F) -> Result<F::Output, Outcome> {
         let ended = {
             let mut handler = pin!(handler);
             std::future::poll_fn(|context| match handler.as_mut().poll(context) {
@@ -72,7 +75,7 @@ impl Parts {
                 Poll::Pending => {
                     let mut state = self.state.lock();
                     let wait = if state.running == 0 { state.wait.take() } else { None };
-                    wait.map_or(Poll::Pending, |wait| Poll::Ready(Err(wait)))
+                    wait.map_or(Poll::Pending, |(_, outcome)| Poll::Ready(Err(outcome)))
                 }
             })
             .await
@@ -238,20 +241,37 @@ impl Task {
         }
     }
 
-    /// Has the worker give the task back. Returns only if that is impossible.
+    /// Drops the handler, and lets the task start over with another input, without its saved results and with a new
+    /// idempotency key. So a task can have any number of parts. The session keeps its signals, and the number of the
+    /// attempt stays the same.
+    ///
+    /// # Errors
+    ///
+    /// Returns only if the input has more than 256 KiB as JSON, or the handler waits for something.
+    pub async fn renew(&self, input: &Value) -> Result<Value, Failure> {
+        match input.to_string() {
+            json if json.len() > OUTPUT_BYTES_MAX => Err(Failure::too_large(json.len())),
+            json => self.give_back("renew".into(), Outcome::RenewJson(json)).await,
+        }
+    }
+
     async fn wait<T>(&self, name: String, signal: &str, duration: Duration) -> Result<T, Failure> {
-        self.parts.save(None).await?;
         let for_ms = u64::try_from(duration.as_micros().div_ceil(1000)).unwrap_or(u64::MAX);
+        self.give_back(name.clone(), Outcome::Wait(TaskWait { name, signal: signal.to_owned(), for_ms }))
+            .await
+    }
+
+    /// Has the worker give the task back. Returns only if that is impossible.
+    async fn give_back<T>(&self, name: String, outcome: Outcome) -> Result<T, Failure> {
+        self.parts.save(None).await?;
         {
             let mut state = self.parts.state.lock();
-            if let Some(other) = &state.wait {
-                let message = format!(
-                    "the handler waits for {:?} already; it can wait for one thing at a time",
-                    other.name
-                );
+            if let Some((other, _)) = &state.wait {
+                let message =
+                    format!("the handler waits for {other:?} already; it can wait for one thing at a time");
                 return Err(Failure { code: "concurrent_waits".into(), message, permanent: true });
             }
-            state.wait = Some(TaskWait { name, signal: signal.to_owned(), for_ms });
+            state.wait = Some((name, outcome));
         }
         let _waiting = Waiting(&self.parts);
         std::future::pending().await

@@ -8,13 +8,6 @@ import { cut, encode, type Failure, failure, TaskFailed } from "./failure.js";
 const SETTLE_MS = 10;
 const NAME_BYTES_MAX = 128;
 
-/** The message `TaskWait`. */
-export interface Wait {
-  name: string;
-  signal: string;
-  for_ms: number;
-}
-
 /** The parts of a task that are finished, and what its handler waits for. */
 export class Parts {
   readonly #saved: Map<string, Message>;
@@ -28,11 +21,11 @@ export class Parts {
   #saving: Promise<void> = Promise.resolve();
   #begun = 0;
   #running = 0;
-  #wait?: Wait;
+  #wait?: string;
   #isOver = false;
-  #suspend!: (wait: Wait) => void;
-  /** Resolves if the handler waits. It is never continued: the task is handed out again after the wait. */
-  readonly suspended = new Promise<Wait>((resolve) => {
+  #suspend!: (outcome: Message) => void;
+  /** The outcome of a handler that waits or starts over. It is never continued: the task is handed out again. */
+  readonly suspended = new Promise<Message>((resolve) => {
     this.#suspend = resolve;
   });
 
@@ -82,13 +75,17 @@ export class Parts {
     if (ms !== undefined && !(ms > 0 && ms < Number.POSITIVE_INFINITY)) {
       throw new RangeError(`expected a positive number of milliseconds, got ${ms}`);
     }
+    return this.giveBack(id, { wait: { name: id, signal, for_ms: Math.ceil(ms ?? 0) } });
+  }
+
+  /** Ends the handler with this outcome, once its running parts are finished. */
+  async giveBack(name: string, outcome: Message): Promise<never> {
     await this.#save();
     if (this.#wait) {
-      const message = `the handler waits for ${this.#wait.name} already; it can wait for one thing at a time`;
+      const message = `the handler waits for ${this.#wait} already; it can wait for one thing at a time`;
       throw new TaskFailed(message, { code: "concurrent_waits", permanent: true });
     }
-    const wait = { name: id, signal, for_ms: Math.ceil(ms ?? 0) };
-    this.#wait = wait;
+    this.#wait = name;
     try {
       await this.#settle();
       await this.#save();
@@ -96,7 +93,7 @@ export class Parts {
       this.#wait = undefined;
       throw error;
     }
-    if (!this.#isOver) this.#suspend(wait);
+    if (!this.#isOver) this.#suspend(outcome);
     return never();
   }
 

@@ -94,6 +94,12 @@ export interface Task {
    */
   // biome-ignore lint/suspicious/noExplicitAny: its type depends on the sender
   signal(name: string, timeout?: number): Promise<any>;
+
+  /**
+   * Ends the handler, and lets the task start over with another input, without its saved results and with a new
+   * idempotency key. The session keeps its signals, and the number of the attempt stays the same.
+   */
+  renew(input: unknown): Promise<never>;
 }
 
 export interface WorkerOptions extends ConnectionOptions {
@@ -341,12 +347,13 @@ export class Worker {
       run: <T>(name: string, work: () => T | Promise<T>) => heard(parts.run(name, work) as Promise<Saved<T>>),
       sleep: (ms) => heard(parts.suspend("sleep", "", ms).then(() => {})),
       signal: (name, timeout) => heard(parts.suspend(name, name, timeout)),
+      renew: (input) => heard(parts.giveBack("renew", { renew_json: encode(input, "the new input") })),
     };
     let result: Message;
     try {
       const handler = this.#handlers.get(queue) as Handler;
       const output = (async () => ({ output_json: encode(await handler(task)) }))();
-      result = await Promise.race([output, parts.suspended.then((wait) => ({ wait }))]);
+      result = await Promise.race([output, parts.suspended]);
     } catch (error) {
       if (!(error instanceof TaskFailed || canceled.aborted)) {
         const stack = error instanceof Error ? error.stack : failure(error).message;

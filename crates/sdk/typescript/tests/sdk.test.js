@@ -275,6 +275,7 @@ test("conformance suite", async (t) => {
       const caught = (error) => (op.catch ? error.code : Promise.reject(error));
       if (op.run) results.push(await task.run(op.run, () => part(op)).catch(caught));
       else if (op.signal) results.push((await task.signal(op.signal, op.timeout)) ?? null);
+      else if (op.renew) await task.renew(op.renew);
       else await task.sleep(op.sleep);
     }
     return results;

@@ -145,6 +145,7 @@ async fn listen(
                         TaskResult::Failed { code: of.code, message: of.message, permanent: of.permanent }
                     }
                     Some(Reported::Wait(wait)) => TaskResult::Waits(wait),
+                    Some(Reported::RenewJson(input)) => TaskResult::Renews(input.into()),
                     None => TaskResult::Failed {
                         code: "no_result".into(),
                         message: "the outcome has neither an output nor a failure".into(),

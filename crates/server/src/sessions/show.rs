@@ -176,6 +176,7 @@ fn data_json(data: &EventData) -> Value {
         EventData::TaskResumed { name, signal, .. } => {
             json!({"name": name, "signal_seq": signal.map(|seq| seq.0)})
         }
+        EventData::TaskRenewed { input } => json!({"input": parsed(input)}),
         EventData::BranchChosen { case } => json!({"case": case}),
         EventData::MapExpanded { count } => json!({"count": count}),
         EventData::IterationStarted { iteration } => json!({"iteration": iteration}),

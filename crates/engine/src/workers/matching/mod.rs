@@ -378,6 +378,7 @@ impl Matching {
             timeout_ms: assignment.timeout_ms,
             traceparent: assignment.traceparent,
             saved: assignment.saved,
+            renewal: assignment.renewal,
             from: me.0,
             more,
         };

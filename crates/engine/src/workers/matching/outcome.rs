@@ -88,6 +88,11 @@ impl Matching {
         if !belongs_to(group, id, tenant)? {
             return Some(false);
         }
+        // If the result itself has raised the dispatch, that may have stopped its job before the reply.
+        let current = group.latest().step(id.session, id.step).map(|row| row.dispatch);
+        if current > Some(id.dispatch) {
+            return work::until_durable(group, id.session).await.then_some(false);
+        }
         let resolve = ResolveStep {
             session: id.session,
             step: id.step,
@@ -123,21 +128,23 @@ pub(crate) fn resolution(result: TaskResult) -> Resolution {
         random: rand::random_range(0..=1000),
         pause: Pause::default(),
     };
-    match result {
-        TaskResult::Output(output) if output.len() > limits::VALUE_BYTES_MAX => {
+    let checked = |what: &str, json: &[u8], resolution: fn(Bytes) -> Resolution| {
+        if json.len() > limits::VALUE_BYTES_MAX {
             let message =
-                format!("the output has {} bytes, the limit is {}", output.len(), limits::VALUE_BYTES_MAX);
-            failed(FailureClass::Permanent, "output_too_large", message)
+                format!("{what} has {} bytes, the limit is {}", json.len(), limits::VALUE_BYTES_MAX);
+            return failed(FailureClass::Permanent, "output_too_large", message);
         }
-        TaskResult::Output(output) => match workflow::json::parse::<Value>(&output) {
+        match workflow::json::parse::<Value>(json) {
             // Serialized again without insignificant whitespace, as all stored values are.
-            Ok(value) => Resolution::Completed(Bytes::from(value.to_string())),
-            Err(error) => failed(
-                FailureClass::Permanent,
-                "malformed_output",
-                format!("the output is not JSON: {error}"),
-            ),
-        },
+            Ok(value) => resolution(Bytes::from(value.to_string())),
+            Err(error) => {
+                failed(FailureClass::Permanent, "malformed_output", format!("{what} is not JSON: {error}"))
+            }
+        }
+    };
+    match result {
+        TaskResult::Output(output) => checked("the output", &output, Resolution::Completed),
+        TaskResult::Renews(input) => checked("the new input", &input, Resolution::Renewed),
         TaskResult::Failed { code, message, permanent } => {
             let class = if permanent { FailureClass::Permanent } else { FailureClass::Transient };
             failed(class, self::code(&code), message)

@@ -125,6 +125,7 @@ impl Pool {
             timeout_ms: offer.timeout_ms,
             traceparent: offer.traceparent,
             saved: offer.saved,
+            renewal: offer.renewal,
         };
         peer::Offered { worker: self.assign(assignment, NodeId(offer.from), offer.more).unwrap_or_default() }
     }
@@ -183,8 +184,9 @@ impl Pool {
 
     /// Delivers a result to the shard's leader, and retries across leader changes.
     async fn deliver(self: Arc<Self>, id: TaskId, tenant: String, result: TaskResult) {
+        let goes_on = matches!(result, TaskResult::Waits(_) | TaskResult::Renews(_));
         // A leader of an older release would not understand it.
-        let refusal = if matches!(result, TaskResult::Waits(_)) { self.refusal() } else { None };
+        let refusal = if goes_on { self.refusal() } else { None };
         let result = refusal.map_or(result, |TaskFailure { code, message, permanent }| TaskResult::Failed {
             code,
             message,
@@ -196,7 +198,8 @@ impl Pool {
                 None => tokio::time::sleep(RETRY_PAUSE).await,
             }
         };
-        if !accepted {
+        // A task that goes on at once has its next dispatch before the leader replies.
+        if !accepted && !goes_on {
             tracing::info!(task = %id, "rejected an outcome that arrived too late");
         }
         let freed = self.registry.lock().remove_task(id, ToWorker::Recorded(id));

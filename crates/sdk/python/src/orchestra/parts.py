@@ -7,7 +7,7 @@ import json
 import math
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable
-from typing import Any
+from typing import Any, NoReturn
 
 from .connection import message
 from .failure import TaskFailed, encode, failure
@@ -37,9 +37,9 @@ class Parts:
         self._send = send
         self._saving = asyncio.Lock()
         self._begun = self._running = 0
-        self._wait: dict[str, Any] | None = None
+        self._wait: str | None = None
         self.suspended: dict[str, Any] | None = None
-        """What the handler waits for, once it has ended for that."""
+        """The outcome of a handler that has ended to wait, or to start over."""
 
     async def run(self, name: str, work: Callable[[], Awaitable[Any]]) -> Any:
         name, saved = self._next(name)
@@ -76,12 +76,15 @@ class Parts:
             return self._result(name, saved)
         if seconds is not None and not 0 < seconds < math.inf:
             raise ValueError(f"expected a positive number of seconds, got {seconds!r}")
+        await self.give_back(name, wait={"name": name, "signal": signal, "for_ms": math.ceil((seconds or 0) * 1000)})
+
+    async def give_back(self, name: str, **outcome: Any) -> NoReturn:
+        """Ends the handler with this outcome, once its running parts are finished."""
         await self._save()
         if self._wait is not None:
-            other = self._wait["name"]
-            text = f"the handler waits for {other!r} already; it can wait for one thing at a time"
+            text = f"the handler waits for {self._wait!r} already; it can wait for one thing at a time"
             raise TaskFailed(text, code="concurrent_waits", permanent=True)
-        self._wait = {"name": name, "signal": signal, "for_ms": math.ceil((seconds or 0) * 1000)}
+        self._wait = name
         try:
             begun = -1
             while self._running or begun != self._begun:
@@ -92,7 +95,7 @@ class Parts:
             # The handler needs the signal no longer.
             self._wait = None
             raise
-        self.suspended = self._wait
+        self.suspended = outcome
         raise Suspended
 
     async def settle(self) -> None:

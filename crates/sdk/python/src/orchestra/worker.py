@@ -21,7 +21,7 @@ import time
 import uuid
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
-from typing import Any, TypeVar
+from typing import Any, NoReturn, TypeVar
 from urllib.parse import urlsplit
 
 import grpc
@@ -119,6 +119,11 @@ class Task:
         """Waits for a signal to the session, and returns its payload. Like :meth:`sleep`, this does not occupy the
         worker. Raises `TimeoutError` if there is none within `timeout` seconds."""
         return await self._parts.suspend(name, name, timeout)
+
+    async def renew(self, input: Any) -> NoReturn:
+        """Ends the handler, and lets the task start over with another input, without its saved results and with a new
+        idempotency key. The session keeps its signals, and the number of the attempt stays the same."""
+        await self._parts.give_back("renew", renew_json=encode(input, "the new input"))
 
 
 class Worker:
@@ -383,7 +388,7 @@ class Worker:
                 raise
         # However the handler has passed on the end of its wait, such as in a group of exceptions.
         if parts.suspended is not None:
-            result = {"wait": parts.suspended}
+            result = parts.suspended
         await parts.settle()
         outcome = message("Outcome")(task=assigned.id, **result)
         # A revoked task is not reported.

@@ -38,6 +38,7 @@ fn assignment(number: u64, queue_name: &str) -> Assignment {
         input: Bytes::new(),
         timeout_ms: 1_000,
         traceparent: String::new(),
+        renewal: None,
         saved: Vec::new(),
     }
 }
