@@ -93,6 +93,9 @@ pub(crate) struct StartArgs {
     /// their priority.
     #[arg(long, value_name = "KEY")]
     fairness_key: Option<String>,
+    /// How many tasks the fairness key gets per turn: 1 to 100, by default 1.
+    #[arg(long, value_name = "NUMBER", requires = "fairness_key")]
+    fairness_weight: Option<u32>,
     /// How long the session waits before it begins, such as 30s, 5m or 2h.
     #[arg(long, value_parser = duration)]
     delay: Option<u64>,
@@ -191,6 +194,7 @@ async fn request(args: &StartArgs, client: &Client, input: Value) -> anyhow::Res
         ("if_locked", json!(args.if_locked)),
         ("priority", json!(args.priority)),
         ("fairness_key", json!(args.fairness_key)),
+        ("fairness_weight", json!(args.fairness_weight)),
         ("delay_ms", json!(args.delay)),
         ("start_at", json!(args.start_at)),
     ];

@@ -151,15 +151,15 @@ impl Drop for WorkerProcess {
 async fn sessions_with_different_fairness_keys_take_turns() {
     let node = Fixture::start("").await;
     let mut ids = Vec::new();
-    for (number, key) in [(1, "many"), (2, "many"), (3, "many"), (4, "many"), (5, "one")] {
-        let body = json!({"queue": "fair", "input": number, "fairness_key": key});
+    for (key, weight) in [[("a", 1); 3], [("b", 3); 3]].concat() {
+        let body = json!({"queue": "fair", "input": weight, "fairness_key": key, "fairness_weight": weight});
         let (status, started) = node.post("/v1/sessions", &body).await;
         assert_eq!(status, StatusCode::CREATED, "{started}");
         ids.push(started["id"].as_str().unwrap().to_owned());
     }
     let waiting = wait_until("all tasks to wait", TIMEOUT, async || {
         let (_, queues) = node.get("/v1/queues").await;
-        (queues["queues"][0]["waiting"] == 5).then_some(())
+        (queues["queues"][0]["waiting"] == 6).then_some(())
     });
     waiting.await.unwrap();
     let served = node.temp.path().join("served");
@@ -169,8 +169,8 @@ async fn sessions_with_different_fairness_keys_take_turns() {
         node.until(id, &["completed"]).await;
     }
     let order = std::fs::read_to_string(served).unwrap();
-    let place = order.lines().position(|number| number == "5").unwrap();
-    assert!(place <= 1, "the task with a key of its own came after others:\n{order}");
+    let order: String = order.lines().collect();
+    assert!(order == "133311" || order == "333111", "{order}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -75,7 +75,11 @@ impl Job {
             let task = || {
                 let (tenant, path) = (rows.session.tenant.clone(), rows.values.path(step));
                 let admission = &rows.session.admission;
-                let rank = Rank { priority: admission.priority, key: admission.fairness_key.as_str().into() };
+                let rank = Rank {
+                    priority: admission.priority,
+                    key: admission.fairness_key.as_str().into(),
+                    weight: admission.fairness_weight.unwrap_or(1),
+                };
                 Ok(TaskInfo { tenant, path, journal: rows.values.journal(rows.row.detail)?, rank })
             };
             Ok(StepInfo {

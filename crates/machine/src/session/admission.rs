@@ -26,6 +26,8 @@ pub struct Admission {
     pub lock: Option<Lock>,
     /// Tasks of sessions with different fairness keys take turns while they wait for a worker. Empty for none.
     pub fairness_key: String,
+    /// How many tasks the fairness key gets per turn; by default 1.
+    pub fairness_weight: Option<u32>,
 }
 
 /// A lock that sessions of a tenant share.

@@ -268,6 +268,7 @@ fn admission(now: Timestamp, rest: &[&str]) -> Admission {
             hold_ms: option("hold=").map_or(0, |ms| ms.parse().unwrap()),
         }),
         fairness_key: String::new(),
+        fairness_weight: None,
     }
 }
 

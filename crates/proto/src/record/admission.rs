@@ -35,7 +35,14 @@ pub(super) fn encode(of: &Admission) -> Option<storage::Admission> {
         admission::Lock { key, limit, if_locked, hold_ms }
     });
     let (not_before, delay_ms) = (of.not_before.map(|at| at.0), of.delay_ms);
-    Some(storage::Admission { priority, not_before, lock, delay_ms, fairness_key: of.fairness_key.clone() })
+    Some(storage::Admission {
+        priority,
+        not_before,
+        lock,
+        delay_ms,
+        fairness_key: of.fairness_key.clone(),
+        fairness_weight: of.fairness_weight,
+    })
 }
 
 pub(super) fn decode(of: Option<storage::Admission>) -> Result<Admission, Error> {
@@ -55,6 +62,7 @@ pub(super) fn decode(of: Option<storage::Admission>) -> Result<Admission, Error>
         delay_ms: of.delay_ms,
         lock,
         fairness_key: of.fairness_key,
+        fairness_weight: of.fairness_weight,
     })
 }
 

@@ -22,9 +22,10 @@ fn admissions() -> impl Iterator<Item = Admission> {
             delay_ms: 183,
             lock: Some(lock),
             fairness_key: String::new(),
+            fairness_weight: None,
         }
     });
-    priorities.chain(limited)
+    priorities.chain(limited).chain([Admission { fairness_weight: Some(99), ..Admission::default() }])
 }
 
 pub(crate) fn commands() -> impl Iterator<Item = Command> {

@@ -47,6 +47,8 @@ export interface StartOptions {
   priority?: "highest" | "high" | "normal" | "low" | "lowest";
   /** While tasks wait for a worker, those of sessions with different keys take turns, whatever their priority. */
   fairnessKey?: string;
+  /** How many tasks the fairness key gets per turn: 1 to 100, by default 1. */
+  fairnessWeight?: number;
   /** How long the session waits before it begins, in milliseconds. */
   delay?: number;
   /** By default what the workflow says. */
@@ -127,6 +129,7 @@ export class Client {
       if_locked: options.ifLocked,
       priority: options.priority,
       fairness_key: options.fairnessKey,
+      fairness_weight: options.fairnessWeight,
       delay_ms: Math.round(options.delay ?? 0),
       durability: options.durability,
     });

@@ -225,6 +225,7 @@ impl SessionService for Service {
             delay_ms: number(request.delay_ms),
             start_at: optional(request.start_at),
             fairness_key: optional(request.fairness_key),
+            fairness_weight: number(request.fairness_weight.into()),
         };
         let start = Start {
             workflow,

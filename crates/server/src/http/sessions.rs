@@ -57,6 +57,7 @@ struct StartBody {
     delay_ms: Option<Value>,
     start_at: Option<String>,
     fairness_key: Option<String>,
+    fairness_weight: Option<Value>,
     #[serde(default)]
     labels: BTreeMap<String, String>,
     deadline: Option<Value>,
@@ -114,6 +115,7 @@ pub(super) async fn start(
         delay_ms: number("delay_ms", body.delay_ms)?,
         start_at: body.start_at,
         fairness_key: body.fairness_key,
+        fairness_weight: number("fairness_weight", body.fairness_weight)?,
     };
     let key = idempotency_key(&headers)?;
     let start = Start {

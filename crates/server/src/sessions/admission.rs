@@ -11,6 +11,8 @@ use crate::error::{self, ApiError};
 const SINCE_MACHINE_VERSION: u32 = 3;
 /// Maximum number of sessions counted ahead of one that waits for a lock.
 const AHEAD_MAX: usize = 1_000;
+/// Maximum number of tasks in one turn of a fairness key.
+const WEIGHT_MAX: usize = 100;
 
 /// When a session may begin, as its client asks for it.
 #[derive(Debug, Clone, Default)]
@@ -19,6 +21,7 @@ pub(crate) struct Begin {
     priority: Priority,
     delay: Delay,
     fairness_key: String,
+    fairness_weight: Option<u32>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -41,6 +44,7 @@ pub(crate) struct BeginFields {
     pub(crate) delay_ms: Option<u64>,
     pub(crate) start_at: Option<String>,
     pub(crate) fairness_key: Option<String>,
+    pub(crate) fairness_weight: Option<u64>,
 }
 
 impl BeginFields {
@@ -59,7 +63,8 @@ impl BeginFields {
         let needs_lock = self.lock_limit.is_some() || self.lock_hold_ms.is_some() || self.if_locked.is_some();
         let lock = match self.lock_key.filter(|key| !key.is_empty()) {
             Some(key) => {
-                let (limit, hold_ms) = (lock_limit(self.lock_limit)?, lock_hold(self.lock_hold_ms)?);
+                let limit = count("lock_limit", self.lock_limit.unwrap_or(1), limits::LOCK_HOLDERS_MAX)?;
+                let hold_ms = lock_hold(self.lock_hold_ms)?;
                 Some(Lock { key, limit, if_locked, hold_ms })
             }
             None if needs_lock => {
@@ -67,7 +72,13 @@ impl BeginFields {
             }
             None => None,
         };
-        Ok(Begin { lock, priority, delay, fairness_key: self.fairness_key.unwrap_or_default() })
+        let fairness_key = self.fairness_key.unwrap_or_default();
+        let weight =
+            self.fairness_weight.map(|weight| count("fairness_weight", weight, WEIGHT_MAX)).transpose()?;
+        if weight.is_some() && fairness_key.is_empty() {
+            return Err(invalid("fairness_weight: it needs a fairness_key"));
+        }
+        Ok(Begin { lock, priority, delay, fairness_key, fairness_weight: weight })
     }
 }
 
@@ -89,14 +100,10 @@ fn invalid(detail: &str) -> ApiError {
     ApiError::new(error::INVALID_START, detail)
 }
 
-fn lock_limit(limit: Option<u64>) -> Result<u32> {
-    let limit = limit.unwrap_or(1);
-    let valid =
-        u32::try_from(limit).ok().filter(|limit| (1..=limits::LOCK_HOLDERS_MAX).contains(&(*limit as usize)));
-    valid.ok_or_else(|| {
-        let detail = format!("lock_limit: expected 1 to {}; found {limit}", limits::LOCK_HOLDERS_MAX);
-        ApiError::invalid(detail)
-    })
+/// Checks that a field is between 1 and `max`.
+fn count(field: &str, number: u64, max: usize) -> Result<u32> {
+    let valid = u32::try_from(number).ok().filter(|number| (1..=max).contains(&(*number as usize)));
+    valid.ok_or_else(|| ApiError::invalid(format!("{field}: expected 1 to {max}; found {number}")))
 }
 
 fn lock_hold(ms: Option<u64>) -> Result<u64> {
@@ -132,7 +139,8 @@ impl Begin {
         if lock.is_none() && hold_ms == 0 && self.is_simple() {
             return String::new();
         }
-        format!("{lock:?} {hold_ms} {} {:?} {}", self.priority.name(), self.delay, self.fairness_key)
+        let weight = self.fairness_weight.map(|weight| format!("{weight} ")).unwrap_or_default();
+        format!("{weight}{lock:?} {hold_ms} {} {:?} {}", self.priority.name(), self.delay, self.fairness_key)
     }
 
     fn is_simple(&self) -> bool {
@@ -159,7 +167,14 @@ impl Sessions {
             Delay::Until(at) => (Some(at), 0),
         };
         let (lock, fairness_key) = (begin.lock.clone(), begin.fairness_key.clone());
-        Ok(Admission { priority: begin.priority, not_before, delay_ms, lock, fairness_key })
+        Ok(Admission {
+            priority: begin.priority,
+            not_before,
+            delay_ms,
+            lock,
+            fairness_key,
+            fairness_weight: begin.fairness_weight,
+        })
     }
 }
 
@@ -213,6 +228,8 @@ mod tests {
     fn impossible_starts_are_refused() {
         let text = |text: &str| Some(text.to_owned());
         let refused = [
+            (BeginFields { fairness_weight: Some(2), ..fields() }, "it needs a fairness_key"),
+            (BeginFields { fairness_weight: Some(101), ..fields() }, "expected 1 to 100; found 101"),
             (BeginFields { lock_key: text(""), lock_limit: Some(1), ..fields() }, "they need a lock_key"),
             (BeginFields { lock_limit: Some(0), ..fields() }, "lock_limit: expected 1 to 1000; found 0"),
             (BeginFields { lock_limit: Some(1 << 40), ..fields() }, "lock_limit: expected 1 to 1000"),

@@ -12,12 +12,13 @@ use tokio::time::Instant;
 
 use super::Key;
 
-/// Steps in line. Those with different fairness keys take turns. Those with the same one are served first come, first
-/// served, where each level of priority is worth [`PRIORITY_MS`](machine::limits::PRIORITY_MS) of waiting.
+/// Steps in line. Those with different fairness keys take turns (weighted round robin). Those with the same one are
+/// served first come, first served, where each level of priority is worth
+/// [`PRIORITY_MS`](machine::limits::PRIORITY_MS) of waiting.
 #[derive(Default)]
 pub(super) struct Line {
-    /// Steps by fairness key. No key is without steps.
-    waiting: HashMap<Arc<str>, BTreeMap<(Instant, i64), Step>>,
+    /// By fairness key. No key is without steps.
+    waiting: HashMap<Arc<str>, Backlog>,
     /// All keys of `waiting`, in the order of their next turns.
     turns: VecDeque<Arc<str>>,
     /// Orders steps with the same time.
@@ -26,34 +27,49 @@ pub(super) struct Line {
 
 type Step = (Key, Dispatch);
 
+/// The steps of one fairness key.
+#[derive(Default)]
+struct Backlog {
+    steps: BTreeMap<(Instant, i64), Step>,
+    /// That of the step that came last.
+    weight: u32,
+    /// Steps left in its turn; 0 between turns.
+    credit: u32,
+}
+
 /// What decides when a step gets a worker.
 #[derive(Debug, Clone)]
 pub(crate) struct Rank {
     pub(crate) priority: Priority,
     /// Fairness key; empty for none.
     pub(crate) key: Arc<str>,
+    /// Number of steps per turn of the key.
+    pub(crate) weight: u32,
 }
 
 impl Line {
     pub(super) fn push(&mut self, key: Key, dispatch: Dispatch, rank: &Rank) {
         let at = Instant::now() + Duration::from_millis(rank.priority.handicap_ms());
         self.last += 1;
-        let steps = self.waiting.entry(Arc::clone(&rank.key)).or_default();
-        if steps.is_empty() {
+        let backlog = self.waiting.entry(Arc::clone(&rank.key)).or_default();
+        if backlog.steps.is_empty() {
             self.turns.push_back(Arc::clone(&rank.key));
         }
-        steps.insert((at, self.last), (key, dispatch));
+        backlog.weight = rank.weight;
+        backlog.steps.insert((at, self.last), (key, dispatch));
     }
 
     /// Puts a step back that was removed but got no worker. It goes first, and its fairness key has its turn again.
     pub(super) fn put_back(&mut self, key: Key, dispatch: Dispatch, rank: &Rank) {
-        let steps = self.waiting.entry(Arc::clone(&rank.key)).or_default();
+        let backlog = self.waiting.entry(Arc::clone(&rank.key)).or_default();
         // Steps of a low priority have a time in the future, which must not become that of this one.
         let now = Instant::now();
-        let at = steps.first_key_value().map_or(now, |((at, _), _)| now.min(*at));
+        let at = backlog.steps.first_key_value().map_or(now, |((at, _), _)| now.min(*at));
         self.last += 1;
-        steps.insert((at, -self.last), (key, dispatch));
-        // Its last turn was a moment ago, so it is near the end.
+        backlog.steps.insert((at, -self.last), (key, dispatch));
+        backlog.weight = rank.weight;
+        backlog.credit = (backlog.credit + 1).min(rank.weight);
+        // Its last turn was a moment ago, so it is usually near the end.
         if let Some(turn) = self.turns.iter().rposition(|key| *key == rank.key) {
             self.turns.remove(turn);
         }
@@ -61,18 +77,22 @@ impl Line {
     }
 
     pub(super) fn first(&self) -> Option<Step> {
-        let steps = self.waiting.get(self.turns.front()?)?;
-        steps.first_key_value().map(|(_, step)| *step)
+        let backlog = self.waiting.get(self.turns.front()?)?;
+        backlog.steps.first_key_value().map(|(_, step)| *step)
     }
 
-    /// Removes the first step. If it was `served`, the turn of its fairness key is over.
+    /// Removes the first step. If it was `served`, it counts towards the turn of its fairness key.
     pub(super) fn remove_first(&mut self, served: bool) {
         let Some(key) = self.turns.pop_front() else { return };
-        let Some(steps) = self.waiting.get_mut(&key) else { return };
-        steps.pop_first();
-        if steps.is_empty() {
+        let Some(backlog) = self.waiting.get_mut(&key) else { return };
+        backlog.steps.pop_first();
+        if backlog.credit == 0 {
+            backlog.credit = backlog.weight;
+        }
+        backlog.credit = backlog.credit.saturating_sub(served.into());
+        if backlog.steps.is_empty() {
             self.waiting.remove(&key);
-        } else if served {
+        } else if backlog.credit == 0 {
             self.turns.push_back(key);
         } else {
             self.turns.push_front(key);
@@ -87,15 +107,20 @@ impl Line {
 #[cfg(test)]
 mod tests {
     use ids::{RegionId, SessionId, ShardId, StepId};
+    use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
 
     use super::*;
 
     fn push(line: &mut Line, number: u128, priority: Priority, key: &str) {
-        line.push(id(number), Dispatch(1), &Rank { priority, key: key.into() });
+        line.push(id(number), Dispatch(1), &Rank { priority, key: key.into(), weight: 1 });
     }
 
     fn put_back(line: &mut Line, number: u128, key: &str) {
-        line.put_back(id(number), Dispatch(1), &Rank { priority: Priority::Normal, key: key.into() });
+        line.put_back(
+            id(number),
+            Dispatch(1),
+            &Rank { priority: Priority::Normal, key: key.into(), weight: 1 },
+        );
     }
 
     fn id(number: u128) -> Key {
@@ -131,6 +156,38 @@ mod tests {
         push(&mut line, 3, Priority::Highest, "");
         assert_eq!(order(&mut line), [2, 3, 1], "a declined step keeps its place");
         assert!(line.is_empty());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn backlogs_are_served_in_order_and_in_proportion_to_their_weights() {
+        const STEPS: u32 = 60;
+        for seed in 0..200 {
+            let (mut random, mut line) = (StdRng::seed_from_u64(seed), Line::default());
+            let rank = |key: &str| Rank {
+                priority: Priority::Normal,
+                key: key.into(),
+                weight: random.random_range(1..6),
+            };
+            let ranks = ["a", "b", "c"].map(rank);
+            for number in 0..3 * STEPS {
+                line.push(id(number.into()), Dispatch(number), &ranks[(number / STEPS) as usize]);
+            }
+            let mut served = [0; 3];
+            while let Some((step, dispatch)) = line.first() {
+                let key = (dispatch.0 / STEPS) as usize;
+                line.remove_first(true);
+                if random.random_bool(0.3) {
+                    line.put_back(step, dispatch, &ranks[key]);
+                    continue;
+                }
+                assert_eq!(dispatch.0 % STEPS, served[key], "seed {seed}");
+                served[key] += 1;
+                let turns = |key: usize| served[key] / ranks[key].weight;
+                let is_fair = |other: usize| served[other] == STEPS || turns(key).abs_diff(turns(other)) <= 1;
+                assert!((0..3).all(is_fair), "seed {seed}: {served:?} with {ranks:?}");
+            }
+            assert_eq!(served, [STEPS; 3], "seed {seed}");
+        }
     }
 
     #[tokio::test(start_paused = true)]

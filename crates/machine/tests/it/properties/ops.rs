@@ -82,6 +82,7 @@ pub(super) fn admission(now: Timestamp, how: u8) -> Admission {
             _ => None,
         },
         fairness_key: String::new(),
+        fairness_weight: None,
     }
 }
 

@@ -108,6 +108,7 @@ class Client:
         if_locked: str = "",
         priority: str = "normal",
         fairness_key: str = "",
+        fairness_weight: int = 0,
         delay: float = 0,
         durability: str = "",
     ) -> str:
@@ -125,6 +126,8 @@ class Client:
 
         `if_locked` is `wait` by default, or `refuse`, `replace` (cancels the previous such session) or `replace_queued`
         (only if that has not begun; with `delay`, this debounces).
+
+        `fairness_weight` is how many tasks the fairness key gets per turn: 1 to 100, by default 1.
         """
         started = await self._call(
             "StartSession",
@@ -139,6 +142,7 @@ class Client:
             if_locked=if_locked,
             priority=priority,
             fairness_key=fairness_key,
+            fairness_weight=fairness_weight,
             delay_ms=round(delay * 1000),
             durability=durability,
         )
