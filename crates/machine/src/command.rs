@@ -6,7 +6,7 @@ use ids::{Digest, Dispatch, Epoch, Position, SessionId, StepId, Timestamp};
 
 use crate::{
     Admission, AlertState, Definition, Durability, Event, EventData, Failure, MemoryUpdate, OwnershipRow,
-    ScheduleUpdate, SessionLimits, UncleanEnd, Value,
+    QueueLimit, ScheduleUpdate, SessionLimits, UncleanEnd, Value,
 };
 
 /// A command and the shard time at which it applies.
@@ -150,7 +150,7 @@ pub enum Command {
         /// Name of the queue.
         queue: String,
         /// `None` removes the limit.
-        limit: Option<u32>,
+        limit: Option<QueueLimit>,
     },
     /// Raises the feature level in effect; never lowers it.
     Finalize {

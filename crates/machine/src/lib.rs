@@ -58,7 +58,7 @@ pub use memory::{
 };
 pub use outcome::{Effect, Outcome, Output, Refusal, Work};
 pub use ownership::OwnershipRow;
-pub use queue::queue_limits;
+pub use queue::{QueueLimit, queue_limits};
 pub use row::{
     Durability, Embedding, IdempotencyRow, MemoryChangeRow, MemoryRow, MemoryUsageRow, NamespaceRow,
     OutputRef, PendingRow, ScopeKind, ScopeRow, SessionError, SessionRow, SessionStatus, SessionUsage,

@@ -8,10 +8,19 @@ use crate::{
     limits,
 };
 
+/// The limit of a queue.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct QueueLimit {
+    /// How many tasks may run at once.
+    pub tasks: u32,
+    /// No more than these may be handed out within any period of this many milliseconds; 0 for any rate.
+    pub per_ms: u32,
+}
+
 pub(crate) fn set_limit(
     tables: &mut impl Tables,
     (tenant, queue): (&str, &str),
-    limit: Option<u32>,
+    limit: Option<QueueLimit>,
 ) -> Result {
     check_len("name", tenant.len().max(queue.len()), limits::NAME_BYTES_MAX)?;
     let key = Key::QueueLimit(tenant.into(), queue.into());
@@ -29,7 +38,7 @@ pub(crate) fn set_limit(
 }
 
 /// Tenant, name and limit of the queues that have one: of one tenant, or of all.
-pub fn queue_limits(tables: &impl Read, tenant: Option<&str>) -> Vec<(String, String, u32)> {
+pub fn queue_limits(tables: &impl Read, tenant: Option<&str>) -> Vec<(String, String, QueueLimit)> {
     let from = Key::QueueLimit(tenant.unwrap_or_default().into(), String::new());
     let to = Key::QueueLimit(
         tenant.map_or_else(|| char::MAX.into(), |tenant| format!("{tenant}\0")),
@@ -50,11 +59,14 @@ mod tests {
     #[test]
     fn each_tenant_has_a_bounded_number_of_limits() {
         let mut tables = MemoryTables::default();
-        let mut set = |tenant, queue: &str, limit| set_limit(&mut tables, (tenant, queue), limit).is_ok();
+        let limit = |tasks| QueueLimit { tasks, per_ms: 0 };
+        let mut set = |tenant, queue: &str, tasks: Option<u32>| {
+            set_limit(&mut tables, (tenant, queue), tasks.map(limit)).is_ok()
+        };
         assert!((0..limits::QUEUE_LIMITS_MAX).all(|number| set("a", &format!("{number}"), Some(1))));
         assert!(!set("a", "more", Some(1)) && set("a", "0", Some(2)) && set("ab", "q", Some(0)));
         assert!(set("a", "0", None) && set("a", "more", Some(1)));
-        assert_eq!(queue_limits(&tables, Some("ab")), [("ab".into(), "q".into(), 0)]);
+        assert_eq!(queue_limits(&tables, Some("ab")), [("ab".into(), "q".into(), limit(0))]);
         assert_eq!(queue_limits(&tables, None).len(), limits::QUEUE_LIMITS_MAX + 1);
     }
 }

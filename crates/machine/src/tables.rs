@@ -6,8 +6,8 @@ use ids::{Digest, NamespaceId, Position, ScopeId, Seq, SessionId, StepId, Timest
 
 use crate::{
     AlertRow, Definition, Event, IdempotencyRow, LockRow, MemoryChangeRow, MemoryRow, MemoryUsageRow,
-    NamespaceRow, OwnershipRow, PendingRow, QueuedRow, ScheduleRow, ScopeRow, SessionRow, ShardRow, StepRow,
-    UnreferencedRow, Value, WorkflowRow,
+    NamespaceRow, OwnershipRow, PendingRow, QueueLimit, QueuedRow, ScheduleRow, ScopeRow, SessionRow,
+    ShardRow, StepRow, UnreferencedRow, Value, WorkflowRow,
 };
 
 /// A key of a table. Keys sort in the same order as their stored bytes.
@@ -152,8 +152,8 @@ pub enum Row {
     Queued(QueuedRow),
     /// Of [`Key::Lock`].
     Lock(Box<LockRow>),
-    /// Of [`Key::QueueLimit`]: how many tasks may run at once.
-    QueueLimit(u32),
+    /// Of [`Key::QueueLimit`].
+    QueueLimit(QueueLimit),
     /// Of keys that carry all their information themselves.
     Present,
 }

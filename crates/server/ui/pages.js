@@ -280,7 +280,7 @@ export async function work({ signal }) {
       { title: 'Running', number: true, cell: (of) => of.running },
       { title: 'Workers', number: true, cell: (of) => of.workers },
       { title: 'Slots', number: true, cell: (of) => of.slots },
-      { title: 'Limit', number: true, cell: (of) => of.limit === 0 ? 'paused' : of.limit },
+      { title: 'Limit', number: true, cell: (of) => of.limit === 0 ? 'paused' : of.per_ms ? `${of.limit} per ${of.per_ms / 1000} s` : of.limit },
     ], queues, 'No queues. One appears when a workflow step has `task: {queue: NAME}`, or when a worker serves it.'),
     h('h2', {}, 'Workers'),
     table('Workers', [

@@ -9,6 +9,7 @@ use sdk::worker::{Failure, Options, Task};
 use serde_json::Value;
 use tokio::{process::Command as Process, sync::watch};
 
+use super::memory::duration;
 use crate::{
     Remote,
     output::{Format, json, line, table},
@@ -44,6 +45,9 @@ pub(crate) enum Command {
         /// Number of tasks; 0 pauses the queue.
         #[arg(required_unless_present = "remove")]
         limit: Option<u32>,
+        /// Also hand out no more than this number of tasks within any such time: 1s to 24h.
+        #[arg(long, value_name = "DURATION", value_parser = duration, conflicts_with = "remove")]
+        per: Option<u64>,
         /// Remove the limit.
         #[arg(long, conflicts_with = "limit")]
         remove: bool,
@@ -96,7 +100,7 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
         Command::List { remote } => list(&remote).await,
         Command::Stranded { remote } => stranded(&remote).await,
-        Command::Limit { queue, limit, remote, .. } => set_limit(&queue, limit, &remote).await,
+        Command::Limit { queue, limit, per, remote, .. } => set_limit(&queue, limit, per, &remote).await,
     }
 }
 
@@ -114,14 +118,20 @@ async fn stranded(remote: &Remote) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::from(if stranded.is_empty() { 0 } else { 4 }))
 }
 
-async fn set_limit(queue: &str, limit: Option<u32>, remote: &Remote) -> anyhow::Result<ExitCode> {
-    let (client, body) = (remote.client()?, serde_json::json!({"limit": limit}));
+async fn set_limit(
+    queue: &str,
+    limit: Option<u32>,
+    per_ms: Option<u64>,
+    remote: &Remote,
+) -> anyhow::Result<ExitCode> {
+    let (client, body) = (remote.client()?, serde_json::json!({"limit": limit, "per_ms": per_ms}));
     client.send(client.request(Method::PUT, &format!("/v1/queues/{queue}"))?.json(&body)).await?;
+    let rate = per_ms.map(|ms| format!(", and per {:?}", Duration::from_millis(ms))).unwrap_or_default();
     match limit {
         _ if remote.output == Format::Json => json(&body),
         None => line(format!("queue {queue} has no limit")),
         Some(0) => line(format!("queue {queue} is paused")),
-        Some(limit) => line(format!("queue {queue} runs at most {limit} at once")),
+        Some(limit) => line(format!("queue {queue} runs at most {limit} at once{rate}")),
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -150,6 +160,7 @@ async fn list(remote: &Remote) -> anyhow::Result<ExitCode> {
         ("workers", "/workers"),
         ("slots", "/slots"),
         ("limit", "/limit"),
+        ("per (ms)", "/per_ms"),
     ];
     table(&columns, &rows(&queues["queues"]));
     Ok(ExitCode::SUCCESS)

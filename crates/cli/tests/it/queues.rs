@@ -9,6 +9,7 @@ use testkit::{Cluster, wait_until};
 use tokio::sync::{Semaphore, watch};
 
 use crate::{
+    command_line::{run, text},
     fixture::{Fixture, TIMEOUT},
     workers::{WorkerProcess, one_task},
 };
@@ -118,4 +119,19 @@ async fn lists_show_the_progress_of_running_tasks() {
     };
     wait_until("the progress", TIMEOUT, is_listed).await.unwrap();
     assert_eq!(node.until(&id, &["running"]).await["progress"], expected);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_queue_hands_out_no_more_tasks_than_its_rate() {
+    let node = Fixture::with_node("worker_reconnect_ms = 300\n").await;
+    let limited = run(&node, &["workers", "limit", "q", "2", "--per", "1s"]);
+    assert_eq!(text(&limited).trim(), "queue q runs at most 2 at once, and per 1s");
+    let _worker = WorkerProcess::start(&format!("http://{}", node.grpc), "q", &["cat"]);
+    let began = tokio::time::Instant::now();
+    for number in 0..7 {
+        let (_, ended) =
+            node.post("/v1/sessions?wait_ms=60000", &json!({"queue": "q", "input": number})).await;
+        assert_eq!(ended["output"], number, "{ended}");
+        assert!(began.elapsed().as_secs() >= number / 2, "task {number} after {:?}", began.elapsed());
+    }
 }

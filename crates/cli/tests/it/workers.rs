@@ -217,7 +217,8 @@ async fn run_worker_executes_tasks_with_a_command() {
     let (_, queues) = node.get("/v1/queues").await;
     assert_eq!(
         queues["queues"][0],
-        json!({"queue": "shell", "waiting": 0, "running": 0, "workers": 1, "slots": 1, "limit": null, "stranded": []})
+        json!({"queue": "shell", "waiting": 0, "running": 0, "workers": 1, "slots": 1, "limit": null,
+            "per_ms": null, "stranded": []})
     );
     let (_, workers) = node.get("/v1/workers").await;
     assert_eq!(workers["workers"][0]["queues"], json!(["shell"]));

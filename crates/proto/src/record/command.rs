@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use ids::{Dispatch, Epoch, Position, SessionId, StepId, Timestamp};
-use machine::{Approval, Command, Decision, Pause, Resolution, ResolveStep, StartSession, TaskWait};
+use machine::{
+    Approval, Command, Decision, Pause, QueueLimit, Resolution, ResolveStep, StartSession, TaskWait,
+};
 
 use super::{
     admission, alert,
@@ -82,7 +84,8 @@ pub(super) fn encode(command: &Command) -> storage::Command {
         Command::LimitQueue { tenant, queue, limit } => Kind::LimitQueue(storage::LimitQueue {
             tenant: tenant.clone(),
             queue: queue.clone(),
-            limit: *limit,
+            limit: limit.map(|limit| limit.tasks),
+            per_ms: limit.map_or(0, |limit| limit.per_ms),
         }),
         Command::ClearCache { tenant } => Kind::ClearCache(storage::ClearCache { tenant: tenant.clone() }),
         Command::Memory { tenant, namespace, update } => Kind::UpdateMemory(storage::UpdateMemory {
@@ -255,7 +258,11 @@ pub(super) fn decode(command: storage::Command) -> Result<Command, Error> {
                 None => None,
             },
         },
-        Kind::LimitQueue(of) => Command::LimitQueue { tenant: of.tenant, queue: of.queue, limit: of.limit },
+        Kind::LimitQueue(of) => Command::LimitQueue {
+            tenant: of.tenant,
+            queue: of.queue,
+            limit: of.limit.map(|tasks| QueueLimit { tasks, per_ms: of.per_ms }),
+        },
         Kind::ClearCache(clear) => Command::ClearCache { tenant: clear.tenant },
         Kind::UpdateMemory(of) => Command::Memory {
             tenant: of.tenant,

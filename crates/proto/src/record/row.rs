@@ -5,9 +5,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use ids::{Attempt, Dispatch, Epoch, NamespaceId, Position, ScopeId, Seq, Timestamp};
 use machine::{
-    IdempotencyRow, Key, MemoryChangeRow, OutputRef, PendingRow, Row, ScopeKind, ScopeRow, SessionError,
-    SessionRow, SessionStatus, SessionUsage, ShardRow, StepDetail, StepRow, StepStatus, UnreferencedRow,
-    WorkflowRow,
+    IdempotencyRow, Key, MemoryChangeRow, OutputRef, PendingRow, QueueLimit, Row, ScopeKind, ScopeRow,
+    SessionError, SessionRow, SessionStatus, SessionUsage, ShardRow, StepDetail, StepRow, StepStatus,
+    UnreferencedRow, WorkflowRow,
 };
 use prost::Message;
 
@@ -62,7 +62,9 @@ pub(super) fn encode(row: &Row) -> Bytes {
         }),
         Row::Alert(row) => seal_row(&alert::encode_row(row)),
         Row::Unreferenced(row) => seal_row(&storage::UnreferencedRow { since: row.since.0 }),
-        Row::QueueLimit(limit) => seal_row(&storage::QueueLimitRow { limit: *limit }),
+        Row::QueueLimit(limit) => {
+            seal_row(&storage::QueueLimitRow { limit: limit.tasks, per_ms: limit.per_ms })
+        }
         Row::CacheCleared(at) => seal_row(&storage::CacheClearedRow { at: at.0 }),
         Row::NamespaceName(id) => seal_row(&storage::NamespaceNameRow { id: id.0 }),
         Row::Namespace(row) => seal_row(&memory::encode_namespace(row)),
@@ -137,7 +139,10 @@ pub(super) fn decode(key: &Key, bytes: &[u8]) -> Result<Row, Error> {
             let row: storage::UnreferencedRow = unseal(bytes)?;
             Row::Unreferenced(UnreferencedRow { since: Position(row.since) })
         }
-        Key::QueueLimit(..) => Row::QueueLimit(unseal::<storage::QueueLimitRow>(bytes)?.limit),
+        Key::QueueLimit(..) => {
+            let row: storage::QueueLimitRow = unseal(bytes)?;
+            Row::QueueLimit(QueueLimit { tasks: row.limit, per_ms: row.per_ms })
+        }
         Key::CacheCleared(_) => {
             let row: storage::CacheClearedRow = unseal(bytes)?;
             Row::CacheCleared(Position(row.at))

@@ -2,7 +2,8 @@
 
 use ids::Timestamp;
 use machine::{
-    Admission, Command, IfLocked, Key, Lock, LockRow, Priority, QueuedRow, Row, SessionRow, SessionStatus,
+    Admission, Command, IfLocked, Key, Lock, LockRow, Priority, QueueLimit, QueuedRow, Row, SessionRow,
+    SessionStatus,
 };
 
 use crate::values::{session, start};
@@ -29,13 +30,14 @@ fn admissions() -> impl Iterator<Item = Admission> {
 }
 
 pub(crate) fn commands() -> impl Iterator<Item = Command> {
+    let tasks = |tasks, per_ms| Some(QueueLimit { tasks, per_ms });
     let limit = |limit| Command::LimitQueue { tenant: "t".into(), queue: "q".into(), limit };
     let starts = admissions().map(|admission| {
         let mut start = start();
         start.admission = admission;
         Command::StartSession(start)
     });
-    starts.chain([None, Some(0), Some(200)].map(limit))
+    starts.chain([None, tasks(0, 0), tasks(200, 0), tasks(200, 205)].map(limit))
 }
 
 pub(crate) fn rows(of: &SessionRow) -> Vec<(Key, Row)> {
@@ -64,7 +66,8 @@ pub(crate) fn rows(of: &SessionRow) -> Vec<(Key, Row)> {
             Key::Lock("t".into(), "lock".into()),
             Row::Lock(Box::new(LockRow { replaceable: Some(id), ..LockRow::default() })),
         ),
-        (Key::QueueLimit("t".into(), "q".into()), Row::QueueLimit(201)),
+        (Key::QueueLimit("t".into(), "q".into()), Row::QueueLimit(QueueLimit { tasks: 201, per_ms: 0 })),
+        (Key::QueueLimit("t".into(), "q".into()), Row::QueueLimit(QueueLimit { tasks: 201, per_ms: 204 })),
         (Key::LockPlace("t".into(), "lock".into(), Timestamp(181), id), Row::Present),
     ];
     queued.chain(others).collect()

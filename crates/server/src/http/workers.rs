@@ -1,17 +1,22 @@
 //! Routes of workers outside the cluster, and of the queues that they serve.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, ops::RangeInclusive, sync::Arc};
 
 use axum::{
     Json,
     extract::{Path, State},
 };
-use machine::limits::NAME_BYTES_MAX;
+use machine::{QueueLimit, limits::NAME_BYTES_MAX};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::{Body, Tenant, parse};
 use crate::{app::App, error::ApiError, sessions::whole_number};
+
+/// Periods of rate limits: a second to a day.
+const PERIOD_MS: RangeInclusive<u32> = 1_000..=86_400_000;
+/// Highest rate limit. Nodes remember when each of these tasks was handed out.
+const RATE_MAX: u32 = 1_000_000;
 
 /// The tenant's entries under `what` from every node that responds, each with the node's id.
 async fn collect(app: &App, tenant: &str, what: &str) -> Vec<(u64, Value)> {
@@ -53,7 +58,7 @@ pub(super) async fn queues(
         running: u64,
         workers: u64,
         slots: u64,
-        limit: Option<u32>,
+        limit: Option<QueueLimit>,
         stranded: Vec<Value>,
     }
     let mut queues: BTreeMap<String, Queue> = BTreeMap::new();
@@ -75,7 +80,8 @@ pub(super) async fn queues(
     }
     let shown = |(name, of): (String, Queue)| {
         json!({"queue": name, "waiting": of.waiting, "running": of.running, "workers": of.workers,
-            "slots": of.slots, "limit": of.limit, "stranded": of.stranded})
+            "slots": of.slots, "limit": of.limit.map(|limit| limit.tasks),
+            "per_ms": of.limit.map(|limit| limit.per_ms).filter(|ms| *ms > 0), "stranded": of.stranded})
     };
     Ok(Json(json!({"queues": queues.into_iter().map(shown).collect::<Vec<_>>()})))
 }
@@ -84,6 +90,7 @@ pub(super) async fn queues(
 #[serde(deny_unknown_fields)]
 struct QueueBody {
     limit: Option<Value>,
+    per_ms: Option<Value>,
 }
 
 /// Sets or removes the limit of a queue.
@@ -93,17 +100,29 @@ pub(super) async fn set_queue(
     Path(queue): Path<String>,
     body: Body,
 ) -> Result<Json<Value>, ApiError> {
-    let QueueBody { limit } = parse(body)?;
+    let QueueBody { limit, per_ms } = parse(body)?;
     if queue.len() > NAME_BYTES_MAX {
         return Err(ApiError::invalid(format!(
             "name: expected at most {NAME_BYTES_MAX} bytes, found {}",
             queue.len()
         )));
     }
-    let limit = limit.map(|limit| {
-        let number = whole_number(&limit).and_then(|number| u32::try_from(number).ok());
-        number.ok_or_else(|| ApiError::invalid(format!("limit: expected 0 to {}, or null", u32::MAX)))
-    });
-    app.sessions.limit_queue(tenant, queue, limit.transpose()?).await?;
+    let limit = match (limit, per_ms) {
+        (None, None) => None,
+        (None, Some(_)) => return Err(ApiError::invalid("per_ms: it needs a limit")),
+        (Some(limit), None) => Some(QueueLimit { tasks: number("limit", &limit, 0..=u32::MAX)?, per_ms: 0 }),
+        (Some(limit), Some(per_ms)) => Some(QueueLimit {
+            tasks: number("limit", &limit, 0..=RATE_MAX)?,
+            per_ms: number("per_ms", &per_ms, PERIOD_MS)?,
+        }),
+    };
+    app.sessions.limit_queue(tenant, queue, limit).await?;
     Ok(Json(json!({})))
+}
+
+fn number(field: &str, value: &Value, range: RangeInclusive<u32>) -> Result<u32, ApiError> {
+    let number = whole_number(value).and_then(|number| u32::try_from(number).ok());
+    let invalid =
+        || ApiError::invalid(format!("{field}: expected {} to {}, or null", range.start(), range.end()));
+    number.filter(|number| range.contains(number)).ok_or_else(invalid)
 }

@@ -10,7 +10,7 @@ use consensus::{Group, Node, ProposeError, SessionUpdate, Status};
 use engine::{Engine, Running, Services, Workers};
 use evaluator::Evaluator;
 use ids::{Digest, SessionId, ShardId, StepId};
-use machine::{Command, Key, Outcome, Read, Row, SessionRow};
+use machine::{Command, Key, Outcome, QueueLimit, Read, Row, SessionRow};
 use parking_lot::Mutex;
 use proto::peer::{answer, question};
 use providers::{CacheStatus, ProviderStatus, Router};
@@ -188,14 +188,19 @@ impl Sessions {
     }
 
     /// Sets how many tasks of a queue may run at once; `None` removes the limit.
-    pub(crate) async fn limit_queue(&self, tenant: String, queue: String, limit: Option<u32>) -> Result<()> {
+    pub(crate) async fn limit_queue(
+        &self,
+        tenant: String,
+        queue: String,
+        limit: Option<QueueLimit>,
+    ) -> Result<()> {
         let group = self.group(ShardId(0))?;
         self.check_level(group, 3, "the limit of a queue needs").await?;
         self.propose(group, Command::LimitQueue { tenant, queue, limit }).await.map(drop)
     }
 
     /// The limits of a tenant's queues, as this node has them.
-    pub(crate) fn queue_limits(&self, tenant: &str) -> Result<Vec<(String, u32)>> {
+    pub(crate) fn queue_limits(&self, tenant: &str) -> Result<Vec<(String, QueueLimit)>> {
         let view = self.group(ShardId(0))?.latest();
         let limits = machine::queue_limits(&view, Some(tenant));
         view.check()?;

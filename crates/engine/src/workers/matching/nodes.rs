@@ -3,7 +3,7 @@
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use ids::{NodeId, Position, ShardId};
-use machine::Read as _;
+use machine::{QueueLimit, Read as _};
 use proto::peer;
 use tokio::time::Instant;
 
@@ -21,6 +21,8 @@ pub(super) struct NodeSlots {
     pub(super) capacity: u32,
     /// Its workers could take more without the limit of the queue.
     pub(super) limited: bool,
+    /// The rate limit of the queue allows no task now.
+    pub(super) throttled: bool,
     /// Slots taken by tasks of this leader.
     pub(super) used: u32,
     /// The node declined a task because tasks of other leaders fill its slots. It then reports free slots,
@@ -70,7 +72,7 @@ impl Matching {
     pub(in crate::workers) fn limits_after(
         &self,
         known: Position,
-    ) -> Option<(Position, HashMap<QueueKey, u32>)> {
+    ) -> Option<(Position, HashMap<QueueKey, QueueLimit>)> {
         let view = self.groups.get(&ShardId(0))?.latest();
         let at = Some(view.shard().limited_at).filter(|at| *at != known)?;
         let limits = machine::queue_limits(&view, None).into_iter();
@@ -90,14 +92,15 @@ impl Matching {
                 |leased: &&mut Leased| leased.node == node && leased.incarnation != announce.incarnation;
             state.leased.values_mut().filter(is_stale).for_each(|leased| leased.lost_at = Some(lost_at));
         }
-        let mut capacities: HashMap<Arc<QueueKey>, (u32, bool)> = HashMap::new();
+        let mut capacities: HashMap<Arc<QueueKey>, (u32, bool, bool)> = HashMap::new();
         for served in announce.queues {
             let key = QueueKey { tenant: served.tenant, queue: served.queue };
-            capacities.insert(Arc::new(key), (served.capacity, served.limited));
+            capacities.insert(Arc::new(key), (served.capacity, served.limited, served.throttled));
         }
         for (key, queue) in &mut state.queues {
             if let Some(slots) = queue.nodes.get_mut(&node) {
-                (slots.capacity, slots.limited) = capacities.get(key).copied().unwrap_or_default();
+                (slots.capacity, slots.limited, slots.throttled) =
+                    capacities.get(key).copied().unwrap_or_default();
             }
             if queue.entries.is_empty() {
                 queue.nodes.retain(|_, slots| slots.capacity > 0 || slots.limited || slots.used > 0);
@@ -107,9 +110,10 @@ impl Matching {
         for (key, capacity) in &capacities {
             let queue = state.queues.entry(Arc::clone(key)).or_default();
             let slots = queue.nodes.entry(node).or_default();
-            (slots.capacity, slots.limited) = *capacity;
-            // A notice of free slots may have been lost, so the node is tried again.
-            (slots.full, slots.credit) = (false, 0);
+            (slots.capacity, slots.limited, slots.throttled) = *capacity;
+            // A notice of free slots may have been lost, so the node is tried again: with a single task if it
+            // will probably decline.
+            (slots.full, slots.credit) = (slots.throttled, slots.throttled.into());
         }
         drop(state);
         for queue in capacities.keys() {

@@ -32,6 +32,9 @@ impl Matching {
             (self.state.lock(), (session, StepId::default())..(session.successor(), StepId::default()));
         let waiting = state.waiting.range(range.clone()).map(|(key, task)| {
             let detail = match state.slots(&task.queue).map(|slots| slots.capacity).sum::<u32>() {
+                _ if state.slots(&task.queue).any(|slots| slots.throttled) => {
+                    format!("the rate limit of queue `{}`", task.queue.queue)
+                }
                 slots if state.slots(&task.queue).any(|slots| slots.limited) => {
                     format!("queue `{}`, whose limit allows {slots} tasks at once", task.queue.queue)
                 }

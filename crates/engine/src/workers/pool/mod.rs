@@ -167,19 +167,18 @@ impl Pool {
     }
 
     fn notify_leaders(&self, freed: impl IntoIterator<Item = WaitingLeader>) {
-        for (node, queue) in freed {
-            let free = peer::Free {
-                tenant: queue.tenant.clone(),
-                queue: queue.queue.clone(),
-                slots: 1,
-                node: self.peers.me().0,
-            };
-            let peers = self.peers.clone();
-            tokio::spawn(async move {
-                // If this is lost, the next announcement has the same effect.
-                let _ = request(&peers, node, question::Body::Free(free)).await;
-            });
+        for leader in freed {
+            self.notify_leader(leader, 1);
         }
+    }
+
+    fn notify_leader(&self, (node, queue): WaitingLeader, slots: u32) {
+        let (QueueKey { tenant, queue }, peers) = (QueueKey::clone(&queue), self.peers.clone());
+        let free = peer::Free { tenant, queue, slots, node: peers.me().0 };
+        tokio::spawn(async move {
+            // If this is lost, the next announcement has the same effect.
+            let _ = request(&peers, node, question::Body::Free(free)).await;
+        });
     }
 
     /// Delivers a result to the shard's leader, and retries across leader changes.
@@ -297,8 +296,9 @@ pub(super) async fn announce(pool: Arc<Pool>) {
             let registry = pool.registry.lock();
             let queues = registry.capacities().map(|(key, slots)| {
                 let capacity = registry.shares.get(key).map_or(slots, |share| share.allowed().min(slots));
+                let throttled = registry.shares.get(key).is_some_and(shares::Share::is_throttled);
                 let QueueKey { tenant, queue } = key.clone();
-                peer::announce::Queue { tenant, queue, capacity, limited: capacity < slots }
+                peer::announce::Queue { tenant, queue, capacity, limited: capacity < slots, throttled }
             });
             let queues = queues.collect();
             peer::Announce { node: pool.peers.me().0, incarnation: pool.incarnation, queues }
@@ -313,7 +313,7 @@ pub(super) async fn announce(pool: Arc<Pool>) {
     }
 }
 
-/// Removes silent workers, and reports lost tasks to their leaders.
+/// Removes silent workers, and tells leaders about lost tasks and about room under rate limits.
 pub(super) async fn expire_workers(pool: Arc<Pool>) {
     let mut tick = tokio::time::interval(CHECK_INTERVAL);
     loop {
@@ -324,7 +324,11 @@ pub(super) async fn expire_workers(pool: Arc<Pool>) {
             pool.changed.notify_one();
         }
         let lost = registry.take_lost(pool.timeouts.reconnect);
+        let freed = registry.expire_starts();
         drop(registry);
+        for (leader, slots) in freed {
+            pool.notify_leader(leader, slots);
+        }
         for ((shard, tenant), tasks) in lost {
             tokio::spawn(Arc::clone(&pool).report_lost(shard, tenant, tasks));
         }

@@ -7,6 +7,7 @@ use std::{
 };
 
 use ids::{NodeId, ShardId};
+use machine::QueueLimit;
 use serde_json::{Value, json};
 use tokio::{sync::mpsc, time::Instant};
 
@@ -187,7 +188,9 @@ impl Registry {
             }
             let Ok(room) = worker.messages.try_reserve() else { continue };
             let held = HeldTask::new(&worker.hello.tenant, vec![Arc::clone(&assignment.queue)], Some(id));
-            held.count(assignment.id, &mut self.shares, true);
+            if let Some(share) = self.shares.get_mut(&assignment.queue) {
+                share.start(assignment.id, Instant::now());
+            }
             self.tasks.insert(assignment.id, held);
             room.send(ToWorker::Task(assignment));
             worker.busy += 1;
@@ -309,7 +312,7 @@ impl Registry {
     }
 
     /// Replaces the limits of all queues. Tasks that are running already count against a new one.
-    pub(super) fn set_limits(&mut self, limits: HashMap<QueueKey, u32>) {
+    pub(super) fn set_limits(&mut self, limits: HashMap<QueueKey, QueueLimit>) {
         self.shares.retain(|queue, _| limits.contains_key(queue));
         let has_new = limits.len() > self.shares.len();
         for (queue, limit) in limits {
@@ -318,6 +321,23 @@ impl Registry {
         if has_new {
             self.tasks.iter().for_each(|(id, held)| held.count(*id, &mut self.shares, !held.finishing));
         }
+    }
+
+    /// Divides the room that rate limits have regained among the waiting leaders, in the order of their requests.
+    pub(super) fn expire_starts(&mut self) -> Vec<(WaitingLeader, u32)> {
+        let (now, mut freed) = (Instant::now(), Vec::new());
+        for (key, share) in &mut self.shares {
+            let mut room = share.expire(now);
+            let Some((queue, state)) = self.queues.get_key_value_mut(key) else { continue };
+            while room > 0
+                && let Some(leader) = state.waiting_leaders.pop_front()
+            {
+                let slots = room.div_ceil(u32::try_from(state.waiting_leaders.len() + 1).unwrap_or(u32::MAX));
+                room -= slots;
+                freed.push(((leader, Arc::clone(queue)), slots));
+            }
+        }
+        freed
     }
 
     /// Removes workers that were silent for a whole lease, and returns their names.

@@ -7,9 +7,14 @@
 //! for theirs, and only then uses what they leave. Of two nodes that do so at once, at least one sees the other's claim
 //! (the flag principle of mutual exclusion).
 
-use std::collections::{HashMap, HashSet};
+use std::{
+    collections::{HashMap, HashSet, VecDeque},
+    time::Duration,
+};
 
 use ids::NodeId;
+use machine::QueueLimit;
+use tokio::time::Instant;
 
 use crate::workers::{QueueKey, TaskId};
 
@@ -36,6 +41,10 @@ pub(super) struct Share {
     /// The part of that which no other node claims.
     allowed: u32,
     pub(super) running: HashSet<TaskId>,
+    /// The period of a rate limit; zero for none.
+    period: Duration,
+    /// When tasks were handed out within that period, oldest first.
+    started: VecDeque<Instant>,
 }
 
 impl Share {
@@ -45,11 +54,32 @@ impl Share {
     }
 
     pub(super) fn has_room(&self) -> bool {
-        self.running.len() < self.allowed as usize
+        self.in_use() < self.allowed
+    }
+
+    /// Counts a task that is handed out.
+    pub(super) fn start(&mut self, task: TaskId, now: Instant) {
+        self.running.insert(task);
+        if !self.period.is_zero() {
+            self.started.push_back(now);
+        }
+    }
+
+    /// Whether the rate limit allows no task now.
+    pub(super) fn is_throttled(&self) -> bool {
+        !self.started.is_empty() && self.started.len() >= self.allowed as usize
+    }
+
+    /// Forgets the starts that are a period old. Returns for how many tasks that makes room.
+    pub(super) fn expire(&mut self, now: Instant) -> u32 {
+        let before = self.in_use().min(self.allowed);
+        let expired = self.started.partition_point(|at| *at + self.period <= now);
+        self.started.drain(..expired);
+        before.saturating_sub(self.in_use())
     }
 
     pub(super) fn in_use(&self) -> u32 {
-        u32::try_from(self.running.len()).unwrap_or(u32::MAX)
+        u32::try_from(self.running.len().max(self.started.len())).unwrap_or(u32::MAX)
     }
 
     /// What other nodes must leave to this one.
@@ -63,7 +93,11 @@ impl Share {
     }
 
     /// Sets the limit. If it is lower, all nodes reduce their shares in proportion without asking each other.
-    pub(super) fn set_limit(&mut self, limit: u32) {
+    pub(super) fn set_limit(&mut self, QueueLimit { tasks: limit, per_ms }: QueueLimit) {
+        // A pause must not erase the recent starts.
+        if limit > 0 {
+            self.period = Duration::from_millis(per_ms.into());
+        }
         if limit < self.limit {
             let reduced = u64::from(self.allowed) * u64::from(limit) / u64::from(self.limit);
             self.allowed = u32::try_from(reduced).unwrap_or(0);
@@ -122,7 +156,8 @@ mod tests {
         for seed in 0..500 {
             let mut random = StdRng::seed_from_u64(seed);
             let (limit, mut nodes) = (random.random_range(0..8), <[Node; 3]>::default());
-            nodes.iter_mut().for_each(|node| node.share.set_limit(limit));
+            let (per_ms, mut now, mut starts) = (random.random_range(0..2) * 100, Instant::now(), Vec::new());
+            nodes.iter_mut().for_each(|node| node.share.set_limit(QueueLimit { tasks: limit, per_ms }));
             for number in 0..2_000 {
                 let me = random.random_range(0..3);
                 let task = TaskId {
@@ -130,17 +165,27 @@ mod tests {
                     step: StepId::default(),
                     dispatch: Dispatch(number),
                 };
+                now += Duration::from_millis(1);
+                nodes[me].share.expire(now);
                 match random.random_range(0..20) {
                     0..2 => nodes[me].capacity = random.random_range(0..3) * 10,
                     2 => nodes[me].share.running.clear(),
-                    3..10 if nodes[me].share.has_room() => assert!(nodes[me].share.running.insert(task)),
+                    3..10 if nodes[me].share.has_room() => {
+                        nodes[me].share.start(task, now);
+                        starts.push(number);
+                    }
                     _ => step(&mut nodes, me),
                 }
                 let running: usize = nodes.iter().map(|node| node.share.running.len()).sum();
                 assert!(running <= limit as usize, "seed {seed}: {running} tasks with a limit of {limit}");
             }
+            let too_many = starts.windows(limit as usize + 1).find(|at| at[at.len() - 1] - at[0] < per_ms);
+            assert_eq!(too_many, None, "seed {seed}: the limit is {limit} per {per_ms} ms");
             nodes[0].capacity = 10;
-            nodes.iter_mut().for_each(|node| node.share.running.clear());
+            for node in &mut nodes {
+                node.share.running.clear();
+                node.share.expire(now + Duration::from_millis(100));
+            }
             (0..45).for_each(|turn| step(&mut nodes, turn % 3));
             assert_eq!(nodes[..2].iter().map(|node| node.share.allowed).sum::<u32>(), limit, "seed {seed}");
         }

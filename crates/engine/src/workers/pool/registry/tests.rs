@@ -120,7 +120,7 @@ fn tasks_reclaimed_after_being_reported_lost_are_revoked() {
 #[test]
 fn a_limit_counts_the_tasks_that_workers_bring_and_take_away() {
     let mut registry = Registry::default();
-    registry.set_limits([(QueueKey::clone(&queue("a")), 2)].into());
+    registry.set_limits([(QueueKey::clone(&queue("a")), QueueLimit { tasks: 2, per_ms: 0 })].into());
     let own = Claim { node: NodeId(1), capacity: 9, usable: 9, claimed: 0 };
     (0..2).for_each(|_| registry.shares.values_mut().for_each(|share| share.settle(own, &[])));
     let moved = registry.add(hello("moved", 9, vec![task(1), task(2)])).unwrap();
@@ -134,4 +134,28 @@ fn a_limit_counts_the_tasks_that_workers_bring_and_take_away() {
     registry.remove(moved.worker, false);
     registry.reported(vec![task(1), task(2), task(3)], true);
     assert_eq!(registry.assign(assignment(4, "a")), None, "they may run on at another node");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_rate_outlasts_a_pause_and_goes_to_all_waiting_leaders() {
+    let mut registry = Registry::default();
+    let limit = |registry: &mut Registry, tasks, per_ms| {
+        registry.set_limits([(QueueKey::clone(&queue("a")), QueueLimit { tasks, per_ms })].into());
+        let own = Claim { node: NodeId(1), capacity: 9, usable: 9, claimed: 0 };
+        (0..2).for_each(|_| registry.shares.values_mut().for_each(|share| share.settle(own, &[])));
+        assert_eq!(registry.expire_starts(), []);
+    };
+    limit(&mut registry, 3, 1_000);
+    let added = registry.add(hello("w", 9, vec![])).unwrap();
+    for number in 0..3 {
+        registry.assign(assignment(number, "a")).unwrap();
+        registry.finish(added.worker, task(number)).unwrap();
+    }
+    limit(&mut registry, 0, 0);
+    limit(&mut registry, 3, 1_000);
+    assert_eq!(registry.assign(assignment(3, "a")), None);
+    registry.notify_when_free(NodeId(2), &queue("a"));
+    registry.notify_when_free(NodeId(1), &queue("a"));
+    tokio::time::advance(Duration::from_secs(1)).await;
+    assert_eq!(registry.expire_starts(), [((NodeId(2), queue("a")), 2), ((NodeId(1), queue("a")), 1)]);
 }
