@@ -94,6 +94,10 @@ async fn sessions_are_found_through_any_router_and_survive_the_loss_of_their_reg
         sessions.push(id);
     }
     assert!(sessions.iter().any(|id| region(id) == "01") && sessions.iter().any(|id| region(id) == "02"));
+    let again = |n| json!({"workflow": "w", "input": {"n": n}, "idempotency_key": format!("k-{n}")});
+    let batch = json!({"sessions": (0..12).map(again).collect::<Vec<_>>()});
+    let (_, batch) = of_eu.post("/v1/sessions/batch", None, &batch).await;
+    assert!((0..12).all(|n| batch["results"][n]["body"]["id"] == sessions[n]), "{batch}");
 
     let start = json!({"workflow": "w", "input": {"n": 0}});
     let (status, named) = of_eu.post("/v1/sessions", Some("us"), &start).await;

@@ -106,3 +106,28 @@ async fn only_sessions_that_have_ended_can_be_deleted() {
         assert!(refused["detail"].as_str().unwrap().contains(expected), "{refused}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_batch_equals_its_starts_one_by_one() {
+    let start = |number: usize| {
+        let if_locked = ["wait", "refuse", "wait", "unknown"][number % 4];
+        json!({"queue": "q", "input": number / 80, "lock_key": (number % 5).to_string(), "if_locked": if_locked})
+    };
+    let key = |number: usize| format!("key-{}", number % 40);
+    let (single, batched) = (Fixture::start("").await, Fixture::start("").await);
+    let (mut expected, mut sessions) = (Vec::new(), Vec::new());
+    for number in 0..TASKS {
+        let request = single.request(Method::POST, "/v1/sessions").header("idempotency-key", key(number));
+        let (status, body) = single.send(request.json(&start(number))).await;
+        expected.push(json!([status.as_u16(), body["status"], body["code"]]));
+        sessions.push(start(number));
+        sessions[number]["idempotency_key"] = key(number).into();
+    }
+    assert!([200, 201, 400, 409].iter().all(|status| expected.iter().any(|of| of[0] == *status)));
+    let (_, answer) = batched.post("/v1/sessions/batch", &json!({"sessions": sessions})).await;
+    let summary = |of: &Value| json!([of["status"], of["body"]["status"], of["body"]["code"]]);
+    assert_eq!(answer["results"].as_array().unwrap().iter().map(summary).collect::<Vec<_>>(), expected);
+
+    let (_, refused) = batched.post("/v1/sessions/batch", &json!({"sessions": vec![start(0); 1_001]})).await;
+    assert_eq!(refused["detail"], "sessions: expected at most 1000, found 1001");
+}

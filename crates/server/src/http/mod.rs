@@ -1,6 +1,7 @@
 //! The HTTP API.
 
 mod backups;
+pub(crate) mod batch;
 pub(crate) mod bootstrap;
 mod cache;
 mod changes;
@@ -60,6 +61,7 @@ pub(crate) fn routes(app: Arc<App>) -> Router {
     create_error_series(&app);
     Router::new()
         .route("/v1/sessions", post(sessions::start).get(sessions::list))
+        .route("/v1/sessions/batch", post(sessions::start_batch))
         .route("/v1/sessions/{id}", get(sessions::get).delete(sessions::delete))
         .route("/v1/sessions/{id}/output", get(sessions::output))
         .route("/v1/sessions/{id}/events", get(events::events))
@@ -305,6 +307,7 @@ pub(crate) fn is_measured(route: &str, method: &str) -> bool {
     let reads_a_stream = route.ends_with("/events");
     (route.starts_with("/v1/sessions") || route.starts_with("/v1/workflows"))
         && !(reads_a_stream && method == "GET")
+        && route != batch::PATH
 }
 
 /// The principal of a request, by its bearer token.
@@ -395,10 +398,12 @@ fn principal(
     let (scheme, token) = authorization.and_then(|value| value.split_once(' ')).unzip();
     let token = token.filter(|_| scheme.is_some_and(|scheme| scheme.eq_ignore_ascii_case("bearer")));
     let principal = token.and_then(|token| tokens.get(token.trim()));
-    principal.cloned().ok_or_else(|| {
-        ApiError::new(
-            error::UNAUTHENTICATED,
-            "expected the header `Authorization: Bearer <token>` with a valid token",
-        )
-    })
+    principal.cloned().ok_or_else(unauthenticated)
+}
+
+fn unauthenticated() -> ApiError {
+    ApiError::new(
+        error::UNAUTHENTICATED,
+        "expected the header `Authorization: Bearer <token>` with a valid token",
+    )
 }

@@ -5,7 +5,7 @@ use axum::{
     http::{HeaderValue, StatusCode, header},
     response::{IntoResponse, Response},
 };
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::error::{self, ApiError, CODES};
 
@@ -15,18 +15,26 @@ const RETRY_AFTER_SECONDS_MAX: u64 = 120;
 /// Maximum bytes kept of a library's error message.
 const MESSAGE_BYTES_MAX: usize = 4_096;
 
-impl IntoResponse for ApiError {
-    fn into_response(self) -> Response {
-        let status = StatusCode::from_u16(self.code.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-        let body = json!({
+impl ApiError {
+    fn status(&self) -> StatusCode {
+        StatusCode::from_u16(self.code.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR)
+    }
+
+    pub(super) fn problem(&self) -> Value {
+        json!({
             "type": format!("/errors/{}", self.code.name),
-            "title": status.canonical_reason(),
+            "title": self.status().canonical_reason(),
             "status": self.code.status,
             "code": self.code.name,
             "detail": self.detail,
             "retry_after_ms": self.retry_after_ms,
-        });
-        let mut response = (status, body.to_string()).into_response();
+        })
+    }
+}
+
+impl IntoResponse for ApiError {
+    fn into_response(self) -> Response {
+        let mut response = (self.status(), self.problem().to_string()).into_response();
         let headers = response.headers_mut();
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/problem+json"));
         if let Some(ms) = self.retry_after_ms {

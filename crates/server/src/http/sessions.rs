@@ -1,12 +1,19 @@
 //! Routes of sessions.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use axum::{
     Extension, Json,
     body::Body as ResponseBody,
-    extract::{Path, Query, State, rejection::QueryRejection},
-    http::{HeaderMap, StatusCode, header},
+    extract::{ConnectInfo, Path, Query, State, rejection::QueryRejection},
+    http::{HeaderMap, StatusCode, header, request::Parts},
     response::{IntoResponse as _, Response},
 };
 use futures_util::stream;
@@ -16,7 +23,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::{
-    About, Body, Tenant, Waited,
+    About, Body, Endpoints, Tenant, Waited, batch,
     consistency::{ReadQuery, is_stale},
     parse,
 };
@@ -155,6 +162,27 @@ pub(super) async fn start(
         response.extensions_mut().insert(Waited);
     }
     Ok(response)
+}
+
+pub(super) async fn start_batch(
+    State(app): State<Arc<App>>,
+    Tenant(tenant): Tenant,
+    ConnectInfo(endpoints): ConnectInfo<Endpoints>,
+    request: Parts,
+    body: Body,
+) -> Result<Json<Value>, ApiError> {
+    let (app, tenant, is_first) = (&app, &tenant, &AtomicBool::new(true));
+    let start_one = |headers, body| async move {
+        // Each start counts towards the rate limits. The request has paid for the first one.
+        if !is_first.swap(false, Ordering::Relaxed)
+            && let Some(refusal) = app.limits.take(Some(endpoints.client.ip()), Some(tenant)).refusal()
+        {
+            return Err(refusal);
+        }
+        let query = Ok(Query(StartQuery { wait_ms: 0 }));
+        start(State(Arc::clone(app)), Tenant(tenant.clone()), query, headers, Ok(body)).await
+    };
+    batch::start_all(&request, body, start_one).await
 }
 
 #[derive(Deserialize)]

@@ -28,7 +28,7 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 use axum::{
     Json, Router,
     extract::{DefaultBodyLimit, Request, State},
-    http::{StatusCode, header, request::Parts},
+    http::{StatusCode, Uri, header, request::Parts},
     middleware::{self, Next},
     response::{IntoResponse as _, Response},
     routing::{get, post},
@@ -54,7 +54,7 @@ use crate::{
     accept::Gate,
     config::{self, Error as ConfigError},
     error::{self, ApiError},
-    http::{BODY_BYTES_MAX, Body, edge},
+    http::{BODY_BYTES_MAX, Body, batch, edge},
     startup::{StartError, listen, serve_http},
 };
 
@@ -172,6 +172,7 @@ fn routes(shared: Arc<Shared>, edge: edge::Edge) -> Router {
         .route("/v1/regions/{name}/failover", post(moves::fail_over))
         .route("/v1/regions/{name}/drain", post(moves::drain))
         .route("/v1/sessions/import", post(stream))
+        .route(batch::PATH, post(start_batch))
         .fallback(forward)
         .layer(middleware::from_fn_with_state(edge, edge::check))
         .merge(calls)
@@ -299,6 +300,20 @@ async fn forward(State(of): State<Arc<Shared>>, parts: Parts, body: Body) -> Res
     let body = body?;
     let place = of.place(&Subject::of_request(&parts, &body), &parts)?;
     of.answer(place, is_measured(&parts, &body), &Outgoing::new(parts, body)).await
+}
+
+/// Forwards each start of a batch to its own region.
+async fn start_batch(
+    State(of): State<Arc<Shared>>,
+    batch: Parts,
+    body: Body,
+) -> Result<Json<Value>, ApiError> {
+    let start_one = |headers, body| {
+        let mut parts = batch.clone();
+        (parts.uri, parts.headers) = (Uri::from_static("/v1/sessions"), headers);
+        forward(State(Arc::clone(&of)), parts, Ok(body))
+    };
+    batch::start_all(&batch, body, start_one).await
 }
 
 /// Forwards a gRPC call that has a single request.
