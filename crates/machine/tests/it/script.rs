@@ -8,9 +8,11 @@ use ids::{
 use machine::{
     Admission, Approval, Command, Decision, Definition, Durability, Effect, Event, EventData, Failure,
     FailureClass, Idempotency, IfLocked, Input, Key, Lock, MemoryTables, Outcome, Pause, Priority, Read as _,
-    Report, Resolution, ResolveStep, Row, SavedResult, SessionLimits, ShardRow, StartSession, Tables as _,
-    TaskWait, UncleanEnd, Usage, Value, apply, unreferenced_definitions,
+    Report, Resolution, ResolveStep, Row, SavedResult, ScheduleUpdate, SessionLimits, ShardRow, SlotAction,
+    StartSession, Tables as _, TaskWait, UncleanEnd, Usage, Value, apply, unreferenced_definitions,
 };
+
+use crate::schedules::{at, schedule};
 
 /// A shard in memory, driven by the commands of a script.
 pub(crate) struct Script {
@@ -53,6 +55,7 @@ impl Script {
                 format!("{all} definitions, {marked} of them unreferenced\n")
             }
             "finalize" => self.apply(Command::Finalize { machine_version: machine::MACHINE_VERSION }),
+            "schedule" | "fire" => self.schedule(name, &rest),
             "position" => format!("{}\n", self.tables.shard().position),
             "show" => self.show(session(rest[0])),
             _ => {
@@ -60,6 +63,24 @@ impl Script {
                 self.apply(command)
             }
         }
+    }
+
+    /// `schedule next=SECONDS` sets the schedule; `fire SESSION slot=SECONDS next=SECONDS` fires one of its slots.
+    fn schedule(&mut self, name: &str, rest: &[&str]) -> String {
+        let time = |key: &str| rest.iter().find_map(|word| word.strip_prefix(key)?.parse().ok()).map(at);
+        let update = if name == "schedule" {
+            ScheduleUpdate::Set { schedule: schedule("a"), next: time("next=") }
+        } else {
+            let Command::StartSession(start) = self.command("start", rest) else { unreachable!() };
+            let action = SlotAction::Start(Box::new(start));
+            ScheduleUpdate::Fire { slot: time("slot=").unwrap(), next: time("next="), action }
+        };
+        let text = self.apply(Command::Schedule { tenant: "acme".into(), name: "s".into(), update });
+        let Some(Row::Schedule(row)) = self.tables.get(&Key::Schedule("acme".into(), "s".into())) else {
+            return text;
+        };
+        let next = row.next.unwrap().as_millis() / 1000;
+        format!("{text}next slot {next}; {} started, {} skipped\n", row.started, row.skipped)
     }
 
     #[expect(clippy::too_many_lines, reason = "an arm for every command")]
@@ -169,6 +190,7 @@ impl Script {
             "edit" => approve(id, Decision::Edit(json(rest[1]))),
             "reject" => approve(id, Decision::Reject { reason: rest[1].into() }),
             "cancel" => Command::Cancel { session: id, reason: rest[1].into() },
+            "delete" => Command::Delete { session: id },
             "retry" => Command::Retry { session: id },
             // once SESSION KEY FINGERPRINT COMMAND SESSION …
             "once" => {
