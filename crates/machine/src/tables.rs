@@ -228,7 +228,7 @@ pub trait Tables: Read {
     fn put(&mut self, key: Key, row: Row);
     /// Removes a key.
     fn delete(&mut self, key: &Key);
-    /// Declares that a key about to be put has no row yet, which saves the lookup.
+    /// Declares that a key about to be put has no row yet, which saves the lookup. If it has one, that may be lost.
     fn expect_none(&mut self, key: &Key) {
         let _ = key;
     }

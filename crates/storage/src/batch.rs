@@ -7,14 +7,13 @@ use std::{
 };
 
 use bytes::Bytes;
-use hashbrown::HashSet;
 use ids::ShardId;
 use machine::{Key, Read, Row, Tables};
 use parking_lot::Mutex;
 
 use crate::{
     Error, RowDigest, StateDb,
-    buffer::{Memory, Rows},
+    buffer::{Buffered, Memory, Rows, StoredRow},
     keys,
     rows::{decode, keep_first, merge, scan_db, session_gap},
 };
@@ -28,9 +27,8 @@ pub struct Batch<'a> {
     prefix: [u8; 6],
     shard: ShardId,
     memory: Arc<Mutex<Memory>>,
+    /// Changed rows, and keys that are known to have none.
     overlay: RefCell<Rows>,
-    /// Keys known to have no stored row, so that writing them needs no further lookup.
-    absent: RefCell<HashSet<Key>>,
     error: Cell<Option<Error>>,
 }
 
@@ -42,7 +40,6 @@ impl<'a> Batch<'a> {
             shard,
             memory: db.memory(shard),
             overlay: RefCell::new(Rows::with_capacity(ROWS)),
-            absent: RefCell::default(),
             error: Cell::new(None),
         }
     }
@@ -60,22 +57,19 @@ impl<'a> Batch<'a> {
             return Err(error);
         }
         let mut memory = self.memory.lock();
-        memory.add(self.overlay.into_inner(), &self.absent.into_inner(), Bytes::copy_from_slice(applied));
+        memory.add(self.overlay.into_inner(), Bytes::copy_from_slice(applied));
         if memory.buffer.is_full() { self.db.write_buffer(self.shard, &mut memory) } else { Ok(()) }
     }
 }
 
 impl Read for Batch<'_> {
     fn get(&self, key: &Key) -> Option<Row> {
-        if let Some(row) = self.overlay.borrow().get(key) {
-            return row.clone();
+        if let Some(changed) = self.overlay.borrow().get(key) {
+            return changed.row.clone();
         }
         let in_memory = self.memory.lock().get(key);
         if let Some(row) = in_memory {
             return row;
-        }
-        if self.absent.borrow().contains(key) {
-            return None;
         }
         // There is no concurrent writer, so the stored row is current.
         let full = [&self.prefix[..], &keys::encode_key(key)].concat();
@@ -99,7 +93,7 @@ impl Read for Batch<'_> {
                         return keep_first(&self.error, error);
                     }
                 }
-                self.absent.borrow_mut().insert(key.clone());
+                touch(&mut self.overlay.borrow_mut(), key.clone(), StoredRow::Absent);
                 None
             }
             Err(error) => keep_first(&self.error, error),
@@ -117,26 +111,34 @@ impl Read for Batch<'_> {
             (memory.buffer.copy(&range), scan_db(&self.db.db, &self.prefix, from, to))
         };
         let mut overlay = self.overlay.borrow_mut();
-        buffered.extend(overlay.range(&range).map(|(key, row)| (key.clone(), row.clone())));
+        buffered.extend(overlay.range(&range).map(|(key, changed)| (key.clone(), changed.row.clone())));
         merge(buffered, stored, limit, &self.error)
     }
 }
 
 impl Tables for Batch<'_> {
     fn put(&mut self, key: Key, row: Row) {
-        self.overlay.get_mut().insert(key, Some(row));
+        let before = if is_written_once(&key) { StoredRow::Absent } else { StoredRow::Unknown };
+        touch(self.overlay.get_mut(), key, before).row = Some(row);
     }
 
     fn delete(&mut self, key: &Key) {
-        self.overlay.get_mut().insert(key.clone(), None);
+        touch(self.overlay.get_mut(), key.clone(), StoredRow::Unknown).row = None;
     }
 
     fn expect_none(&mut self, key: &Key) {
-        // A row that this batch has deleted may still be stored.
-        if self.overlay.get_mut().get(key).is_none() {
-            self.absent.get_mut().insert(key.clone());
-        }
+        touch(self.overlay.get_mut(), key.clone(), StoredRow::Absent);
     }
+}
+
+/// The change of a row. `before` counts only for the first one: a row that the batch has deleted may still be stored.
+fn touch(overlay: &mut Rows, key: Key, before: StoredRow) -> &mut Buffered {
+    overlay.get_or_insert(key, Buffered { row: None, before })
+}
+
+/// Whether a key is never overwritten.
+fn is_written_once(key: &Key) -> bool {
+    matches!(key, Key::Event(..) | Key::Signal(..))
 }
 
 impl fmt::Debug for Batch<'_> {

@@ -40,16 +40,16 @@ pub(crate) struct Memory {
     recent: RecentSessions,
 }
 
-/// Rows by key; `None` marks a deleted row.
-pub(crate) type Rows = RowMap<Option<Row>>;
+/// Changed rows by key.
+pub(crate) type Rows = RowMap<Buffered>;
 
-/// The same in key order.
+/// Rows in key order; `None` marks a deleted row.
 pub(crate) type SortedRows = BTreeMap<Key, Option<Row>>;
 
 /// Rows that are applied, but not written to the database yet.
 #[derive(Default)]
 pub(crate) struct WriteBuffer {
-    rows: RowMap<Buffered>,
+    rows: Rows,
     bytes: usize,
     /// The applied position, including these rows; `None` if everything is written.
     applied: Option<Bytes>,
@@ -76,11 +76,6 @@ pub(crate) enum StoredRow {
 /// Whether a key without a row is looked up often: every start looks for the mark of its definition.
 fn is_often_missed(key: &Key) -> bool {
     matches!(key, Key::Unreferenced(_))
-}
-
-/// Whether a key is written at most once, so that a write never replaces a row.
-fn is_written_once(key: &Key) -> bool {
-    matches!(key, Key::Event(..) | Key::Signal(..))
 }
 
 /// The session that has ended, if this is its row.
@@ -114,27 +109,23 @@ impl Memory {
         }
     }
 
-    /// Adds the rows of a batch to the buffer, and sets the applied position. The database has no rows under
-    /// the keys in `absent`.
-    pub(crate) fn add(&mut self, mut rows: Rows, absent: &HashSet<Key>, applied: Bytes) {
+    /// Adds the rows of a batch to the buffer, and sets the applied position.
+    pub(crate) fn add(&mut self, rows: Rows, applied: Bytes) {
         let Self { cache, buffer, absent: missed, recent } = self;
-        for (key, row) in rows.drain() {
-            if is_often_missed(&key) {
+        for (key, Buffered { row, mut before }) in rows.into_rows() {
+            if row.is_some() && is_often_missed(&key) {
                 missed.remove(&key);
             }
-            let mut is_new = false;
             if let Key::Session(id) = key
                 && row.is_some()
+                && recent.lacks(id)
             {
-                is_new = recent.lacks(id);
+                before = StoredRow::Absent;
                 recent.add(id);
             }
-            buffer.put(key, row, |key, row| match cache.hash(key) {
-                Some(hash) => StoredRow::Stored(hash),
-                None if is_new || absent.contains(key) || (row.is_some() && is_written_once(key)) => {
-                    StoredRow::Absent
-                }
-                None => StoredRow::Unknown,
+            buffer.put(key, row, |key| match before {
+                StoredRow::Unknown => cache.hash(key).map_or(before, StoredRow::Stored),
+                known => known,
             });
         }
         buffer.applied = Some(applied);
@@ -220,7 +211,7 @@ impl Memory {
 }
 
 impl WriteBuffer {
-    fn put(&mut self, key: Key, row: Option<Row>, before: impl FnOnce(&Key, Option<&Row>) -> StoredRow) {
+    fn put(&mut self, key: Key, row: Option<Row>, before: impl FnOnce(&Key) -> StoredRow) {
         self.bytes += value_len(row.as_ref());
         if let Some(buffered) = self.rows.get_mut(&key) {
             self.bytes -= value_len(buffered.row.as_ref());
@@ -232,7 +223,7 @@ impl WriteBuffer {
             }
             return;
         }
-        let before = before(&key, row.as_ref());
+        let before = before(&key);
         if row.is_some() || before != StoredRow::Absent {
             self.rows.insert(key, Buffered { row, before });
         }

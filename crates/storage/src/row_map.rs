@@ -51,6 +51,15 @@ impl<V> RowMap<V> {
         self.rows.insert(key, value);
     }
 
+    pub(crate) fn get_or_insert(&mut self, key: Key, value: V) -> &mut V {
+        self.rows.entry(key).or_insert_with_key(|key| {
+            if let Some(sorted) = &mut self.sorted {
+                sorted.insert(key.clone());
+            }
+            value
+        })
+    }
+
     pub(crate) fn remove(&mut self, key: &Key) {
         if let Some(sorted) = &mut self.sorted {
             sorted.remove(key);
@@ -69,6 +78,10 @@ impl<V> RowMap<V> {
     /// All rows, in any order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&Key, &V)> {
         self.rows.iter()
+    }
+
+    pub(crate) fn into_rows(self) -> impl Iterator<Item = (Key, V)> {
+        self.rows.into_iter()
     }
 
     /// Takes all rows out, in any order.
@@ -96,32 +109,33 @@ mod tests {
     }
 
     proptest! {
-        #[test]
-        fn it_equals_a_b_tree(changes in proptest::collection::vec((0u8..30, 0u8..6), 0..200)) {
-            let (mut map, mut expected) = (RowMap::default(), BTreeMap::new());
-            for (number, change) in changes {
-                match change {
-                    0..3 => {
-                        map.insert(key(number), change);
-                        expected.insert(key(number), change);
+            #[test]
+            fn it_equals_a_b_tree(changes in proptest::collection::vec((0u8..30, 0u8..6), 0..200)) {
+                let (mut map, mut expected) = (RowMap::default(), BTreeMap::new());
+                for (number, change) in changes {
+                    match change {
+    0 => prop_assert_eq!(map.get_or_insert(key(number), 0), expected.entry(key(number)).or_insert(0)),
+    1..3 => {
+                            map.insert(key(number), change);
+                            expected.insert(key(number), change);
+                        }
+                        3 => {
+                            map.remove(&key(number));
+                            expected.remove(&key(number));
+                        }
+                        4 => {
+                            let range = key(number)..key(number + 7);
+                            let found: Vec<_> = map.range(&range).collect();
+                            prop_assert_eq!(found, expected.range(range).collect::<Vec<_>>());
+                        }
+                        _ if number == 0 => {
+                            let drained: BTreeMap<_, _> = map.drain().into_iter().collect();
+                            prop_assert_eq!(drained, std::mem::take(&mut expected));
+                        }
+                        _ => prop_assert_eq!(map.get(&key(number)), expected.get(&key(number))),
                     }
-                    3 => {
-                        map.remove(&key(number));
-                        expected.remove(&key(number));
-                    }
-                    4 => {
-                        let range = key(number)..key(number + 7);
-                        let found: Vec<_> = map.range(&range).collect();
-                        prop_assert_eq!(found, expected.range(range).collect::<Vec<_>>());
-                    }
-                    _ if number == 0 => {
-                        let drained: BTreeMap<_, _> = map.drain().into_iter().collect();
-                        prop_assert_eq!(drained, std::mem::take(&mut expected));
-                    }
-                    _ => prop_assert_eq!(map.get(&key(number)), expected.get(&key(number))),
+                    prop_assert_eq!(map.len(), expected.len());
                 }
-                prop_assert_eq!(map.len(), expected.len());
             }
         }
-    }
 }

@@ -94,11 +94,15 @@ const FLUSHES: usize = 3;
 
 /// Drops operations that cannot occur, and flushes beyond [`FLUSHES`].
 ///
-/// Events and signals are never written twice under the same key.
+/// Events and signals are never overwritten.
 fn possible(ops: Vec<Op>) -> Vec<Op> {
     let (mut put, mut flushes) = (std::collections::BTreeSet::new(), 0);
     let possible = |op: &Op| match op {
         Op::Put(number, _) if matches!(key(*number), Key::Event(..) | Key::Signal(..)) => put.insert(*number),
+        Op::Delete(number) => {
+            put.remove(number);
+            true
+        }
         Op::Flush => {
             flushes += 1;
             flushes <= FLUSHES
@@ -106,6 +110,22 @@ fn possible(ops: Vec<Op>) -> Vec<Op> {
         _ => true,
     };
     ops.into_iter().filter(possible).collect()
+}
+
+/// As on a replica that applies the deletion of a session and its import together.
+#[test]
+fn an_event_that_one_batch_deletes_and_writes_again_keeps_the_digest_right() {
+    let temp = tempfile::tempdir().unwrap();
+    let (shard, event) = (ShardId(0), key(1));
+    for value in 0..2 {
+        let db = open(temp.path());
+        let mut batch = db.batch(shard);
+        batch.delete(&event);
+        batch.put(event.clone(), row(&event, value));
+        batch.commit(b"").unwrap();
+        db.flush().unwrap();
+        db.scrub(shard).unwrap();
+    }
 }
 
 proptest! {
