@@ -2,7 +2,7 @@
 //! u8 | crc32c u32 | body`, numbers big-endian. The checksum covers version, kind and body, so that a body is
 //! never read as one of another kind.
 
-use bytes::{BufMut as _, Bytes, BytesMut};
+use bytes::Bytes;
 
 /// First two bytes of every record.
 pub const MAGIC: u16 = 0x6f72;
@@ -78,16 +78,23 @@ fn checksum(version: u8, kind: u8, body: &[u8]) -> u32 {
 
 /// Wraps a message in an envelope.
 pub fn seal(kind: Kind, body: &impl prost::Message) -> Bytes {
-    let mut bytes = BytesMut::with_capacity(HEADER_LEN + body.encoded_len());
-    bytes.put_slice(&[0; HEADER_LEN]);
-    // A `BytesMut` grows as needed, so encoding into it cannot fail.
-    let _ = body.encode(&mut bytes);
+    let mut bytes = Vec::with_capacity(HEADER_LEN + body.encoded_len());
+    append(&mut bytes, kind, body);
+    bytes.into()
+}
+
+/// Like [`seal`], at the end of a buffer.
+pub(crate) fn append(out: &mut Vec<u8>, kind: Kind, body: &impl prost::Message) {
+    let start = out.len();
+    out.extend_from_slice(&[0; HEADER_LEN]);
+    // A `Vec` grows as needed, so encoding into it cannot fail.
+    let _ = body.encode(out);
+    let bytes = &mut out[start..];
     let crc = checksum(FORMAT_VERSION, kind as u8, &bytes[HEADER_LEN..]);
     bytes[..2].copy_from_slice(&MAGIC.to_be_bytes());
     bytes[2] = FORMAT_VERSION;
     bytes[3] = kind as u8;
     bytes[4..HEADER_LEN].copy_from_slice(&crc.to_be_bytes());
-    bytes.freeze()
 }
 
 /// Checks an envelope and returns its body.

@@ -19,8 +19,9 @@ use crate::{
     row_map::RowMap,
 };
 
-/// Number of rows at which the buffer is full.
-const ROWS_MAX: usize = 1_024;
+/// Number of rows at which the buffer is full. Each write includes the rows of all running sessions, which will change
+/// again: the more rows, the smaller their share.
+const ROWS_MAX: usize = 3_072;
 /// Total size in bytes of the values at which the buffer is full.
 const BYTES_MAX: usize = 1 << 20;
 
@@ -238,11 +239,9 @@ impl WriteBuffer {
         self.applied.as_ref()
     }
 
-    /// Takes the rows out, in key order, to write them.
+    /// Takes the rows out to write them.
     pub(crate) fn take(&mut self) -> Vec<(Key, Buffered)> {
-        let mut rows = self.rows.drain();
-        rows.sort_unstable_by(|(first, _), (second, _)| first.cmp(second));
-        rows
+        self.rows.drain()
     }
 
     /// Puts back what could not be written.

@@ -23,9 +23,25 @@ pub struct RowDigest(pub u128);
 impl RowDigest {
     /// Hash of a row: the length of its key, its key without the shard prefix, and its value.
     pub(crate) fn row(key: &[u8], value: &[u8]) -> u128 {
+        Self::written_row(&mut Vec::with_capacity(4 + key.len() + value.len()), key, |out| {
+            out.extend_from_slice(value)
+        })
+        .0
+    }
+
+    /// Like [`RowDigest::row`], for a value that `write` appends to `buffer`. Returns the value too.
+    pub(crate) fn written_row<'a>(
+        buffer: &'a mut Vec<u8>,
+        key: &[u8],
+        write: impl FnOnce(&mut Vec<u8>),
+    ) -> (u128, &'a [u8]) {
+        buffer.clear();
+        buffer.extend_from_slice(&u32::try_from(key.len()).unwrap_or(u32::MAX).to_le_bytes());
+        buffer.extend_from_slice(key);
+        let start = buffer.len();
+        write(buffer);
         // One-shot, because the streaming API has a setup cost that exceeds that of hashing a short input.
-        let len = u32::try_from(key.len()).unwrap_or(u32::MAX).to_le_bytes();
-        XxHash3_128::oneshot(&[&len[..], key, value].concat())
+        (XxHash3_128::oneshot(buffer), &buffer[start..])
     }
 
     /// Adds a row by its hash.

@@ -76,7 +76,14 @@ pub(crate) fn read_prefix(key: &[u8]) -> Result<(ShardId, u32), Error> {
 /// Encodes a key, without the shard prefix.
 #[must_use]
 pub fn encode_key(key: &Key) -> Vec<u8> {
-    let mut out = Writer(Vec::with_capacity(48));
+    let mut bytes = Vec::with_capacity(48);
+    append_key(&mut bytes, key);
+    bytes
+}
+
+/// Like [`encode_key`], at the end of a buffer.
+pub(crate) fn append_key(out: &mut Vec<u8>, key: &Key) {
+    let mut out = Writer(out);
     match key {
         Key::Shard => out.tag(Tag::Shard),
         Key::Definition(digest) => out.tag(Tag::Definition).raw(&digest.0),
@@ -135,7 +142,6 @@ pub fn encode_key(key: &Key) -> Vec<u8> {
         }
         Key::QueueLimit(tenant, queue) => out.tag(Tag::QueueLimit).text(tenant).text(queue),
     };
-    out.0
 }
 
 /// Decodes a key without its shard prefix; `None` if the bytes are not a key.
@@ -201,9 +207,9 @@ pub fn decode_key(bytes: &[u8]) -> Option<Key> {
     read.0.is_empty().then_some(key)
 }
 
-struct Writer(Vec<u8>);
+struct Writer<'a>(&'a mut Vec<u8>);
 
-impl Writer {
+impl Writer<'_> {
     fn tag(&mut self, tag: Tag) -> &mut Self {
         self.raw(&[tag as u8])
     }

@@ -7,9 +7,10 @@
 //! `ff 'd' ‖ shard ‖ incarnation` the digest of its rows, and `ff 'n' ‖ key` node metadata
 //! ([`crate::node_metadata`]).
 
-use std::{collections::HashMap, fmt, path::Path, sync::Arc};
+use std::{fmt, path::Path, sync::Arc};
 
 use bytes::Bytes;
+use hashbrown::HashMap;
 use ids::ShardId;
 use machine::Key;
 use parking_lot::Mutex;
@@ -208,11 +209,14 @@ impl StateDb {
         let prefix = keys::prefix(shard, incarnation);
         let mut batch = WriteBatch::default();
         let mut digest = self.stored_digest(shard, incarnation)?;
-        let mut hashes = Vec::with_capacity(rows.len());
-        let mut full = prefix.to_vec();
-        for (key, buffered) in rows {
+        let mut hashes = vec![0; rows.len()];
+        // References, because rows are large to move.
+        let mut sorted: Vec<_> = rows.iter().zip(&mut hashes).collect();
+        sorted.sort_unstable_by(|((first, _), _), ((second, _), _)| first.cmp(second));
+        let (mut full, mut scratch) = (prefix.to_vec(), Vec::new());
+        for ((key, buffered), written) in sorted {
             full.truncate(prefix.len());
-            full.extend_from_slice(&keys::encode_key(key));
+            keys::append_key(&mut full, key);
             match buffered.before {
                 StoredRow::Absent => {}
                 StoredRow::Stored(hash) => digest.remove(hash),
@@ -224,13 +228,12 @@ impl StateDb {
             }
             let Some(row) = &buffered.row else {
                 batch.delete(&full);
-                hashes.push(0);
                 continue;
             };
-            let value = proto::record::encode_row(row);
-            let hash = RowDigest::row(&full[prefix.len()..], &value);
+            let encode = |out: &mut Vec<u8>| proto::record::append_row(out, row);
+            let (hash, value) = RowDigest::written_row(&mut scratch, &full[prefix.len()..], encode);
             digest.add(hash);
-            hashes.push(hash);
+            *written = hash;
             batch.put(&full, value);
         }
         batch.put(digest_key(shard, incarnation), digest.0.to_be_bytes());

@@ -244,7 +244,14 @@ pub fn decode_history(bytes: &[u8]) -> Result<History, Error> {
 /// Encodes a row for storage.
 #[must_use]
 pub fn encode_row(row: &Row) -> Bytes {
-    row::encode(row)
+    let mut bytes = Vec::new();
+    row::encode(row, &mut bytes);
+    bytes.into()
+}
+
+/// Like [`encode_row`], at the end of a buffer.
+pub fn append_row(out: &mut Vec<u8>, row: &Row) {
+    row::encode(row, out);
 }
 
 /// Decodes the row stored under a key.
@@ -254,10 +261,6 @@ pub fn encode_row(row: &Row) -> Bytes {
 /// The bytes are not a row of this key, or changed since they were written.
 pub fn decode_row(key: &Key, bytes: &[u8]) -> Result<Row, Error> {
     row::decode(key, bytes)
-}
-
-fn seal_row(message: &impl prost::Message) -> Bytes {
-    envelope::seal(Kind::Row, message)
 }
 
 fn missing(what: &str) -> Error {

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use ids::{Attempt, Dispatch, Epoch, NamespaceId, Position, ScopeId, Seq, Timestamp};
 use machine::{
     IdempotencyRow, Key, MemoryChangeRow, OutputRef, PendingRow, QueueLimit, Row, ScopeKind, ScopeRow,
@@ -18,66 +17,75 @@ use super::{
         to_digest, to_durability, to_failure, to_idempotency, to_labels, to_limits, to_optional_u128,
         to_ownership, to_session, to_step_option, to_u16, to_unclean_end, to_usage, unclean_end, usage,
     },
-    definition, event, memory, missing, schedule, seal_row,
+    definition, event, memory, missing, schedule,
 };
 use crate::{
     envelope::{self, Error, Kind},
     storage::{self, Empty, output_ref, step_detail},
 };
 
-pub(super) fn encode(row: &Row) -> Bytes {
+pub(super) fn encode(row: &Row, out: &mut Vec<u8>) {
     match row {
-        Row::Shard(row) => seal_row(&storage::ShardRow {
-            position: row.position.0,
-            now: row.now.0,
-            epoch: row.epoch.0,
-            machine_version: row.machine_version,
-            namespaces: row.namespaces,
-            begin: row.begin.0,
-            chain: optional_u128(row.chain),
-            owner: optional_u128(row.owner),
-            degraded: row.degraded,
-            limited_at: row.limited_at.0,
-        }),
-        Row::Definition(row) => seal_row(&definition::encode(row)),
-        Row::Workflow(row) => seal_row(&storage::WorkflowRow {
-            definition: digest(row.definition),
-            version: row.version,
-            applied_at: row.applied_at.0,
-        }),
-        Row::Session(row) => seal_row(&encode_session(row)),
-        Row::Scope(row) => seal_row(&encode_scope(row)),
-        Row::Step(row) => seal_row(&encode_step(row)),
-        Row::Item(value) => seal_row(&storage::Items { items: vec![value.clone()] }),
-        Row::Event(row, hash) => seal_row(&event::encode(row, *hash)),
-        Row::Pending(row) => seal_row(&storage::PendingRow {
-            attempt: row.attempt.0,
-            dispatch: row.dispatch.0,
-            work: row.work,
-            external: row.external,
-        }),
-        Row::Idempotency(row) => seal_row(&storage::IdempotencyRow {
-            session: session(row.session),
-            fingerprint: digest(row.fingerprint),
-        }),
-        Row::Alert(row) => seal_row(&alert::encode_row(row)),
-        Row::Unreferenced(row) => seal_row(&storage::UnreferencedRow { since: row.since.0 }),
+        Row::Shard(row) => seal(
+            out,
+            &storage::ShardRow {
+                position: row.position.0,
+                now: row.now.0,
+                epoch: row.epoch.0,
+                machine_version: row.machine_version,
+                namespaces: row.namespaces,
+                begin: row.begin.0,
+                chain: optional_u128(row.chain),
+                owner: optional_u128(row.owner),
+                degraded: row.degraded,
+                limited_at: row.limited_at.0,
+            },
+        ),
+        Row::Definition(row) => seal(out, &definition::encode(row)),
+        Row::Workflow(row) => seal(
+            out,
+            &storage::WorkflowRow {
+                definition: digest(row.definition),
+                version: row.version,
+                applied_at: row.applied_at.0,
+            },
+        ),
+        Row::Session(row) => seal(out, &encode_session(row)),
+        Row::Scope(row) => seal(out, &encode_scope(row)),
+        Row::Step(row) => seal(out, &encode_step(row)),
+        Row::Item(value) => seal(out, &storage::Items { items: vec![value.clone()] }),
+        Row::Event(row, hash) => seal(out, &event::encode(row, *hash)),
+        Row::Pending(row) => seal(
+            out,
+            &storage::PendingRow {
+                attempt: row.attempt.0,
+                dispatch: row.dispatch.0,
+                work: row.work,
+                external: row.external,
+            },
+        ),
+        Row::Idempotency(row) => seal(
+            out,
+            &storage::IdempotencyRow { session: session(row.session), fingerprint: digest(row.fingerprint) },
+        ),
+        Row::Alert(row) => seal(out, &alert::encode_row(row)),
+        Row::Unreferenced(row) => seal(out, &storage::UnreferencedRow { since: row.since.0 }),
         Row::QueueLimit(limit) => {
-            seal_row(&storage::QueueLimitRow { limit: limit.tasks, per_ms: limit.per_ms })
+            seal(out, &storage::QueueLimitRow { limit: limit.tasks, per_ms: limit.per_ms })
         }
-        Row::CacheCleared(at) => seal_row(&storage::CacheClearedRow { at: at.0 }),
-        Row::NamespaceName(id) => seal_row(&storage::NamespaceNameRow { id: id.0 }),
-        Row::Namespace(row) => seal_row(&memory::encode_namespace(row)),
-        Row::Memory(row) => seal_row(&memory::encode_row(row)),
+        Row::CacheCleared(at) => seal(out, &storage::CacheClearedRow { at: at.0 }),
+        Row::NamespaceName(id) => seal(out, &storage::NamespaceNameRow { id: id.0 }),
+        Row::Namespace(row) => seal(out, &memory::encode_namespace(row)),
+        Row::Memory(row) => seal(out, &memory::encode_row(row)),
         Row::MemoryChange(row) => {
-            seal_row(&storage::MemoryChangeRow { key: row.key.clone(), removed: row.removed })
+            seal(out, &storage::MemoryChangeRow { key: row.key.clone(), removed: row.removed });
         }
-        Row::MemoryUsage(row) => seal_row(&memory::encode_usage(row)),
-        Row::Ownership(row) => seal_row(&common::ownership(**row)),
-        Row::Schedule(row) => seal_row(&schedule::encode_row(row)),
-        Row::Queued(row) => seal_row(&admission::encode_queued(*row)),
-        Row::Lock(row) => seal_row(&admission::encode_lock(**row)),
-        Row::Present => seal_row(&Empty {}),
+        Row::MemoryUsage(row) => seal(out, &memory::encode_usage(row)),
+        Row::Ownership(row) => seal(out, &common::ownership(**row)),
+        Row::Schedule(row) => seal(out, &schedule::encode_row(row)),
+        Row::Queued(row) => seal(out, &admission::encode_queued(*row)),
+        Row::Lock(row) => seal(out, &admission::encode_lock(**row)),
+        Row::Present => seal(out, &Empty {}),
     }
 }
 
@@ -175,6 +183,10 @@ pub(super) fn decode(key: &Key, bytes: &[u8]) -> Result<Row, Error> {
             Row::Present
         }
     })
+}
+
+fn seal(out: &mut Vec<u8>, message: &impl Message) {
+    envelope::append(out, Kind::Row, message);
 }
 
 fn unseal<M: Message + Default>(bytes: &[u8]) -> Result<M, Error> {

@@ -333,7 +333,7 @@ fn corrupt_row_is_rejected() {
 #[test]
 fn write_buffer_is_bounded() {
     let shard = ShardId(0);
-    for (rows, bytes) in [(2_000, 10), (20, 100_000)] {
+    for (rows, bytes) in [(6_000, 10), (20, 100_000)] {
         let temp = tempfile::tempdir().unwrap();
         let db = open(temp.path());
         let stored = |db: &StateDb| {
