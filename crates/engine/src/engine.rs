@@ -1,7 +1,7 @@
 //! The engine of a shard: turns effects into tasks.
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::BTreeMap,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -11,6 +11,7 @@ use std::{
 
 use consensus::{Clock, Group, Leadership};
 use evaluator::Evaluator;
+use hashbrown::HashMap;
 use ids::{Dispatch, SessionId, ShardId, StepId, Timestamp};
 use machine::{Effect, Work, pending_effects};
 use parking_lot::Mutex;

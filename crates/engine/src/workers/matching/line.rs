@@ -1,11 +1,12 @@
 //! The steps of a queue that wait for a worker, in the order in which they get one.
 
 use std::{
-    collections::{BTreeMap, HashMap, VecDeque},
+    collections::{BTreeMap, VecDeque},
     sync::Arc,
     time::Duration,
 };
 
+use hashbrown::HashMap;
 use ids::Dispatch;
 use machine::Priority;
 use tokio::time::Instant;

@@ -7,12 +7,10 @@ mod outcome;
 mod save;
 mod show;
 
-use std::{
-    collections::{BTreeMap, HashMap},
-    sync::Arc,
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use consensus::{AskError, Clock, Group, Peers};
+use hashbrown::HashMap;
 use ids::{Dispatch, NodeId, SessionId, ShardId, StepId};
 use machine::Work;
 use parking_lot::Mutex;

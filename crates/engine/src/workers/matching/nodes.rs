@@ -1,7 +1,8 @@
 //! Announcements from the nodes that workers are connected to, and timeouts of silent nodes.
 
-use std::{collections::HashMap, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
+use hashbrown::HashMap;
 use ids::{NodeId, Position, ShardId};
 use machine::{QueueLimit, Read as _};
 use proto::peer;

@@ -1,8 +1,9 @@
 //! Reads the limits of queues, and agrees with the other nodes on their [shares](super::shares).
 
-use std::{collections::HashMap, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
+use hashbrown::HashMap;
 use ids::NodeId;
 use proto::peer::{self, Empty, answer, question};
 

@@ -1,11 +1,12 @@
 //! The workers connected to this node and their tasks: the bookkeeping, without the network.
 
 use std::{
-    collections::{BTreeSet, HashMap, VecDeque},
+    collections::{BTreeSet, VecDeque},
     sync::Arc,
     time::Duration,
 };
 
+use hashbrown::HashMap;
 use ids::{NodeId, ShardId};
 use machine::QueueLimit;
 use serde_json::{Value, json};
@@ -71,7 +72,7 @@ impl HeldTask {
     /// Counts the task against the limit of its queue, or stops doing so.
     fn count(&self, id: TaskId, shares: &mut Shares, is_running: bool) {
         for queue in &self.queues {
-            let Some(share) = shares.get_mut(queue) else { continue };
+            let Some(share) = shares.get_mut(queue.as_ref()) else { continue };
             if is_running {
                 share.running.insert(id);
             } else {
@@ -177,7 +178,7 @@ impl Registry {
 
     /// Gives a task to the next worker of its queue that has a free slot, and returns the worker's name.
     pub(super) fn assign(&mut self, assignment: Assignment) -> Option<String> {
-        let has_room = self.shares.get(&assignment.queue).is_none_or(Share::has_room);
+        let has_room = self.shares.get(assignment.queue.as_ref()).is_none_or(Share::has_room);
         let state = self.queues.get_mut(&assignment.queue).filter(|_| has_room)?;
         for _ in 0..state.workers.len() {
             state.workers.rotate_left(1);
@@ -188,7 +189,7 @@ impl Registry {
             }
             let Ok(room) = worker.messages.try_reserve() else { continue };
             let held = HeldTask::new(&worker.hello.tenant, vec![Arc::clone(&assignment.queue)], Some(id));
-            if let Some(share) = self.shares.get_mut(&assignment.queue) {
+            if let Some(share) = self.shares.get_mut(assignment.queue.as_ref()) {
                 share.start(assignment.id, Instant::now());
             }
             self.tasks.insert(assignment.id, held);
@@ -214,7 +215,7 @@ impl Registry {
         worker.busy = worker.busy.saturating_sub(1);
         // One slot goes to one leader: the first that waits for any of the worker's queues, in their order. Those with
         // a limit go first, as far as it allows.
-        let has_room = |queue: &Arc<QueueKey>| self.shares.get(queue).map(Share::has_room);
+        let has_room = |queue: &Arc<QueueKey>| self.shares.get(queue.as_ref()).map(Share::has_room);
         let limited = worker.queues.iter().filter(|queue| has_room(queue) == Some(true));
         let queues = limited.chain(worker.queues.iter().filter(|queue| has_room(queue).is_none()));
         let (all, pop) = (&mut self.queues, |queue: &mut QueueState| queue.waiting_leaders.pop_front());

@@ -8,10 +8,11 @@
 //! (the flag principle of mutual exclusion).
 
 use std::{
-    collections::{HashMap, HashSet, VecDeque},
+    collections::{HashSet, VecDeque},
     time::Duration,
 };
 
+use hashbrown::HashMap;
 use ids::NodeId;
 use machine::QueueLimit;
 use tokio::time::Instant;
