@@ -30,7 +30,10 @@ pub use group::{
     effects::{Effects, SessionUpdate},
     history::{Backwards, History, HistoryError, Past, Standing},
 };
-pub use members::{Change, ChangeError, Member, Membership, discover, discover_once, new_node_id};
+pub use members::{
+    Change, ChangeError, Member, Membership,
+    join::{discover, discover_once, new_node_id},
+};
 pub use net::Throttle;
 pub use node::{
     Error, Node, NodeOptions, Status,

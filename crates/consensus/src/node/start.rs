@@ -262,7 +262,7 @@ impl Node {
         async move {
             let node = directory.identity().node;
             if directory.is_joining() {
-                members::join_cluster(&groups, &options.join, node, &options.member).await;
+                members::join::join_cluster(&groups, &options.join, node, &options.member).await;
                 match directory.finish_joining() {
                     Ok(()) => tracing::info!(%node, "joined the cluster"),
                     Err(error) => {

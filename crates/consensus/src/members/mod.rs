@@ -1,13 +1,15 @@
 //! Cluster membership: how nodes join, move and leave. Every shard has its own list of members. A change is
 //! applied shard by shard, and is safe to repeat.
 
+pub(crate) mod join;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
 };
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
-use ids::{NodeId, RegionId, ShardId};
+use ids::{NodeId, ShardId};
 use openraft::{
     ChangeMembers,
     async_runtime::watch::WatchReceiver as _,
@@ -17,22 +19,15 @@ use proto::{
     peer::{self, problem::Kind, request, response},
     record::raft,
 };
-use storage::Identity;
-use tls::Tls;
 use tokio::time::Instant;
 
-use crate::{
-    Group, Leadership,
-    mutants::{self, Mutant},
-    net,
-    raft::Types,
-    versions::{self, Unsupported},
-};
+use crate::{Group, Leadership, raft::Types};
 
 /// Pause before a change is retried.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// Timeout of a change per shard. It includes sending the shard's state to a new member.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(300);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Maximum lag behind the leader's log at which a learner becomes a voter, in heartbeats.
 const CAUGHT_UP_HEARTBEATS: u32 = 3;
@@ -347,128 +342,6 @@ async fn change_via_leader(group: &Group, change: &Change) -> Result<(), ChangeE
         }
         _ => Err(ChangeError::NotLeader),
     }
-}
-
-/// Asks every seed once which cluster it belongs to. Returns an identity for a new node of that cluster, or `None`
-/// if no seed names one.
-///
-/// # Errors
-///
-/// This release does not support the feature level of that cluster.
-pub async fn discover_once(seeds: &[String], tls: Option<&Tls>) -> Result<Option<Identity>, Unsupported> {
-    let requests = seeds.iter().map(|seed| query_seed(seed, tls));
-    let found = futures_util::future::join_all(requests).await.into_iter().find_map(Result::ok);
-    found.map(|(identity, in_effect)| versions::check(in_effect).map(|()| identity)).transpose()
-}
-
-/// Asks the seeds which cluster they belong to, until a member responds. Returns an identity for a new node
-/// of that cluster.
-///
-/// # Errors
-///
-/// This release does not support the feature level of that cluster.
-pub async fn discover(seeds: &[String], tls: Option<&Tls>) -> Result<Identity, Unsupported> {
-    let mut logged_at = Instant::now() - LOG_INTERVAL;
-    loop {
-        let mut reasons = Vec::new();
-        // All at once, so that unreachable seeds cost no time.
-        let responses = seeds.iter().map(|seed| async move { (seed, query_seed(seed, tls).await) });
-        let mut responses: FuturesUnordered<_> = responses.collect();
-        while let Some((seed, response)) = responses.next().await {
-            match response {
-                Ok((identity, in_effect)) => return versions::check(in_effect).map(|()| identity),
-                Err(status) => reasons.push(format!("{seed}: {}", status.message())),
-            }
-        }
-        if logged_at.elapsed() >= LOG_INTERVAL {
-            logged_at = Instant::now();
-            tracing::info!(reasons = reasons.join("; "), "waiting for a member of the cluster to answer");
-        }
-        tokio::time::sleep(Duration::from_millis(200)).await;
-    }
-}
-
-/// How often a node logs that it is still waiting.
-const LOG_INTERVAL: Duration = Duration::from_secs(10);
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
-
-async fn query_seed(seed: &str, tls: Option<&Tls>) -> Result<(Identity, u32), tonic::Status> {
-    let request = async {
-        let mut client = net::connect(seed, tls).await?;
-        client.discover(peer::DiscoverRequest {}).await.map(tonic::Response::into_inner)
-    };
-    let timed_out = |_| tonic::Status::deadline_exceeded("timed out waiting for a response");
-    let response = tokio::time::timeout(REQUEST_TIMEOUT, request).await.map_err(timed_out)??;
-    let malformed = || tonic::Status::data_loss("the response is malformed, or unknown to this release");
-    let identity = Identity {
-        cluster: u128::from_be_bytes(response.cluster.as_ref().try_into().map_err(|_| malformed())?),
-        node: new_node_id(),
-        region: RegionId(u16::try_from(response.region).map_err(|_| malformed())?),
-        shards: u16::try_from(response.shards).map_err(|_| malformed())?,
-        joined: true,
-    };
-    Ok((identity, response.machine_version.max(1)))
-}
-
-/// Generates an id that no node had before: 48 random bits, so that JSON numbers represent it exactly.
-#[must_use]
-pub fn new_node_id() -> NodeId {
-    if mutants::is_on(Mutant::ReuseNodeId) {
-        // Derived from the node's name in the arguments, so that every start with the same name gets the same id.
-        use std::hash::{DefaultHasher, Hash as _, Hasher as _};
-        let mut hasher = DefaultHasher::new();
-        std::env::args().skip_while(|argument| argument != "--name").nth(1).hash(&mut hasher);
-        return NodeId(hasher.finish() >> 16);
-    }
-    NodeId(rand::random_range(1..1 << 48))
-}
-
-/// Whether a node has finished joining. While a shard changes its voters, it also needs a majority of the former ones:
-/// it could not yet do without one of them.
-fn has_joined(groups: &BTreeMap<ShardId, Group>, node: NodeId) -> bool {
-    is_member(groups, node) && !groups.values().any(Group::is_changing_voters)
-}
-
-/// Asks members to admit this node, until it is a member.
-pub(crate) async fn join_cluster(
-    groups: &BTreeMap<ShardId, Group>,
-    seeds: &[String],
-    node: NodeId,
-    member: &Member,
-) {
-    let mut last_reason = None;
-    while !has_joined(groups, node) {
-        for seed in seeds {
-            if let Err(status) = request_admission(groups, seed, node, member).await {
-                let reason = format!("{seed}: {}", status.message());
-                if last_reason.as_ref() != Some(&reason) {
-                    tracing::warn!(reason, "not admitted to the cluster yet; retrying");
-                    last_reason = Some(reason);
-                }
-            }
-            if has_joined(groups, node) {
-                return;
-            }
-        }
-        tokio::time::sleep(Duration::from_millis(200)).await;
-    }
-}
-
-async fn request_admission(
-    groups: &BTreeMap<ShardId, Group>,
-    seed: &str,
-    node: NodeId,
-    member: &Member,
-) -> Result<(), tonic::Status> {
-    let Some(links) = groups.values().next().map(|group| &group.links) else { return Ok(()) };
-    let admission = async {
-        let mut client = net::connect(seed, links.tls()).await?;
-        let found = client.discover(peer::DiscoverRequest {}).await?.into_inner();
-        let request = peer::AdmitRequest { member: Some(member.to_record(node)) };
-        client.admit(links.me().request(NodeId(found.node), request)).await
-    };
-    let timed_out = |_| tonic::Status::deadline_exceeded("timed out waiting for a response");
-    tokio::time::timeout(CHANGE_TIMEOUT, admission).await.map_err(timed_out)?.map(|_| ())
 }
 
 impl Group {
