@@ -5,3 +5,4 @@
 
 mod clusters;
 mod witness;
+mod world;
