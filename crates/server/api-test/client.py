@@ -19,6 +19,8 @@ assert isinstance(session, Session) and session.output == "hello you" and sessio
 assert [step.id for step in session.steps] == ["name", "text"], session.steps
 events = list_session_events.sync(client=api, id=started.id)
 assert events.ended and len(events.events) == session.events, events
+task = start_session.sync(client=api, body=StartSessionBody(queue="resize", input_=1))
+assert get_session.sync(client=api, id=task.id).workflow == "resize", task
 missing = get_session.sync(client=api, id="ses_00000_" + 20 * "a")
 assert isinstance(missing, Problem) and missing.code == "not_found", missing
 print("a generated client started and read", started.id)
