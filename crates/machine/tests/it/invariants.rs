@@ -1,11 +1,13 @@
 //! One pure checker per invariant, given a command, its output, and the tables before and after it.
 
+mod queueing;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use ids::{NamespaceId, SessionId, StepId};
 use machine::{
-    Command, Definition, Effect, EventData, Input, Key, LockRow, MemoryTables, Outcome, Output, QueuedRow,
-    Read as _, Refusal, Row, SessionRow, SessionStatus, StepDetail, StepRow, StepStatus, TimerKind,
+    Command, Definition, Effect, EventData, Input, Key, MemoryTables, Outcome, Output, Read as _, Refusal,
+    Row, SessionRow, SessionStatus, StepDetail, StepRow, StepStatus,
 };
 
 /// A command and what it did.
@@ -17,7 +19,7 @@ pub(crate) struct Change<'a> {
 }
 
 /// All invariants.
-pub(crate) const INVARIANTS: [fn(&Change<'_>); 14] = [
+pub(crate) const INVARIANTS: [fn(&Change<'_>); 19] = [
     refused_commands_change_nothing,
     ended_steps_do_not_change,
     outcomes_require_the_current_fencing_token,
@@ -29,9 +31,14 @@ pub(crate) const INVARIANTS: [fn(&Change<'_>); 14] = [
     sessions_count_their_pending_steps,
     referenced_definitions_exist,
     namespaces_match_their_records,
-    the_slots_of_schedules_are_indexed,
-    locks_match_their_sessions,
-    the_first_in_line_goes_first,
+    queueing::locks_match_their_sessions,
+    queueing::the_first_in_line_goes_first,
+    queueing::no_lock_is_taken_beyond_its_limit,
+    queueing::a_replacement_cancels_its_predecessor,
+    queueing::the_slots_of_schedules_are_indexed,
+    queueing::slots_fire_once_and_in_order,
+    queueing::a_part_has_one_result,
+    queueing::no_step_sleeps_through_its_signal,
 ];
 
 impl Change<'_> {
@@ -70,91 +77,6 @@ impl Change<'_> {
     fn is_imported(&self, session: SessionId) -> bool {
         matches!(&self.input.command, Command::ImportSession { session: new, .. } if *new == session)
     }
-}
-
-/// Every session that has begun and needs a lock holds it until it ends, and for as long as it asked for. Every queued
-/// one has a time or a place in line, and no lock is free while a session waits for it.
-fn locks_match_their_sessions(change: &Change<'_>) {
-    let after = change.after;
-    let mut locks: BTreeMap<(String, String), LockRow> = BTreeMap::new();
-    let mut waiting = BTreeSet::new();
-    for (key, row) in after.iter() {
-        let (Key::Session(id), Row::Session(row)) = (key, row) else { continue };
-        let queued = match after.get(&Key::Queued(*id)) {
-            Some(Row::Queued(queued)) => Some(queued),
-            _ => None,
-        };
-        assert_eq!(queued.is_some(), row.status == SessionStatus::Queued, "{id}: {queued:?}");
-        if let Some(at) = queued.and_then(|queued| queued.timer) {
-            assert!(after.get(&Key::Timer(at, *id, TimerKind::Start)).is_some(), "{id} has no timer");
-        }
-        let hold_ms = row.admission.lock.as_ref().map_or(0, |lock| lock.hold_ms);
-        let unlock = Key::Timer(row.began_at().plus_millis(hold_ms), *id, TimerKind::Unlock);
-        let holds = !row.status.is_ended() || after.get(&unlock).is_some();
-        let lock = row.admission.lock.as_ref().map(|lock| (row.tenant.clone(), lock.key.clone()));
-        match (queued, lock) {
-            (Some(QueuedRow { place: Some(place), .. }), Some(lock)) => {
-                waiting.insert(Key::LockPlace(lock.0.clone(), lock.1.clone(), place, *id));
-                locks.entry(lock).or_default().waiting += 1;
-            }
-            (Some(queued), _) => assert!(queued.timer.is_some(), "{id} waits forever"),
-            (None, Some(lock)) if holds => locks.entry(lock).or_default().holders += 1,
-            (None, _) => {}
-        }
-    }
-    let places = after.iter().map(|(key, _)| key).filter(|key| matches!(key, Key::LockPlace(..)));
-    assert!(places.eq(&waiting), "places without a session, or sessions without a place: {waiting:?}");
-    for (key, row) in after.iter() {
-        let (Key::Lock(tenant, key), Row::Lock(row)) = (key, row) else { continue };
-        let counted = locks.remove(&(tenant.clone(), key.clone())).unwrap_or_default();
-        assert_eq!((row.holders, row.waiting), (counted.holders, counted.waiting), "lock {key}");
-        assert!(
-            row.waiting == 0 || row.holders >= row.limit,
-            "lock {key} is free, but sessions wait: {row:?}"
-        );
-        match row.replaceable {
-            Some(id) => assert!(!after.session(id).unwrap().status.is_ended(), "lock {key} outlives {id}"),
-            None => assert!(row.holders + row.waiting > 0, "nobody uses lock {key}"),
-        }
-        let is_first = |place: &Key| matches!(place, Key::LockPlace(.., at, _) if *at >= row.first);
-        let of_lock = |place: &&Key| matches!(place, Key::LockPlace(_, of, ..) if of == key);
-        assert!(waiting.iter().filter(of_lock).all(is_first), "lock {key} overlooks a session: {row:?}");
-    }
-    assert!(locks.is_empty(), "locks without a row: {locks:?}");
-}
-
-/// Whoever gets a lock after waiting has come before all that still wait for it.
-fn the_first_in_line_goes_first(change: &Change<'_>) {
-    let line = |tables: &MemoryTables| {
-        let places = tables.iter().filter_map(|(key, _)| match key {
-            Key::LockPlace(tenant, key, place, id) => Some((tenant.clone(), key.clone(), *place, *id)),
-            _ => None,
-        });
-        places.collect::<BTreeSet<_>>()
-    };
-    let (before, after) = (line(change.before), line(change.after));
-    let has_begun = |id| change.after.session(id).is_some_and(|row| row.next_scope.0 > 0);
-    for begun in before.difference(&after).filter(|(.., id)| has_begun(*id)) {
-        let waiting = after.iter().find(|of| (&of.0, &of.1) == (&begun.0, &begun.1));
-        assert!(waiting.is_none_or(|waiting| waiting > begun), "{begun:?} went before {waiting:?}");
-    }
-}
-
-/// The slots that the leader looks for are the next ones of the schedules.
-fn the_slots_of_schedules_are_indexed(change: &Change<'_>) {
-    let (mut slots, mut indexed) = (Vec::new(), Vec::new());
-    for (key, row) in change.after.iter() {
-        match (key, row) {
-            (Key::Schedule(tenant, name), Row::Schedule(row)) => {
-                assert!(!row.paused || row.next.is_none(), "{name} is paused, but has a next slot");
-                slots.extend(row.next.map(|at| (at, tenant, name)));
-            }
-            (Key::ScheduleSlot(at, tenant, name), _) => indexed.push((*at, tenant, name)),
-            _ => {}
-        }
-    }
-    slots.sort_unstable();
-    assert_eq!(slots, indexed);
 }
 
 /// A namespace counts its records, and the changes that it remembers are the last ones of existing records and those
