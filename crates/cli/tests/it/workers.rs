@@ -1,6 +1,7 @@
 //! External workers: no result is lost or duplicated if a worker or a leader fails.
 
 use std::{
+    net::SocketAddr,
     process::{Child, Command, Stdio},
     time::Duration,
 };
@@ -13,11 +14,15 @@ use reqwest::StatusCode;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use testkit::{binary, wait_until};
-use tokio::sync::mpsc;
+use tokio::{
+    io::copy_bidirectional,
+    net::{TcpListener, TcpStream},
+    sync::mpsc,
+};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
-use crate::fixture::{Fixture, TIMEOUT};
+use crate::fixture::{Fixture, TIMEOUT, any_port};
 
 const SHORT_TIMEOUTS: &str = "worker_lease_ms = 1000\nworker_reconnect_ms = 300\n";
 
@@ -109,20 +114,18 @@ impl WorkerProcess {
             .spawn();
         Self(child.unwrap())
     }
-}
 
-impl WorkerProcess {
     /// Starts a worker and waits until its command has begun.
     ///
     /// The command blocks until the test allows it to end, and returns the worker's name.
-    async fn start_blocked(node: &Fixture, name: &str) -> Self {
+    async fn start_blocked(node: &Fixture, address: SocketAddr, name: &str) -> Self {
         let begun = node.directory().join(format!("{name}-begun"));
         let script = format!(
             "cat > /dev/null; touch {}; while [ ! -e {} ]; do sleep 0.05; done; echo '\"{name}\"'",
             begun.display(),
             Self::may_end(node, name).display()
         );
-        let endpoint = format!("http://{}", node.grpc);
+        let endpoint = format!("http://{address}");
         let options = ["--endpoints", &endpoint, "--queue", "q", "--drain-seconds", "1"];
         let process = Self::with_options(&options, &["sh", "-c", &script]);
         let what = format!("{name} to begin");
@@ -297,10 +300,10 @@ async fn tasks_of_killed_and_paused_worker_processes_are_redispatched() {
     let node = Fixture::with_node(SHORT_TIMEOUTS).await;
     for (name, signal) in [("killed", Signal::KILL), ("terminated", Signal::TERM), ("paused", Signal::STOP)] {
         let id = node.start_inline(&one_task(), &json!(7)).await;
-        let first = WorkerProcess::start_blocked(&node, name).await;
+        let first = WorkerProcess::start_blocked(&node, node.grpc, name).await;
         first.signal(signal);
         let other = format!("after-{name}");
-        let second = WorkerProcess::start_blocked(&node, &other).await;
+        let second = WorkerProcess::start_blocked(&node, node.grpc, &other).await;
         std::fs::write(WorkerProcess::may_end(&node, &other), "").unwrap();
         let session = node.until(&id, &["completed", "failed"]).await;
         assert_eq!(session["output"], *other, "{session}");
@@ -319,6 +322,36 @@ async fn tasks_of_killed_and_paused_worker_processes_are_redispatched() {
         assert_eq!(completed.len(), 1, "{events:?}");
         assert_eq!(completed[0]["data"]["dispatch"], 2);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn task_of_a_worker_process_that_is_cut_off_is_redispatched() {
+    let node = Fixture::with_node(SHORT_TIMEOUTS).await;
+    let id = node.start_inline(&one_task(), &json!(7)).await;
+    let proxy = TcpListener::bind(any_port()).await.unwrap();
+    let address = proxy.local_addr().unwrap();
+    let mut link = Box::pin(async {
+        let (mut worker, _) = proxy.accept().await?;
+        copy_bidirectional(&mut worker, &mut TcpStream::connect(node.grpc).await?).await
+    });
+    let _first = tokio::select! {
+        first = WorkerProcess::start_blocked(&node, address, "cut") => first,
+        closed = &mut link => panic!("the connection has ended: {closed:?}"),
+    };
+    // Nothing polls the link any more: it stays open and carries nothing, so the worker finishes its task unheard.
+    std::fs::write(WorkerProcess::may_end(&node, "cut"), "").unwrap();
+    let mut second = Raw::connect(&format!("http://{}", node.grpc), "instance-2", &[]).await;
+    second.send_heartbeats();
+    let again = second.task().await;
+
+    // The first worker reconnects with its late result, and then gets the next task.
+    drop(link);
+    drop(proxy);
+    let next = node.start_inline(&one_task(), &json!(8)).await;
+    assert_eq!(node.until(&next, &["completed", "failed"]).await["output"], "cut");
+    second.finish(&again.id, "\"second\"").await;
+    assert_eq!(node.until(&id, &["completed", "failed"]).await["output"], "second");
+    assert_eq!(of_type(&events(&node, &id).await, "step_completed").len(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
