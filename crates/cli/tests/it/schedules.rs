@@ -1,7 +1,8 @@
 //! Schedules: sessions that start at certain times.
 
-use std::{collections::BTreeSet, process::Command};
+use std::{collections::BTreeSet, process::Command, time::UNIX_EPOCH};
 
+use chaos::api::Api;
 use ids::SessionId;
 use proto::api::{self, schedule_service_client::ScheduleServiceClient};
 use reqwest::{Method, StatusCode};
@@ -53,6 +54,25 @@ async fn a_slot_starts_one_session_whoever_leads() {
     let slots: Vec<String> = list["sessions"].as_array().unwrap().iter().map(slots).collect();
     assert_eq!(Some(slots.len() as u64), paused["started"].as_u64(), "{list}");
     assert_eq!(slots.iter().collect::<BTreeSet<_>>().len(), slots.len(), "{slots:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_slot_that_passes_while_the_cluster_is_down_starts_its_session() {
+    let temp = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(temp.path(), 1, "").await.unwrap();
+    let api = Api::new(&cluster.url(0)).unwrap();
+    api.apply(WORKFLOW).await.unwrap();
+    let now = || UNIX_EPOCH.elapsed().unwrap().as_secs();
+    let slot = now() + 5;
+    let schedule = json!({"cron": format!("{} {} * * * *", slot % 60, slot / 60 % 60), "workflow": "tick"});
+    let set =
+        reqwest::Client::new().put(api.url("/v1/schedules/hourly")).json(&schedule).send().await.unwrap();
+    assert_eq!(set.status(), StatusCode::OK);
+    cluster.kill(0).unwrap();
+    wait_until("the slot to pass", TIMEOUT, async || (now() > slot).then_some(())).await.unwrap();
+    cluster.restart(0).await.unwrap();
+    let has_started = async || (api.get("/v1/schedules/hourly").await.ok()?["started"] == 1).then_some(());
+    wait_until("the session to start", TIMEOUT, has_started).await.unwrap();
 }
 
 /// After a restart, nothing else happens in most of the shards.
