@@ -7,32 +7,39 @@ use futures_util::future::join_all;
 use proto::peer::{
     ConsentRequest, Empty, consent_request::Claim, witness_service_client::WitnessServiceClient,
 };
+use providers::simulated;
 use reqwest::StatusCode;
 use sdk::worker;
 use serde_json::{Value, json};
 use testkit::{Cluster, wait_until};
 
 use crate::{
-    fixture::TIMEOUT,
+    fixture::{TIMEOUT, any_port},
     standby::{Known, WORK, addresses, check_sessions, partner, promote, start_witness, status, until_equal},
 };
 
-async fn start(directory: &Path, witness: &str, all: &[SocketAddr; 3], number: usize) -> Cluster {
+async fn start(directory: &Path, settings: &str, all: &[SocketAddr; 3], number: usize) -> Cluster {
     let others: Vec<SocketAddr> = all.iter().copied().filter(|address| *address != all[number]).collect();
     let role = if number == 0 { "shards = 3" } else { "standby = true" };
-    let config = format!("{}clusters = 3\n{witness}[node]\n{role}\n", partner(&others));
+    let config = format!("{}clusters = 3\n{settings}[node]\n{role}\n", partner(&others));
     let (hosts, directory) = (Known(vec![all[number]]), directory.join(number.to_string()));
     Cluster::start_on(Box::new(hosts), &directory, 1, &config).await.unwrap()
 }
 
 /// Starts a witness and three clusters, of which the first is the owner. Applies a workflow with durability `geo`.
 async fn start_all(directory: &Path, workflow: &str) -> (Cluster, Vec<Cluster>) {
+    start_all_with(directory, workflow, "").await
+}
+
+/// Like [`start_all`], with more tables in the configuration.
+async fn start_all_with(directory: &Path, workflow: &str, tables: &str) -> (Cluster, Vec<Cluster>) {
     let all: [SocketAddr; 3] = addresses(3).try_into().unwrap();
     let (witness, line) = start_witness(directory, 1).await;
-    let mut clusters = vec![start(directory, &line, &all, 0).await];
+    let settings = line + tables;
+    let mut clusters = vec![start(directory, &settings, &all, 0).await];
     Api::new(&clusters[0].url(0)).unwrap().apply(&format!("durability: geo\n{workflow}")).await.unwrap();
-    clusters.push(start(directory, &line, &all, 1).await);
-    clusters.push(start(directory, &line, &all, 2).await);
+    clusters.push(start(directory, &settings, &all, 1).await);
+    clusters.push(start(directory, &settings, &all, 2).await);
     (witness, clusters)
 }
 
@@ -111,19 +118,34 @@ async fn a_forced_takeover_gets_what_only_the_third_cluster_has() {
 #[tokio::test(flavor = "multi_thread")]
 async fn nobody_sees_a_change_before_another_region_has_it() {
     let temp = tempfile::tempdir().unwrap();
-    let workflow = "name: w\nsteps: [{id: gate, wait: {signal: go}}, {id: pay, task: {queue: q}}]\n";
-    let (_witness, mut clusters) = start_all(temp.path(), workflow).await;
+    let workflow = "name: w\nsteps: [{id: gate, wait: {signal: go}}, {id: pay, task: {queue: q}}, \
+                    {id: ask, after: [gate], agent: {role: executor, prompt: hello}}]\n";
+    let vendor = simulated::serve(any_port(), simulated::Options::default(), vec![]).await.unwrap();
+    let calls = async || chaos::crash::counts(&vendor).await.unwrap().calls;
+    let tables = format!(
+        "[roles]\ndefault = ['v/m']\n[providers.v]\nwire = 'openai'\nbase_url = '{}'\nsimulated = true\n",
+        vendor.base_url()
+    );
+    let (_witness, mut clusters) = start_all_with(temp.path(), workflow, &tables).await;
     let (sender, mut tasks) = tokio::sync::mpsc::unbounded_channel();
     let (endpoints, queues) = (vec![clusters[0].grpc_url(0)], vec!["q".to_owned()]);
     let options = worker::Options { endpoints, name: "w".into(), queues, capacity: 1, ca: None, token: None };
     let handler = move |task: worker::Task| std::future::ready(Ok(json!(sender.send(task.session).is_ok())));
     tokio::spawn(worker::run(options, handler, std::future::pending()));
     let id = start_session(&clusters[0], 0).await.unwrap();
+    let (http, api) = (reqwest::Client::new(), Api::new(&clusters[0].url(0)).unwrap());
+    let url = |path: &str| api.url(&format!("/v1/sessions/{id}{path}"));
+    let mut stream = http.get(url("/events")).header("accept", "text/event-stream").send().await.unwrap();
+    let (sender, streamed) = tokio::sync::watch::channel(String::new());
+    tokio::spawn(async move {
+        while let Ok(Some(chunk)) = stream.chunk().await {
+            sender.send_modify(|text| text.push_str(&String::from_utf8_lossy(&chunk)));
+        }
+    });
+    wait_until("the first events", TIMEOUT, async || streamed.borrow().find("wait_started")).await.unwrap();
     clusters[1].kill(0).unwrap();
     clusters[2].kill(0).unwrap();
 
-    let (http, api) = (reqwest::Client::new(), Api::new(&clusters[0].url(0)).unwrap());
-    let url = |path: &str| api.url(&format!("/v1/sessions/{id}{path}"));
     let is_held_back = async |request: reqwest::RequestBuilder| {
         let response: Value = request.send().await.unwrap().json().await.unwrap();
         assert_eq!(response["code"], "geo_pending", "{response}");
@@ -145,9 +167,12 @@ async fn nobody_sees_a_change_before_another_region_has_it() {
     let (started, (), ()) = tokio::join!(start_session(&clusters[0], 1), signal, reads);
     assert_eq!(started, Err((StatusCode::SERVICE_UNAVAILABLE, json!("geo_pending"))));
     assert!(tasks.is_empty(), "a worker has got the task");
+    assert_eq!(calls().await, 0, "the vendor has been called");
+    assert!(!streamed.borrow().contains("step_completed"), "{streamed:?}");
 
     clusters[2].spawn(0).unwrap();
     assert_eq!(tokio::time::timeout(TIMEOUT, tasks.recv()).await.unwrap(), Some(id));
+    wait_until("the call of the vendor", TIMEOUT, async || (calls().await == 1).then_some(())).await.unwrap();
     let listed = wait_until("both sessions to be listed", TIMEOUT, async || {
         (api.get("/v1/sessions").await.ok()?["sessions"].as_array()?.len() == 2).then_some(())
     });
