@@ -22,16 +22,21 @@ pub(super) struct Line {
     waiting: HashMap<Arc<str>, Backlog>,
     /// All keys of `waiting`, in the order of their next turns.
     turns: VecDeque<Arc<str>>,
-    /// Orders steps with the same time.
-    last: i64,
 }
 
-type Step = (Key, Dispatch);
+/// A step in line.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Step {
+    /// Its place among the steps of its fairness key: see [`Rank::due`].
+    pub(super) due: Instant,
+    pub(super) key: Key,
+    pub(super) dispatch: Dispatch,
+}
 
 /// The steps of one fairness key.
 #[derive(Default)]
 struct Backlog {
-    steps: BTreeMap<(Instant, i64), Step>,
+    steps: BTreeMap<(Instant, Key), Dispatch>,
     /// That of the step that came last.
     weight: u32,
     /// Steps left in its turn; 0 between turns.
@@ -48,26 +53,27 @@ pub(crate) struct Rank {
     pub(crate) weight: u32,
 }
 
+impl Rank {
+    /// The time by which a step that arrives now is ordered.
+    pub(super) fn due(&self) -> Instant {
+        Instant::now() + Duration::from_millis(self.priority.handicap_ms())
+    }
+}
+
 impl Line {
-    pub(super) fn push(&mut self, key: Key, dispatch: Dispatch, rank: &Rank) {
-        let at = Instant::now() + Duration::from_millis(rank.priority.handicap_ms());
-        self.last += 1;
+    pub(super) fn push(&mut self, step: Step, rank: &Rank) {
         let backlog = self.waiting.entry(Arc::clone(&rank.key)).or_default();
         if backlog.steps.is_empty() {
             self.turns.push_back(Arc::clone(&rank.key));
         }
         backlog.weight = rank.weight;
-        backlog.steps.insert((at, self.last), (key, dispatch));
+        backlog.steps.insert((step.due, step.key), step.dispatch);
     }
 
-    /// Puts a step back that was removed but got no worker. It goes first, and its fairness key has its turn again.
-    pub(super) fn put_back(&mut self, key: Key, dispatch: Dispatch, rank: &Rank) {
+    /// Puts a step that got no worker back in its place. Its fairness key has its turn again.
+    pub(super) fn put_back(&mut self, step: Step, rank: &Rank) {
         let backlog = self.waiting.entry(Arc::clone(&rank.key)).or_default();
-        // Steps of a low priority have a time in the future, which must not become that of this one.
-        let now = Instant::now();
-        let at = backlog.steps.first_key_value().map_or(now, |((at, _), _)| now.min(*at));
-        self.last += 1;
-        backlog.steps.insert((at, -self.last), (key, dispatch));
+        backlog.steps.insert((step.due, step.key), step.dispatch);
         backlog.weight = rank.weight;
         backlog.credit = (backlog.credit + 1).min(rank.weight);
         // Its last turn was a moment ago, so it is usually near the end.
@@ -79,7 +85,7 @@ impl Line {
 
     pub(super) fn first(&self) -> Option<Step> {
         let backlog = self.waiting.get(self.turns.front()?)?;
-        backlog.steps.first_key_value().map(|(_, step)| *step)
+        backlog.steps.first_key_value().map(|(&(due, key), &dispatch)| Step { due, key, dispatch })
     }
 
     /// Removes the first step. If it was `served`, it counts towards the turn of its fairness key.
@@ -113,15 +119,16 @@ mod tests {
     use super::*;
 
     fn push(line: &mut Line, number: u128, priority: Priority, key: &str) {
-        line.push(id(number), Dispatch(1), &Rank { priority, key: key.into(), weight: 1 });
+        let rank = Rank { priority, key: key.into(), weight: 1 };
+        line.push(Step { due: rank.due(), key: id(number), dispatch: Dispatch(1) }, &rank);
     }
 
-    fn put_back(line: &mut Line, number: u128, key: &str) {
-        line.put_back(
-            id(number),
-            Dispatch(1),
-            &Rank { priority: Priority::Normal, key: key.into(), weight: 1 },
-        );
+    fn put_back(line: &mut Line, step: Step, key: &str) {
+        line.put_back(step, &Rank { priority: Priority::Normal, key: key.into(), weight: 1 });
+    }
+
+    fn pop(line: &mut Line) -> Option<Step> {
+        line.first().inspect(|_| line.remove_first(true))
     }
 
     fn id(number: u128) -> Key {
@@ -130,12 +137,7 @@ mod tests {
 
     /// Serves everybody, in order.
     fn order(line: &mut Line) -> Vec<u128> {
-        let next = || {
-            let ((session, _), _) = line.first()?;
-            line.remove_first(true);
-            Some(session.unique())
-        };
-        std::iter::from_fn(next).collect()
+        std::iter::from_fn(|| pop(line)).map(|step| step.key.0.unique()).collect()
     }
 
     #[tokio::test(start_paused = true)]
@@ -148,14 +150,20 @@ mod tests {
         tokio::time::advance(Duration::from_secs(61)).await;
         push(&mut line, 30, Priority::High, "");
         push(&mut line, 31, Priority::Highest, "");
-        put_back(&mut line, 40, "");
-        put_back(&mut line, 41, "");
-        assert_eq!(order(&mut line), [41, 40, 10, 11, 31, 12, 20, 30, 13, 14]);
+        assert_eq!(order(&mut line), [10, 11, 31, 12, 20, 30, 13, 14]);
+    }
 
-        push(&mut line, 1, Priority::Lowest, "");
-        put_back(&mut line, 2, "");
-        push(&mut line, 3, Priority::Highest, "");
-        assert_eq!(order(&mut line), [2, 3, 1], "a declined step keeps its place");
+    #[tokio::test(start_paused = true)]
+    async fn declined_steps_keep_their_order_and_their_priority() {
+        let mut line = Line::default();
+        for (number, priority) in [(3, Priority::Highest), (2, Priority::Lowest), (1, Priority::Lowest)] {
+            push(&mut line, number, priority, "");
+            tokio::time::advance(Duration::from_millis(1)).await;
+        }
+        let declined: Vec<Step> = std::iter::from_fn(|| pop(&mut line)).collect();
+        declined.into_iter().for_each(|step| put_back(&mut line, step, ""));
+        push(&mut line, 4, Priority::Highest, "");
+        assert_eq!(order(&mut line), [3, 4, 2, 1]);
         assert!(line.is_empty());
     }
 
@@ -171,14 +179,14 @@ mod tests {
             };
             let ranks = ["a", "b", "c"].map(rank);
             for number in 0..3 * STEPS {
-                line.push(id(number.into()), Dispatch(number), &ranks[(number / STEPS) as usize]);
+                let rank = &ranks[(number / STEPS) as usize];
+                line.push(Step { due: rank.due(), key: id(number.into()), dispatch: Dispatch(number) }, rank);
             }
             let mut served = [0; 3];
-            while let Some((step, dispatch)) = line.first() {
+            while let Some(step @ Step { dispatch, .. }) = pop(&mut line) {
                 let key = (dispatch.0 / STEPS) as usize;
-                line.remove_first(true);
                 if random.random_bool(0.3) {
-                    line.put_back(step, dispatch, &ranks[key]);
+                    line.put_back(step, &ranks[key]);
                     continue;
                 }
                 assert_eq!(dispatch.0 % STEPS, served[key], "seed {seed}");
@@ -208,8 +216,8 @@ mod tests {
         for (number, key) in [(10, "many"), (11, "many"), (12, "many"), (20, "few")] {
             push(&mut line, number, Priority::Normal, key);
         }
-        line.remove_first(true);
-        put_back(&mut line, 10, "many");
+        let declined = pop(&mut line).expect("a step");
+        put_back(&mut line, declined, "many");
         assert_eq!(order(&mut line), [10, 20, 11, 12], "steps without a worker cost the others no turn");
     }
 }

@@ -3,29 +3,30 @@
 mod adoption;
 mod line;
 mod nodes;
+mod offer;
 mod outcome;
 mod save;
 mod show;
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use consensus::{AskError, Clock, Group, Peers};
+use consensus::{Clock, Group, Peers};
 use hashbrown::HashMap;
 use ids::{Dispatch, NodeId, SessionId, ShardId, StepId};
 use machine::Work;
 use parking_lot::Mutex;
-use proto::peer::{self, answer, question};
+use proto::peer::question;
 use tokio::{
     sync::{mpsc, oneshot},
     time::Instant,
 };
 
-pub(crate) use self::line::Rank;
+pub(crate) use self::{line::Rank, offer::OfferResult};
 use self::{
-    line::Line,
+    line::{Line, Step},
     nodes::{NodeSlots, release_slot},
 };
-use super::{Assignment, Pool, QueueKey, TaskId, TaskResult, Timeouts, request};
+use super::{Pool, QueueKey, TaskId, TaskResult, Timeouts, request};
 
 /// Number of lost workers at which an attempt fails.
 const LOSSES_MAX: u32 = 3;
@@ -130,6 +131,8 @@ pub(crate) struct Slot {
     matching: Arc<Matching>,
     queue: Arc<QueueKey>,
     node: NodeId,
+    /// The place of the task in its line, in case the node declines it.
+    due: Instant,
     /// Whether a lease has taken over the slot.
     leased: bool,
 }
@@ -168,17 +171,6 @@ impl Drop for Lease {
     }
 }
 
-/// The result of offering a task to a node.
-pub(crate) enum OfferResult {
-    /// A worker has it.
-    Accepted(Lease),
-    /// No worker of that node has a free slot. The task is queued again.
-    Declined,
-    /// Unknown. Its dispatch must be raised before another worker gets it; until then, the lease prevents
-    /// that.
-    Unknown(Lease),
-}
-
 impl std::fmt::Debug for Matching {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Matching").finish_non_exhaustive()
@@ -202,11 +194,11 @@ impl State {
     }
 
     /// Removes steps from the front of a queue while there are free slots.
-    fn dequeue(&mut self, queue: &Arc<QueueKey>, me: NodeId) -> Vec<(Work, NodeId)> {
+    fn dequeue(&mut self, queue: &Arc<QueueKey>, me: NodeId) -> Vec<(Work, NodeId, Instant)> {
         let mut taken = Vec::new();
         loop {
             let front = self.queues.get(queue).and_then(|queue| queue.entries.first());
-            let Some((key, dispatch)) = front else { break };
+            let Some(Step { due, key, dispatch }) = front else { break };
             let is_waiting = self.waiting.get(&key).is_some_and(|task| task.work.dispatch == dispatch);
             let node = if is_waiting { self.reserve(queue, me) } else { None };
             if is_waiting && node.is_none() {
@@ -217,7 +209,7 @@ impl State {
             }
             let waiting = is_waiting.then(|| self.waiting.remove(&key)).flatten();
             if let (Some(node), Some(waiting)) = (node, waiting) {
-                taken.push((waiting.work, node));
+                taken.push((waiting.work, node, due));
             }
         }
         if let Some(queue) = self.queues.get_mut(queue)
@@ -295,95 +287,17 @@ impl Matching {
         let mut state = self.state.lock();
         let key = (work.session, work.step);
         state.unclaimed.remove(&key);
+        let step = Step { due: rank.due(), key, dispatch: work.dispatch };
         if let Some(node) = state.reserve(queue, self.peers.me()) {
-            return Some(Slot { matching: Arc::clone(self), queue: Arc::clone(queue), node, leased: false });
+            return Some(self.slot(queue, node, step.due));
         }
         state.waiting.insert(key, Waiting { work, queue: Arc::clone(queue) });
-        state.queues.entry(Arc::clone(queue)).or_default().entries.push(key, work.dispatch, rank);
+        state.queues.entry(Arc::clone(queue)).or_default().entries.push(step, rank);
         None
     }
 
-    /// Assigns a task to a worker of the slot's node.
-    pub(crate) async fn assign(
-        self: &Arc<Self>,
-        mut slot: Slot,
-        assignment: Assignment,
-        (work, rank): (Work, &Rank),
-    ) -> OfferResult {
-        let (id, key) = (assignment.id, (work.session, work.step));
-        let (lease, more) = {
-            let mut state = self.state.lock();
-            let lease = self.lease(&mut state, id, &slot.queue, slot.node);
-            slot.leased = true;
-            (lease, state.queues.get(&slot.queue).is_some_and(|queue| !queue.entries.is_empty()))
-        };
-        match self.offer(slot.node, assignment, more).await {
-            Ok(Some(worker)) => {
-                let mut state = self.state.lock();
-                let heartbeat = state.heartbeats.get(&slot.node);
-                let incarnation = heartbeat.map_or(0, |heartbeat| heartbeat.incarnation);
-                if let Some(leased) = state.leased.get_mut(&key).filter(|task| task.dispatch == id.dispatch) {
-                    (leased.worker, leased.incarnation) = (worker, incarnation);
-                    leased.lost_at = None;
-                }
-                OfferResult::Accepted(lease)
-            }
-            response @ (Ok(None) | Err(AskError::NotSent)) => {
-                let mut state = self.state.lock();
-                let queue = state.queues.entry(Arc::clone(&slot.queue)).or_default();
-                let slots = queue.nodes.entry(slot.node).or_default();
-                (slots.full, slots.credit) = (true, 0);
-                if response.is_err() {
-                    // Until the node announces itself again.
-                    slots.capacity = 0;
-                }
-                queue.entries.put_back(key, work.dispatch, rank);
-                state.waiting.insert(key, Waiting { work, queue: Arc::clone(&slot.queue) });
-                drop(state);
-                drop(lease);
-                OfferResult::Declined
-            }
-            Err(AskError::NoResponse) => {
-                // The node may be gone. It gets no tasks until it announces itself again.
-                let mut state = self.state.lock();
-                let nodes = state.queues.get_mut(&slot.queue).map(|queue| &mut queue.nodes);
-                if let Some(slots) = nodes.and_then(|nodes| nodes.get_mut(&slot.node)) {
-                    slots.capacity = 0;
-                }
-                OfferResult::Unknown(lease)
-            }
-        }
-    }
-
-    /// Offers a task to the workers of a node. Returns the name of the worker that took it.
-    async fn offer(
-        &self,
-        node: NodeId,
-        assignment: Assignment,
-        more: bool,
-    ) -> Result<Option<String>, AskError> {
-        let me = self.peers.me();
-        if node == me {
-            return Ok(self.pool.assign(assignment, me, more));
-        }
-        let offer = peer::Offer {
-            id: Some(assignment.id.message()),
-            tenant: assignment.queue.tenant.clone(),
-            queue: assignment.queue.queue.clone(),
-            path: assignment.path,
-            attempt: assignment.attempt,
-            input: assignment.input,
-            timeout_ms: assignment.timeout_ms,
-            traceparent: assignment.traceparent,
-            saved: assignment.saved,
-            renewal: assignment.renewal,
-            from: me.0,
-            more,
-        };
-        match request(&self.peers, node, question::Body::Offer(offer)).await? {
-            answer::Body::Offered(offered) => Ok(Some(offered.worker).filter(|worker| !worker.is_empty())),
-            _ => Err(AskError::NoResponse),
-        }
+    fn slot(self: &Arc<Self>, queue: &Arc<QueueKey>, node: NodeId, due: Instant) -> Slot {
+        Slot { matching: Arc::clone(self), queue: Arc::clone(queue), node, due, leased: false }
     }
 
     fn lease(self: &Arc<Self>, state: &mut State, id: TaskId, queue: &Arc<QueueKey>, node: NodeId) -> Lease {
@@ -429,12 +343,12 @@ impl Matching {
         let taken = state.dequeue(queue, self.peers.me());
         let starts: Vec<_> = taken
             .into_iter()
-            .map(|(work, node)| (state.engines.get(&work.session.shard()).cloned(), work, node))
+            .map(|(work, node, due)| (state.engines.get(&work.session.shard()).cloned(), work, node, due))
             .collect();
         // Dropping an unused slot returns it, which takes the lock.
         drop(state);
-        for (engine, work, node) in starts {
-            let slot = Slot { matching: Arc::clone(self), queue: Arc::clone(queue), node, leased: false };
+        for (engine, work, node, due) in starts {
+            let slot = self.slot(queue, node, due);
             if let Some(engine) = engine {
                 // Fails if the engine has stopped; the next leader finds the step in its tables.
                 let _ = engine.send(Start { work, placement: Placement::Slot(slot) });

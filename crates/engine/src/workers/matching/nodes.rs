@@ -22,8 +22,8 @@ pub(super) struct NodeSlots {
     pub(super) capacity: u32,
     /// Its workers could take more without the limit of the queue.
     pub(super) limited: bool,
-    /// The rate limit of the queue allows no task now.
-    pub(super) throttled: bool,
+    /// How many tasks the rate limit of the queue allowed at the last announcement; `None` without one.
+    pub(super) rate_room: Option<u32>,
     /// Slots taken by tasks of this leader.
     pub(super) used: u32,
     /// The node declined a task because tasks of other leaders fill its slots. It then reports free slots,
@@ -93,14 +93,14 @@ impl Matching {
                 |leased: &&mut Leased| leased.node == node && leased.incarnation != announce.incarnation;
             state.leased.values_mut().filter(is_stale).for_each(|leased| leased.lost_at = Some(lost_at));
         }
-        let mut capacities: HashMap<Arc<QueueKey>, (u32, bool, bool)> = HashMap::new();
+        let mut capacities: HashMap<Arc<QueueKey>, (u32, bool, Option<u32>)> = HashMap::new();
         for served in announce.queues {
             let key = QueueKey { tenant: served.tenant, queue: served.queue };
-            capacities.insert(Arc::new(key), (served.capacity, served.limited, served.throttled));
+            capacities.insert(Arc::new(key), (served.capacity, served.limited, served.rate_room));
         }
         for (key, queue) in &mut state.queues {
             if let Some(slots) = queue.nodes.get_mut(&node) {
-                (slots.capacity, slots.limited, slots.throttled) =
+                (slots.capacity, slots.limited, slots.rate_room) =
                     capacities.get(key).copied().unwrap_or_default();
             }
             if queue.entries.is_empty() {
@@ -111,10 +111,10 @@ impl Matching {
         for (key, capacity) in &capacities {
             let queue = state.queues.entry(Arc::clone(key)).or_default();
             let slots = queue.nodes.entry(node).or_default();
-            (slots.capacity, slots.limited, slots.throttled) = *capacity;
-            // A notice of free slots may have been lost, so the node is tried again: with a single task if it
-            // will probably decline.
-            (slots.full, slots.credit) = (slots.throttled, slots.throttled.into());
+            (slots.capacity, slots.limited, slots.rate_room) = *capacity;
+            // A notice of free slots may have been lost, so the node is tried again. Under a rate limit it gets no
+            // more tasks than it can take, because declined ones disturb the turns of fairness keys.
+            (slots.full, slots.credit) = slots.rate_room.map_or((false, 0), |room| (true, room.max(1)));
         }
         drop(state);
         for queue in capacities.keys() {

@@ -32,7 +32,7 @@ impl Matching {
             (self.state.lock(), (session, StepId::default())..(session.successor(), StepId::default()));
         let waiting = state.waiting.range(range.clone()).map(|(key, task)| {
             let detail = match state.slots(&task.queue).map(|slots| slots.capacity).sum::<u32>() {
-                _ if state.slots(&task.queue).any(|slots| slots.throttled) => {
+                _ if state.slots(&task.queue).any(|slots| slots.rate_room == Some(0)) => {
                     format!("the rate limit of queue `{}`", task.queue.queue)
                 }
                 slots if state.slots(&task.queue).any(|slots| slots.limited) => {

@@ -296,9 +296,9 @@ pub(super) async fn announce(pool: Arc<Pool>) {
             let registry = pool.registry.lock();
             let queues = registry.capacities().map(|(key, slots)| {
                 let capacity = registry.shares.get(key).map_or(slots, |share| share.allowed().min(slots));
-                let throttled = registry.shares.get(key).is_some_and(shares::Share::is_throttled);
+                let rate_room = registry.shares.get(key).and_then(shares::Share::rate_room);
                 let QueueKey { tenant, queue } = key.clone();
-                peer::announce::Queue { tenant, queue, capacity, limited: capacity < slots, throttled }
+                peer::announce::Queue { tenant, queue, capacity, limited: capacity < slots, rate_room }
             });
             let queues = queues.collect();
             peer::Announce { node: pool.peers.me().0, incarnation: pool.incarnation, queues }

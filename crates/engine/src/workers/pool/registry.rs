@@ -301,7 +301,8 @@ impl Registry {
     pub(super) fn usable(&self, queue: &QueueKey) -> u32 {
         let free: u32 =
             self.workers_of(queue).map(|worker| worker.hello.capacity.saturating_sub(worker.busy)).sum();
-        (free + self.shares.get(queue).map_or(0, Share::in_use)).min(self.capacity(queue))
+        let running = self.shares.get(queue).map_or(0, |share| share.running.len());
+        free.saturating_add(u32::try_from(running).unwrap_or(u32::MAX)).min(self.capacity(queue))
     }
 
     /// Records the queue of a task that a worker has brought from another node.

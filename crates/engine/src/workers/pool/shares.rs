@@ -66,9 +66,10 @@ impl Share {
         }
     }
 
-    /// Whether the rate limit allows no task now.
-    pub(super) fn is_throttled(&self) -> bool {
-        !self.started.is_empty() && self.started.len() >= self.allowed as usize
+    /// How many tasks the rate limit allows now. `None` if no recent start counts against one, or the queue is paused.
+    pub(super) fn rate_room(&self) -> Option<u32> {
+        let started = u32::try_from(self.started.len()).unwrap_or(u32::MAX);
+        (started > 0 && self.limit > 0).then(|| self.allowed.saturating_sub(started))
     }
 
     /// Forgets the starts that are a period old. Returns for how many tasks that makes room.
@@ -79,7 +80,7 @@ impl Share {
         before.saturating_sub(self.in_use())
     }
 
-    pub(super) fn in_use(&self) -> u32 {
+    fn in_use(&self) -> u32 {
         u32::try_from(self.running.len().max(self.started.len())).unwrap_or(u32::MAX)
     }
 

@@ -151,7 +151,14 @@ async fn a_rate_outlasts_a_pause_and_goes_to_all_waiting_leaders() {
         registry.assign(assignment(number, "a")).unwrap();
         registry.finish(added.worker, task(number)).unwrap();
     }
+    let rate_room = |registry: &Registry| registry.shares[queue("a").as_ref()].rate_room();
+    assert_eq!(rate_room(&registry), Some(0));
+    registry.assign(assignment(9, "b")).unwrap();
+    assert_eq!(registry.usable(&queue("a")), 8, "tasks that have ended hold no slots");
     limit(&mut registry, 0, 0);
+    assert_eq!(rate_room(&registry), None, "it is paused");
+    limit(&mut registry, 5, 1_000);
+    assert_eq!(rate_room(&registry), Some(2));
     limit(&mut registry, 3, 1_000);
     assert_eq!(registry.assign(assignment(3, "a")), None);
     registry.notify_when_free(NodeId(2), &queue("a"));
