@@ -371,6 +371,25 @@ async fn attempt_fails_after_three_lost_workers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn workers_that_are_stopped_hand_their_task_back() {
+    let node = Fixture::with_node(SHORT_TIMEOUTS).await;
+    let mut workflow = one_task();
+    workflow["retry"] = json!({"max_attempts": 1});
+    let id = node.start_inline(&workflow, &json!(7)).await;
+    // Three lost workers would fail the only attempt.
+    let mut stopped = Vec::new();
+    for name in ["first", "second", "third"] {
+        let worker = WorkerProcess::start_blocked(&node, node.grpc, name).await;
+        worker.signal(Signal::TERM);
+        stopped.push(worker);
+    }
+    std::fs::write(WorkerProcess::may_end(&node, "last"), "").unwrap();
+    let _last = WorkerProcess::start_blocked(&node, node.grpc, "last").await;
+    let session = node.until(&id, &["completed", "failed"]).await;
+    assert_eq!(session["output"], "last", "{session}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn task_of_a_hung_worker_is_redispatched() {
     let node = Fixture::with_node(SHORT_TIMEOUTS).await;
     let url = format!("http://{}", node.grpc);

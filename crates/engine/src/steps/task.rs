@@ -97,7 +97,7 @@ impl Job {
                 let message = "too many workers were lost while running the step".to_owned();
                 self.propose(started_at, failed("worker_lost", message), None).await;
             }
-            Ok(Ended::Lost) => self.redispatch().await,
+            Ok(Ended::Lost | Ended::HandedBack) => self.redispatch().await,
             Err(_) => {
                 lease.revoke();
                 let message = format!("timed out after {timeout_ms} ms");

@@ -134,7 +134,7 @@ impl Matching {
             let leased = leased.filter(|task| task.dispatch == id.dispatch && task.node.0 == tasks.node);
             if let Some(ended) = leased.and_then(|task| task.ended.take()) {
                 // Fails if the job has ended and no longer needs the result.
-                let _ = ended.send(Ended::Lost);
+                let _ = ended.send(if tasks.handed_back { Ended::HandedBack } else { Ended::Lost });
             }
         }
         answer::Body::Done(Empty {})

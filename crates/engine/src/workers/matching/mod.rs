@@ -109,6 +109,8 @@ pub(crate) enum Ended {
     Finished(TaskResult, oneshot::Sender<Option<bool>>),
     /// No worker has the task any more.
     Lost,
+    /// Its worker was stopped before it had finished, which is no fault of the task.
+    HandedBack,
 }
 
 #[derive(Default)]

@@ -26,7 +26,7 @@ use tokio::{sync::Notify, time::Instant};
 
 pub use self::connection::{Connection, Hello, ToWorker};
 pub(super) use self::limits::share_limits;
-use self::registry::{Registry, WaitingLeader};
+use self::registry::{Loss, Registry, WaitingLeader};
 use super::{Assignment, Matching, QueueKey, TaskId, TaskResult, Timeouts, request, request_leader};
 
 /// Interval between announcements of this node's workers.
@@ -107,7 +107,7 @@ impl Pool {
             node: self.peers.me().0,
             incarnation: self.incarnation,
             tenant: tenant.to_owned(),
-            queues: Vec::new(),
+            ..peer::Tasks::default()
         }
     }
 
@@ -206,8 +206,8 @@ impl Pool {
     }
 
     /// Reports to a shard's leader that no worker has these tasks any more.
-    async fn report_lost(self: Arc<Self>, shard: ShardId, tenant: String, tasks: Vec<TaskId>) {
-        let body = question::Body::Lost(self.tasks(&tasks, &tenant));
+    async fn report_lost(self: Arc<Self>, Loss { shard, tenant, handed_back }: Loss, tasks: Vec<TaskId>) {
+        let body = question::Body::Lost(peer::Tasks { handed_back, ..self.tasks(&tasks, &tenant) });
         let is_known = matches!(request_leader(&self.peers, shard, body).await, Ok(answer::Body::Done(_)));
         let freed = self.registry.lock().reported(tasks, is_known);
         self.notify_leaders(freed);
@@ -329,8 +329,8 @@ pub(super) async fn expire_workers(pool: Arc<Pool>) {
         for (leader, slots) in freed {
             pool.notify_leader(leader, slots);
         }
-        for ((shard, tenant), tasks) in lost {
-            tokio::spawn(Arc::clone(&pool).report_lost(shard, tenant, tasks));
+        for (loss, tasks) in lost {
+            tokio::spawn(Arc::clone(&pool).report_lost(loss, tasks));
         }
     }
 }

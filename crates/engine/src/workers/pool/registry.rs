@@ -61,12 +61,30 @@ struct HeldTask {
     finishing: bool,
     /// Its loss is being reported to the leader.
     reporting: bool,
+    /// Its last worker disconnected after announcing that it was stopping.
+    handed_back: bool,
+}
+
+/// Tasks without a worker that are reported to their leader together.
+#[derive(Debug, PartialEq, Eq, Hash)]
+pub(super) struct Loss {
+    pub(super) shard: ShardId,
+    pub(super) tenant: String,
+    pub(super) handed_back: bool,
 }
 
 impl HeldTask {
     fn new(tenant: &str, queues: Vec<Arc<QueueKey>>, worker: Option<u64>) -> Self {
         let tenant = tenant.to_owned();
-        Self { tenant, queues, worker, orphaned_at: None, finishing: false, reporting: false }
+        Self {
+            tenant,
+            queues,
+            worker,
+            orphaned_at: None,
+            finishing: false,
+            reporting: false,
+            handed_back: false,
+        }
     }
 
     /// Counts the task against the limit of its queue, or stops doing so.
@@ -145,6 +163,7 @@ impl Registry {
         for held in self.tasks.values_mut().filter(|held| held.worker == Some(id)) {
             held.worker = None;
             held.orphaned_at = Some(now).filter(|_| !lost);
+            held.handed_back = worker.hello.capacity == 0;
         }
     }
 
@@ -355,17 +374,18 @@ impl Registry {
             .collect()
     }
 
-    /// Returns lost tasks by shard and tenant, and marks them as being reported.
+    /// Returns lost tasks, and marks them as being reported.
     ///
     /// A task is lost if no worker has it and none reconnected with it in time.
-    pub(super) fn take_lost(&mut self, reconnect: Duration) -> HashMap<(ShardId, String), Vec<TaskId>> {
+    pub(super) fn take_lost(&mut self, reconnect: Duration) -> HashMap<Loss, Vec<TaskId>> {
         let now = Instant::now();
-        let mut lost: HashMap<(ShardId, String), Vec<TaskId>> = HashMap::new();
+        let mut lost: HashMap<Loss, Vec<TaskId>> = HashMap::new();
         for (id, held) in &mut self.tasks {
             let waits = held.orphaned_at.is_some_and(|since| now.duration_since(since) < reconnect);
             if held.worker.is_none() && !waits && !held.finishing && !held.reporting {
                 held.reporting = true;
-                lost.entry((id.session.shard(), held.tenant.clone())).or_default().push(*id);
+                let (shard, tenant) = (id.session.shard(), held.tenant.clone());
+                lost.entry(Loss { shard, tenant, handed_back: held.handed_back }).or_default().push(*id);
             }
         }
         lost
