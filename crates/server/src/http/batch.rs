@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
-use tokio::time::Instant;
+use tokio::{sync::Mutex, time::Instant};
 
 use super::{BODY_BYTES_MAX, Body, parse, unauthenticated};
 use crate::error::{self, ApiError};
@@ -22,6 +22,8 @@ const STARTS_MAX: usize = 1_000;
 const AT_ONCE: usize = 64;
 /// How long a batch attempts further starts.
 const TIME_MAX: Duration = Duration::from_secs(10);
+/// How long starts wait for the verdict on their client. A refusal comes sooner, so the first start is merely slow.
+const ACCESS_TIMEOUT: Duration = Duration::from_secs(1);
 const KEY_HEADER: &str = "idempotency-key";
 
 #[derive(Deserialize)]
@@ -31,6 +33,28 @@ struct Batch {
 }
 
 type Start = Map<String, Value>;
+
+/// Whether the client may start sessions. A router learns this only from a node, so starts go one at a time until it is
+/// known: otherwise a stranger's request would become a thousand.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Access {
+    Unknown,
+    Granted,
+    Limited,
+}
+
+impl Access {
+    /// What the result of a start shows.
+    fn of(result: &Value) -> Result<Self, ApiError> {
+        match result["status"].as_u64() {
+            Some(401) => Err(unauthenticated()),
+            _ if result["body"]["code"] == error::RATE_LIMITED.name => Ok(Self::Limited),
+            // A router refuses or skips some starts by itself.
+            Some(400..500) => Ok(Self::Unknown),
+            _ => Ok(Self::Granted),
+        }
+    }
+}
 
 /// Answers a batch. `start_one` answers the headers and the body of a single start.
 pub(crate) async fn start_all<F: Future<Output = Result<Response, ApiError>>>(
@@ -51,11 +75,15 @@ pub(crate) async fn start_all<F: Future<Output = Result<Response, ApiError>>>(
         let detail = format!("sessions: expected at most {STARTS_MAX}, found {}", sessions.len());
         return Err(ApiError::invalid(detail));
     }
-    let (start_one, until) = (&start_one, Instant::now() + TIME_MAX);
+    let (start_one, access, until) = (&start_one, &Mutex::new(Access::Unknown), Instant::now() + TIME_MAX);
     let run = move |sequence: Vec<(usize, Start)>| async move {
         let (mut results, mut is_blocked) = (Vec::new(), false);
         for (place, start) in sequence {
+            let undecided = tokio::time::timeout(ACCESS_TIMEOUT, access.lock()).await.ok();
+            let undecided = undecided.filter(|access| **access != Access::Granted);
+            let is_limited = undecided.as_deref() == Some(&Access::Limited);
             let response = match request(headers, start) {
+                Ok(_) if is_limited => Err(skipped("the rate limit is reached")),
                 Ok(_) if is_blocked => {
                     Err(skipped("an earlier start with the same key must be repeated first"))
                 }
@@ -64,14 +92,14 @@ pub(crate) async fn start_all<F: Future<Output = Result<Response, ApiError>>>(
                 Err(error) => Err(error),
             };
             let response = response.into_response();
-            // A router learns this only from a node.
-            if response.status() == error::UNAUTHENTICATED.status {
-                return Err(unauthenticated());
-            }
             is_blocked |= matches!(response.status().as_u16(), 421 | 429 | 500..);
-            results.push((place, result(response).await));
+            let result = result(response).await;
+            if let Some(mut access) = undecided.filter(|_| !is_limited) {
+                *access = Access::of(&result)?;
+            }
+            results.push((place, result));
         }
-        Ok(results)
+        Ok::<_, ApiError>(results)
     };
     let mut results =
         stream::iter(sequences(sessions)).map(run).buffer_unordered(AT_ONCE).try_concat().await?;
@@ -131,6 +159,10 @@ async fn result(response: Response) -> Value {
 mod tests {
     #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use futures_util::FutureExt as _;
+
     use super::*;
 
     /// Each start takes four seconds, and fails as its `input` says.
@@ -138,6 +170,11 @@ mod tests {
         let start_one = |_, body: Bytes| async move {
             tokio::time::sleep(Duration::from_secs(4)).await;
             match serde_json::from_slice::<Value>(&body).unwrap()["input"].as_str() {
+                Some("full") => Err(ApiError::new(error::OVERLOADED, "")),
+                Some("stuck") => {
+                    Ok(tokio::time::sleep(TIME_MAX).map(|()| Json(json!({})).into_response()).await)
+                }
+                Some("stranger") => Err(unauthenticated()),
                 Some("invalid") => Err(ApiError::invalid("")),
                 Some("unavailable") => Err(ApiError::new(error::UNAVAILABLE, "")),
                 _ => Ok(Json(json!({})).into_response()),
@@ -154,6 +191,28 @@ mod tests {
         let starts = [("a", "unavailable"), ("b", "invalid"), ("a", ""), ("b", "")];
         let starts = starts.map(|(lock, input)| json!({"lock_key": lock, "input": input}));
         assert_eq!(statuses(json!(starts)).await, [503, 400, 429, 200]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_refused_client_costs_a_single_start() {
+        for (code, expected) in [(error::UNAUTHENTICATED, false), (error::RATE_LIMITED, true)] {
+            let calls = &AtomicUsize::new(0);
+            let start_one = |_, _| async move {
+                calls.fetch_add(1, Ordering::Relaxed);
+                tokio::time::sleep(Duration::from_millis(1)).await;
+                Err(ApiError::new(code, ""))
+            };
+            let body = Ok(json!({"sessions": vec![json!({}); 100]}).to_string().into());
+            let answer = start_all(&axum::http::Request::new(()).into_parts().0, body, start_one).await;
+            assert_eq!((answer.is_ok(), calls.load(Ordering::Relaxed)), (expected, 1));
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_region_that_refuses_or_is_slow_holds_up_no_other() {
+        assert_eq!(statuses(json!([{"input": "full"}, {}])).await, [429, 200]);
+        assert_eq!(statuses(json!([{"input": "stuck"}, {}])).await, [200, 200]);
+        assert_eq!(statuses(json!([{}, {"input": "stranger"}, {}])).await, [200, 401, 200]);
     }
 
     #[tokio::test(start_paused = true)]
