@@ -37,6 +37,8 @@ pub struct Schedule {
     /// Whether slots are skipped that passed while no session could be started. Otherwise one session makes up for
     /// them.
     pub skip_missed: bool,
+    /// Number of sessions after which the schedule ends; 0 for no end.
+    pub max_runs: u64,
 }
 
 /// A schedule and its state.
@@ -48,7 +50,7 @@ pub struct ScheduleRow {
     pub set_at: Timestamp,
     /// Whether it is paused.
     pub paused: bool,
-    /// The next slot; `None` if the schedule is paused, or its pattern matches no later time.
+    /// The next slot; `None` if the schedule is paused or has ended, or its pattern matches no later time.
     pub next: Option<Timestamp>,
     /// The last slot, and what became of it.
     pub last: Option<(Timestamp, Fired)>,
@@ -58,6 +60,14 @@ pub struct ScheduleRow {
     pub started: u64,
     /// Number of slots for which it started none.
     pub skipped: u64,
+}
+
+impl ScheduleRow {
+    /// Whether it has started as many sessions as it may.
+    #[must_use]
+    pub fn has_ended(&self) -> bool {
+        (1..=self.started).contains(&self.schedule.max_runs)
+    }
 }
 
 /// What became of a slot.
@@ -138,7 +148,7 @@ pub(crate) fn update<T: Tables>(
     let (row, outcome) = match update {
         // Applying a file again must not move the next slot, if there is one.
         ScheduleUpdate::Set { schedule, .. }
-            if *schedule == row.schedule && (row.paused || row.next.is_some()) =>
+            if *schedule == row.schedule && (row.paused || row.has_ended() || row.next.is_some()) =>
         {
             return Ok(Outcome::Done);
         }
@@ -196,8 +206,11 @@ fn put<T: Tables>(
     tables: &mut T,
     (tenant, name): (&str, &str),
     previous: Option<Timestamp>,
-    row: ScheduleRow,
+    mut row: ScheduleRow,
 ) {
+    if row.has_ended() {
+        row.next = None;
+    }
     if previous != row.next {
         let slot = |at| Key::ScheduleSlot(at, tenant.into(), name.into());
         if let Some(at) = previous {

@@ -80,6 +80,9 @@ pub(crate) struct SetArgs {
     /// up for them.
     #[arg(long)]
     skip_missed: bool,
+    /// End the schedule once it has started this many sessions, counted from its creation. Default: no end.
+    #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
+    max_runs: Option<u64>,
     #[command(flatten)]
     remote: Remote,
 }
@@ -99,7 +102,7 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
             let labels: BTreeMap<_, _> = set.labels.into_iter().collect();
             let schedule = json!({"cron": set.cron, "time_zone": set.time_zone, "workflow": set.workflow,
                 "input": input, "labels": labels, "durability": set.durability, "overlap": set.overlap,
-                "skip_missed": set.skip_missed});
+                "skip_missed": set.skip_missed, "max_runs": set.max_runs.unwrap_or(0)});
             let client = set.remote.client()?;
             let request = client.request(Method::PUT, &path(&set.name))?.json(&schedule);
             show(&set.remote, &client.send(request).await?);
@@ -141,6 +144,9 @@ fn show(remote: &Remote, schedule: &Value) {
         Format::Json => print_json(schedule),
         Format::Table | Format::Markdown if schedule["paused"] == true => {
             line(format!("{} is paused", text(&schedule["name"])));
+        }
+        Format::Table | Format::Markdown if schedule["next_slot"].is_null() => {
+            line(format!("{} has ended after {} sessions", text(&schedule["name"]), schedule["started"]));
         }
         Format::Table | Format::Markdown => {
             line(format!("{}: next session at {}", text(&schedule["name"]), text(&schedule["next_slot"])));

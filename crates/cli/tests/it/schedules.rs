@@ -57,6 +57,22 @@ async fn a_slot_starts_one_session_whoever_leads() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_schedule_with_max_runs_ends() {
+    let temp = tempfile::tempdir().unwrap();
+    let node = Cluster::start(temp.path(), 1, "").await.unwrap();
+    Api::new(&node.url(0)).unwrap().apply(WORKFLOW).await.unwrap();
+    let set = || {
+        let mut command = Command::new(testkit::binary().unwrap());
+        command.args(["schedules", "set", "every-second", "--cron", "* * * * * *", "--workflow", "tick"]);
+        String::from_utf8(command.args(["--max-runs", "2", "--url", &node.url(0)]).output().unwrap().stdout)
+    };
+    assert!(set().unwrap().contains("next session at"));
+    let ended = until_started(&reqwest::Client::new(), &node.url(0), 2).await;
+    assert_eq!((&ended["max_runs"], &ended["next_slot"]), (&json!(2), &json!(null)), "{ended}");
+    assert_eq!(set().unwrap(), "every-second has ended after 2 sessions\n");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_slot_that_passes_while_the_cluster_is_down_starts_its_session() {
     let temp = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start(temp.path(), 1, "").await.unwrap();

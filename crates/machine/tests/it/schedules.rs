@@ -90,6 +90,7 @@ pub(crate) fn schedule(cron: &str) -> Schedule {
         durability: None,
         overlap: false,
         skip_missed: false,
+        max_runs: 0,
     }
 }
 
@@ -118,6 +119,29 @@ fn a_running_session_prevents_the_next_of_its_schedule() {
     let overlapping = Schedule { overlap: true, ..schedule("a") };
     world.update(31, ScheduleUpdate::Set { schedule: overlapping, next: Some(at(40)) });
     assert_eq!(world.start(40, [40, 50], 4), started(4));
+}
+
+#[test]
+fn a_schedule_ends_after_its_runs_however_often_it_is_set() {
+    let mut world = World::new();
+    let set = |max_runs, next| ScheduleUpdate::Set {
+        schedule: Schedule { overlap: true, max_runs, ..schedule("a") },
+        next: Some(at(next)),
+    };
+    world.update(2, set(2, 10));
+    assert_eq!(world.start(10, [10, 20], 1), started(1));
+    world.update(11, set(2, 20));
+    world.fire(20, [20, 30], SlotAction::Miss);
+    assert_eq!(world.start(30, [30, 40], 2), started(2), "a skipped slot is no run");
+    let ended = world.row();
+    for update in [set(2, 40), ScheduleUpdate::Pause, ScheduleUpdate::Resume { next: Some(at(40)) }] {
+        world.update(31, update);
+    }
+    assert_eq!(world.start(40, [40, 50], 3), Outcome::Done);
+    assert_eq!((world.row(), world.due(99)), (ended, vec![]));
+    world.update(41, set(3, 50));
+    assert_eq!(world.start(50, [50, 60], 3), started(3));
+    assert_eq!(world.due(99), []);
 }
 
 #[test]

@@ -66,6 +66,7 @@ fn encode(schedule: &Schedule) -> storage::Schedule {
         durability: schedule.durability.map(durability),
         overlap: schedule.overlap,
         skip_missed: schedule.skip_missed,
+        max_runs: schedule.max_runs,
     }
 }
 
@@ -81,6 +82,7 @@ fn decode(schedule: Option<storage::Schedule>) -> Result<Schedule, Error> {
         durability: schedule.durability.map(to_durability).transpose()?,
         overlap: schedule.overlap,
         skip_missed: schedule.skip_missed,
+        max_runs: schedule.max_runs,
     })
 }
 

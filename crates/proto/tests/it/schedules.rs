@@ -18,6 +18,7 @@ fn schedule() -> Schedule {
         durability: Some(Durability::Geo),
         overlap: true,
         skip_missed: true,
+        max_runs: 0,
     }
 }
 
@@ -36,6 +37,7 @@ pub(crate) fn updates() -> Vec<ScheduleUpdate> {
         fire(SlotAction::Start(Box::new(start()))),
         fire(SlotAction::Miss),
         fire(SlotAction::Fail("why".into())),
+        ScheduleUpdate::Set { schedule: Schedule { max_runs: 3, ..schedule() }, next },
     ]
 }
 

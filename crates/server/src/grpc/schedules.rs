@@ -29,6 +29,7 @@ fn to_schedule(of: ScheduleInfo) -> api::Schedule {
         durability: of.durability.unwrap_or_default().to_owned(),
         overlap: of.overlap,
         skip_missed: of.skip_missed,
+        max_runs: of.max_runs,
     };
     let last_slot = |LastSlot { at, result, reason }| api::LastSlot {
         at,
@@ -85,6 +86,7 @@ impl ScheduleService for Service {
             durability: durability(optional(of.durability).as_deref())?,
             overlap: of.overlap,
             skip_missed: of.skip_missed,
+            max_runs: of.max_runs,
         };
         let set = self.app.sessions.set_schedule(&tenant, &name, schedule).await?;
         Ok(Response::new(to_schedule(set)))

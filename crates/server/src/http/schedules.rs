@@ -65,6 +65,8 @@ struct SetBody {
     overlap: bool,
     #[serde(default)]
     skip_missed: bool,
+    #[serde(default)]
+    max_runs: u64,
 }
 
 fn utc() -> String {
@@ -89,6 +91,7 @@ pub(super) async fn set(
         durability: durability(body.durability.as_deref())?,
         overlap: body.overlap,
         skip_missed: body.skip_missed,
+        max_runs: body.max_runs,
     };
     app.sessions.set_schedule(&tenant, &name, schedule).await.map(Json)
 }
