@@ -70,6 +70,9 @@ pub struct Agent {
     /// The tools that the model may call, in the order of the node's blocks.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tools: Vec<Tool>,
+    /// Maximum number of tool calls in all turns together; `None` if only the number of turns bounds it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub calls_max: Option<u32>,
 }
 
 /// Whether an earlier answer may be used.

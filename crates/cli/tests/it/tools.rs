@@ -125,13 +125,34 @@ async fn scripted_model(Json(request): Json<Value>) -> impl axum::response::Into
     ([("content-type", "text/event-stream")], format!("data: {chunk}\n\ndata: [DONE]\n\n"))
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_tool_with_reuse_succeeds_once_for_the_same_arguments() {
-    let (temp, listener) =
-        (tempfile::tempdir().unwrap(), tokio::net::TcpListener::bind(any_port()).await.unwrap());
+async fn with_scripted_model(directory: &std::path::Path) -> Cluster {
+    let listener = tokio::net::TcpListener::bind(any_port()).await.unwrap();
     let config = node_config(&[format!("http://{}/v1", listener.local_addr().unwrap())], 30_000);
     tokio::spawn(axum::serve(listener, axum::Router::new().fallback(scripted_model)).into_future());
-    let node = Cluster::start(temp.path(), 1, &config).await.unwrap();
+    Cluster::start(directory, 1, &config).await.unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_tool_call_runs_beyond_the_limit_of_its_agent() {
+    let temp = tempfile::tempdir().unwrap();
+    let node = with_scripted_model(temp.path()).await;
+    let api = Api::new(&node.url(0)).unwrap();
+    let tool = |name| json!({"name": name, "description": "d", "steps": [{"id": name, "value": "1"}]});
+    for (calls, error) in [(6, json!(null)), (5, json!("calls_exhausted"))] {
+        let agent = json!({"role": "support", "prompt": "p", "calls": calls, "tools": [tool("once"), tool("always")]});
+        let body = json!({"workflow": {"name": "w", "steps": [{"id": "a", "agent": agent}]}});
+        let ended = api.post("/v1/sessions?wait_ms=25000", &body).await.unwrap();
+        let id = ended["id"].as_str().unwrap();
+        assert_eq!(api.get(&format!("/v1/sessions/{id}")).await.unwrap()["error"]["code"], error, "{ended}");
+        let events = api.events(id).await.unwrap();
+        assert_eq!(events.iter().filter(|event| event["type"] == "tools_called").count(), calls);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_tool_with_reuse_succeeds_once_for_the_same_arguments() {
+    let temp = tempfile::tempdir().unwrap();
+    let node = with_scripted_model(temp.path()).await;
     // Counts its runs. The first one fails for good.
     let script = format!(
         "cd {}; echo >> runs; n=$(wc -l < runs); [ $n = 1 ] && exit 65; echo $n",

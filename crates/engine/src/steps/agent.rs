@@ -88,11 +88,12 @@ impl Job {
     ) -> (Resolution, Option<Report>) {
         let deadline =
             (timeout_ms > 0).then(|| tokio::time::Instant::now() + Duration::from_millis(timeout_ms));
+        let calls_before = request.turns.iter().map(|turn| turn.calls.len()).sum();
         let answer = self.context.services.router.ask(&agent.role, request, deadline, reuse.as_ref()).await;
         let resolution = match answer.result {
             Ok(completion) => {
                 let resolution = match &completion.tool_calls {
-                    Some(turn) => self.resolve_tool_calls(agent, turn).await,
+                    Some(turn) => self.resolve_tool_calls(agent, turn, calls_before).await,
                     None => self.resolve_text(&agent.output, &completion.text).await,
                 };
                 if let (Ok(_), Some(vacancy)) = (&resolution, answer.vacancy) {
@@ -122,11 +123,20 @@ impl Job {
     }
 
     /// Turns tool calls into a resolution. No call runs unless all of them are valid.
-    async fn resolve_tool_calls(&self, agent: &Agent, turn: &Turn) -> Result<Resolution, Failure> {
+    async fn resolve_tool_calls(
+        &self,
+        agent: &Agent,
+        turn: &Turn,
+        calls_before: usize,
+    ) -> Result<Resolution, Failure> {
         let malformed = |reason: String| Failure::new(FailureClass::Transient, MALFORMED, reason);
         let (count, max) = (turn.calls.len(), limits::CALLS_MAX);
         if count == 0 || count > max {
             return Err(malformed(format!("the answer has {count} tool calls; expected 1 to {max}")));
+        }
+        if let Some(max) = agent.calls_max.filter(|max| calls_before + count > *max as usize) {
+            let message = format!("the model did not finish within its limit of {max} tool calls");
+            return Err(Failure::new(FailureClass::Permanent, "calls_exhausted", message));
         }
         let mut calls = Vec::with_capacity(turn.calls.len());
         for call in &turn.calls {

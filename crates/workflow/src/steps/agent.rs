@@ -33,6 +33,7 @@ pub(crate) struct Agent {
     pub(crate) cache: Option<Text>,
     pub(crate) tools: Vec<Tool>,
     pub(crate) turns: u16,
+    pub(crate) calls: Option<u32>,
     pub(crate) parallel: u16,
 }
 
@@ -50,7 +51,7 @@ impl Read for Agent {
             reader.diagnostics.add(fields.position("temperature"), "temperature must be between 0 and 2");
         }
         let tools: Vec<Tool> = fields.optional("tools").unwrap_or_default();
-        for name in ["turns", "parallel"] {
+        for name in ["turns", "calls", "parallel"] {
             if fields.has(name) && !fields.has("tools") {
                 reader.diagnostics.add(fields.position(name), format!("{name} requires `tools`"));
             }
@@ -60,10 +61,26 @@ impl Read for Agent {
             let max = machine::limits::TURNS_MAX;
             reader.diagnostics.add(fields.position("turns"), format!("turns must be between 2 and {max}"));
         }
+        let calls = fields.optional("calls");
+        if calls == Some(0) {
+            reader.diagnostics.add(fields.position("calls"), "calls must be at least 1");
+        }
         let parallel = parallel(&mut fields, reader);
         fields.deny_unknown();
         let (role, prompt) = (role?, prompt?);
-        Some(Self { role, system, prompt, output, max_tokens, temperature, cache, tools, turns, parallel })
+        Some(Self {
+            role,
+            system,
+            prompt,
+            output,
+            max_tokens,
+            temperature,
+            cache,
+            tools,
+            turns,
+            calls,
+            parallel,
+        })
     }
 }
 
@@ -130,6 +147,7 @@ impl Agent {
             temperature: self.temperature,
             cache: self.cache.as_ref().and_then(|text| cache_use(compiler, text)),
             tools: self.tools.iter().map(described).collect(),
+            calls_max: self.calls,
         }))
     }
 }

@@ -138,6 +138,7 @@ steps:
         ("type: object, properties", "type: string, properties", "a JSON Schema with `type: object`"),
         ("type: number", "type: nmber", "invalid JSON Schema"),
         ("role: support", "role: support, turns: 1", "turns must be between 2 and 500"),
+        ("role: support", "role: support\n      calls: 0", "calls must be at least 1"),
         ("      tools:", "      tolls:", "unknown field `tolls` (did you mean `tools`?)"),
     ];
     for (from, to, message) in cases {
