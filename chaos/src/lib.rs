@@ -4,6 +4,7 @@
 mod acknowledged;
 pub mod api;
 pub mod backlog;
+mod certificates;
 pub mod cluster;
 pub mod crash;
 mod disk;

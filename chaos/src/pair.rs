@@ -1,18 +1,19 @@
 //! Two clusters of one node each, one of which owns all sessions, with an emulated link between them.
 
-use std::{fmt, path::Path, process::Command, time::Duration};
+use std::{fmt, time::Duration};
 
 use anyhow::Context as _;
 use clap::ValueEnum as _;
 use ids::{RegionId, SessionId, ShardId, Timestamp};
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use testkit::{NodeProcess, NodeSpec, binary, client, positions, wait_until};
+use testkit::{NodeProcess, NodeSpec, client, positions, wait_until};
 
-use crate::net::{CONFIG, Link, Network};
+use crate::{
+    certificates::{Certificates, QUIC_PORT},
+    net::{CONFIG, Link, Network},
+};
 
-/// UDP port for QUIC, beside the other ports of a node.
-const QUIC_PORT: u16 = 7103;
 /// Number of sessions until every shard has some.
 const FIRST_SESSIONS: usize = 64;
 pub(crate) const SHARDS: u16 = 4;
@@ -94,9 +95,7 @@ impl Pair {
         let directory = tempfile::tempdir()?;
         let hosts = [network.add_node(0)?, network.add_node(1)?];
         shape.apply(&network);
-        let certificates =
-            certificates(directory.path(), hosts.each_ref().map(|host| host.http.ip().to_string()))?;
-        let ca = std::fs::read(directory.path().join("ca.pem"))?;
+        let Certificates { ca_file, ca, config: tls } = Certificates::issue(directory.path(), &hosts)?;
         let http = client(Some(network.token()), Some(&ca))?.timeout(TIMEOUT).build()?;
         let mut nodes = [None, None];
         for (number, role) in [format!("shards = {SHARDS}"), "standby = true".into()].into_iter().enumerate()
@@ -118,9 +117,8 @@ impl Pair {
                 name: String::new(),
                 join: Vec::new(),
                 config: format!(
-                    "{CONFIG}{certificates}[partner]\nurls = [{url:?}]\nlisten = {listen:?}\ntoken_env = \
-                     \"CHAOS_TOKEN\"\nca = {:?}\ncongestion = {congestion:?}\n[node]\n{role}\n",
-                    directory.path().join("ca.pem")
+                    "{CONFIG}{tls}[partner]\nurls = [{url:?}]\nlisten = {listen:?}\ntoken_env = \
+                     \"CHAOS_TOKEN\"\nca = {ca_file:?}\ncongestion = {congestion:?}\n[node]\n{role}\n"
                 ),
                 env: host.env.clone(),
             };
@@ -178,20 +176,4 @@ impl Pair {
         anyhow::ensure!(response.status().is_success(), "{}", response.text().await?);
         Ok(())
     }
-}
-
-/// Issues certificates, and returns the configuration with them.
-fn certificates(directory: &Path, hosts: [String; 2]) -> anyhow::Result<String> {
-    let mut command = Command::new(binary()?);
-    command.args(["certs", "dev", "--out"]).arg(directory);
-    command.args(hosts.iter().flat_map(|host| ["--host", host.as_str()]));
-    let output = command.output()?;
-    anyhow::ensure!(output.status.success(), "{output:?}");
-    let file = |name: &str| directory.join(name);
-    Ok(format!(
-        "[tls]\ncert = {:?}\nkey = {:?}\nca = {:?}\n",
-        file("node.pem"),
-        file("node.key"),
-        file("ca.pem")
-    ))
 }

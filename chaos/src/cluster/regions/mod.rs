@@ -94,9 +94,10 @@ pub(super) async fn run(options: &Options) -> anyhow::Result<Run> {
     if during_faults == 0.0 {
         verdict.violations.push("no operation overlapped with a fault".to_owned());
     }
-    verdict
-        .lines
-        .insert(0, format!("seed {}, {} regions, {} faults", options.seed, scenario.regions, injected.len()));
+    let (seed, transport) = (options.seed, if world.ca.is_some() { "QUIC" } else { "TCP" });
+    let summary =
+        format!("seed {seed}, {} regions over {transport}, {} faults", scenario.regions, injected.len());
+    verdict.lines.insert(0, summary);
     let line = |fault: &Injected| format!("  {:.1} s to {:.1} s: {}", fault.from_s, fault.to_s, fault.fault);
     verdict.lines.extend(injected.iter().map(line));
     if verdict.passed() {
@@ -147,7 +148,7 @@ async fn with_registers(
         urls: world.urls(),
         grpc: Vec::new(),
         token: Some(world.token().to_owned()),
-        ca: None,
+        ca: world.ca.clone(),
         with_redis: false,
         is_geo: true,
         deadline: DEADLINE,

@@ -14,6 +14,7 @@ use super::{
     world::{Holder, Router},
 };
 use crate::{
+    certificates::{Certificates, QUIC_PORT},
     disk::Disk,
     net::{CONFIG, Host, Network},
 };
@@ -30,6 +31,7 @@ pub(super) type Disks = Arc<Mutex<BTreeMap<PathBuf, Disk>>>;
 struct Known {
     hosts: Vec<HostSpec>,
     token: String,
+    ca: Option<Vec<u8>>,
     disks: Option<Disks>,
 }
 
@@ -48,6 +50,10 @@ impl Hosts for Known {
     fn token(&self) -> Option<String> {
         Some(self.token.clone())
     }
+
+    fn ca(&self) -> Option<Vec<u8>> {
+        self.ca.clone()
+    }
 }
 
 pub(super) struct Plan {
@@ -56,6 +62,8 @@ pub(super) struct Plan {
     pub(super) hosts: Vec<(Host, usize)>,
     pub(super) disks: Disks,
     pub(super) clocks: Clocks,
+    /// With these, the clusters that hold sessions use TLS, and QUIC between regions.
+    pub(super) certificates: Option<Certificates>,
     regions: usize,
     witness: Vec<HostSpec>,
     /// The nodes that hold the sessions of a region, by that region and the one they are in.
@@ -75,7 +83,16 @@ impl Plan {
         nodes: usize,
     ) -> anyhow::Result<Self> {
         let (hosts, witness, holders) = (Vec::new(), Vec::new(), BTreeMap::new());
-        let mut plan = Self { network, hosts, disks: Disks::default(), clocks, regions, witness, holders };
+        let mut plan = Self {
+            network,
+            hosts,
+            disks: Disks::default(),
+            clocks,
+            certificates: None,
+            regions,
+            witness,
+            holders,
+        };
         for place in 0..WITNESS_NODES {
             let host = plan.add(place)?;
             plan.witness.push(host);
@@ -88,6 +105,13 @@ impl Plan {
         Ok(plan)
     }
 
+    /// Connects the regions with QUIC instead of plain TCP.
+    pub(super) fn use_quic(&mut self, directory: &Path) -> anyhow::Result<()> {
+        let hosts = self.holders.values().flatten();
+        self.certificates = Some(Certificates::issue(&directory.join("tls"), hosts)?);
+        Ok(())
+    }
+
     fn add(&mut self, place: usize) -> anyhow::Result<HostSpec> {
         let number = self.hosts.len();
         self.hosts.push((Network::host(number), place));
@@ -96,14 +120,13 @@ impl Plan {
         Ok(host)
     }
 
-    fn on(&self, hosts: &[HostSpec], disks: Option<&Disks>) -> Box<Known> {
-        let token = self.network.token().to_owned();
-        Box::new(Known { hosts: hosts.to_vec(), token, disks: disks.map(Arc::clone) })
+    fn on(&self, hosts: &[HostSpec]) -> Known {
+        Known { hosts: hosts.to_vec(), token: self.network.token().to_owned(), ca: None, disks: None }
     }
 
     pub(super) async fn start_witness(&self, directory: &Path) -> anyhow::Result<Cluster> {
         let config = format!("[node]\ninsecure = true\nshards = 1\nheartbeat_ms = 300\n{CONFIG}");
-        let hosts = self.on(&self.witness, None);
+        let hosts = Box::new(self.on(&self.witness));
         Cluster::start_on(hosts, &directory.join("witness"), WITNESS_NODES, &config).await
     }
 
@@ -116,12 +139,20 @@ impl Plan {
         place: usize,
     ) -> anyhow::Result<Holder> {
         let others = self.holders.iter().filter(|((of, at), _)| *of == home && *at != place);
-        let urls = grpc_urls(others.flat_map(|(_, hosts)| hosts));
+        let others = others.flat_map(|(_, hosts)| hosts);
+        let (urls, partner, security) = match &self.certificates {
+            Some(Certificates { ca_file, config, .. }) => (
+                others.map(|host| format!("quic://{}:{QUIC_PORT}", host.grpc.ip())).collect(),
+                format!("listen = \"0.0.0.0:{QUIC_PORT}\"\nca = {ca_file:?}\n"),
+                config.as_str(),
+            ),
+            None => (grpc_urls(others), String::new(), "insecure = true\n"),
+        };
         let config = |standby: bool| {
             format!(
                 "[log]\nlevel = \"warn,server::partner=info\"\n[partner]\nclusters = {}\nname = {:?}\nurls = {urls:?}\n\
-                 witness = {:?}\ntoken_env = \"CHAOS_TOKEN\"\n[node]\ninsecure = true\nregion = {}\nshards = 2\n\
-                 standby = {standby}\ndisk_free_min_mib = 1\nflush_seconds = 1\n{CONFIG}",
+                 witness = {:?}\ntoken_env = \"CHAOS_TOKEN\"\n{partner}[node]\nregion = {}\nshards = 2\n\
+                 standby = {standby}\ndisk_free_min_mib = 1\nflush_seconds = 1\n{security}{CONFIG}",
                 self.regions,
                 NAMES[home],
                 grpc_urls(&self.witness),
@@ -130,7 +161,8 @@ impl Plan {
         };
         let hosts = &self.holders[&(home, place)];
         let directory = directory.join(format!("{}-in-{}", NAMES[home], NAMES[place]));
-        let on = self.on(hosts, Some(&self.disks));
+        let ca = self.certificates.as_ref().map(|certificates| certificates.ca.clone());
+        let on = Box::new(Known { ca, disks: Some(Arc::clone(&self.disks)), ..self.on(hosts) });
         let cluster = Cluster::start_on(on, &directory, hosts.len(), &config(home != place)).await?;
         Ok(Holder { home, place, directory, cluster, config: config(true) })
     }
@@ -139,9 +171,11 @@ impl Plan {
     pub(super) fn router(&mut self, directory: &Path, place: usize) -> anyhow::Result<Router> {
         let (host, name) = (self.add(place)?, NAMES[place]);
         let mut config = format!("region = {name:?}\nlisten = \"{}\"\ninsecure = true\n", host.http);
+        let scheme = if self.certificates.is_some() { "https" } else { "http" };
+        config.extend(self.certificates.iter().map(|of| format!("ca = {:?}\n", of.ca_file)));
         for (home, of) in NAMES[..self.regions].iter().enumerate() {
             let hosts = self.holders.iter().filter(|((of, _), _)| *of == home).flat_map(|(_, hosts)| hosts);
-            let urls: Vec<String> = hosts.map(|host| format!("http://{}", host.http)).collect();
+            let urls: Vec<String> = hosts.map(|host| format!("{scheme}://{}", host.http)).collect();
             config += &format!("[regions.{of}]\nnumber = {}\nurls = {urls:?}\n", home + 1);
         }
         let directory = directory.join(format!("router-{name}"));

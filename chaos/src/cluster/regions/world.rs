@@ -76,6 +76,8 @@ impl Router {
 pub(super) struct World {
     network: Network,
     pub(super) http: Client,
+    /// The CA of the nodes, if the regions connect with QUIC.
+    pub(super) ca: Option<Vec<u8>>,
     /// The region of each host; the witness may have one in a further place.
     hosts: Vec<(Host, usize)>,
     pub(super) holders: Vec<Holder>,
@@ -97,8 +99,8 @@ fn link(network: &Network, hosts: &[(Host, usize)], of: impl Fn(usize, usize) ->
 }
 
 impl World {
-    /// Starts two or three regions. See [`Plan::new`] for `nodes`. Returns `Ok(None)` where the machine does not
-    /// support it.
+    /// Starts two or three regions, which connect with QUIC for even seeds, and with TCP for odd ones. See
+    /// [`Plan::new`] for `nodes`. Returns `Ok(None)` where the machine does not support it.
     pub(super) async fn start(
         directory: &Path,
         regions: usize,
@@ -107,6 +109,9 @@ impl World {
     ) -> anyhow::Result<Option<Self>> {
         let Some(network) = Network::start(seed)? else { return Ok(None) };
         let mut plan = Plan::new(network, Clocks::new(directory)?, regions, nodes)?;
+        if seed.is_multiple_of(2) {
+            plan.use_quic(directory)?;
+        }
         let routers =
             (0..regions).map(|place| plan.router(directory, place)).collect::<anyhow::Result<_>>()?;
         link(&plan.network, &plan.hosts, |_, _| WAN);
@@ -116,10 +121,11 @@ impl World {
         let standbys = pairs.filter(|(home, place)| home != place);
         let standbys = standbys.map(|(home, place)| plan.start_holder(directory, home, place));
         holders.extend(try_join_all(standbys).await?);
-        let Plan { network, hosts, disks, clocks, .. } = plan;
-        let http = client(Some(network.token()), None)?.timeout(CALL_TIMEOUT).build()?;
+        let Plan { network, hosts, disks, clocks, certificates, .. } = plan;
+        let ca = certificates.map(|certificates| certificates.ca);
+        let http = client(Some(network.token()), ca.as_deref())?.timeout(CALL_TIMEOUT).build()?;
         let orphans = BTreeSet::new();
-        let mut world = Self { network, http, hosts, holders, witness, routers, disks, clocks, orphans };
+        let mut world = Self { network, http, ca, hosts, holders, witness, routers, disks, clocks, orphans };
         world.routers.iter_mut().try_for_each(Router::start)?;
         let answered = wait_until("all routers to answer", WHOLE_TIMEOUT, async || {
             let answers =
