@@ -9,14 +9,17 @@
 //! | no cluster answers after its successor has | `owners.rs` |
 //! | within a minute of each fault, every region has an owner and standbys that follow it | `recovery.rs` |
 //! | all copies, rebuilt ones too, continue one hash chain and end with the same rows | `recovery.rs` |
+//! | standbys add no entry of their own: all copies end at the same position | `recovery.rs` |
 //! | three regions: what was acknowledged or read is there, in that order; a step has one outcome | `../judge.rs` |
 //! | three regions: a key has one session at all routers; workers get nothing twice, or that is lost | `outside.rs` |
+//! | three regions: event streams show only what lasts, once and in order | `streams.rs` |
 
 mod outside;
 mod owners;
 mod plan;
 mod recovery;
 mod stall;
+mod streams;
 pub mod takeover;
 mod world;
 
@@ -49,6 +52,7 @@ use crate::{
 };
 use outside::Outside;
 use owners::Owners;
+use streams::Streams;
 use world::World;
 
 /// Number of clients with two regions.
@@ -155,6 +159,7 @@ async fn with_registers(
     };
     let load = Arc::new(Load::start(target, options.seed).await?);
     let mut outside = Outside::start(world, &load)?;
+    let streams = Streams::start(world, &load);
     let clients = Arc::clone(&load).run(&options.scenario);
     let survived = inject(world, options, &load.history, injected).await;
     load.stop();
@@ -166,6 +171,7 @@ async fn with_registers(
         world.until_equal().await?;
         let mut verdict = judge::judge_clients(&world.urls(), &load).await?;
         outside.judge(world, &load, &mut verdict).await?;
+        streams.judge(world, &mut verdict).await?;
         Ok(verdict)
     };
     Ok(Seen { operations: load.history.operations(), verdict: conclude(world, judged.await).await })

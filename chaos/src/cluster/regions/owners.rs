@@ -13,7 +13,7 @@ use reqwest::{Client, StatusCode};
 use serde_json::Value;
 use tokio::task::JoinSet;
 
-use super::world::World;
+use super::{plan::SHARDS, world::World};
 
 const POLL: Duration = Duration::from_millis(250);
 
@@ -26,8 +26,8 @@ pub(super) struct Owners {
 
 #[derive(Default)]
 struct Shared {
-    /// For each region, the latest epoch in which an owner has answered a read.
-    epochs: [AtomicU64; 3],
+    /// For each region and shard, the latest epoch in which an owner has answered a read.
+    epochs: [[AtomicU64; SHARDS]; 3],
     /// Set while clocks stand still. Leases promise nothing about reads then.
     is_suspended: AtomicBool,
 }
@@ -37,7 +37,14 @@ impl Owners {
         let (mut probes, shared) = (JoinSet::new(), Arc::<Shared>::default());
         for holder in &world.holders {
             for url in holder.cluster.urls() {
-                probes.spawn(Arc::clone(&shared).probe(world.http.clone(), url, holder.home));
+                for shard in 0..SHARDS {
+                    probes.spawn(Arc::clone(&shared).probe(
+                        world.http.clone(),
+                        url.clone(),
+                        holder.home,
+                        shard,
+                    ));
+                }
             }
         }
         Self { probes, shared }
@@ -52,22 +59,24 @@ impl Owners {
         if let Some(violation) = self.probes.try_join_next() {
             anyhow::bail!(violation?);
         }
-        anyhow::ensure!(self.shared.epochs[0].load(Ordering::SeqCst) > 0, "no owner has answered a probe");
+        anyhow::ensure!(self.shared.epochs[0][0].load(Ordering::SeqCst) > 0, "no owner has answered a probe");
         Ok(())
     }
 }
 
 impl Shared {
-    async fn probe(self: Arc<Self>, http: Client, url: String, home: usize) -> String {
+    async fn probe(self: Arc<Self>, http: Client, url: String, home: usize, number: usize) -> String {
+        let (epoch, id) = (&self.epochs[home][number], ShardId(u16::try_from(number).unwrap_or_default()));
         let region = RegionId(u16::try_from(home + 1).unwrap_or_default());
-        let read = format!("{url}/v1/sessions/{}", SessionId::new(region, ShardId(0), 0));
+        let read = format!("{url}/v1/sessions/{}", SessionId::new(region, id, 0));
         let shard = async || {
             let status: Value = http.get(format!("{url}/v1/standby")).send().await.ok()?.json().await.ok()?;
-            Some((status["shards"][0]["owned"].as_bool()?, status["shards"][0]["epoch"].as_u64()?))
+            let shard = &status["shards"][number];
+            Some((shard["owned"].as_bool()?, shard["epoch"].as_u64()?))
         };
         loop {
             if let Some((true, before)) = shard().await {
-                let latest = self.epochs[home].load(Ordering::SeqCst);
+                let latest = epoch.load(Ordering::SeqCst);
                 let is_bound = !self.is_suspended.load(Ordering::SeqCst);
                 // Only an owner may say that a session does not exist.
                 if http
@@ -76,11 +85,11 @@ impl Shared {
                     .await
                     .is_ok_and(|response| response.status() == StatusCode::NOT_FOUND)
                 {
-                    self.epochs[home].fetch_max(before, Ordering::SeqCst);
+                    epoch.fetch_max(before, Ordering::SeqCst);
                     // It may have become the owner again while the read waited.
                     if is_bound && before < latest && shard().await.is_some_and(|(_, after)| after < latest) {
                         return format!(
-                            "{url} answered in epoch {before}, after the owner of epoch {latest} had"
+                            "{url} answered for shard {id} in epoch {before}, after the owner of epoch {latest} had"
                         );
                     }
                 }

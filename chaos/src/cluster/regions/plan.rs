@@ -21,6 +21,8 @@ use crate::{
 
 /// Names of the regions.
 pub(super) const NAMES: [&str; 3] = ["eu", "us", "ap"];
+/// Number of shards of each region.
+pub(super) const SHARDS: usize = 2;
 /// Size of the witness: a node in each region, or with two regions one in a third place.
 const WITNESS_NODES: usize = 3;
 
@@ -151,7 +153,7 @@ impl Plan {
         let config = |standby: bool| {
             format!(
                 "[log]\nlevel = \"warn,server::partner=info\"\n[partner]\nclusters = {}\nname = {:?}\nurls = {urls:?}\n\
-                 witness = {:?}\ntoken_env = \"CHAOS_TOKEN\"\n{partner}[node]\nregion = {}\nshards = 2\n\
+                 witness = {:?}\ntoken_env = \"CHAOS_TOKEN\"\n{partner}[node]\nregion = {}\nshards = {SHARDS}\n\
                  standby = {standby}\ndisk_free_min_mib = 1\nflush_seconds = 1\n{security}{CONFIG}",
                 self.regions,
                 NAMES[home],
