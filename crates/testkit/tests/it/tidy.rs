@@ -215,6 +215,8 @@ fn documents_can_be_read() {
             }
             let is_whole = line.starts_with('|') || line.contains("](") || line.starts_with("```");
             assert!(is_whole || line.chars().count() <= 120, "{place}: wrap prose at 120 characters");
+            let mut cells = line.strip_prefix('|').into_iter().flat_map(|row| row.split('|'));
+            assert!(cells.all(|cell| cell.trim().chars().count() <= 240), "{place}: shorten the cell");
         }
     }
 }
