@@ -3,8 +3,10 @@
 import asyncio
 import json
 import os
+import signal
 import socket
 import subprocess
+import sys
 import tempfile
 import threading
 import time
@@ -26,6 +28,25 @@ steps:
   - {id: charge, timeout: 1m, retry: {max_attempts: 3, delay: 10ms}, task: {queue: payments, input: input}}
   - {id: shipped, wait: {signal: shipped}}
   - {id: thanks, value: "steps.charge.output"}
+"""
+
+# A worker that finishes one part, says so, and never finishes the next.
+STUCK_WORKER = """
+import asyncio, sys
+from orchestra import Worker
+
+worker = Worker(sys.argv[1])
+
+async def mail():
+    print("mailing", flush=True)
+    await asyncio.Event().wait()
+
+@worker.task("orders")
+async def order(task):
+    await task.run("charge", lambda: "first worker")
+    await task.run("mail", mail)
+
+asyncio.run(worker.run())
 """
 
 
@@ -215,6 +236,31 @@ class Tests(unittest.IsolatedAsyncioTestCase):
         self.assertEqual(sorted(calls), ["a", "b", "broken"])
         saved = [event.data["name"] async for event in client.events(session) if event.type == "result_saved"]
         self.assertEqual((sorted(saved[:2]), saved[2]), (["a", "b"], "broken"))
+
+    async def test_a_process_that_dies_or_hangs_within_a_part_loses_only_that_part(self) -> None:
+        cluster = await self.cluster(1)
+        client = await self.client(cluster)
+
+        async def order(task: Task) -> object:
+            return [await task.run(name, lambda: "second worker") for name in ("charge", "mail")]
+
+        for number in (signal.SIGKILL, signal.SIGSTOP):
+            session = await client.start(queue="orders", input=1)
+            command = [sys.executable, "-c", STUCK_WORKER, cluster.urls[0]]
+            first = subprocess.Popen(command, stdout=subprocess.PIPE)
+            self.addCleanup(first.communicate)
+            self.addCleanup(first.kill)
+            assert first.stdout is not None
+            line = await asyncio.wait_for(asyncio.to_thread(first.stdout.readline), LIMIT)
+            self.assertEqual(line, b"mailing\n")
+            first.send_signal(number)
+            second = Worker(*cluster.urls)
+            second.task("orders")(order)
+            running = self.run_worker(second)
+            ended = await client.wait(session, LIMIT)
+            self.assertEqual(ended.output, ["first worker", "second worker"], number)
+            second.stop()
+            await asyncio.wait_for(running, LIMIT)
 
     async def test_a_failed_part_runs_again_with_the_next_attempt(self) -> None:
         cluster = await self.cluster(1)
