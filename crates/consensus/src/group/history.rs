@@ -82,6 +82,8 @@ pub struct Past {
     pub before: Lineage,
     /// Shard time of the entry.
     pub now: Timestamp,
+    /// Its index in this node's log.
+    index: u64,
 }
 
 /// How far a shard has got.
@@ -134,7 +136,7 @@ impl Group {
             return Err(HistoryError::Diverged(after.position));
         }
         let next = match after.position.cmp(&here.position) {
-            Ordering::Less => self.find_next(&after, applied)?,
+            Ordering::Less => self.find_next(&after)?,
             Ordering::Equal => applied + 1,
             Ordering::Greater => return Err(HistoryError::Behind(after.position)),
         };
@@ -142,37 +144,29 @@ impl Group {
     }
 
     /// Reads the shard's history on this node, from its end.
-    #[must_use]
-    pub fn backwards(&self) -> Backwards {
+    ///
+    /// # Errors
+    ///
+    /// The state cannot be read.
+    pub fn backwards(&self) -> Result<Backwards, HistoryError> {
         // The row first: whatever is applied in between is read as well, and skipped.
         let Lineage { position, chain, .. } = self.latest().shard().lineage();
-        let applied = self.machine.applied().id.map_or(0, |id| id.index());
-        Backwards { group: self.clone(), next: (position, chain), end: applied + 1 }
+        let end = self.machine.next_visible()?;
+        Ok(Backwards { group: self.clone(), next: (position, chain), end })
     }
 
     /// The index of the entry that continues a lineage. Searches backwards, because copies are seldom far behind.
-    fn find_next(&self, after: &Lineage, applied: u64) -> Result<u64, HistoryError> {
-        let (mut end, mut first) = (applied + 1, None);
-        while end > 0 {
-            let start = end.saturating_sub(SEARCH_LEN);
-            // The rest of the log is purged.
-            let Some(entries) = self.read(start..end)? else { break };
-            for Read { index, entry, .. } in entries.iter().rev() {
-                if after.check(&entry.link()).is_ok() {
-                    return Ok(*index);
-                }
-                first = Some(entry.position);
+    fn find_next(&self, after: &Lineage) -> Result<u64, HistoryError> {
+        let mut past = self.backwards()?;
+        loop {
+            let older = past.older()?;
+            match older.iter().find(|entry| entry.before.position == after.position) {
+                Some(entry) if entry.before.chain == after.chain => return Ok(entry.index),
+                Some(_) => return Err(HistoryError::Diverged(after.position)),
+                None if older.is_empty() => return Err(HistoryError::Purged(after.position)),
+                None => {}
             }
-            // Refused entries are at most a few places out of order, so there is nothing further back either.
-            if !entries.is_empty() && entries.iter().all(|read| read.entry.position <= after.position) {
-                break;
-            }
-            end = start;
         }
-        if first.is_none_or(|first| first.0 > after.position.0 + 1) {
-            return Err(HistoryError::Purged(after.position));
-        }
-        Err(HistoryError::Diverged(after.position))
     }
 
     /// The entries of commands in a range of the log. `None` if the log has no entries there.
@@ -250,7 +244,7 @@ impl Backwards {
             let start = self.end.saturating_sub(SEARCH_LEN);
             let Some(entries) = self.group.read(start..self.end)? else { break };
             self.end = start;
-            for Read { body, entry, .. } in entries.iter().rev() {
+            for Read { index, body, entry } in entries.iter().rev() {
                 let link = entry.link();
                 // Every replica has refused the others.
                 if (link.position, chain(link.before, body)) != self.next {
@@ -259,7 +253,7 @@ impl Backwards {
                 let position = Position(link.position.0 - 1);
                 let epoch = Epoch(link.epoch.0 - u64::from(link.begins));
                 let before = Lineage { position, epoch, begin: Position(0), chain: link.before };
-                past.push(Past { before, now: entry.now });
+                past.push(Past { before, now: entry.now, index: *index });
                 self.next = (position, link.before);
             }
         }

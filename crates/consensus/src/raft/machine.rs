@@ -141,6 +141,12 @@ impl StateMachine {
         self.applied.lock().clone()
     }
 
+    /// The index of the first entry whose rows readers cannot see. Rows are visible before [`Self::applied`] moves.
+    pub(crate) fn next_visible(&self) -> io::Result<u64> {
+        let Some(record) = self.db.applied(self.shard)? else { return Ok(0) };
+        Ok(records::open_applied(&record)?.0.map_or(0, |id| id.index() + 1))
+    }
+
     /// Whether this cluster owns the shard, as far as this replica has applied its log.
     pub(crate) fn is_owned(&self) -> bool {
         self.is_owned.load(Ordering::SeqCst)

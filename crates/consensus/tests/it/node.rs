@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use consensus::{Leadership, Member, Node, NodeOptions, Observer, SystemClock};
+use consensus::{HistoryError, Leadership, Member, Node, NodeOptions, Observer, SystemClock};
 use ids::{Digest, NodeId, RegionId, SessionId, ShardId, Timestamp};
 use machine::{
     Admission, Backoff, Block, Command, Definition, Durability, Node as Step, NodeKind, Outcome, Read as _,
@@ -179,6 +179,31 @@ async fn quorum_ages_are_readable_while_raft_is_busy() {
         }
         stop.store(true, Ordering::Relaxed);
     });
+    drop(group);
+    node.stop().await;
+}
+
+/// A standby that has everything asks for more just as the next entry becomes visible.
+#[tokio::test(flavor = "multi_thread")]
+async fn history_continues_a_copy_while_its_next_entry_is_applied() {
+    let temp = tempfile::tempdir().unwrap();
+    let node = start(temp.path()).await;
+    let group = node.groups()[&ShardId(1)].clone();
+    assert_eq!(group.propose(Command::PutDefinition(definition())).await, Ok(Outcome::Done));
+    for unique in 0..500u128 {
+        let (copy, owner) = (group.standing().lineage, group.clone());
+        let asked = tokio::task::spawn_blocking(move || {
+            while owner.standing().lineage == copy {
+                std::hint::spin_loop();
+            }
+            owner.history(copy)
+        });
+        let _ = group.propose(start_session(unique)).await;
+        let mut history = asked.await.unwrap().unwrap();
+        assert!(!history.next().await.unwrap().is_empty());
+        let other = machine::Lineage { chain: !copy.chain, ..copy };
+        assert!(matches!(group.history(other), Err(HistoryError::Diverged(_))));
+    }
     drop(group);
     node.stop().await;
 }

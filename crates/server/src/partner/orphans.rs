@@ -64,7 +64,7 @@ impl Partner {
         {
             return Ok(None);
         }
-        let mut past = group.backwards();
+        let mut past = group.backwards().map_err(|error| Status::unavailable(error.to_string()))?;
         loop {
             let (entries, rest) = tokio::task::spawn_blocking(move || (past.older(), past))
                 .await
