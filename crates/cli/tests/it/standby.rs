@@ -368,3 +368,19 @@ async fn a_hand_over_waits_for_an_election_at_the_owner() {
     assert_eq!(code, 200, "{promoted}");
     check_sessions(&standby, &sessions).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_standby_waits_for_its_owner() {
+    let temp = tempfile::tempdir().unwrap();
+    let (here, there) = (addresses(1), addresses(1));
+    let (first, second) = (temp.path().join("a"), temp.path().join("b"));
+    let config = format!("{}[node]\nstandby = true\n", partner(&here));
+    let standby = Cluster::start_on(Box::new(Known(there.clone())), &second, 1, &config);
+    let owner = async {
+        let log = async || std::fs::read_to_string(second.join("node-0/log")).ok()?.find("cannot copy");
+        wait_until("the first attempt to fail", TIMEOUT, log).await?;
+        Cluster::start_on(Box::new(Known(here)), &first, 1, &partner(&there)).await
+    };
+    let (owner, standby) = tokio::try_join!(owner, standby).unwrap();
+    until_equal(&owner, &standby).await;
+}

@@ -6,13 +6,17 @@ use consensus::{Member, Throttle, new_node_id, standby};
 use ids::{RegionId, ShardId};
 use proto::peer::{CopyRequest, DescribeRequest};
 use storage::Identity;
-use tonic::Status;
+use tokio::time::Instant;
+use tonic::{Response, Status};
 
-use super::{Client, Partner};
+use super::{Client, Partner, is_silence};
 use crate::config;
 
 /// How long a node of the partner may take to begin a copy.
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long the partner may be without an owner that answers: longer than an election or a takeover.
+const OWNER_TIMEOUT: Duration = Duration::from_secs(30);
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// Why the partner cannot be copied.
 #[derive(Debug, thiserror::Error)]
@@ -37,7 +41,7 @@ pub(crate) async fn copy(partner: &Partner, config: &config::Node) -> Result<Ide
         let request = partner.request(DescribeRequest { prepare: true, ..DescribeRequest::default() });
         async move { node.describe(request).await }
     };
-    let described = partner.call(0..partner.nodes.len(), PREPARE_TIMEOUT, describe).await?;
+    let described = call_owner(partner, describe).await?;
     let shards = u16::try_from(described.shards.len()).ok().filter(|shards| *shards > 0);
     let region = u16::try_from(described.region).map(RegionId).ok();
     let malformed = || Status::data_loss("its description is malformed");
@@ -56,8 +60,25 @@ pub(crate) async fn copy(partner: &Partner, config: &config::Node) -> Result<Ide
             let request = partner.request(CopyRequest { shard: shard.0.into() });
             async move { node.copy(request).await }
         };
-        partner.call(0..partner.nodes.len(), PREPARE_TIMEOUT, copy).await
+        call_owner(partner, copy).await
     };
     standby::create(&config.data_dir, identity.clone(), member, &intake, copy).await?;
     Ok(identity)
+}
+
+/// Calls all nodes until one of the owner answers.
+async fn call_owner<T, F: Future<Output = Result<Response<T>, Status>>>(
+    partner: &Partner,
+    call: impl Fn(Client) -> F,
+) -> Result<T, Status> {
+    let until = Instant::now() + OWNER_TIMEOUT;
+    loop {
+        match partner.call(0..partner.nodes.len(), PREPARE_TIMEOUT, &call).await {
+            Err(status) if is_silence(&status) && Instant::now() < until => {
+                tracing::warn!(reason = status.message(), "cannot copy the partner yet; retrying");
+                tokio::time::sleep(RETRY_PAUSE).await;
+            }
+            answer => return answer,
+        }
+    }
 }

@@ -151,23 +151,30 @@ impl Partner {
         request
     }
 
-    /// Calls nodes one after the other until one answers.
+    /// Calls nodes one after the other until one answers. If none does, the error has the reasons of all.
     async fn call<T, F: Future<Output = Result<tonic::Response<T>, Status>>>(
         &self,
         nodes: impl IntoIterator<Item = usize>,
         timeout: Duration,
         call: impl Fn(Client) -> F,
     ) -> Result<T, Status> {
-        let mut last = Status::unavailable("it has no known nodes");
+        let mut reasons = Vec::new();
         for node in nodes {
-            match tokio::time::timeout(timeout, call(self.nodes[node].clone())).await {
+            let reason = match tokio::time::timeout(timeout, call(self.nodes[node].clone())).await {
                 Ok(Ok(response)) => return Ok(response.into_inner()),
                 Ok(Err(status)) if !is_silence(&status) => return Err(status),
-                Ok(Err(status)) => last = status,
-                Err(_) => last = Status::deadline_exceeded("it does not answer"),
+                Ok(Err(status)) => status.message().to_owned(),
+                Err(_) => "it does not answer".to_owned(),
+            };
+            if !reasons.contains(&reason) {
+                reasons.push(reason);
             }
         }
-        Err(last)
+        Err(Status::unavailable(if reasons.is_empty() {
+            "it has no known nodes".into()
+        } else {
+            reasons.join("; ")
+        }))
     }
 
     /// Asks all nodes how far their clusters have got, and records the answers. Calls `heard` with each of them as soon
