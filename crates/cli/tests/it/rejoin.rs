@@ -181,6 +181,7 @@ async fn new_node_becomes_a_voter_after_catching_up() {
     let added = cluster.add().await.unwrap();
     let status = cluster.status(added).await.unwrap();
     assert_eq!(status["shards"]["0"]["voters"].as_array().unwrap().len(), 4, "{status}");
+    assert_eq!(cluster.count_in_logs("was removed"), 0, "a learner is a member\n{}", cluster.log_tails());
     stop.send(()).unwrap();
     let (slowest, number) = writes.await.unwrap();
     assert!(number > 20 && slowest < Duration::from_secs(4), "{number} writes, the slowest took {slowest:?}");

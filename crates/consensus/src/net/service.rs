@@ -88,11 +88,12 @@ impl Service {
         self.draining.load(Ordering::SeqCst) || self.must_resign() || lacks_permission()
     }
 
-    /// Whether a node is a member of the cluster, as far as this node can tell. While this node is joining it
-    /// knows no members, and reports no node as removed.
+    /// Whether a node is a voter or learner of any shard, as far as this node can tell. While this node is joining it
+    /// lacks the members of some, and reports no node as removed.
     fn may_be_member(&self, node: NodeId) -> bool {
         let groups = self.groups.read();
-        members::is_member(&groups, node) || groups.values().all(|group| group.members().is_empty())
+        let mut members = groups.values().map(Group::members);
+        groups.is_empty() || members.any(|members| members.is_empty() || members.contains_key(&node))
     }
 
     /// Whether the node must transfer away all its leadership at once.
