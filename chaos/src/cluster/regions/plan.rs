@@ -166,7 +166,7 @@ impl Plan {
         let ca = self.certificates.as_ref().map(|certificates| certificates.ca.clone());
         let on = Box::new(Known { ca, disks: Some(Arc::clone(&self.disks)), ..self.on(hosts) });
         let cluster = Cluster::start_on(on, &directory, hosts.len(), &config(home != place)).await?;
-        Ok(Holder { home, place, directory, cluster, config: config(true) })
+        Ok(Holder { home, place, directory, cluster, configs: [true, false].map(config) })
     }
 
     /// The router of a region.

@@ -90,12 +90,12 @@ impl World {
     async fn copy_again(&mut self, holder: usize) -> anyhow::Result<()> {
         let listed = self.list_orphans(holder).await?;
         self.orphans.extend(listed);
-        let Holder { cluster, config, .. } = &mut self.holders[holder];
+        let Holder { cluster, configs, .. } = &mut self.holders[holder];
         let nodes = cluster.members();
         for node in &nodes {
             cluster.kill(*node)?;
             cluster.wipe(*node)?;
-            cluster.set_config(*node, config);
+            cluster.set_config(*node, &configs[usize::from(*node > 0)]);
         }
         let first = cluster.peer(0);
         for node in nodes {

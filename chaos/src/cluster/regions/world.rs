@@ -52,8 +52,8 @@ pub(super) struct Holder {
     pub(super) place: usize,
     pub(super) directory: PathBuf,
     pub(super) cluster: Cluster,
-    /// The configuration for a new copy of the owner.
-    pub(super) config: String,
+    /// The configurations for a new copy of the owner: of the first node, and of those that join it.
+    pub(super) configs: [String; 2],
 }
 
 pub(super) struct Router {
