@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::Context as _;
-use futures_util::future::join_all;
+use futures_util::future::{join_all, try_join_all};
 use serde_json::{Value, json};
 use testkit::{positions, wait_until};
 use tokio::time::Instant;
@@ -27,16 +27,17 @@ impl World {
     pub(super) async fn until_whole(&mut self, may_lose: bool) -> anyhow::Result<()> {
         let until = Instant::now() + WHOLE_TIMEOUT;
         loop {
-            let mut problem = None;
+            let (mut problem, mut parted) = (None, Vec::new());
             for holder in 0..self.holders.len() {
                 let Some(found) = self.problem(holder).await else { continue };
                 anyhow::ensure!(!found.contains(DIFFERENT), "{found}");
                 if found.contains(PARTED) {
                     anyhow::ensure!(may_lose, "a fault that may lose nothing has: {found}");
-                    self.copy_again(holder).await?;
+                    parted.push(holder);
                 }
                 problem = Some(found);
             }
+            self.copy_again(&parted).await?;
             for (home, name) in NAMES[..self.regions()].iter().enumerate() {
                 if self.owner(home).await.is_none() {
                     problem = Some(format!("the sessions of {name} do not have exactly one owner"));
@@ -87,22 +88,12 @@ impl World {
         Ok(())
     }
 
-    async fn copy_again(&mut self, holder: usize) -> anyhow::Result<()> {
-        let listed = self.list_orphans(holder).await?;
-        self.orphans.extend(listed);
-        let Holder { cluster, configs, .. } = &mut self.holders[holder];
-        let nodes = cluster.members();
-        for node in &nodes {
-            cluster.kill(*node)?;
-            cluster.wipe(*node)?;
-            cluster.set_config(*node, &configs[usize::from(*node > 0)]);
-        }
-        let first = cluster.peer(0);
-        for node in nodes {
-            cluster.set_join(node, if node == 0 { Vec::new() } else { vec![first.clone()] });
-            cluster.restart(node).await?;
-        }
-        Ok(())
+    /// Lists what only these clusters have, and replaces them with new copies, all at the same time.
+    async fn copy_again(&mut self, parted: &[usize]) -> anyhow::Result<()> {
+        let listed = try_join_all(parted.iter().map(|holder| self.list_orphans(*holder))).await?;
+        self.orphans.extend(listed.into_iter().flatten());
+        let holders = self.holders.iter_mut().enumerate().filter(|(number, _)| parted.contains(number));
+        try_join_all(holders.map(|(_, holder)| holder.copy_again())).await.map(drop)
     }
 
     /// The sessions that a replaced owner has changed since its history parted from that of the new one.
@@ -169,6 +160,24 @@ impl World {
             shards.map(|shard| shard["digests"].as_object()?.values().next().cloned()).collect();
         let (positions, rows) = positions(&verified).zip(rows).context("the response has no digests")?;
         Ok(Digests { positions, rows })
+    }
+}
+
+impl Holder {
+    async fn copy_again(&mut self) -> anyhow::Result<()> {
+        let Self { cluster, configs, .. } = self;
+        let nodes = cluster.members();
+        for node in &nodes {
+            cluster.kill(*node)?;
+            cluster.wipe(*node)?;
+            cluster.set_config(*node, &configs[usize::from(*node > 0)]);
+        }
+        let first = cluster.peer(0);
+        for node in nodes {
+            cluster.set_join(node, if node == 0 { Vec::new() } else { vec![first.clone()] });
+            cluster.restart(node).await?;
+        }
+        Ok(())
     }
 }
 
