@@ -14,7 +14,7 @@ use super::{Body, Tenant, parse};
 use crate::{
     app::App,
     error::ApiError,
-    sessions::{ScheduleInfo, SchedulePage, budget, durability},
+    sessions::{ScheduleInfo, SchedulePage, budget, durability, whole_number},
 };
 
 type Reply<T> = Result<Json<T>, ApiError>;
@@ -65,12 +65,16 @@ struct SetBody {
     overlap: bool,
     #[serde(default)]
     skip_missed: bool,
-    #[serde(default)]
-    max_runs: u64,
+    #[serde(default = "no_end")]
+    max_runs: Value,
 }
 
 fn utc() -> String {
     "UTC".to_owned()
+}
+
+fn no_end() -> Value {
+    Value::from(0)
 }
 
 /// Creates or replaces a schedule.
@@ -81,6 +85,10 @@ pub(super) async fn set(
     body: Body,
 ) -> Reply<ScheduleInfo> {
     let body: SetBody = parse(body)?;
+    let max_runs = whole_number(&body.max_runs).filter(|runs| u32::try_from(*runs).is_ok());
+    let max_runs = max_runs.ok_or_else(|| {
+        ApiError::invalid(format!("max_runs: expected a whole number from 0 to {}", u32::MAX))
+    })?;
     let schedule = Schedule {
         cron: body.cron,
         time_zone: body.time_zone,
@@ -91,7 +99,7 @@ pub(super) async fn set(
         durability: durability(body.durability.as_deref())?,
         overlap: body.overlap,
         skip_missed: body.skip_missed,
-        max_runs: body.max_runs,
+        max_runs,
     };
     app.sessions.set_schedule(&tenant, &name, schedule).await.map(Json)
 }
