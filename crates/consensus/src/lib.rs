@@ -12,7 +12,6 @@
 pub mod backup;
 pub mod clock;
 mod group;
-mod members;
 mod mutants;
 mod net;
 mod node;
@@ -29,14 +28,12 @@ pub use group::{
     copies::Copied,
     effects::{Effects, SessionUpdate},
     history::{Backwards, History, HistoryError, Past, Standing},
-};
-pub use members::{
-    Change, ChangeError, Member, Membership,
-    join::{discover, discover_once, new_node_id},
+    members::{Change, ChangeError, Member, Membership},
 };
 pub use net::Throttle;
 pub use node::{
     Error, Node, NodeOptions, Status,
+    join::{discover, discover_once, new_node_id},
     observer::Observer,
     peers::{AskError, Peers},
 };

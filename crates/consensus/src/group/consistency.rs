@@ -13,7 +13,7 @@ use machine::{Command, Read as _, ShardRow};
 use proto::peer::{self, request, response};
 use storage::{RowDigest, StateDb};
 
-use crate::{Clock as _, Group, Leadership, net::Service};
+use crate::{Clock as _, Group, Leadership, net::Service, raft::RecordedDigest};
 
 /// How often a shard that has changed is checked.
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -161,6 +161,11 @@ impl Group {
         let stopped =
             || has_stopped().then(|| format!("shard {} has stopped on this node: see its log", self.shard));
         self.machine.broken().or_else(stopped)
+    }
+
+    /// The digest of the rows before the entry at `index`, once that is applied, if the entry requested one.
+    pub(crate) async fn digest_before(&self, index: u64) -> Option<RecordedDigest> {
+        self.machine.digest_before(index).await
     }
 
     fn voters(&self) -> Vec<NodeId> {

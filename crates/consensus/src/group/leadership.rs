@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use ids::{NodeId, ShardId};
-use openraft::async_runtime::watch::WatchReceiver as _;
+use openraft::{Instant as _, async_runtime::watch::WatchReceiver as _};
 use proto::peer::{Empty, request, response};
 use tokio::{sync::watch, time::Instant};
 
@@ -106,7 +106,23 @@ pub(crate) async fn transfer(raft: &Raft, mut leadership: watch::Receiver<Leader
     }
 }
 
+/// How long ago a quorum last acknowledged this replica as leader.
+pub(super) fn quorum_age(raft: &Raft) -> Duration {
+    let metrics = raft.metrics();
+    let metrics = metrics.borrow_watched();
+    if metrics.membership_config.membership().voter_ids().eq([metrics.id]) {
+        return Duration::ZERO;
+    }
+    metrics.last_quorum_acked.as_ref().map_or(Duration::MAX, |acked| acked.elapsed())
+}
+
 impl Group {
+    /// How long ago a quorum last acknowledged this node's leadership. `None` if it does not lead.
+    #[must_use]
+    pub fn quorum_age(&self) -> Option<Duration> {
+        self.leads().then(|| quorum_age(&self.raft))
+    }
+
     /// Whether a node is reachable and accepts leadership. One that is unreachable, draining or out of disk
     /// space would not take over, but Raft would already have given up leadership, and the shard would wait
     /// for an election.

@@ -1,12 +1,15 @@
 //! A replicated shard.
 
-pub(crate) mod batcher;
+mod batcher;
 pub(crate) mod consistency;
 pub(crate) mod copies;
+mod disk;
 pub(crate) mod effects;
 pub(crate) mod history;
 pub(crate) mod leadership;
-pub(crate) mod reads;
+pub(crate) mod members;
+mod reads;
+pub(crate) mod start;
 
 use std::{sync::Arc, time::Duration};
 
@@ -118,24 +121,24 @@ impl From<ReadError> for ProposeError {
 /// A handle to this node's replica of a shard.
 #[derive(Clone)]
 pub struct Group {
-    pub(crate) shard: ShardId,
-    pub(crate) raft: Raft,
-    pub(crate) machine: StateMachine,
-    pub(crate) log: ShardLog,
-    pub(crate) links: Links,
-    pub(crate) proposals: mpsc::Sender<Proposal>,
-    pub(crate) transfers: mpsc::Sender<TransferRequest>,
-    pub(crate) leadership: watch::Receiver<Leadership>,
-    pub(crate) rounds: Arc<Rounds>,
-    pub(crate) effects: Effects,
-    pub(crate) state: Arc<StateDb>,
-    pub(crate) stopped: watch::Receiver<Option<String>>,
-    pub(crate) acts: watch::Receiver<Permission>,
-    pub(crate) clock: Arc<ClusterClock>,
-    pub(crate) time: ShardTime,
-    pub(crate) last_check: Arc<Mutex<Option<(ConsistencyCheck, Timestamp)>>>,
+    shard: ShardId,
+    raft: Raft,
+    machine: StateMachine,
+    log: ShardLog,
+    links: Links,
+    proposals: mpsc::Sender<Proposal>,
+    transfers: mpsc::Sender<TransferRequest>,
+    leadership: watch::Receiver<Leadership>,
+    rounds: Arc<Rounds>,
+    effects: Effects,
+    state: Arc<StateDb>,
+    stopped: watch::Receiver<Option<String>>,
+    acts: watch::Receiver<Permission>,
+    clock: Arc<ClusterClock>,
+    time: ShardTime,
+    last_check: Arc<Mutex<Option<(ConsistencyCheck, Timestamp)>>>,
     /// Unless no other cluster is configured.
-    pub(crate) copies: Option<Arc<Copies>>,
+    copies: Option<Arc<Copies>>,
 }
 
 impl Group {
@@ -143,6 +146,17 @@ impl Group {
     #[must_use]
     pub fn shard(&self) -> ShardId {
         self.shard
+    }
+
+    /// The node that this replica is on.
+    #[must_use]
+    pub fn node(&self) -> NodeId {
+        self.links.me().node
+    }
+
+    /// The replica's Raft instance, for the messages of its peers and to shut it down.
+    pub(crate) fn raft(&self) -> &Raft {
+        &self.raft
     }
 
     /// Who leads now.

@@ -38,8 +38,10 @@ use super::{
 };
 use crate::{
     ClusterClock, Group, Member, Observer, ScrubReport,
-    group::consistency,
-    members::{self, Change},
+    group::{
+        consistency,
+        members::{self, Change},
+    },
     node::quorum,
     raft::{SnapshotSource, records},
     versions,
@@ -185,16 +187,16 @@ impl Service {
         Ok(match body {
             request::Body::Heartbeat(heartbeat) => {
                 let request = wire::to_heartbeat(heartbeat)?;
-                match group.raft.append_entries(request.clone()).await {
+                match group.raft().append_entries(request.clone()).await {
                     Ok(response) => response::Body::Heartbeat(wire::heartbeat_response(response, &request)),
                     Err(_) => stopped(),
                 }
             }
-            request::Body::Vote(ballot) => match group.raft.vote(wire::to_ballot(ballot)?).await {
+            request::Body::Vote(ballot) => match group.raft().vote(wire::to_ballot(ballot)?).await {
                 Ok(response) => response::Body::Voted(wire::voted(&response)),
                 Err(_) => stopped(),
             },
-            request::Body::PreVote(ballot) => match group.raft.pre_vote(wire::to_ballot(ballot)?).await {
+            request::Body::PreVote(ballot) => match group.raft().pre_vote(wire::to_ballot(ballot)?).await {
                 Ok(response) => response::Body::Voted(wire::voted(&response)),
                 Err(_) => stopped(),
             },
@@ -202,7 +204,7 @@ impl Service {
                 response::Body::Transferred("the node is stopping, cannot write, or is still joining".into())
             }
             request::Body::Transfer(transfer) => {
-                match group.raft.handle_transfer_leader(wire::to_transfer(transfer)?).await {
+                match group.raft().handle_transfer_leader(wire::to_transfer(transfer)?).await {
                     Ok(Ok(())) => response::Body::Transferred(String::new()),
                     Ok(Err(refusal)) => response::Body::Transferred(refusal.to_string()),
                     Err(_) => stopped(),
@@ -237,7 +239,7 @@ impl Service {
                 if !group.wait_until_applied(index).await {
                     return Ok(problem(Kind::Refused, "this replica has stopped"));
                 }
-                let recorded = group.machine.digest_before(index).await;
+                let recorded = group.digest_before(index).await;
                 let digest =
                     recorded.map(|recorded| recorded.digest.0.to_be_bytes().to_vec()).unwrap_or_default();
                 response::Body::Digest(digest.into())
@@ -279,7 +281,7 @@ impl Service {
         let snapshot =
             openraft::storage::Snapshot { meta, snapshot: SnapshotSource::Staged(Box::new(import)) };
         let SnapshotResponse { vote, .. } = group
-            .raft
+            .raft()
             .install_full_snapshot(vote, snapshot)
             .await
             .map_err(|error| Status::unavailable(error.to_string()))?;
@@ -384,7 +386,7 @@ impl PeerService for Served {
                 }
             }
         });
-        let responses = group.raft.stream_append(entries).map(|result| match result {
+        let responses = group.raft().stream_append(entries).map(|result| match result {
             Ok(result) => Ok(wire::append_response(&result)),
             Err(fatal) => Err(Status::unavailable(fatal.to_string())),
         });

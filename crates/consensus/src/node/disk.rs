@@ -48,7 +48,7 @@ impl Watcher {
 
     /// Why this directory must never be used again, even after a restart, if so.
     fn quarantine_reason(&self) -> Option<String> {
-        self.groups.values().find_map(|group| group.machine.diverged().or_else(|| group.links.outdated()))
+        self.groups.values().find_map(Group::quarantine_reason)
     }
 }
 
@@ -70,14 +70,8 @@ pub(crate) fn read_anchor(path: &Path, clock: &dyn Clock) -> Option<Anchor> {
 struct LogEnds(BTreeMap<ShardId, u64>);
 
 impl LogEnds {
-    /// Entries that are applied and on disk: they are committed, so Raft never truncates them.
     fn capture(groups: &BTreeMap<ShardId, Group>) -> Self {
-        let end = |group: &Group| {
-            let applied = group.machine.applied().id?;
-            // 0 also means that the log is empty, as after a snapshot was installed.
-            Some(applied.index().min(group.log.durable())).filter(|end| *end > 0)
-        };
-        Self(groups.iter().filter_map(|(shard, group)| Some((*shard, end(group)?))).collect())
+        Self(groups.iter().filter_map(|(shard, group)| Some((*shard, group.durable_end()?))).collect())
     }
 
     fn to_text(&self) -> String {
@@ -152,10 +146,7 @@ pub(crate) async fn watch(watcher: Watcher, clock: Arc<dyn Clock>, stop: watch::
                 watcher.free_bytes_min
             )),
             Ok(Err(error)) => Some(format!("{}: {error}", watcher.path.display())),
-            _ => watcher
-                .log
-                .failing()
-                .or_else(|| watcher.groups.values().find_map(|group| group.machine.failing())),
+            _ => watcher.log.failing().or_else(|| watcher.groups.values().find_map(Group::write_error)),
         };
         stop.send_if_modified(|before| {
             if *before == reason {
@@ -248,8 +239,7 @@ pub(crate) async fn flush_loop(watcher: Watcher) {
             continue;
         }
         last = tokio::time::Instant::now();
-        let captured: Vec<_> =
-            watcher.groups.values().map(|group| (group, group.machine.applied())).collect();
+        let captured: Vec<_> = watcher.groups.values().map(|group| (group, group.applied())).collect();
         let state = Arc::clone(&watcher.state);
         let number = watcher.replica().unwrap_or(replica);
         let is_new = std::mem::replace(&mut replica, number) != number;
@@ -270,18 +260,15 @@ pub(crate) async fn flush_loop(watcher: Watcher) {
         let mut flushed = BTreeMap::new();
         for (group, applied) in captured {
             if let Some(id) = applied.id {
-                flushed.insert(group.shard, id.index().saturating_sub(watcher.log_entries_kept));
-                group.machine.flushed(applied);
-                // The group may have stopped.
-                let _ = group.raft.trigger().snapshot().await;
+                flushed.insert(group.shard(), id.index().saturating_sub(watcher.log_entries_kept));
+                group.flushed(applied).await;
             }
         }
         let written = watcher.log.written_bytes();
         let purged = window.as_mut().and_then(|window| window.advance(written, flushed)).unwrap_or_default();
         for (shard, upto) in purged.into_iter().filter(|(_, upto)| *upto > 0) {
             if let Some(group) = watcher.groups.get(&shard) {
-                // As above.
-                let _ = group.raft.trigger().purge_log(upto).await;
+                group.purge_log(upto).await;
             }
         }
     }

@@ -1,6 +1,7 @@
 //! A node: the databases in its data directory, one group per shard, and the connections to its peers.
 
 pub(crate) mod disk;
+pub(crate) mod join;
 pub(crate) mod observer;
 pub(crate) mod peers;
 pub(crate) mod probe;
@@ -17,7 +18,7 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use ids::{NodeId, ShardId};
+use ids::ShardId;
 use storage::{Directory, Identity, LogDb, StateDb};
 use tls::Tls;
 use tokio::{runtime::Runtime, sync::watch};
@@ -30,8 +31,10 @@ use self::{
 };
 use crate::{
     Clock, Group, Leadership, Member, Permission,
-    group::leadership,
-    members::{self, Change, ChangeError},
+    group::{
+        leadership,
+        members::{self, Change, ChangeError},
+    },
     net::{Links, Service},
     versions::{Releases, Unsupported},
 };
@@ -260,7 +263,7 @@ impl Node {
         self.service.groups.write().clear();
         // A shard whose log is waiting for space on a full disk does not stop by itself.
         let stopping = self.groups.iter().map(|(shard, group)| async move {
-            match tokio::time::timeout(SHUTDOWN_TIMEOUT, group.raft.shutdown()).await {
+            match tokio::time::timeout(SHUTDOWN_TIMEOUT, group.raft().shutdown()).await {
                 Ok(Ok(())) => {}
                 Ok(Err(error)) => tracing::warn!(%shard, %error, "the shard did not stop cleanly"),
                 Err(_) => tracing::warn!(%shard, "the shard did not stop in time"),
@@ -306,13 +309,5 @@ impl Drop for Node {
 impl std::fmt::Debug for Node {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Node").field("directory", &self.directory).finish_non_exhaustive()
-    }
-}
-
-impl Group {
-    /// The node that this replica is on.
-    #[must_use]
-    pub fn node(&self) -> NodeId {
-        self.links.me().node
     }
 }

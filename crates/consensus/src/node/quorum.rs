@@ -4,7 +4,6 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use ids::{NodeId, ShardId};
-use openraft::{Instant as _, async_runtime::watch::WatchReceiver as _};
 use parking_lot::Mutex;
 use proto::peer::{self, Greeted};
 use tokio::time::Instant;
@@ -74,22 +73,6 @@ pub(crate) fn led(groups: &BTreeMap<ShardId, Group>) -> Vec<peer::greeted::Led> 
         Some(peer::greeted::Led { shard: u32::from(shard.0), quorum_age_ms: age })
     });
     led.collect()
-}
-
-impl Group {
-    /// How long ago a quorum last acknowledged this node's leadership. `None` if it does not lead.
-    #[must_use]
-    pub fn quorum_age(&self) -> Option<Duration> {
-        if !self.leads() {
-            return None;
-        }
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
-        if metrics.membership_config.membership().voter_ids().eq([metrics.id]) {
-            return Some(Duration::ZERO);
-        }
-        Some(metrics.last_quorum_acked.as_ref().map_or(Duration::MAX, |acked| acked.elapsed()))
-    }
 }
 
 impl Node {

@@ -9,35 +9,31 @@ use std::{
 
 use ids::ShardId;
 use machine::Read as _;
-use openraft::{Config, SnapshotPolicy};
 use parking_lot::RwLock;
 use storage::{Directory, LogDb, LogOptions, StateDb, StateOptions};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 
 use super::{Error, Node, NodeOptions};
 use crate::{
-    Clock, ClusterClock, Effects, Group, Leadership,
-    clock::Anchor,
+    Clock, ClusterClock, Group,
     group::{
-        batcher::{Batcher, ShardTime},
         consistency, leadership,
+        members::{self, Change},
+        start::Host,
     },
-    members::{self, Change},
     mutants::{self, Mutant},
     net::{self, CallerIdentity, Links, Service, Start, Starts, Throttle},
     node::{
         disk::{self, Watcher},
+        join,
         observer::MeasurementStore,
         probe::{self, RemovalReason},
         quorum::Quorums,
     },
-    raft::{LogStore, Network, Raft, StateMachine},
+    raft::LogStore,
     versions::{self, Releases},
 };
 
-/// Maximum number of commands queued per shard. Further ones are refused with a retry delay.
-const PROPOSALS_LEN: usize = 8_192;
-const TRANSFERS_LEN: usize = 4;
 /// How often a node checks that the cluster has its current name and addresses.
 const UPDATE_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -97,6 +93,15 @@ impl Node {
         let measurements =
             MeasurementStore::new(Arc::clone(&options.observer), Arc::clone(&state), Arc::clone(&clock));
         let measurements = Arc::new(measurements);
+        let host = Host {
+            identity: identity.clone(),
+            options: options.clone(),
+            state: Arc::clone(&state),
+            links: links.clone(),
+            clock: Arc::clone(&clock),
+            anchor,
+            stopped: stopped.clone(),
+        };
         let mut node = Self {
             groups: BTreeMap::new(),
             state,
@@ -114,7 +119,7 @@ impl Node {
             runtime: Some(runtime),
         };
         for shard in (0..identity.shards).map(ShardId) {
-            let group = node.start_group(shard, &options, &links, &clock, anchor.clone()).await?;
+            let group = node.start_group(shard, host.clone()).await?;
             node.groups.insert(shard, group);
         }
         node.service.groups.write().clone_from(&node.groups);
@@ -150,95 +155,13 @@ impl Node {
         Ok(node)
     }
 
-    async fn start_group(
-        &self,
-        shard: ShardId,
-        options: &NodeOptions,
-        links: &Links,
-        clock: &Arc<ClusterClock>,
-        anchor: Option<Anchor>,
-    ) -> Result<Group, Error> {
-        let identity = self.directory.identity();
-        let (cluster, node, founder) = (identity.cluster, identity.node, !identity.joined);
+    async fn start_group(&self, shard: ShardId, host: Host) -> Result<Group, Error> {
         let fail = |reason: &dyn std::fmt::Display| Error::Raft { shard, reason: reason.to_string() };
-        let effects = Effects::new();
-        let observer = Arc::clone(&self.observer);
-        let machine =
-            StateMachine::with_observer(Arc::clone(&self.state), (cluster, shard), effects.clone(), observer)
-                .map_err(|error| fail(&error))?;
         let log = self.log.shard(shard)?;
-        let log_store = LogStore::new(log.clone());
-        disk::check_log_end(&options.path, shard, &log_store)?;
-        let (proposals, receiver) = mpsc::channel(PROPOSALS_LEN);
-        let (transfers, transfer_requests) = mpsc::channel(TRANSFERS_LEN);
-        let (leadership_sender, leadership) = watch::channel(Leadership::Elsewhere { leader: None });
-        let batcher_state = Arc::clone(&self.state);
-        let (member, raft_machine, follow_machine) =
-            (options.member.clone(), machine.clone(), machine.clone());
-        let (clock, time) = (Arc::clone(clock), ShardTime::default());
-        let (batcher_clock, batcher_time) = (Arc::clone(&clock), time.clone());
-        let batcher_observer = Arc::clone(&self.observer);
-        let (batcher_leadership, first) = (leadership.clone(), log_store.first());
-        let network = Network { shard, links: links.clone(), state: Arc::clone(&self.state), first };
-        let (follow_links, acts) = (links.clone(), options.acts.clone());
-        let follow_clock = Arc::clone(&clock) as Arc<dyn Clock>;
-        let config = raft_config(options.heartbeat, (options.log_entries_kept, options.log_bytes_kept));
-        let start = async move {
-            let config = Arc::new(config.validate().map_err(|error| error.to_string())?);
-            let raft = Raft::new(node.0, config, network, log_store, raft_machine)
-                .await
-                .map_err(|error| error.to_string())?;
-            // Once this returns, Raft's metrics (such as the term) reflect what it has read from disk.
-            let is_initialized = raft.is_initialized().await.map_err(|error| error.to_string())?;
-            if founder && !is_initialized {
-                let members = BTreeMap::from([(node.0, member)]);
-                raft.initialize(members).await.map_err(|error| error.to_string())?;
-            }
-            let followed = (raft.clone(), follow_machine);
-            let follow = leadership::follow(
-                node,
-                followed,
-                follow_links,
-                (acts.clone(), follow_clock),
-                leadership_sender,
-            );
-            tokio::spawn(follow);
-            let batcher = Batcher {
-                cluster,
-                shard,
-                raft: raft.clone(),
-                state: batcher_state,
-                clock: batcher_clock,
-                anchor,
-                leadership: batcher_leadership,
-                time: batcher_time,
-                acts,
-                observer: batcher_observer,
-            };
-            tokio::spawn(batcher.run(receiver, transfer_requests));
-            Ok::<_, String>(raft)
-        };
+        disk::check_log_end(&host.options.path, shard, &LogStore::new(log.clone()))?;
         let Some(runtime) = self.runtime.as_ref() else { return Err(fail(&"the node is stopping")) };
-        let raft = runtime.spawn(start).await.map_err(|error| fail(&error))?.map_err(|error| fail(&error))?;
-        Ok(Group {
-            shard,
-            raft,
-            machine,
-            log,
-            links: links.clone(),
-            proposals,
-            transfers,
-            leadership,
-            rounds: Arc::default(),
-            effects,
-            state: Arc::clone(&self.state),
-            stopped: self.stopped.clone(),
-            acts: options.acts.clone(),
-            clock,
-            time,
-            last_check: Arc::default(),
-            copies: options.log_bytes_kept.map(|_| Arc::default()),
-        })
+        let started = runtime.spawn(Group::start(shard, log, host)).await;
+        started.map_err(|error| fail(&error))?.map_err(|error| fail(&error))
     }
 
     fn listen(&self, listener: TcpListener) -> Result<(), Error> {
@@ -258,11 +181,12 @@ impl Node {
     /// Joins the cluster if the node is not a member yet, then keeps its name and addresses in the cluster up to
     /// date.
     fn keep_membership(&self, options: NodeOptions) -> impl Future<Output = ()> + use<> {
-        let (directory, groups) = (Arc::clone(&self.directory), self.groups.clone());
+        let (directory, groups, links) =
+            (Arc::clone(&self.directory), self.groups.clone(), self.links.clone());
         async move {
             let node = directory.identity().node;
             if directory.is_joining() {
-                members::join::join_cluster(&groups, &options.join, node, &options.member).await;
+                join::join_cluster(&groups, &links, &options.join, &options.member).await;
                 match directory.finish_joining() {
                     Ok(()) => tracing::info!(%node, "joined the cluster"),
                     Err(error) => {
@@ -279,34 +203,5 @@ impl Node {
                 }
             }
         }
-    }
-}
-
-/// Overrides openraft's defaults that are dangerous, or unsuited to many shards.
-fn raft_config(heartbeat: Duration, (entries_kept, bytes_kept): (u64, Option<u64>)) -> Config {
-    let heartbeat = u64::try_from(heartbeat.as_millis()).unwrap_or(u64::MAX);
-    Config {
-        cluster_name: "orchestra".into(),
-        heartbeat_interval: heartbeat,
-        // A follower waits for the maximum, then for a random time between the two, before it asks for votes.
-        election_timeout_min: 3 * heartbeat,
-        election_timeout_max: 5 * heartbeat,
-        install_snapshot_timeout: 10_000,
-        max_payload_entries: 256,
-        snapshot_policy: SnapshotPolicy::Never,
-        // With a number of bytes to keep, `disk::flush_loop` purges the log.
-        max_in_snapshot_log_to_keep: if bytes_kept.is_some() { u64::MAX } else { entries_kept },
-        purge_batch_size: entries_kept.clamp(1, 1_024),
-        // Peers reject a node that lost its disk but kept its id. Should one get through, the leader must send it
-        // what it lacks instead of failing.
-        allow_log_reversion: Some(true),
-        enable_pre_vote: Some(true),
-        // A restarted leader may have stale state: it must first win an election and apply its log.
-        enable_leader_restore: Some(false),
-        // Without a quorum, a leader pauses its heartbeats for this long at a time: they could otherwise keep a
-        // connected quorum from electing a new leader forever. Must be at least the leader lease plus the maximum
-        // election timeout.
-        quorum_loss_probe_interval: Some(15 * heartbeat),
-        ..Config::default()
     }
 }

@@ -15,10 +15,11 @@ use bytes::Bytes;
 
 use crate::Member;
 
+pub(crate) use digests::RecordedDigest;
 pub use log_store::LogStore;
-pub(crate) use machine::SnapshotSource;
 pub use machine::StateMachine;
 pub(crate) use machine::copy as copy_shard;
+pub(crate) use machine::{Applied, SnapshotSource};
 #[cfg(feature = "mutants")]
 pub(crate) use network::Appended;
 pub(crate) use network::{Network, PARTS_LEN, export};

@@ -1,8 +1,6 @@
 //! Cluster membership: how nodes join, move and leave. Every shard has its own list of members. A change is
 //! applied shard by shard, and is safe to repeat.
 
-pub(crate) mod join;
-
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
@@ -26,8 +24,8 @@ use crate::{Group, Leadership, raft::Types};
 /// Pause before a change is retried.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// Timeout of a change per shard. It includes sending the shard's state to a new member.
-const CHANGE_TIMEOUT: Duration = Duration::from_secs(300);
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const CHANGE_TIMEOUT: Duration = Duration::from_secs(300);
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Maximum lag behind the leader's log at which a learner becomes a voter, in heartbeats.
 const CAUGHT_UP_HEARTBEATS: u32 = 3;
@@ -346,7 +344,7 @@ async fn change_via_leader(group: &Group, change: &Change) -> Result<(), ChangeE
 
 impl Group {
     /// Whether a change of the voters has begun but not ended.
-    fn is_changing_voters(&self) -> bool {
+    pub(crate) fn is_changing_voters(&self) -> bool {
         self.raft.metrics().borrow_watched().membership_config.membership().get_joint_config().len() > 1
     }
 

@@ -9,11 +9,11 @@ use storage::Identity;
 use tls::Tls;
 use tokio::time::Instant;
 
-use super::{CHANGE_TIMEOUT, Member, REQUEST_TIMEOUT, is_member};
 use crate::{
-    Group,
+    Group, Member,
+    group::members::{CHANGE_TIMEOUT, REQUEST_TIMEOUT, is_member},
     mutants::{self, Mutant},
-    net,
+    net::{self, Links},
     versions::{self, Unsupported},
 };
 
@@ -99,14 +99,15 @@ fn has_joined(groups: &BTreeMap<ShardId, Group>, node: NodeId) -> bool {
 /// Asks members to admit this node, until it is a member.
 pub(crate) async fn join_cluster(
     groups: &BTreeMap<ShardId, Group>,
+    links: &Links,
     seeds: &[String],
-    node: NodeId,
     member: &Member,
 ) {
+    let node = links.me().node;
     let mut last_reason = None;
     while !has_joined(groups, node) {
         for seed in seeds {
-            if let Err(status) = request_admission(groups, seed, node, member).await {
+            if let Err(status) = request_admission(links, seed, member).await {
                 let reason = format!("{seed}: {}", status.message());
                 if last_reason.as_ref() != Some(&reason) {
                     tracing::warn!(reason, "not admitted to the cluster yet; retrying");
@@ -121,17 +122,11 @@ pub(crate) async fn join_cluster(
     }
 }
 
-async fn request_admission(
-    groups: &BTreeMap<ShardId, Group>,
-    seed: &str,
-    node: NodeId,
-    member: &Member,
-) -> Result<(), tonic::Status> {
-    let Some(links) = groups.values().next().map(|group| &group.links) else { return Ok(()) };
+async fn request_admission(links: &Links, seed: &str, member: &Member) -> Result<(), tonic::Status> {
     let admission = async {
         let mut client = net::connect(seed, links.tls()).await?;
         let found = client.discover(peer::DiscoverRequest {}).await?.into_inner();
-        let request = peer::AdmitRequest { member: Some(member.to_record(node)) };
+        let request = peer::AdmitRequest { member: Some(member.to_record(links.me().node)) };
         client.admit(links.me().request(NodeId(found.node), request)).await
     };
     let timed_out = |_| tonic::Status::deadline_exceeded("timed out waiting for a response");

@@ -1,0 +1,131 @@
+//! Starts a replica: its state machine, its Raft instance, and the tasks that track leadership and batch commands.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use ids::ShardId;
+use openraft::{Config, SnapshotPolicy};
+use storage::{Identity, ShardLog, StateDb};
+use tokio::sync::{mpsc, watch};
+
+use super::{
+    batcher::{Batcher, ShardTime},
+    leadership,
+};
+use crate::{
+    Clock, ClusterClock, Effects, Group, Leadership, NodeOptions,
+    clock::Anchor,
+    net::Links,
+    raft::{LogStore, Network, Raft, StateMachine},
+};
+
+/// Maximum number of commands queued per shard. Further ones are refused with a retry delay.
+const PROPOSALS_LEN: usize = 8_192;
+const TRANSFERS_LEN: usize = 4;
+
+/// What the replicas on a node share.
+#[derive(Clone)]
+pub(crate) struct Host {
+    pub(crate) identity: Identity,
+    pub(crate) options: NodeOptions,
+    pub(crate) state: Arc<StateDb>,
+    pub(crate) links: Links,
+    pub(crate) clock: Arc<ClusterClock>,
+    pub(crate) anchor: Option<Anchor>,
+    /// Why writes are stopped, if they are.
+    pub(crate) stopped: watch::Receiver<Option<String>>,
+}
+
+type StartError = Box<dyn std::error::Error + Send + Sync>;
+
+impl Group {
+    /// Starts the replica of a shard. Its tasks run on the caller's runtime.
+    pub(crate) async fn start(shard: ShardId, log: ShardLog, host: Host) -> Result<Self, StartError> {
+        let Host { identity, options, state, links, clock, anchor, stopped } = host;
+        let (cluster, node) = (identity.cluster, identity.node);
+        let (effects, observer) = (Effects::new(), Arc::clone(&options.observer));
+        let machine =
+            StateMachine::with_observer(Arc::clone(&state), (cluster, shard), effects.clone(), observer)?;
+        let log_store = LogStore::new(log.clone());
+        let network =
+            Network { shard, links: links.clone(), state: Arc::clone(&state), first: log_store.first() };
+        let config = raft_config(options.heartbeat, (options.log_entries_kept, options.log_bytes_kept));
+        let config = Arc::new(config.validate()?);
+        let raft = Raft::new(node.0, config, network, log_store, machine.clone()).await?;
+        // Once this returns, Raft's metrics (such as the term) reflect what it has read from disk.
+        let is_initialized = raft.is_initialized().await?;
+        if !identity.joined && !is_initialized {
+            raft.initialize(BTreeMap::from([(node.0, options.member)])).await?;
+        }
+
+        let (leadership_sender, leadership) = watch::channel(Leadership::Elsewhere { leader: None });
+        let permission = (options.acts.clone(), Arc::clone(&clock) as Arc<dyn Clock>);
+        let replica = (raft.clone(), machine.clone());
+        tokio::spawn(leadership::follow(node, replica, links.clone(), permission, leadership_sender));
+
+        let (proposals, queued_proposals) = mpsc::channel(PROPOSALS_LEN);
+        let (transfers, queued_transfers) = mpsc::channel(TRANSFERS_LEN);
+        let time = ShardTime::default();
+        let batcher = Batcher {
+            cluster,
+            shard,
+            raft: raft.clone(),
+            state: Arc::clone(&state),
+            clock: Arc::clone(&clock),
+            anchor,
+            leadership: leadership.clone(),
+            time: time.clone(),
+            acts: options.acts.clone(),
+            observer: options.observer,
+        };
+        tokio::spawn(batcher.run(queued_proposals, queued_transfers));
+
+        Ok(Self {
+            shard,
+            raft,
+            machine,
+            log,
+            links,
+            proposals,
+            transfers,
+            leadership,
+            rounds: Arc::default(),
+            effects,
+            state,
+            stopped,
+            acts: options.acts,
+            clock,
+            time,
+            last_check: Arc::default(),
+            copies: options.log_bytes_kept.map(|_| Arc::default()),
+        })
+    }
+}
+
+/// Overrides openraft's defaults that are dangerous, or unsuited to many shards.
+fn raft_config(heartbeat: Duration, (entries_kept, bytes_kept): (u64, Option<u64>)) -> Config {
+    let heartbeat = u64::try_from(heartbeat.as_millis()).unwrap_or(u64::MAX);
+    Config {
+        cluster_name: "orchestra".into(),
+        heartbeat_interval: heartbeat,
+        // A follower waits for the maximum, then for a random time between the two, before it asks for votes.
+        election_timeout_min: 3 * heartbeat,
+        election_timeout_max: 5 * heartbeat,
+        install_snapshot_timeout: 10_000,
+        max_payload_entries: 256,
+        snapshot_policy: SnapshotPolicy::Never,
+        // With a number of bytes to keep, `disk::flush_loop` purges the log.
+        max_in_snapshot_log_to_keep: if bytes_kept.is_some() { u64::MAX } else { entries_kept },
+        purge_batch_size: entries_kept.clamp(1, 1_024),
+        // Peers reject a node that lost its disk but kept its id. Should one get through, the leader must send it
+        // what it lacks instead of failing.
+        allow_log_reversion: Some(true),
+        enable_pre_vote: Some(true),
+        // A restarted leader may have stale state: it must first win an election and apply its log.
+        enable_leader_restore: Some(false),
+        // Without a quorum, a leader pauses its heartbeats for this long at a time: they could otherwise keep a
+        // connected quorum from electing a new leader forever. Must be at least the leader lease plus the maximum
+        // election timeout.
+        quorum_loss_probe_interval: Some(15 * heartbeat),
+        ..Config::default()
+    }
+}
