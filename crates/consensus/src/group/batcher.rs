@@ -3,6 +3,7 @@
 
 use std::{
     collections::VecDeque,
+    pin::pin,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -45,6 +46,9 @@ const ENTRY_COMMANDS_MAX: usize = 1024;
 /// How long a new leader waits for clocks to be compared with a majority. This is longer than a round of probes
 /// without any response, so that there is time for another one.
 const COMPARE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// A leader that no quorum has acknowledged for this many heartbeats is cut off: the others are electing a new one.
+const CUT_OFF_HEARTBEATS: u32 = 10;
 
 /// What can be proposed.
 #[expect(clippy::large_enum_variant, reason = "almost all are commands")]
@@ -92,6 +96,7 @@ pub(crate) struct Batcher {
     pub(crate) cluster: u128,
     pub(crate) shard: ShardId,
     pub(crate) raft: Raft,
+    pub(crate) heartbeat: Duration,
     pub(crate) state: Arc<StateDb>,
     pub(crate) clock: Arc<ClusterClock>,
     pub(crate) anchor: Option<Anchor>,
@@ -145,15 +150,18 @@ impl Batcher {
         let mut term: Option<Term> = None;
         // Set when an entry has failed, or may have: the positions assigned after it may be wrong.
         let uncertain = Arc::new(AtomicBool::new(false));
+        let mut transfer = None;
         loop {
-            if let Ok(request) = transfers.try_recv() {
-                self.transfer(request, &in_flight).await;
+            if let Some(request) = transfer.take().or_else(|| transfers.try_recv().ok()) {
+                // Nothing is proposed meanwhile, so that the successor can catch up completely.
+                let _all = self.reserve(&in_flight, IN_FLIGHT, &mut queue, &mut proposals).await;
+                self.transfer(request).await;
                 continue;
             }
             let leadership = *self.leadership.borrow();
             let is_standby = matches!(leadership, Leadership::Standby { .. });
             let cost = if is_standby { MIRRORED_COST } else { COMMANDS_COST };
-            let Ok(permit) = Arc::clone(&in_flight).acquire_many_owned(cost).await else { return };
+            let permit = self.reserve(&in_flight, cost, &mut queue, &mut proposals).await;
             if queue.is_empty() {
                 tokio::select! {
                     proposal = proposals.recv() => match proposal {
@@ -162,8 +170,7 @@ impl Batcher {
                     },
                     request = transfers.recv() => {
                         let Some(request) = request else { return };
-                        drop(permit);
-                        self.transfer(request, &in_flight).await;
+                        transfer = Some(request);
                         continue;
                     }
                 }
@@ -187,9 +194,7 @@ impl Batcher {
             if !row_known {
                 // Entries of this term in flight are not in the tables yet: wait for them.
                 drop(permit);
-                let Ok(all) = Arc::clone(&in_flight).acquire_many_owned(IN_FLIGHT).await else {
-                    return;
-                };
+                let all = self.reserve(&in_flight, IN_FLIGHT, &mut queue, &mut proposals).await;
                 uncertain.store(false, Ordering::SeqCst);
                 drop(all);
                 term = Some(self.begin(current_term).await);
@@ -219,9 +224,28 @@ impl Batcher {
         }
     }
 
-    /// Transfers leadership. Nothing is proposed meanwhile, so that the successor can catch up completely.
-    async fn transfer(&self, request: TransferRequest, in_flight: &Arc<Semaphore>) {
-        let Ok(_all) = Arc::clone(in_flight).acquire_many_owned(IN_FLIGHT).await else { return };
+    /// Waits for room among the entries in flight. Those of a leader that is cut off stay in flight until it reaches
+    /// its peers again, so everything that is queued meanwhile is refused.
+    async fn reserve(
+        &self,
+        in_flight: &Arc<Semaphore>,
+        cost: u32,
+        queue: &mut VecDeque<Proposal>,
+        proposals: &mut mpsc::Receiver<Proposal>,
+    ) -> OwnedSemaphorePermit {
+        let mut acquired = pin!(Arc::clone(in_flight).acquire_many_owned(cost));
+        loop {
+            tokio::select! {
+                biased;
+                permit = &mut acquired => return permit.expect("the semaphore is never closed"),
+                () = until_cut_off(&self.raft, self.heartbeat) => {}
+            }
+            let queued = queue.drain(..).chain(std::iter::from_fn(|| proposals.try_recv().ok()));
+            refuse(queued, &ProposeError::NotLeader { leader: None });
+        }
+    }
+
+    async fn transfer(&self, request: TransferRequest) {
         if request.done.is_closed() {
             // The requester has timed out.
             return;
@@ -319,7 +343,7 @@ impl Batcher {
         permit: OwnedSemaphorePermit,
         uncertain: Arc<AtomicBool>,
     ) -> Result<(), ()> {
-        let NextEntry { body, replies, .. } = entry;
+        let NextEntry { body, mut replies, .. } = entry;
         let (responder, result) = ProgressResponder::complete_only();
         // This keeps entries in order: it returns when the entry is queued, not when it is committed.
         if self.raft.client_write_ff(Body::new(body), Some(responder)).await.is_err() {
@@ -328,12 +352,22 @@ impl Batcher {
             }
             return Err(());
         }
-        let (shard, observer) = (self.shard, Arc::clone(&self.observer));
-        let proposed = Instant::now();
+        let (shard, observer, commands) = (self.shard, Arc::clone(&self.observer), replies.len());
+        let (raft, heartbeat, proposed) = (self.raft.clone(), self.heartbeat, Instant::now());
         tokio::spawn(async move {
-            match result.await {
+            let mut result = pin!(result);
+            let result = tokio::select! {
+                biased;
+                result = &mut result => result,
+                () = until_cut_off(&raft, heartbeat) => {
+                    // The entry keeps its permit: it may still be committed, and then determines the next position.
+                    fail(std::mem::take(&mut replies), &ProposeError::Unknown);
+                    result.await
+                }
+            };
+            match result {
                 Ok(Ok(written)) => {
-                    observer.committed(shard, replies.len(), proposed.elapsed());
+                    observer.committed(shard, commands, proposed.elapsed());
                     let misplaced = |outcome: &Outcome| {
                         matches!(outcome, Outcome::Refused(Refusal::WrongPosition { .. }))
                     };
@@ -361,6 +395,16 @@ impl Batcher {
             drop(permit);
         });
         Ok(())
+    }
+}
+
+/// Completes once this leader is cut off from its quorum, after one heartbeat at the earliest.
+async fn until_cut_off(raft: &Raft, heartbeat: Duration) {
+    loop {
+        tokio::time::sleep(heartbeat).await;
+        if leadership::quorum_age(raft) >= CUT_OFF_HEARTBEATS * heartbeat {
+            return;
+        }
     }
 }
 

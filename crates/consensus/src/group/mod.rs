@@ -94,7 +94,7 @@ pub enum ProposeError {
         reason: String,
     },
     /// The command may or may not have been committed: retry with the same ids.
-    #[error("the outcome is unknown: the leader changed, or the node is stopping")]
+    #[error("the outcome is unknown: the leader changed or lost its quorum, or the node is stopping")]
     Unknown,
     /// The node is stopping.
     #[error("the node is stopping")]

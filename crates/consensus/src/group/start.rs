@@ -69,6 +69,7 @@ impl Group {
             cluster,
             shard,
             raft: raft.clone(),
+            heartbeat: options.heartbeat,
             state: Arc::clone(&state),
             clock: Arc::clone(&clock),
             anchor,

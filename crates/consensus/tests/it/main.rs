@@ -4,4 +4,5 @@
 
 mod clock;
 mod node;
+mod partition;
 mod suite;

@@ -1,0 +1,143 @@
+//! Three nodes in this process, connected through relays that a test can cut.
+
+use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
+
+use consensus::{Group, Member, Node, NodeOptions, ProposeError, SystemClock};
+use futures_util::future::join_all;
+use ids::{NodeId, RegionId, ShardId};
+use machine::{Command, Outcome};
+use storage::Identity;
+use tempfile::TempDir;
+use tokio::{
+    net::{TcpListener, TcpStream},
+    sync::watch,
+    time::timeout,
+};
+
+use crate::node::{listener, options};
+
+/// Long enough that a busy machine causes no election.
+const HEARTBEAT: Duration = Duration::from_millis(300);
+/// How long a leader accepts commands after a quorum last acknowledged it.
+const LEASE: Duration = HEARTBEAT.saturating_mul(5);
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+struct Cluster {
+    nodes: Vec<Node>,
+    /// Whether the first node is cut off from the others.
+    is_cut: watch::Sender<bool>,
+    _directory: TempDir,
+}
+
+impl Cluster {
+    /// Starts three nodes with one shard. The first leads it, because it has the lowest id.
+    async fn start() -> Self {
+        let (directory, is_cut) = (tempfile::tempdir().unwrap(), watch::Sender::new(false));
+        let listeners = [listener(), listener(), listener()];
+        let addresses = listeners.each_ref().map(|listener| listener.local_addr().unwrap());
+        let mut nodes = Vec::new();
+        for (number, listener) in listeners.into_iter().enumerate() {
+            let mut relayed = BTreeMap::new();
+            for other in (0..3).filter(|other| (number == 0) != (*other == 0)) {
+                let relay = relay(addresses[other], is_cut.subscribe()).await;
+                relayed.insert(other.to_string(), relay.to_string());
+            }
+            let (node, peer) = (NodeId(number as u64 + 1), addresses[number].to_string());
+            let options = NodeOptions {
+                identity: Identity { cluster: 1, node, region: RegionId(0), shards: 1, joined: number > 0 },
+                member: Member { name: number.to_string(), peer, ..Member::default() },
+                join: vec![addresses[0].to_string()],
+                moved: relayed,
+                heartbeat: HEARTBEAT,
+                ..options(&directory.path().join(number.to_string()))
+            };
+            let node = Node::start(options, listener, Arc::new(SystemClock)).await.unwrap();
+            until("the node has joined", || !node.status().joining).await;
+            nodes.push(node);
+        }
+        Self { nodes, is_cut, _directory: directory }
+    }
+
+    fn replica(&self, node: usize) -> &Group {
+        &self.nodes[node].groups()[&ShardId(0)]
+    }
+
+    async fn stop(self) {
+        join_all(self.nodes.into_iter().map(Node::stop)).await;
+    }
+}
+
+/// Listens on a free port and forwards to `to`. While it is cut, it closes every connection.
+async fn relay(to: SocketAddr, is_cut: watch::Receiver<bool>) -> SocketAddr {
+    let listener = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
+    let address = listener.local_addr().unwrap();
+    tokio::spawn(async move {
+        while let Ok((mut inbound, _)) = listener.accept().await {
+            let mut is_cut = is_cut.clone();
+            tokio::spawn(async move {
+                let forward = async {
+                    let mut outbound = TcpStream::connect(to).await?;
+                    tokio::io::copy_bidirectional(&mut inbound, &mut outbound).await
+                };
+                tokio::select! {
+                    biased;
+                    _ = is_cut.wait_for(|is_cut| *is_cut) => {}
+                    _ = forward => {}
+                }
+            });
+        }
+    });
+    address
+}
+
+async fn until(what: &str, holds: impl Fn() -> bool) {
+    let polled = async {
+        while !holds() {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    timeout(TIMEOUT, polled).await.unwrap_or_else(|_| panic!("timed out waiting until {what}"));
+}
+
+async fn propose(group: &Group) -> Result<Outcome, ProposeError> {
+    timeout(TIMEOUT, group.propose(Command::FireTimers)).await.expect("every command gets a reply")
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cut_off_leader_replies_to_commands_before_and_after_its_lease_ends() {
+    let cluster = Cluster::start().await;
+    let leader = cluster.replica(0);
+    until("the first node leads", || leader.is_leader()).await;
+    assert_eq!(propose(leader).await, Ok(Outcome::Fired { more: false }));
+
+    cluster.is_cut.send_replace(true);
+    let refused = Err(ProposeError::NotLeader { leader: None });
+    let within_lease = propose(leader);
+    let after_lease = async {
+        until("the lease has ended", || leader.quorum_age().is_some_and(|age| age > LEASE)).await;
+        // Raft refuses the first. The second queues behind the entry that is still in flight.
+        [propose(leader).await, propose(leader).await]
+    };
+    let (within_lease, after_lease) = tokio::join!(within_lease, after_lease);
+    assert_eq!(within_lease, Err(ProposeError::Unknown));
+    assert_eq!(after_lease, [refused.clone(), refused]);
+    assert!(leader.linearize().await.is_err(), "its rows may be stale");
+
+    let successor = || (1..3).map(|node| cluster.replica(node)).find(|replica| replica.is_leader());
+    until("another node leads", || successor().is_some()).await;
+    assert_eq!(propose(successor().unwrap()).await, Ok(Outcome::Fired { more: false }));
+
+    cluster.is_cut.send_replace(false);
+    until_writable(leader).await;
+    cluster.stop().await;
+}
+
+/// Waits until a replica takes commands again. Leadership moves back to it meanwhile, so attempts may fail.
+async fn until_writable(replica: &Group) {
+    let attempts = async {
+        while propose(replica).await.is_err() {
+            tokio::time::sleep(HEARTBEAT).await;
+        }
+    };
+    timeout(TIMEOUT, attempts).await.expect("the node takes commands again");
+}
