@@ -16,6 +16,7 @@ use crate::{
 pub fn apply(tables: &mut impl Tables, input: &Input) -> Output {
     let mut effects = Vec::new();
     let result = apply_one(tables, input.now, &input.command, &mut effects);
+    assert!(result.is_ok() || effects.is_empty(), "a refused command has effects");
     Output { outcome: result.unwrap_or_else(Outcome::Refused), effects }
 }
 

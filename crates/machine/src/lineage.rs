@@ -88,7 +88,12 @@ impl Lineage {
     }
 
     /// Adds an entry that was checked. `chain` is the chained hash including it.
+    ///
+    /// # Panics
+    ///
+    /// The entry does not continue the history.
     pub fn push(&mut self, link: &Link, chain: u128) {
+        assert_eq!(self.check(link), Ok(()), "the entry does not continue the history");
         let begin = if link.begins { link.position } else { self.begin };
         *self = Self { position: link.position, epoch: link.epoch, begin, chain };
     }

@@ -52,11 +52,17 @@ impl<'a> Batch<'a> {
     ///
     /// If a read of this batch failed, returns its error and commits nothing. If the write fails, the batch is
     /// committed in memory, and the caller must retry [`StateDb::write_out`] until it succeeds.
+    ///
+    /// # Panics
+    ///
+    /// The shard's rows were replaced by an import since the batch began.
     pub fn commit(self, applied: &[u8]) -> Result<(), Error> {
         if let Some(error) = self.error.take() {
             return Err(error);
         }
         let mut memory = self.memory.lock();
+        let current = keys::prefix(self.shard, self.db.incarnation(self.shard));
+        assert_eq!(self.prefix, current, "the rows of shard {} were replaced during a batch", self.shard);
         memory.add(self.overlay.into_inner(), Bytes::copy_from_slice(applied));
         if memory.buffer.is_full() { self.db.write_buffer(self.shard, &mut memory) } else { Ok(()) }
     }

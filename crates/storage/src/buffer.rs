@@ -192,6 +192,8 @@ impl Memory {
 
     /// Moves rows of the buffer to the cache after all of them were written, each with its digest hash.
     pub(crate) fn move_to_cache(&mut self, written: Vec<(Key, Buffered)>, hashes: Vec<u128>) {
+        assert_eq!(self.buffer.rows.len(), 0, "rows were buffered during a write");
+        assert_eq!(written.len(), hashes.len(), "every written row has a hash");
         (self.buffer.bytes, self.buffer.applied) = (0, None);
         let ended: HashSet<SessionId> = written.iter().filter_map(ended_session).collect();
         let rows = written.into_iter().zip(hashes).filter(|((key, buffered), _)| {

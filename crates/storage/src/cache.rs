@@ -51,6 +51,7 @@ impl RowCache {
 
     /// The row as a view of this version sees it, if cached.
     pub(crate) fn get_at(&mut self, key: &Key, version: u64) -> Option<Row> {
+        assert!(version <= self.version, "a view is newer than the cache");
         self.with(key, |cached| (cached.since <= version).then(|| cached.row.clone())).flatten()
     }
 

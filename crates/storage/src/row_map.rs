@@ -71,6 +71,7 @@ impl<V> RowMap<V> {
     pub(crate) fn range(&mut self, range: &Range<Key>) -> impl Iterator<Item = (&Key, &V)> {
         let Self { rows, sorted } = self;
         let sorted = sorted.get_or_insert_with(|| rows.keys().cloned().collect());
+        assert_eq!(sorted.len(), rows.len(), "the sorted keys are out of date");
         let keys = sorted.range(range.start.clone()..range.end.clone());
         keys.filter_map(|key| rows.get_key_value(key))
     }
@@ -109,33 +110,36 @@ mod tests {
     }
 
     proptest! {
-            #[test]
-            fn it_equals_a_b_tree(changes in proptest::collection::vec((0u8..30, 0u8..6), 0..200)) {
-                let (mut map, mut expected) = (RowMap::default(), BTreeMap::new());
-                for (number, change) in changes {
-                    match change {
-    0 => prop_assert_eq!(map.get_or_insert(key(number), 0), expected.entry(key(number)).or_insert(0)),
-    1..3 => {
-                            map.insert(key(number), change);
-                            expected.insert(key(number), change);
-                        }
-                        3 => {
-                            map.remove(&key(number));
-                            expected.remove(&key(number));
-                        }
-                        4 => {
-                            let range = key(number)..key(number + 7);
-                            let found: Vec<_> = map.range(&range).collect();
-                            prop_assert_eq!(found, expected.range(range).collect::<Vec<_>>());
-                        }
-                        _ if number == 0 => {
-                            let drained: BTreeMap<_, _> = map.drain().into_iter().collect();
-                            prop_assert_eq!(drained, std::mem::take(&mut expected));
-                        }
-                        _ => prop_assert_eq!(map.get(&key(number)), expected.get(&key(number))),
-                    }
-                    prop_assert_eq!(map.len(), expected.len());
+    #[test]
+    fn it_equals_a_b_tree(changes in proptest::collection::vec((0u8..30, 0u8..6), 0..200)) {
+        let (mut map, mut expected) = (RowMap::default(), BTreeMap::new());
+        for (number, change) in changes {
+            match change {
+                0 => {
+                    let inserted = expected.entry(key(number)).or_insert(0);
+                    prop_assert_eq!(map.get_or_insert(key(number), 0), inserted);
                 }
+                1..3 => {
+                    map.insert(key(number), change);
+                    expected.insert(key(number), change);
+                }
+                3 => {
+                    map.remove(&key(number));
+                    expected.remove(&key(number));
+                }
+                4 => {
+                    let range = key(number)..key(number + 7);
+                    let found: Vec<_> = map.range(&range).collect();
+                    prop_assert_eq!(found, expected.range(range).collect::<Vec<_>>());
+                }
+                _ if number == 0 => {
+                    let drained: BTreeMap<_, _> = map.drain().into_iter().collect();
+                    prop_assert_eq!(drained, std::mem::take(&mut expected));
+                }
+                _ => prop_assert_eq!(map.get(&key(number)), expected.get(&key(number))),
             }
+            prop_assert_eq!(map.len(), expected.len());
         }
+    }
+    }
 }

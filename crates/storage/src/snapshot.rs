@@ -140,7 +140,12 @@ impl Import {
     /// # Errors
     ///
     /// A row is invalid, or the write fails.
+    ///
+    /// # Panics
+    ///
+    /// The import is installed already.
     pub fn put(&mut self, rows: impl IntoIterator<Item = (Bytes, Bytes)>) -> Result<(), Error> {
+        assert!(!self.installed, "the import of shard {} is installed already", self.shard);
         let prefix = keys::prefix(self.shard, self.incarnation);
         let mut batch = WriteBatch::default();
         for (key, value) in rows {

@@ -291,7 +291,10 @@ impl Batcher {
             }
             bytes += next.bytes;
             match next.proposed {
-                Proposed::Entry(body) => return mirrored(term, body, next.reply),
+                Proposed::Entry(body) => {
+                    assert!(commands.is_empty(), "commands precede an entry of another cluster");
+                    return mirrored(term, body, next.reply);
+                }
                 Proposed::Command(Command::BeginEpoch { owner, epoch })
                     if !self.may_begin(&term.row, owner, epoch) =>
                 {
@@ -331,9 +334,8 @@ impl Batcher {
             before: row.chain,
         };
         let (body, changes_rules) = (entry.encode(), changes_rules(&entry));
-        // This cannot fail, as the entry was made to continue the row.
         let advanced = row.advanced(&entry.link(), entry.now, || chain(entry.before, &body));
-        term.row = advanced.unwrap_or_default();
+        term.row = advanced.expect("the entry was made to continue the row");
         Some(NextEntry { body, replies, changes_rules })
     }
 

@@ -95,6 +95,7 @@ impl Group {
             return ended.1;
         }
         let round = self.rounds.begun.fetch_add(1, Ordering::SeqCst) + 1;
+        assert!(round >= required, "round {round} began before the read");
         let vote = self.poll_voters().await;
         *ended = (round, vote);
         vote

@@ -78,7 +78,16 @@ impl Group {
             acts: options.acts.clone(),
             observer: options.observer,
         };
-        tokio::spawn(batcher.run(queued_proposals, queued_transfers));
+        let (batching, batched) =
+            (tokio::spawn(batcher.run(queued_proposals, queued_transfers)), raft.clone());
+        tokio::spawn(async move {
+            // Without its batcher, a leader would keep its leadership and refuse every command.
+            if batching.await.is_err_and(|error| error.is_panic()) {
+                tracing::error!(%shard, "the batcher panicked; stopping this replica");
+                // Raft may have stopped already.
+                let _ = batched.shutdown().await;
+            }
+        });
 
         Ok(Self {
             shard,

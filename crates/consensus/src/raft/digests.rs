@@ -55,6 +55,7 @@ impl Digests {
 
     pub(super) fn push(&self, digest: RecordedDigest) {
         let mut digests = self.0.lock();
+        assert!(digests.back().is_none_or(|last| last.index < digest.index), "digests are out of order");
         if digests.len() == DIGESTS_LEN {
             digests.pop_front();
         }

@@ -271,6 +271,7 @@ impl StateMachine {
         let mut replies: Vec<(ApplyResponder<Types>, Reply)> = Vec::new();
         let (mut effects, mut begins_epoch) = (Vec::new(), false);
         for Decoded { log_id, payload, responder } in entries {
+            assert!(applied.id < Some(log_id), "entry {log_id} of shard {} is out of order", self.shard);
             let reply = match payload {
                 Payload::Blank => Reply::default(),
                 Payload::Membership(membership) => {

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use consensus::{HistoryError, Leadership, Member, Node, NodeOptions, Observer, SystemClock};
+use consensus::{Group, HistoryError, Leadership, Member, Node, NodeOptions, Observer, SystemClock};
 use ids::{Digest, NodeId, RegionId, SessionId, ShardId, Timestamp};
 use machine::{
     Admission, Backoff, Block, Command, Definition, Durability, Node as Step, NodeKind, Outcome, Read as _,
@@ -43,7 +43,11 @@ pub(crate) fn listener() -> std::net::TcpListener {
 }
 
 async fn start(path: &std::path::Path) -> Node {
-    let node = Node::start(options(path), listener(), Arc::new(SystemClock)).await.unwrap();
+    start_with(options(path)).await
+}
+
+async fn start_with(options: NodeOptions) -> Node {
+    let node = Node::start(options, listener(), Arc::new(SystemClock)).await.unwrap();
     for group in node.groups().values() {
         let mut leadership = group.leadership();
         let leads = leadership.wait_for(|now| matches!(now, Leadership::Here { .. }));
@@ -52,8 +56,13 @@ async fn start(path: &std::path::Path) -> Node {
     node
 }
 
-fn definition() -> Arc<Definition> {
-    definition_of(NodeKind::Work)
+/// Starts a node, and stores the workflow of [`start_session`] in the shard that it returns.
+async fn start_with_workflow(path: &std::path::Path) -> (Node, Group) {
+    let node = start(path).await;
+    let group = node.groups()[&ShardId(1)].clone();
+    let put = Command::PutDefinition(definition_of(NodeKind::Work));
+    assert_eq!(group.propose(put).await, Ok(Outcome::Done));
+    (node, group)
 }
 
 /// A workflow of one step.
@@ -106,9 +115,7 @@ pub(crate) fn start_session(unique: u128) -> Command {
 #[tokio::test(flavor = "multi_thread")]
 async fn acknowledged_commands_survive_a_restart() {
     let temp = tempfile::tempdir().unwrap();
-    let node = start(temp.path()).await;
-    let group = node.groups()[&ShardId(1)].clone();
-    assert_eq!(group.propose(Command::PutDefinition(definition())).await, Ok(Outcome::Done));
+    let (node, group) = start_with_workflow(temp.path()).await;
     let proposals = (0..500u128).map(|unique| {
         let group = group.clone();
         tokio::spawn(async move { group.propose(start_session(unique)).await })
@@ -140,10 +147,7 @@ async fn finalizing_waits_for_elections() {
     let temp = tempfile::tempdir().unwrap();
     start(temp.path()).await.stop().await;
     let node = Node::start(options(temp.path()), listener(), Arc::new(SystemClock)).await.unwrap();
-    assert!(
-        !node.groups().values().any(consensus::Group::leads),
-        "a restarted node leads without an election"
-    );
+    assert!(!node.groups().values().any(Group::leads), "a restarted node leads without an election");
     assert_eq!(node.finalize().await, Ok(machine::MACHINE_VERSION));
     node.stop().await;
 }
@@ -152,9 +156,7 @@ async fn finalizing_waits_for_elections() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn quorum_ages_are_readable_while_raft_is_busy() {
     let temp = tempfile::tempdir().unwrap();
-    let node = start(temp.path()).await;
-    let group = node.groups()[&ShardId(1)].clone();
-    assert_eq!(group.propose(Command::PutDefinition(definition())).await, Ok(Outcome::Done));
+    let (node, group) = start_with_workflow(temp.path()).await;
     // Every command changes Raft's metrics, and so takes the write lock of the leadership's channel.
     let propose = async || {
         for unique in 0..3_000u128 {
@@ -187,9 +189,7 @@ async fn quorum_ages_are_readable_while_raft_is_busy() {
 #[tokio::test(flavor = "multi_thread")]
 async fn history_continues_a_copy_while_its_next_entry_is_applied() {
     let temp = tempfile::tempdir().unwrap();
-    let node = start(temp.path()).await;
-    let group = node.groups()[&ShardId(1)].clone();
-    assert_eq!(group.propose(Command::PutDefinition(definition())).await, Ok(Outcome::Done));
+    let (node, group) = start_with_workflow(temp.path()).await;
     for unique in 0..500u128 {
         let (copy, owner) = (group.standing().lineage, group.clone());
         let asked = tokio::task::spawn_blocking(move || {
@@ -253,6 +253,46 @@ async fn clean_shutdown_persists_all_measurements() {
     assert!(all.len() > 1 && *after.restored.lock().unwrap() == all, "{after:?} of {all:?}");
 }
 
+/// Panics while shard 1 applies entries, once it is armed.
+#[derive(Debug, Default)]
+struct PanickingObserver(AtomicBool);
+
+impl Observer for PanickingObserver {
+    fn observe(&self, _: &machine::ObservedSession<'_>, _: machine::Observation<'_>) {}
+    fn probed(&self, _: NodeId, _: bool, _: Timestamp) {}
+    fn compared(&self, _: NodeId, _: bool, _: Timestamp) {}
+    fn applying(&self, shard: ShardId) {
+        assert!(shard != ShardId(1) || !self.0.load(Ordering::SeqCst), "a deliberate panic");
+    }
+    fn committed(&self, _: ShardId, _: usize, _: Duration) {}
+    fn changes(&self, _: Timestamp) -> Vec<MetadataEntry> {
+        Vec::new()
+    }
+    fn restore(&self, _: Vec<MetadataEntry>) {}
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failed_assertion_stops_its_replica_and_no_other() {
+    let (temp, observer) = (tempfile::tempdir().unwrap(), Arc::new(PanickingObserver::default()));
+    let node = start_with(NodeOptions {
+        observer: Arc::<PanickingObserver>::clone(&observer),
+        ..options(temp.path())
+    })
+    .await;
+    let propose = async |shard| node.groups()[&ShardId(shard)].propose(Command::FireTimers).await;
+    observer.0.store(true, Ordering::SeqCst);
+    let stopped = async {
+        while node.status().broken.is_empty() {
+            assert!(propose(1).await.is_err());
+            tokio::task::yield_now().await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(30), stopped).await.expect("the status reports the replica");
+    assert_eq!(node.status().broken.into_keys().collect::<Vec<_>>(), [ShardId(1)]);
+    assert_eq!(propose(0).await, Ok(Outcome::Fired { more: false }));
+    node.stop().await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_directory_in_use_is_refused() {
     let temp = tempfile::tempdir().unwrap();
@@ -269,9 +309,7 @@ async fn a_directory_in_use_is_refused() {
 #[tokio::test(flavor = "multi_thread")]
 async fn node_with_a_truncated_log_does_not_start() {
     let temp = tempfile::tempdir().unwrap();
-    let node = start(temp.path()).await;
-    let group = node.groups()[&ShardId(1)].clone();
-    assert_eq!(group.propose(Command::PutDefinition(definition())).await, Ok(Outcome::Done));
+    let (node, group) = start_with_workflow(temp.path()).await;
     for unique in 0..300u128 {
         assert!(matches!(group.propose(start_session(unique)).await, Ok(Outcome::Started { .. })));
     }

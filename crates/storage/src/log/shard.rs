@@ -27,7 +27,13 @@ pub struct ShardLog {
 
 impl ShardLog {
     /// Appends entries. They are readable when this returns, and durable when `done` reports success.
+    ///
+    /// # Panics
+    ///
+    /// Their indexes are not consecutive.
     pub fn append(&self, entries: Vec<(u64, Bytes)>, done: Done) {
+        let is_consecutive = entries.is_sorted_by(|(first, _), (second, _)| first + 1 == *second);
+        assert!(is_consecutive, "the entries for the log of shard {} have a gap", self.shard);
         if entries.is_empty() {
             done(Ok(()));
             return;

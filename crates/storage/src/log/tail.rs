@@ -26,6 +26,7 @@ impl Tail {
             self.entries.clear();
             self.bytes = 0;
         }
+        assert!(self.bytes == 0 || !self.entries.is_empty(), "an empty tail counts {} bytes", self.bytes);
         self.bytes += bytes.len();
         self.entries.push_back((index, bytes));
     }
