@@ -361,7 +361,7 @@ pub(crate) async fn transfers(directory: &Path, count: usize) -> anyhow::Result<
 
 /// Starts a session in a given shard, which takes one commit.
 async fn commit(http: &reqwest::Client, url: &str, shard: u16) -> anyhow::Result<()> {
-    let unique: u128 = rand::random();
+    let unique: u128 = random::any();
     let id = ids::SessionId::new(ids::RegionId(0), ids::ShardId(shard), unique);
     let body = json!({"workflow": "one", "id": id.to_string()});
     let response = http.post(format!("{url}/v1/sessions")).json(&body).send().await?;

@@ -105,7 +105,7 @@ impl Load {
             history: History::default(),
             registers: Vec::new(),
             seed,
-            unique: rand::random(),
+            unique: random::any(),
             token: target.token,
             ca: target.ca,
             http,

@@ -78,7 +78,7 @@ pub async fn verify(store: &Store, manifest: &Manifest, scratch: &Path) -> Resul
 /// The directory is not empty, a file is missing or damaged, or the store or the disk fails.
 pub async fn restore(store: &Store, manifest: &Manifest, path: &Path, name: &str) -> Result<Identity, Error> {
     let identity = Identity {
-        cluster: rand::random(),
+        cluster: random::any(),
         node: consensus::new_node_id(),
         region: RegionId(manifest.region),
         shards: manifest.shard_count(),

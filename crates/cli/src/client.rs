@@ -317,10 +317,9 @@ fn base(url: &str) -> anyhow::Result<Url> {
     Ok(base)
 }
 
-/// Generates a random idempotency key. The standard library seeds its hashers with random numbers from the system.
+/// Generates a random idempotency key.
 pub(crate) fn random_key() -> String {
-    use std::hash::{BuildHasher as _, RandomState};
-    format!("cli-{:016x}{:016x}", RandomState::new().hash_one(1u8), RandomState::new().hash_one(2u8))
+    format!("cli-{:032x}", random::any::<u128>())
 }
 
 /// An error response of a node.

@@ -263,7 +263,7 @@ pub async fn recover(path: &Path, others: &[PathBuf], member: Member) -> Result<
         shards.push(recover_shard(&survivors, shard).await?);
     }
     let new = Identity {
-        cluster: rand::random(),
+        cluster: random::any(),
         node: new_node_id(),
         region: first.region,
         shards: first.shards,

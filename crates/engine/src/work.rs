@@ -143,7 +143,7 @@ impl Job {
         // Replicas on an older release would ignore the delay.
         let supported = self.context.group.latest().shard().machine_version >= PAUSES_SINCE_MACHINE_VERSION;
         let pause = if supported { pause } else { Pause::default() };
-        Resolution::Failed { failure, random: rand::random_range(0..=1000), pause }
+        Resolution::Failed { failure, random: random::within(0..=1000), pause }
     }
 
     /// Reads the step's rows in one view; `None` if its work is no longer needed, or if `unreadable` is set now.

@@ -42,7 +42,7 @@ pub(crate) async fn checkpoint(node: &Node, config: &serde_json::Value) -> Resul
         std::fs::remove_dir_all(old)?;
     }
     // Ids sort by time.
-    let id = format!("{:020}-{:08}", now.0, rand::random::<u32>() % 100_000_000);
+    let id = format!("{:020}-{:08}", now.0, random::any::<u32>() % 100_000_000);
     let made = node.checkpoint(&all.join(&id)).await?;
     let identity = node.identity();
     let shard = |of: consensus::backup::CheckpointShard| Shard {

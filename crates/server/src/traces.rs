@@ -180,7 +180,7 @@ impl Traces {
         let root = TraceContext::of_session(session, given);
         let parent = given.map_or(root.span, |given| given.span);
         // Random, because many requests may be about one session.
-        let context = root.child(REQUEST, &[from.0, rand::random()]);
+        let context = root.child(REQUEST, &[from.0, random::any()]);
         let attributes =
             vec![KeyValue::new("orchestra.session", session.to_string()), KeyValue::new(attribute, status)];
         let failed = failed.then(|| status.to_string());

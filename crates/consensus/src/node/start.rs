@@ -73,7 +73,7 @@ impl Node {
             .thread_name("raft")
             .enable_all()
             .build()?;
-        let start = Start { count: directory.starts(), nonce: rand::random() };
+        let start = Start { count: directory.starts(), nonce: random::any() };
         let me = CallerIdentity { cluster: identity.cluster, node: identity.node, start };
         let links =
             Links::new(me, runtime.handle().clone(), options.tls.clone(), &options.moved, options.heartbeat);

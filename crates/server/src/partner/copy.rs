@@ -46,7 +46,7 @@ pub(crate) async fn copy(partner: &Partner, config: &config::Node) -> Result<Ide
     let region = u16::try_from(described.region).map(RegionId).ok();
     let malformed = || Status::data_loss("its description is malformed");
     let identity = Identity {
-        cluster: rand::random(),
+        cluster: random::any(),
         node: new_node_id(),
         region: region.ok_or_else(malformed)?,
         shards: shards.ok_or_else(malformed)?,

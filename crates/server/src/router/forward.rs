@@ -102,7 +102,7 @@ impl Outgoing {
         let mut key = None;
         if (is_start || is_change) && !headers.contains_key(KEY_HEADER) {
             // With a key, the router can repeat the request if the response is lost.
-            key = HeaderValue::from_str(&format!("router-{:032x}", rand::random::<u128>())).ok();
+            key = HeaderValue::from_str(&format!("router-{:032x}", random::any::<u128>())).ok();
         }
         if let Some(key) = key.take_if(|_| is_start) {
             headers.insert(KEY_HEADER, key);

@@ -159,8 +159,8 @@ impl Sessions {
         history.limits = self.capacity.capped(history.limits);
         let identity = self.node.identity();
         let id = id.unwrap_or_else(|| {
-            let shard = ShardId(rand::random::<u16>() % identity.shards);
-            SessionId::mint(identity.region, shard, self.node.clock().wall(), rand::random())
+            let shard = ShardId(random::any::<u16>() % identity.shards);
+            SessionId::mint(identity.region, shard, self.node.clock().wall(), random::any())
         });
         let group = self.group(id.shard())?;
         let machine_version = history.machine_version();

@@ -250,7 +250,7 @@ impl Sessions {
         let values = [name.to_owned(), slot.to_string()];
         start.labels.extend(LABELS.map(str::to_owned).into_iter().zip(values));
         let region = self.node.identity().region;
-        let id = SessionId::mint(region, group.shard(), self.node.clock().wall(), rand::random());
+        let id = SessionId::mint(region, group.shard(), self.node.clock().wall(), random::any());
         let prepared = self.prepare(tenant, id, (schedule.workflow.clone(), &definition), &mut start)?;
         self.capacity.admit(&self.node)?;
         self.check_durability(prepared.durability)?;

@@ -37,7 +37,7 @@ impl Sessions {
                     (_, Some(key)) => self.shard_of(hash(&[tenant, key])),
                     _ => self.pick_shard(),
                 };
-                SessionId::mint(identity.region, shard, self.node.clock().wall(), rand::random())
+                SessionId::mint(identity.region, shard, self.node.clock().wall(), random::any())
             }
         };
         let group = self.group(id.shard())?;
@@ -132,8 +132,8 @@ impl Sessions {
         let local = groups.filter(|(_, group)| group.is_leader() && group.waiting() < LOCAL_WAITING_MAX);
         let local: Vec<ShardId> = local.map(|(shard, _)| *shard).collect();
         match local.len() {
-            0 => self.shard_of(rand::random()),
-            count => local[rand::random_range(0..count)],
+            0 => self.shard_of(random::any()),
+            count => local[random::within(0..count)],
         }
     }
 

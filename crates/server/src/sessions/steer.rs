@@ -58,7 +58,7 @@ impl Sessions {
             }
             // The command is sent again if its outcome is unknown. A second approval would decide the next step.
             None if supports_once && !matches!(command, Command::Signal { .. }) => {
-                command.once(id, rand::random(), 0)
+                command.once(id, random::any(), 0)
             }
             None => command,
         };
@@ -95,7 +95,7 @@ impl Sessions {
         let group = self.check_owner(tenant, id).await?;
         let payload = payload.to_string();
         // Below feature level 3, shards recognize a repeated signal by this id alone.
-        let signal = key.map_or_else(rand::random, |key| hash(&[tenant, "signal", key]));
+        let signal = key.map_or_else(random::any, |key| hash(&[tenant, "signal", key]));
         let parts = ["signal", &name, &payload];
         let request = Request { tenant, key, parts: &parts };
         let payload = Bytes::from(payload.clone());

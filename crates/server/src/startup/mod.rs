@@ -328,7 +328,7 @@ async fn identify(
         shards => shards,
     };
     let founder = Identity {
-        cluster: rand::random(),
+        cluster: random::any(),
         node: consensus::new_node_id(),
         region: RegionId(config.node.region),
         shards,

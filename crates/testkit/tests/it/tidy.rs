@@ -8,23 +8,35 @@ use std::{
 };
 
 /// The crates that each crate may use: every arrow of docs/ARCHITECTURE.md points down.
-const MAY_USE: [(&str, &[&str]); 22] = [
+const MAY_USE: [(&str, &[&str]); 23] = [
     ("ids", &[]),
+    ("random", &[]),
     ("machine", &["ids"]),
     ("geo", &["ids", "machine"]),
     ("tls", &[]),
-    ("redis-tier", &[]),
+    ("redis-tier", &["random"]),
     ("quic", &["tls"]),
     ("proto", &["ids", "machine"]),
     ("workflow", &["ids", "machine"]),
     ("evaluator", &["workflow"]),
     ("storage", &["ids", "machine", "proto"]),
     ("providers", &["ids", "machine"]),
-    ("consensus", &["ids", "machine", "proto", "storage", "tls"]),
+    ("consensus", &["ids", "machine", "proto", "random", "storage", "tls"]),
     ("memory", &["consensus", "ids", "machine", "redis-tier", "storage"]),
     (
         "engine",
-        &["consensus", "evaluator", "ids", "machine", "memory", "proto", "providers", "storage", "workflow"],
+        &[
+            "consensus",
+            "evaluator",
+            "ids",
+            "machine",
+            "memory",
+            "proto",
+            "providers",
+            "random",
+            "storage",
+            "workflow",
+        ],
     ),
     (
         "server",
@@ -40,6 +52,7 @@ const MAY_USE: [(&str, &[&str]); 22] = [
             "proto",
             "providers",
             "quic",
+            "random",
             "redis-tier",
             "sla",
             "storage",
@@ -48,11 +61,11 @@ const MAY_USE: [(&str, &[&str]); 22] = [
         ],
     ),
     ("sla", &["ids", "machine", "proto", "workflow"]),
-    ("sdk", &["proto"]),
-    ("backup", &["consensus", "ids", "storage"]),
-    ("cli", &["backup", "evaluator", "ids", "server", "tls", "sdk", "workflow"]),
+    ("sdk", &["proto", "random"]),
+    ("backup", &["consensus", "ids", "random", "storage"]),
+    ("cli", &["backup", "evaluator", "ids", "random", "server", "tls", "sdk", "workflow"]),
     ("testkit", &[]),
-    ("chaos", &["ids", "providers", "testkit", "sdk"]),
+    ("chaos", &["ids", "providers", "random", "testkit", "sdk"]),
     (
         "loadtest",
         &[
@@ -64,6 +77,7 @@ const MAY_USE: [(&str, &[&str]); 22] = [
             "memory",
             "proto",
             "providers",
+            "random",
             "redis-tier",
             "sla",
             "storage",
@@ -76,9 +90,9 @@ const MAY_USE: [(&str, &[&str]); 22] = [
 
 /// The dependencies that a crate must not have, because of what it must not know.
 const MUST_NOT_KNOW: [(&str, &[&str]); 7] = [
-    ("geo", &["tokio", "quinn", "storage", "rand"]),
+    ("geo", &["tokio", "quinn", "storage", "rand", "random"]),
     ("ids", &["serde", "tokio", "prost"]),
-    ("machine", &["serde", "tokio", "prost", "rand", "serde_json"]),
+    ("machine", &["serde", "tokio", "prost", "rand", "random", "serde_json"]),
     ("workflow", &["tokio", "rocksdb", "openraft", "reqwest"]),
     ("storage", &["openraft", "tokio", "axum"]),
     ("providers", &["openraft", "redis", "rocksdb", "tonic"]),

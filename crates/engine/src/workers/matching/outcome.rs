@@ -125,7 +125,7 @@ pub(super) fn belongs_to(group: &Group, id: TaskId, tenant: &str) -> Option<bool
 pub(crate) fn resolution(result: TaskResult) -> Resolution {
     let failed = |class, code: &str, message: String| Resolution::Failed {
         failure: Failure::new(class, code, message),
-        random: rand::random_range(0..=1000),
+        random: random::within(0..=1000),
         pause: Pause::default(),
     };
     let checked = |what: &str, json: &[u8], resolution: fn(Bytes) -> Resolution| {

@@ -61,7 +61,7 @@ impl Pool {
             peers,
             matching: OnceLock::new(),
             timeouts,
-            incarnation: rand::random_range(1..=u64::MAX),
+            incarnation: random::within(1..=u64::MAX),
             started: Instant::now(),
             registry: Mutex::default(),
             limited_at: Mutex::default(),

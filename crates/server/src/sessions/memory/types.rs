@@ -81,7 +81,7 @@ impl NewRecord {
     pub(super) fn record(self) -> Result<NewMemory> {
         let Self { key, content, metadata, importance, reason, long_term, ttl_ms, if_version } = self;
         check_share("importance", importance)?;
-        let key = key.unwrap_or_else(|| format!("{:032x}", rand::random::<u128>()));
+        let key = key.unwrap_or_else(|| format!("{:032x}", random::any::<u128>()));
         let metadata = metadata.unwrap_or_else(|| json!({})).to_string().into();
         let life = MemoryLife { importance, reason, long_term, ttl_ms };
         Ok(NewMemory { if_version, ..life.record(key, content, metadata) })
