@@ -22,7 +22,7 @@ const BATCH: usize = 200;
 pub(crate) async fn rendering() -> anyhow::Result<f64> {
     let evaluator = Evaluator::new(Options::of_this_program(Limits::DEFAULT));
     let template = "Task: {{ input.task }}\n{% for file in input.files %}=== {{ file.path }}\n{{ file.content }}\n{% endfor %}";
-    let question = EvalRequest::Render(vec![template.to_owned(), String::new()]);
+    let request = EvalRequest::Render(vec![template.to_owned(), String::new()]);
     let files: Vec<_> =
         (0..3).map(|n| json!({"path": format!("src/{n}.rs"), "content": "x".repeat(200)})).collect();
     let variables =
@@ -30,7 +30,7 @@ pub(crate) async fn rendering() -> anyhow::Result<f64> {
     let mut took = Histogram::<u64>::new(3)?;
     for round in 0..5_500 {
         let began = Instant::now();
-        evaluator.evaluate(&question, variables.as_bytes(), || ()).await?;
+        evaluator.evaluate(&request, variables.as_bytes(), || ()).await?;
         if round >= 500 {
             took.record(u64::try_from(began.elapsed().as_nanos())?)?;
         }

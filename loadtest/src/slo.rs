@@ -81,8 +81,8 @@ impl SloObserver {
 }
 
 impl Observer for SloObserver {
-    fn observe(&self, session: &ObservedSession<'_>, fact: Observation<'_>) {
-        self.1.observe(session, fact);
+    fn observe(&self, session: &ObservedSession<'_>, observation: Observation<'_>) {
+        self.1.observe(session, observation);
     }
     fn probed(&self, _: NodeId, _: bool, _: Timestamp) {}
     fn compared(&self, _: NodeId, _: bool, _: Timestamp) {}

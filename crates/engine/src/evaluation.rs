@@ -87,8 +87,8 @@ impl Evaluation<'_> {
     /// Validates a model's answer against its schema. A mismatch is a transient failure, so the call is
     /// retried.
     pub(crate) async fn schema(&self, schema: &Value, value: &Value) -> Result<(), Failure> {
-        let question = EvalRequest::Schema(schema.clone());
-        match self.evaluate(&question, value.to_string().as_bytes()).await {
+        let request = EvalRequest::Schema(schema.clone());
+        match self.evaluate(&request, value.to_string().as_bytes()).await {
             Ok(_) => Ok(()),
             Err(Error::Text(evaluate::Error::Mismatch(at))) => {
                 Err(Failure::new(FailureClass::Transient, "malformed_output", at))
@@ -100,18 +100,18 @@ impl Evaluation<'_> {
         }
     }
 
-    async fn ask(&self, question: &EvalRequest, variables: &[u8]) -> Result<EvalResponse, Failure> {
-        self.evaluate(question, variables).await.map_err(|error| failed(&error))
+    async fn ask(&self, request: &EvalRequest, variables: &[u8]) -> Result<EvalResponse, Failure> {
+        self.evaluate(request, variables).await.map_err(|error| failed(&error))
     }
 
-    async fn evaluate(&self, question: &EvalRequest, payload: &[u8]) -> Result<EvalResponse, Error> {
+    async fn evaluate(&self, request: &EvalRequest, payload: &[u8]) -> Result<EvalResponse, Error> {
         loop {
             let hold = || {
                 let held = self.guard.hold(self.session, self.step);
                 crate::faults::abort_if_poisoned(payload);
                 held
             };
-            match self.evaluator.evaluate(question, payload, hold).await {
+            match self.evaluator.evaluate(request, payload, hold).await {
                 Err(error @ (Error::Unavailable(_) | Error::Overloaded)) => {
                     let (session, step) = (self.session, self.step);
                     tracing::warn!(%session, %step, %error, "evaluator not available; retrying");

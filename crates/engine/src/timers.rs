@@ -26,7 +26,7 @@ impl Timers {
         timers
     }
 
-    /// Takes note of a new timer.
+    /// Records a new timer.
     pub(crate) fn set(&mut self, at: Timestamp) {
         self.next = Some(self.next.map_or(at, |next| next.min(at)));
     }

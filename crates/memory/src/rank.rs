@@ -22,9 +22,9 @@ const YOUTH_SHARE: f64 = 0.2;
 const CONTEXT_SHARE: f64 = 0.1;
 /// Number of records that a search finds by default.
 const LIMIT: usize = 10;
-/// If so many records are in question, the vectors of all are read that are in Redis.
+/// With at most this many candidates in Redis, a search reads the vectors of all of them.
 const READ_ALL_MAX: usize = 1_000;
-/// Otherwise, the vectors of the nearest records are read, and of so many others, which have the most words.
+/// Otherwise, it reads the vectors of the nearest records, and of this many others that match the most words.
 const READ_BY_WORDS: usize = 100;
 
 /// The vector of a search's text, and what is near to it. Empty for a search by words only.
@@ -146,21 +146,21 @@ impl Index {
         scores: &Scores<'_>,
     ) -> Vec<usize> {
         let with_metadata = self.with_metadata(&query.metadata);
-        let is_in_question = |place: &usize| {
+        let is_candidate = |place: &usize| {
             let has_prefix = |record: &Record| record.key.starts_with(&query.prefix);
             self.records[*place].1.as_ref().is_some_and(has_prefix)
                 && with_metadata.as_ref().is_none_or(|with| with.contains(place))
         };
         if meaning.vector.is_empty() {
-            return (0..self.records.len()).filter(is_in_question).collect();
+            return (0..self.records.len()).filter(is_candidate).collect();
         }
         let (first_here, end) = (self.place_after(self.shared.until), self.records.len());
-        let mut places = (0..first_here).filter(is_in_question).collect();
+        let mut places = (0..first_here).filter(is_candidate).collect();
         self.limit_reads(&mut places, meaning, scores);
         if query.prefix.is_empty() && with_metadata.is_none() {
             self.compare(first_here..end, &meaning.vector, limit, scores, &mut places);
         } else {
-            let here = (first_here..end).filter(is_in_question);
+            let here = (first_here..end).filter(is_candidate);
             self.compare(here, &meaning.vector, limit, scores, &mut places);
         }
         places

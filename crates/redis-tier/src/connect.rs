@@ -130,8 +130,8 @@ async fn ask_sentinels(
     location: &Location,
     certificates: Option<&TlsCertificates>,
 ) -> Result<(String, u16), Failure> {
-    let mut question = redis::cmd("SENTINEL");
-    question.arg("get-master-addr-by-name").arg(master);
+    let mut query = redis::cmd("SENTINEL");
+    query.arg("get-master-addr-by-name").arg(master);
     let anonymous = RedisConnectionInfo::default();
     // A Sentinel has either the password of the servers or none. It refuses a login if it has none.
     let mut logins = vec![with_credentials(anonymous.clone(), location)];
@@ -144,7 +144,7 @@ async fn ask_sentinels(
             let ask = async {
                 let address = address(host, *port, location.tls);
                 let mut sentinel = connect_server(address, login.clone(), certificates).await?;
-                within(CONNECT_TIMEOUT, question.query_async(&mut sentinel)).await
+                within(CONNECT_TIMEOUT, query.query_async(&mut sentinel)).await
             };
             match ask.await {
                 Ok(Some(address)) => return Ok(address),

@@ -60,7 +60,7 @@ impl Redis {
     #[must_use]
     pub fn lacks_vectors(&self) -> bool {
         let info = self.reads.connection().map(|connection| connection.info());
-        // The version is empty until the server has told about itself.
+        // The version is empty until the server has responded to `INFO`.
         info.is_some_and(|info| !info.version.is_empty() && !info.has_vectors)
     }
 

@@ -257,8 +257,8 @@ fn key(seconds: u32, number: u64) -> Bytes {
 }
 
 impl Observer for Slos {
-    fn observe(&self, session: &ObservedSession<'_>, fact: Observation<'_>) {
-        self.session_events.observe(session, fact);
+    fn observe(&self, session: &ObservedSession<'_>, observation: Observation<'_>) {
+        self.session_events.observe(session, observation);
     }
 
     fn probed(&self, node: NodeId, answered: bool, at: Timestamp) {
@@ -295,12 +295,12 @@ impl Observer for Slos {
         expired.chain(changed).collect()
     }
 
-    fn restore(&self, notes: Vec<MetadataEntry>) {
-        let slots = notes.into_iter().filter_map(|note| {
-            match envelope::unseal::<message::Slot>(Kind::Measured, note.value.as_deref()?) {
+    fn restore(&self, entries: Vec<MetadataEntry>) {
+        let slots = entries.into_iter().filter_map(|entry| {
+            match envelope::unseal::<message::Slot>(Kind::Measured, entry.value.as_deref()?) {
                 Ok(slot) => Some(slot),
                 Err(error) => {
-                    tracing::warn!(%error, key = ?note.key, "skipping an unreadable measurement");
+                    tracing::warn!(%error, key = ?entry.key, "skipping an unreadable measurement");
                     None
                 }
             }

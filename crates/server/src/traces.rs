@@ -420,9 +420,9 @@ pub(crate) struct Telemetry {
 }
 
 impl Observer for Telemetry {
-    fn observe(&self, session: &ObservedSession<'_>, fact: Observation<'_>) {
-        self.slos.observe(session, fact);
-        if let (Some(traces), Observation::Appended { event, dispatched_at }) = (&self.traces, fact) {
+    fn observe(&self, session: &ObservedSession<'_>, observation: Observation<'_>) {
+        self.slos.observe(session, observation);
+        if let (Some(traces), Observation::Appended { event, dispatched_at }) = (&self.traces, observation) {
             traces.applied(session, event, dispatched_at);
         }
     }
@@ -449,7 +449,7 @@ impl Observer for Telemetry {
         self.slos.changes(now)
     }
 
-    fn restore(&self, notes: Vec<MetadataEntry>) {
-        self.slos.restore(notes);
+    fn restore(&self, entries: Vec<MetadataEntry>) {
+        self.slos.restore(entries);
     }
 }

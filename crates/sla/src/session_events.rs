@@ -56,10 +56,10 @@ impl SessionEvents {
     }
 
     /// Counts an event of a session.
-    pub fn observe(&self, session: &ObservedSession<'_>, fact: Observation<'_>) {
+    pub fn observe(&self, session: &ObservedSession<'_>, observation: Observation<'_>) {
         let labels =
             Labels { tenant: &session.row.tenant, workflow: &session.row.workflow, ..Labels::default() };
-        match fact {
+        match observation {
             Observation::Appended { event, .. } => self.event(session, event, labels),
             Observation::RecoveryEnded { failed_at, at, succeeded: true } => {
                 let since = failed_at.unwrap_or(at);

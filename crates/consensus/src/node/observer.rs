@@ -16,7 +16,7 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(10);
 /// applied.
 pub trait Observer: Debug + Send + Sync {
     /// Reports something that happened to a session, as this replica applies it.
-    fn observe(&self, session: &ObservedSession<'_>, fact: Observation<'_>);
+    fn observe(&self, session: &ObservedSession<'_>, observation: Observation<'_>);
     /// Reports that this node probed another one.
     fn probed(&self, node: NodeId, responded: bool, at: Timestamp);
     /// Reports a consistency check: whether a node's digest matched the majority's.
@@ -30,7 +30,7 @@ pub trait Observer: Debug + Send + Sync {
     /// to be deleted.
     fn changes(&self, now: Timestamp) -> Vec<MetadataEntry>;
     /// Restores the metadata entries that an earlier process persisted.
-    fn restore(&self, notes: Vec<MetadataEntry>);
+    fn restore(&self, entries: Vec<MetadataEntry>);
 }
 
 /// Measures nothing.
@@ -118,7 +118,7 @@ impl Tables for ObservedBatch<'_, '_> {
         self.batch.expect_none(key);
     }
 
-    fn observe(&mut self, session: &ObservedSession<'_>, fact: Observation<'_>) {
-        self.observer.observe(session, fact);
+    fn observe(&mut self, session: &ObservedSession<'_>, observation: Observation<'_>) {
+        self.observer.observe(session, observation);
     }
 }

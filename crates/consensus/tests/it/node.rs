@@ -225,8 +225,8 @@ impl Observer for CountingObserver {
         let number = self.returned.fetch_add(1, Ordering::SeqCst);
         vec![MetadataEntry { key: vec![number].into(), value: Some("measured".into()) }]
     }
-    fn restore(&self, notes: Vec<MetadataEntry>) {
-        self.restored.lock().unwrap().extend(notes.iter().map(|note| note.key[0]));
+    fn restore(&self, entries: Vec<MetadataEntry>) {
+        self.restored.lock().unwrap().extend(entries.iter().map(|entry| entry.key[0]));
     }
 }
 

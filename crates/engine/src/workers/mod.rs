@@ -98,10 +98,10 @@ impl Workers {
     /// node.
     pub async fn answer(
         &self,
-        question: question::Body,
+        body: question::Body,
         running: impl FnOnce(SessionId) -> Vec<Running>,
     ) -> answer::Body {
-        match question {
+        match body {
             question::Body::Running(session) => {
                 let pieces = session.parse().map(running).unwrap_or_default().into_iter().map(|work| Piece {
                     step: work.step.to_string(),
@@ -215,8 +215,8 @@ pub(crate) async fn request(
     node: NodeId,
     body: question::Body,
 ) -> Result<answer::Body, AskError> {
-    let question = Question { body: Some(body) }.encode_to_vec();
-    let answer = peers.ask(node, question.into(), REQUEST_TIMEOUT).await?;
+    let message = Question { body: Some(body) }.encode_to_vec();
+    let answer = peers.ask(node, message.into(), REQUEST_TIMEOUT).await?;
     Answer::decode(answer).ok().and_then(|answer| answer.body).ok_or(AskError::NoResponse)
 }
 

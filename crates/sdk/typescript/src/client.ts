@@ -14,7 +14,7 @@ import {
 } from "./connection.js";
 
 /** How long a request is repeated while no node takes it: longer than any election or takeover. */
-const PATIENCE_MS = 20_000;
+const RETRY_TIMEOUT_MS = 20_000;
 const PAUSE_MIN_MS = 50;
 const PAUSE_MAX_MS = 1_000;
 /** An open stream has lasted longer than any attempt to connect. */
@@ -281,7 +281,7 @@ export class Client {
         await reach(connection, url);
         signal.throwIfAborted();
         return await new Promise((resolve, reject) => {
-          const options = { deadline: Date.now() + PATIENCE_MS };
+          const options = { deadline: Date.now() + RETRY_TIMEOUT_MS };
           const answered = (error: ServiceError | null, response?: Message) =>
             error ? reject(error) : resolve(response as Message);
           const { metadata } = this.#connector;
@@ -312,7 +312,7 @@ async function pause(ms: number, signal: AbortSignal): Promise<void> {
 
 /** When a request is repeated. */
 class Retry {
-  readonly #until = Date.now() + PATIENCE_MS;
+  readonly #until = Date.now() + RETRY_TIMEOUT_MS;
   readonly #signal: AbortSignal;
   #pause = PAUSE_MIN_MS;
 

@@ -15,7 +15,7 @@ use reqwest::Client;
 use tokio::time::{Instant, sleep};
 
 use super::{
-    PATIENCE,
+    RETRY_TIMEOUT,
     calls::{Calls, cause},
     place::{REGION_HEADER, Subject, is_repeatable_start},
     regions::Region,
@@ -190,25 +190,24 @@ impl Outgoing {
         None
     }
 
-    /// Sends the request to one node after the other until one has answered it. Waits for [`PATIENCE`] while none does;
-    /// only for `patience` if no node can have received it, so that it can be sent to another region. `repeated` counts
-    /// how often it had to be sent again.
+    /// Tries one node after the other until one responds, for up to [`RETRY_TIMEOUT`]. While no node can have received
+    /// the request, gives up after `unsent_timeout`, so that another region can take it. `repeated` counts the retries.
     pub(super) async fn send(
         &self,
         clients: &Clients,
         region: &Region,
-        patience: Duration,
+        unsent_timeout: Duration,
         repeated: &Counter,
     ) -> Result<Response, ApiError> {
         let (mut is_unsent, mut began) = (true, Instant::now());
-        let mut until = began + PATIENCE;
+        let mut until = began + RETRY_TIMEOUT;
         loop {
             if self.is_stale
                 && let Some(response) = self.read_nearby(clients, region).await
             {
                 return Ok(named(response, region));
             }
-            let node = region.node(if is_unsent { began + patience } else { until }).await;
+            let node = region.node(if is_unsent { began + unsent_timeout } else { until }).await;
             let Some(node) = node.filter(|_| Instant::now() < until) else {
                 return Err(if is_unsent { unavailable(region) } else { unknown("no node answers") });
             };
@@ -219,10 +218,10 @@ impl Outgoing {
                     Err(Failure { cause: "the node does not answer".to_owned(), is_unsent: false })
                 }
             };
-            if attempted.elapsed() > PATIENCE {
+            if attempted.elapsed() > RETRY_TIMEOUT {
                 // The node was at work, such as waiting for a session to end.
                 began = Instant::now();
-                until = began + PATIENCE;
+                until = began + RETRY_TIMEOUT;
             }
             match answered {
                 Ok(response) if is_of_standby(&response) => region.avoid(node),

@@ -59,9 +59,9 @@ use crate::{
 };
 
 /// How long a request waits for a node that can answer it. A standby takes over within 15 seconds.
-const PATIENCE: Duration = Duration::from_secs(20);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a new session waits for the router's own region before it is started in another one. An election is faster.
-const LOCAL_PATIENCE: Duration = Duration::from_secs(3);
+const LOCAL_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum size of a region's list of sessions. A page has at most 500.
 const PAGE_BYTES_MAX: usize = 64 << 20;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -134,11 +134,11 @@ impl RegionRouter {
         self.address
     }
 
-    /// Stops once the requests in flight are answered, or `patience` is over.
-    pub async fn stop(self, patience: Duration) {
+    /// Stops once the requests in flight are answered, or after `timeout`.
+    pub async fn stop(self, timeout: Duration) {
         self.stop.send_replace(true);
         let abort = self.serving.abort_handle();
-        if tokio::time::timeout(patience, self.serving).await.is_err() {
+        if tokio::time::timeout(timeout, self.serving).await.is_err() {
             abort.abort();
         }
         self.watching.iter().for_each(JoinHandle::abort);
@@ -235,18 +235,19 @@ impl Shared {
     /// Sends a request to where it belongs.
     async fn route(&self, place: Place, request: &Outgoing) -> Result<Response, ApiError> {
         match place {
-            Place::Region(number) => self.send(self.region(number)?, request, PATIENCE).await,
-            Place::Here => self.send(&self.here, request, PATIENCE).await,
-            Place::Nearest => match self.send(&self.here, request, LOCAL_PATIENCE).await {
+            Place::Region(number) => self.send(self.region(number)?, request, RETRY_TIMEOUT).await,
+            Place::Here => self.send(&self.here, request, RETRY_TIMEOUT).await,
+            Place::Nearest => match self.send(&self.here, request, LOCAL_TIMEOUT).await {
                 Err(error) if error.code == error::REGION_UNAVAILABLE => {
-                    self.send(self.nearest().unwrap_or(&self.here), request, PATIENCE).await
+                    self.send(self.nearest().unwrap_or(&self.here), request, RETRY_TIMEOUT).await
                 }
                 answered => answered,
             },
             Place::All => self.list(request).await,
             Place::Everywhere => {
                 let mut all =
-                    join_all(self.regions.iter().map(|region| self.send(region, request, PATIENCE))).await;
+                    join_all(self.regions.iter().map(|region| self.send(region, request, RETRY_TIMEOUT)))
+                        .await;
                 let has_failed =
                     |response: &Result<Response, ApiError>| !response.as_ref().is_ok_and(is_success);
                 let here = self.regions.iter().position(|region| region.number == self.here.number);
@@ -257,7 +258,7 @@ impl Shared {
 
     /// The sessions of all regions. Says which of them do not answer.
     async fn list(&self, request: &Outgoing) -> Result<Response, ApiError> {
-        let answers = self.regions.iter().map(|region| self.send(region, request, LOCAL_PATIENCE));
+        let answers = self.regions.iter().map(|region| self.send(region, request, LOCAL_TIMEOUT));
         let (mut pages, mut missing) = (Vec::new(), Vec::new());
         for (region, answer) in self.regions.iter().zip(join_all(answers).await) {
             match answer {
@@ -280,16 +281,16 @@ impl Shared {
         Ok(Json(page).into_response())
     }
 
-    /// Sends a request to one region, and records how long that takes. `patience` is for a region without a node that
-    /// takes requests.
+    /// Sends a request to one region, and records how long that takes. `unsent_timeout` applies while no node of the
+    /// region takes requests.
     async fn send(
         &self,
         region: &Region,
         request: &Outgoing,
-        patience: Duration,
+        unsent_timeout: Duration,
     ) -> Result<Response, ApiError> {
         let (began, repeated) = (Instant::now(), self.metrics.repeated(&region.name));
-        let response = request.send(&self.clients, region, patience, &repeated).await;
+        let response = request.send(&self.clients, region, unsent_timeout, &repeated).await;
         let status = response.as_ref().map_or_else(|error| error.code.status, |of| of.status().as_u16());
         self.metrics.answered(&region.name, status, began.elapsed());
         response
@@ -341,7 +342,7 @@ async fn stream(State(of): State<Arc<Shared>>, request: Request) -> Response {
             _ => &of.here,
         };
         let request = Request::from_parts(parts, body);
-        forward::stream(&of.clients, region, request, Instant::now() + PATIENCE).await
+        forward::stream(&of.clients, region, request, Instant::now() + RETRY_TIMEOUT).await
     };
     let failed =
         |error: ApiError| if is_call { Status::from(error).into_http() } else { error.into_response() };

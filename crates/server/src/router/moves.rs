@@ -14,7 +14,7 @@ use serde::Deserialize;
 use serde_json::json;
 use tokio::time::Instant;
 
-use super::{PATIENCE, Shared, forward::Outgoing, regions::Region};
+use super::{RETRY_TIMEOUT, Shared, forward::Outgoing, regions::Region};
 use crate::{
     error::{self, ApiError},
     http::{Body, parse},
@@ -100,7 +100,7 @@ pub(super) async fn drain(
 async fn successor(of: &Shared, region: &Region, drained: &str) -> Result<Option<usize>, ApiError> {
     let name = &region.name;
     refresh(of, region).await;
-    let owner = region.node(Instant::now() + PATIENCE).await;
+    let owner = region.node(Instant::now() + RETRY_TIMEOUT).await;
     let owner = owner.ok_or_else(|| conflict(format!("no node takes requests for region {name}")))?;
     // A cluster without standbys has no `[partner]`, and has never moved.
     let location = region.location(owner).or_else(|| region.has_never_moved().then(|| name.clone()));

@@ -19,7 +19,7 @@ from .connection import Connector, Error, check_urls, message
 
 _SERVICE = "/orchestra.v1.SessionService/"
 # How long a request is repeated while no node takes it, in seconds: longer than any election or takeover.
-_PATIENCE = 20.0
+_RETRY_TIMEOUT = 20.0
 _PAUSE_MIN, _PAUSE_MAX = 0.05, 1.0
 # No attempt to connect takes longer than this, in seconds.
 _CONNECTED_AFTER = 5.0
@@ -170,7 +170,7 @@ class Client:
 
     async def events(self, session: str, *, after: int = -1) -> AsyncGenerator[Event, None]:
         """The events of a session behind the number `after`, as they happen, until the session ends."""
-        pause, until = _PAUSE_MIN, time.monotonic() + _PATIENCE
+        pause, until = _PAUSE_MIN, time.monotonic() + _RETRY_TIMEOUT
         while True:
             began, node = time.monotonic(), self._current
             stream = self._method("StreamEvents", "Event", streams=True)(
@@ -180,7 +180,7 @@ class Client:
             try:
                 async for event in stream:
                     after = event.seq
-                    pause, until = _PAUSE_MIN, time.monotonic() + _PATIENCE
+                    pause, until = _PAUSE_MIN, time.monotonic() + _RETRY_TIMEOUT
                     yield Event(event.seq, event.type, event.step or None, json.loads(event.data_json), event.at)
                 found = await self.get(session)
                 if found.has_ended and found.details["events"] <= after + 1:
@@ -191,7 +191,7 @@ class Client:
             except grpc.aio.AioRpcError as error:
                 if time.monotonic() - began > _CONNECTED_AFTER:
                     # It was open, however long ago the last event was.
-                    pause, until = _PAUSE_MIN, time.monotonic() + _PATIENCE
+                    pause, until = _PAUSE_MIN, time.monotonic() + _RETRY_TIMEOUT
                 pause = await self._retry(error, pause, until)
                 self._leave(node)
             finally:
@@ -255,11 +255,12 @@ class Client:
         repetition has no further effect."""
         response = "Session" if name == "GetSession" else f"{name}Response"
         request = message(f"{name}Request")(**fields)
-        pause, until = _PAUSE_MIN, time.monotonic() + _PATIENCE
+        pause, until = _PAUSE_MIN, time.monotonic() + _RETRY_TIMEOUT
         while True:
             node = self._current
             try:
-                return await self._method(name, response)(request, metadata=self._connector.metadata, timeout=_PATIENCE)
+                method = self._method(name, response)
+                return await method(request, metadata=self._connector.metadata, timeout=_RETRY_TIMEOUT)
             except grpc.aio.AioRpcError as error:
                 pause = await self._retry(error, pause, until)
                 self._leave(node)
