@@ -6,6 +6,10 @@ use serde_json::json;
 pub const BUILTIN: [(&str, &str); 1] = [("code", include_str!("../builtin/code.yaml"))];
 
 /// The source of a built-in workflow.
+///
+/// ```
+/// assert!(workflow::compile("code", workflow::builtin("code").unwrap()).is_ok());
+/// ```
 #[must_use]
 pub fn builtin(name: &str) -> Option<&'static str> {
     BUILTIN.iter().find(|(builtin, _)| *builtin == name).map(|(_, source)| *source)

@@ -56,6 +56,13 @@ pub enum Error {
 
 /// Renders a template.
 ///
+/// ```
+/// # use {serde_json::json, workflow::evaluate};
+/// let variables = json!({"input": {"files": ["a.rs", "b.rs"]}});
+/// let prompt = evaluate::render("Review {{ input.files | join(', ') }}", &variables);
+/// assert_eq!(prompt.unwrap(), "Review a.rs, b.rs");
+/// ```
+///
 /// # Errors
 ///
 /// An undefined value, a filter that fails, or more work than a template may do.
@@ -111,6 +118,12 @@ fn missing(text: &str, variables: &Value) -> Option<String> {
 
 /// Checks that a value is a JSON Schema.
 ///
+/// ```
+/// # use {serde_json::json, workflow::evaluate};
+/// assert!(evaluate::check_is_schema(&json!({"type": "string"})).is_ok());
+/// assert!(evaluate::check_is_schema(&json!({"type": "text"})).is_err());
+/// ```
+///
 /// # Errors
 ///
 /// The value is not a JSON Schema. The error says why.
@@ -121,6 +134,13 @@ pub fn check_is_schema(schema: &Value) -> Result<(), Error> {
 }
 
 /// Checks a value against a JSON Schema.
+///
+/// ```
+/// # use {serde_json::json, workflow::evaluate};
+/// let schema = json!({"type": "object", "required": ["verdict"]});
+/// assert!(evaluate::check_schema(&schema, &json!({"verdict": "pass"})).is_ok());
+/// assert!(evaluate::check_schema(&schema, &json!({})).is_err());
+/// ```
 ///
 /// # Errors
 ///
@@ -134,6 +154,12 @@ pub fn check_schema(schema: &Value, value: &Value) -> Result<(), Error> {
 }
 
 /// Evaluates an expression (CEL).
+///
+/// ```
+/// # use {serde_json::json, workflow::evaluate};
+/// let variables = json!({"input": {"price": 3, "count": 4}});
+/// assert_eq!(evaluate::value("input.price * input.count", &variables).unwrap(), json!(12));
+/// ```
 ///
 /// # Errors
 ///
@@ -175,6 +201,13 @@ fn longest(value: &Value) -> u64 {
 
 /// Evaluates a condition.
 ///
+/// ```
+/// # use {serde_json::json, workflow::evaluate};
+/// let variables = json!({"input": {"score": 0.9}});
+/// assert!(evaluate::condition("input.score > 0.8", &variables).unwrap());
+/// assert!(evaluate::condition("input.score", &variables).is_err());
+/// ```
+///
 /// # Errors
 ///
 /// As for [`value`], or the value is not a boolean.
@@ -186,6 +219,12 @@ pub fn condition(text: &str, variables: &Value) -> Result<bool, Error> {
 }
 
 /// Evaluates a list.
+///
+/// ```
+/// # use {serde_json::json, workflow::evaluate};
+/// let variables = json!({"input": {"sizes": [1, 5, 9]}});
+/// assert_eq!(evaluate::list("input.sizes.filter(n, n > 1)", &variables).unwrap(), [json!(5), json!(9)]);
+/// ```
 ///
 /// # Errors
 ///

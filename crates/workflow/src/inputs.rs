@@ -159,6 +159,14 @@ pub struct Declared {
 }
 
 /// What a workflow declares; nothing if the source is not a workflow.
+///
+/// ```
+/// # use serde_json::json;
+/// let source = "name: w\ninputs: {limit: {type: integer, default: 5}}\nsteps: [{id: a, value: input.limit}]";
+/// let inputs = workflow::declared(source).inputs;
+/// assert_eq!(inputs.complete(json!({})), Ok(json!({"limit": 5})));
+/// assert!(inputs.complete(json!({"limit": "many"})).is_err());
+/// ```
 #[must_use]
 pub fn declared(source: &str) -> Declared {
     let diagnostics = Diagnostics::new("");

@@ -24,6 +24,12 @@ pub enum Error {
 ///
 /// `serde_json` would replace them with the nearest double.
 ///
+/// ```
+/// # use serde_json::Value;
+/// assert!(workflow::json::parse::<Value>(b"18446744073709551615").is_ok());
+/// assert!(workflow::json::parse::<Value>(b"18446744073709551616").is_err());
+/// ```
+///
 /// # Errors
 ///
 /// An error of `serde_json`, or an integer that does not fit in 64 bits, with its position.

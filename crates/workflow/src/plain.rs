@@ -9,6 +9,11 @@ use crate::template::RENDERED_BYTES_MAX;
 
 /// The names in an expression that is only a path, such as `steps.plan.output.files`. `None` for any other
 /// expression.
+///
+/// ```
+/// assert_eq!(workflow::plain::path("input.files"), Some(vec!["input", "files"]));
+/// assert_eq!(workflow::plain::path("input.files[0]"), None);
+/// ```
 #[must_use]
 pub fn path(text: &str) -> Option<Vec<&str>> {
     let is_name = |name: &str| {
@@ -26,12 +31,21 @@ fn at_path<'a>(text: &str, variables: &'a Value) -> Option<&'a Value> {
 }
 
 /// Whether an expression is a path or a literal.
+///
+/// ```
+/// assert!(workflow::plain::is_plain("'done'") && !workflow::plain::is_plain("1 + 2"));
+/// ```
 #[must_use]
 pub fn is_plain(text: &str) -> bool {
     literal(text).is_some() || path(text).is_some()
 }
 
 /// The value of a plain expression. `None` for any other, and for a path that does not exist.
+///
+/// ```
+/// # use serde_json::json;
+/// assert_eq!(workflow::plain::value("input.id", &json!({"input": {"id": 7}})), Some(json!(7)));
+/// ```
 #[must_use]
 pub fn value(text: &str, variables: &Value) -> Option<Value> {
     literal(text).or_else(|| at_path(text, variables).cloned())
@@ -61,6 +75,13 @@ fn literal(text: &str) -> Option<Value> {
 /// Renders a template of text and `{{ path }}` only, if every path leads to a string or an integer.
 ///
 /// Returns `None` for any other template.
+///
+/// ```
+/// # use serde_json::json;
+/// let variables = json!({"input": {"id": 7}});
+/// assert_eq!(workflow::plain::render("Order {{ input.id }}", &variables).as_deref(), Some("Order 7"));
+/// assert_eq!(workflow::plain::render("{{ input | tojson }}", &variables), None);
+/// ```
 #[must_use]
 pub fn render(template: &str, variables: &Value) -> Option<String> {
     // Like the template library, ignore one trailing newline.

@@ -74,6 +74,10 @@ impl References {
 ///
 /// This does not parse the text, because the leader calls it for every step. The compiler rejects references
 /// that it would miss.
+///
+/// ```
+/// assert_eq!(workflow::steps_used("steps.plan.output.size > steps.plan.output.limit"), ["plan"]);
+/// ```
 #[must_use]
 pub fn steps_used(text: &str) -> Vec<&str> {
     let is_name_char = |char: char| char.is_alphanumeric() || char == '_';

@@ -18,6 +18,12 @@ pub struct SpecCache(Mutex<HashMap<(Digest, u16), Arc<Spec>>>);
 impl SpecCache {
     /// Returns the specification of a definition's node.
     ///
+    /// ```
+    /// let definition = workflow::compile("emails", &workflow::task("emails")).unwrap();
+    /// let spec = workflow::SpecCache::default().get(&definition, 0).unwrap();
+    /// assert_eq!(spec.task, workflow::Task::External("input".into()));
+    /// ```
+    ///
     /// # Errors
     ///
     /// This release cannot parse the specification, or the definition has no such node.

@@ -1,6 +1,11 @@
 //! Suggestions for unknown names.
 
 /// The message for an unknown name, with the nearest known name if one is similar.
+///
+/// ```
+/// let message = workflow::unknown("field", "promt", ["prompt", "role"].into_iter());
+/// assert_eq!(message, "unknown field `promt` (did you mean `prompt`?)");
+/// ```
 pub fn unknown<'a>(what: &str, name: &str, known: impl Iterator<Item = &'a str>) -> String {
     let nearest = known.map(|known| (distance(name, known), known)).min();
     match nearest {

@@ -94,6 +94,12 @@ impl Task {
     /// Reports the progress of the task as human-readable text, which may start with a percentage: "40% indexing".
     ///
     /// At most 1 KiB is kept. Reports are dropped while the queue of messages is full.
+    ///
+    /// ```
+    /// fn report(task: &sdk::worker::Task, done: usize, total: usize) {
+    ///     task.progress(format!("{}% indexing", 100 * done / total));
+    /// }
+    /// ```
     pub fn progress(&self, text: impl Into<String>) {
         let mut text = text.into();
         text.truncate(text.floor_char_boundary(PROGRESS_BYTES_MAX));

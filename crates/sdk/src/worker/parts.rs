@@ -163,6 +163,18 @@ impl Task {
     /// `work` may be called again if the worker is lost before its result is saved: what it changes elsewhere should
     /// carry a key that stays the same, such as the ids of session and step with the name of the part.
     ///
+    /// ```
+    /// # use {sdk::worker::{Failure, Task}, serde_json::{Value, json}};
+    /// # async fn charge(_key: &str) -> Result<String, Failure> { Ok(String::new()) }
+    /// # async fn ship(_payment: &str) -> Result<u64, Failure> { Ok(0) }
+    /// async fn order(task: Task) -> Result<Value, Failure> {
+    ///     let key = format!("{}/{}/charge", task.session, task.step);
+    ///     let payment = task.run("charge", || charge(&key)).await?;
+    ///     let parcel = task.run("ship", || ship(&payment)).await?;
+    ///     Ok(json!({"parcel": parcel}))
+    /// }
+    /// ```
+    ///
     /// # Errors
     ///
     /// That of `work`, which is saved if the handler goes on after it. Or the result cannot be saved: it is too large,
@@ -212,6 +224,15 @@ impl Task {
     ///
     /// The handler is dropped. When the time is over, the task is handed out again, to any worker; see [`Task::run`].
     ///
+    /// ```
+    /// # use {sdk::worker::{Failure, Task}, serde_json::{Value, json}};
+    /// # use std::time::Duration;
+    /// async fn remind(task: Task) -> Result<Value, Failure> {
+    ///     task.sleep(Duration::from_secs(24 * 3600)).await?;
+    ///     Ok(json!({"remind": task.input["user"]}))
+    /// }
+    /// ```
+    ///
     /// # Errors
     ///
     /// The handler already waits for something else.
@@ -225,6 +246,15 @@ impl Task {
 
     /// Waits for a signal to the session, and returns its payload; `None` if the time is over. Like [`Task::sleep`],
     /// this does not occupy the worker.
+    ///
+    /// ```
+    /// # use {sdk::worker::{Failure, Task}, serde_json::{Value, json}};
+    /// # use std::time::Duration;
+    /// async fn await_payment(task: Task) -> Result<Value, Failure> {
+    ///     let receipt = task.signal("paid", Some(Duration::from_secs(3600))).await?;
+    ///     Ok(json!({"paid": receipt.is_some()}))
+    /// }
+    /// ```
     ///
     /// # Errors
     ///
@@ -244,6 +274,16 @@ impl Task {
     /// Drops the handler, and lets the task start over with another input, without its saved results and with a new
     /// idempotency key. So a task can have any number of parts. The session keeps its signals, and the number of the
     /// attempt stays the same.
+    ///
+    /// ```
+    /// # use {sdk::worker::{Failure, Task}, serde_json::{Value, json}};
+    /// # async fn import(_page: u64) -> Result<bool, Failure> { Ok(false) }
+    /// async fn import_pages(task: Task) -> Result<Value, Failure> {
+    ///     let page = task.input["page"].as_u64().unwrap_or(0);
+    ///     let has_more = task.run("import", || import(page)).await?;
+    ///     if has_more { task.renew(&json!({"page": page + 1})).await } else { Ok(json!({"pages": page + 1})) }
+    /// }
+    /// ```
     ///
     /// # Errors
     ///

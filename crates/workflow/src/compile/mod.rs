@@ -25,12 +25,25 @@ const COMPILER: &str = "orchestra.workflow.1\n";
 const AGENT_TIMEOUT_MS: u64 = 300_000;
 
 /// The digest of the definition that a source compiles to.
+///
+/// ```
+/// let source = workflow::task("emails");
+/// assert_eq!(workflow::digest(&source), workflow::compile("emails", &source).unwrap().hash);
+/// ```
 #[must_use]
 pub fn digest(source: &str) -> Digest {
     Digest(sha2::Sha256::new().chain_update(COMPILER).chain_update(source).finalize().into())
 }
 
 /// Compiles a workflow.
+///
+/// ```
+/// let source = "name: greet\nsteps:\n  - {id: hello, value: input.name}\n";
+/// assert_eq!(workflow::compile("greet.yaml", source).unwrap().nodes.len(), 1);
+///
+/// let errors = workflow::compile("greet.yaml", &source.replace("input.name", "steps.bye.output")).unwrap_err();
+/// assert_eq!((errors.len(), errors[0].line), (1, 3));
+/// ```
 ///
 /// # Errors
 ///
@@ -325,6 +338,11 @@ fn to_u16(number: usize) -> u16 {
 }
 
 /// Parses a duration of at most about 100 years: an integer with a unit.
+///
+/// ```
+/// assert_eq!(workflow::duration_ms("90s"), Some(90_000));
+/// assert_eq!(workflow::duration_ms("1.5m"), None);
+/// ```
 #[must_use]
 pub fn duration_ms(text: &str) -> Option<u64> {
     let split = text.find(|char: char| !char.is_ascii_digit())?;
