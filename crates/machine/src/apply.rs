@@ -1,4 +1,6 @@
 //! Applies commands: which file handles which.
+//!
+//! The leader carries out the resulting effects in `engine/src/work.rs`.
 
 use alloc::{boxed::Box, string::String, vec::Vec};
 

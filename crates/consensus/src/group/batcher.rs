@@ -1,5 +1,7 @@
 //! Batches commands that arrive together into one entry. While the maximum number of entries is in flight,
 //! arriving commands form the next one. A command never waits just to fill a batch.
+//!
+//! Raft replicates the entry, and each replica writes it with `storage/src/log/mod.rs`.
 
 use std::{
     collections::VecDeque,

@@ -1,4 +1,6 @@
 //! The state machine: applies entries to the state database.
+//!
+//! What a command does to the rows is decided in `machine/src/apply.rs`.
 
 use std::{
     io,

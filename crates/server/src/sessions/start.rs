@@ -1,4 +1,6 @@
 //! Starting sessions.
+//!
+//! A start ends here as a command, which `consensus/src/group/batcher.rs` puts into a log entry.
 
 use std::sync::Arc;
 

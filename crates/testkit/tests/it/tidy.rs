@@ -7,7 +7,7 @@ use std::{
     process::Command,
 };
 
-/// The crates that each crate may use: every arrow of docs/ARCHITECTURE.md points down.
+/// The crates that each crate may use. The diagram in docs/ARCHITECTURE.md is generated from this table and the next.
 const MAY_USE: [(&str, &[&str]); 23] = [
     ("ids", &[]),
     ("random", &[]),
@@ -88,6 +88,20 @@ const MAY_USE: [(&str, &[&str]); 23] = [
     ),
 ];
 
+/// The further crates that the tests of a crate may use. All may use `testkit`.
+const TESTS_MAY_USE: [(&str, &[&str]); 2] =
+    [("cli", &["chaos", "machine", "proto", "providers", "storage"]), ("machine", &["workflow"])];
+
+/// The files that take a session through the code, in reading order.
+const SIX_FILES: [&str; 6] = [
+    "server/src/sessions/start.rs",
+    "consensus/src/group/batcher.rs",
+    "storage/src/log/mod.rs",
+    "consensus/src/raft/machine.rs",
+    "machine/src/apply.rs",
+    "engine/src/work.rs",
+];
+
 /// The dependencies that a crate must not have, because of what it must not know.
 const MUST_NOT_KNOW: [(&str, &[&str]); 7] = [
     ("geo", &["tokio", "quinn", "storage", "rand", "random"]),
@@ -118,15 +132,72 @@ fn arrows_point_down() {
         let name = package.name.as_str();
         let allowed =
             may_use.get(name).unwrap_or_else(|| panic!("crate {name} is not in the table of this test"));
-        let normal =
-            package.dependencies.iter().filter(|of| of.kind == cargo_metadata::DependencyKind::Normal);
-        for dependency in normal {
+        for dependency in &package.dependencies {
             let used = dependency.name.as_str();
+            if dependency.kind == cargo_metadata::DependencyKind::Development {
+                let further =
+                    TESTS_MAY_USE.iter().any(|(of, further)| *of == name && further.contains(&used));
+                let may_use =
+                    !names.contains(used) || allowed.contains(&used) || further || used == "testkit";
+                assert!(may_use, "the tests of {name} may not use {used}");
+                continue;
+            }
             assert!(!names.contains(used) || allowed.contains(&used), "{name} may not use {used}");
             let banned = must_not.get(name).copied().unwrap_or_default();
             assert!(!banned.contains(&used), "{name} must not know {used}");
             assert!(used != "openraft" || name == "consensus", "only consensus names openraft, not {name}");
         }
+    }
+}
+
+/// The crates that a crate may use, directly or not.
+fn below(name: &str) -> BTreeSet<&'static str> {
+    let direct = MAY_USE.iter().filter(|(of, _)| *of == name).flat_map(|(_, used)| *used);
+    direct.flat_map(|used| below(used).into_iter().chain([*used])).collect()
+}
+
+/// A Mermaid diagram of the tables, without the arrows that follow from others.
+fn diagram() -> String {
+    let mut lines = vec!["flowchart TD".to_owned()];
+    for (table, arrow) in [(&MAY_USE[..], "-->"), (&TESTS_MAY_USE[..], "-.->")] {
+        for (name, used) in table {
+            let is_implied = |of: &str| {
+                used.iter().any(|other| below(other).contains(of))
+                    || arrow != "-->" && below(name).contains(of)
+            };
+            let direct: Vec<&str> = used.iter().copied().filter(|of| !is_implied(of)).collect();
+            if !direct.is_empty() {
+                lines.push(format!("  {name} {arrow} {}", direct.join(" & ")));
+            }
+        }
+    }
+    lines.join("\n") + "\n"
+}
+
+#[test]
+fn the_diagram_of_the_crates_is_up_to_date() {
+    let path = root().join("docs/ARCHITECTURE.md");
+    let text = fs::read_to_string(&path).unwrap();
+    let (before, rest) = text.split_once("```mermaid\n").unwrap();
+    let (shown, after) = rest.split_once("```").unwrap();
+    if std::env::var_os("UPDATE_EXPECT").is_some() {
+        fs::write(path, format!("{before}```mermaid\n{}```{after}", diagram())).unwrap();
+    } else {
+        assert_eq!(shown, diagram(), "run this test with UPDATE_EXPECT=1");
+    }
+}
+
+#[test]
+fn six_files_lead_a_reader_through_a_session() {
+    let text = fs::read_to_string(root().join("docs/ARCHITECTURE.md")).unwrap();
+    let (_, section) = text.split_once("## A session in six files").unwrap();
+    let (section, _) = section.split_once("\n## ").unwrap();
+    let linked = section.split("](../crates/").skip(1).map(|link| link.split(')').next().unwrap());
+    assert_eq!(linked.collect::<Vec<_>>(), SIX_FILES);
+    for (file, next) in SIX_FILES.iter().zip(&SIX_FILES[1..]) {
+        let source = fs::read_to_string(root().join("crates").join(file)).unwrap();
+        let mut header = source.lines().take_while(|line| line.starts_with("//!"));
+        assert!(header.any(|line| line.contains(next)), "the header of {file} does not lead on to {next}");
     }
 }
 
