@@ -129,7 +129,7 @@ mutants: setup ## Checks that builds with a deliberate bug are caught: SEED=firs
 vendor-chaos: build ## Runs a map of 100 items against failing vendors: SEED=n.
 	$(TARGET)/debug/chaos vendor --seed $(SEED)
 
-bench: setup ## Runs the benchmarks of docs/benchmarks.md against their targets, in a release build: ONLY=part-of-a-name.
+bench: setup ## Runs the benchmarks of docs/benchmarks/README.md against their targets, in a release build: ONLY=part-of-a-name.
 	$(RELEASE)
 	$(TARGET)/release/loadtest bench --directory $(TARGET) --only "$(ONLY)"
 	[ -n "$(ONLY)" ] || taskset -c 0 $(TARGET)/release/chaos switch
@@ -152,9 +152,9 @@ load: setup ## Runs a load test on a new cluster of three nodes, with a verdict:
 	$(RELEASE)
 	$(TARGET)/release/loadtest run $(SCENARIO) --nodes 3 --directory $(TARGET) --out $(TARGET)/load
 
-bench-peers: setup ## Benchmarks the same work on Orchestra, Restate and etcd, and updates the comparison in docs/benchmarks.md.
+bench-peers: setup ## Benchmarks the same work on Orchestra, Restate and etcd, and updates the comparison in docs/benchmarks/README.md.
 	$(RELEASE)
-	server=$$(deploy/dev/peers.sh "$(abspath $(TARGET))") && $(TARGET)/release/loadtest peers --restate "$$server" --directory $(TARGET) --write docs/benchmarks.md
+	server=$$(deploy/dev/peers.sh "$(abspath $(TARGET))") && $(TARGET)/release/loadtest peers --restate "$$server" --directory $(TARGET) --write docs/benchmarks/README.md
 
 bench-queues: setup ## Benchmarks the same tasks on Orchestra and agentexec: PYTHON=a Python 3.12 or later.
 	$(RELEASE)

@@ -38,7 +38,7 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Runs the benchmarks of `docs/benchmarks.md` and prints target, median, spread and verdict.
+    /// Runs the benchmarks of `docs/benchmarks/README.md` and prints target, median, spread and verdict.
     Bench {
         /// Runs per benchmark.
         #[arg(long, default_value_t = 5)]
