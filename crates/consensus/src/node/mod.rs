@@ -140,7 +140,6 @@ pub struct Node {
     service: Arc<Service>,
     links: Links,
     removal_reason: RemovalReason,
-    observer: Arc<dyn Observer>,
     measurements: Arc<MeasurementStore>,
     pub(crate) releases: Releases,
     pub(crate) quorums: Quorums,

@@ -98,7 +98,7 @@ impl Node {
             options: options.clone(),
             state: Arc::clone(&state),
             links: links.clone(),
-            clock: Arc::clone(&clock),
+            clock,
             anchor,
             stopped: stopped.clone(),
         };
@@ -108,9 +108,8 @@ impl Node {
             log,
             directory: Arc::new(directory),
             service,
-            links: links.clone(),
+            links,
             removal_reason: RemovalReason::default(),
-            observer: Arc::clone(&options.observer),
             measurements,
             releases: Releases::default(),
             quorums: Quorums::default(),
@@ -123,36 +122,41 @@ impl Node {
             node.groups.insert(shard, group);
         }
         node.service.groups.write().clone_from(&node.groups);
-        if let Some(tls) = &options.tls {
-            node.tasks.push(tokio::spawn(tls.clone().watch()));
-        }
         node.listen(listener)?;
+        node.spawn_tasks(options, stop);
+        Ok(node)
+    }
+
+    /// Starts the background tasks. `stop` publishes why writes are stopped.
+    fn spawn_tasks(&mut self, options: NodeOptions, stop: watch::Sender<Option<String>>) {
+        if let Some(tls) = &options.tls {
+            self.tasks.push(tokio::spawn(tls.clone().watch()));
+        }
         let watcher = Watcher {
             path: options.path.clone(),
             free_bytes_min: options.free_bytes_min,
             flush_interval: options.flush_interval,
             log_entries_kept: options.log_entries_kept,
             log_bytes_kept: options.log_bytes_kept,
-            groups: node.groups.clone(),
-            log: Arc::clone(&node.log),
-            state: Arc::clone(&node.state),
+            groups: self.groups.clone(),
+            log: Arc::clone(&self.log),
+            state: Arc::clone(&self.state),
         };
-        node.tasks.push(tokio::spawn(disk::watch(watcher.clone(), node.clock(), stop)));
-        node.tasks.push(tokio::spawn(disk::flush_loop(watcher)));
+        self.tasks.push(tokio::spawn(disk::watch(watcher.clone(), self.clock(), stop)));
+        self.tasks.push(tokio::spawn(disk::flush_loop(watcher)));
         let probes = probe::run(
-            node.groups.clone(),
-            links.clone(),
-            Arc::clone(&node.removal_reason),
-            (Arc::clone(&node.releases), node.quorums.clone()),
-            (Arc::clone(&clock), Arc::clone(&options.observer)),
+            self.groups.clone(),
+            self.links.clone(),
+            Arc::clone(&self.removal_reason),
+            (Arc::clone(&self.releases), self.quorums.clone()),
+            (Arc::clone(&self.service.clock), Arc::clone(&options.observer)),
         );
-        node.tasks.push(tokio::spawn(probes));
-        node.tasks.push(tokio::spawn(Arc::clone(&node.measurements).run()));
-        node.tasks.push(tokio::spawn(leadership::balance(identity.node, Arc::clone(&node.service))));
-        node.tasks.push(tokio::spawn(versions::activate_newest(node.groups.clone())));
-        node.tasks.push(tokio::spawn(consistency::watch(Arc::clone(&node.service))));
-        node.tasks.push(tokio::spawn(node.keep_membership(options)));
-        Ok(node)
+        self.tasks.push(tokio::spawn(probes));
+        self.tasks.push(tokio::spawn(Arc::clone(&self.measurements).run()));
+        self.tasks.push(tokio::spawn(leadership::balance(self.identity().node, Arc::clone(&self.service))));
+        self.tasks.push(tokio::spawn(versions::activate_newest(self.groups.clone())));
+        self.tasks.push(tokio::spawn(consistency::watch(Arc::clone(&self.service))));
+        self.tasks.push(tokio::spawn(self.keep_membership(options)));
     }
 
     async fn start_group(&self, shard: ShardId, host: Host) -> Result<Group, Error> {
