@@ -30,7 +30,7 @@ use tokio::{
 use crate::{
     Clock, Leadership, Observer, Permission, ProposeError,
     clock::{Anchor, ClusterClock, ShardClock},
-    group::leadership,
+    group::leadership::{self, LEASE_HEARTBEATS},
     raft::{Body, Raft},
 };
 
@@ -48,9 +48,6 @@ const ENTRY_COMMANDS_MAX: usize = 1024;
 /// How long a new leader waits for clocks to be compared with a majority. This is longer than a round of probes
 /// without any response, so that there is time for another one.
 const COMPARE_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// A leader that no quorum has acknowledged for this many heartbeats is cut off: the others are electing a new one.
-const CUT_OFF_HEARTBEATS: u32 = 10;
 
 /// What can be proposed.
 #[expect(clippy::large_enum_variant, reason = "almost all are commands")]
@@ -227,7 +224,7 @@ impl Batcher {
     }
 
     /// Waits for room among the entries in flight. Those of a leader that is cut off stay in flight until it reaches
-    /// its peers again, so everything that is queued meanwhile is refused.
+    /// its peers again, so queued commands are refused here once its lease has ended, as Raft would refuse them.
     async fn reserve(
         &self,
         in_flight: &Arc<Semaphore>,
@@ -240,10 +237,12 @@ impl Batcher {
             tokio::select! {
                 biased;
                 permit = &mut acquired => return permit.expect("the semaphore is never closed"),
-                () = until_cut_off(&self.raft, self.heartbeat) => {}
+                () = tokio::time::sleep(self.heartbeat) => {}
             }
-            let queued = queue.drain(..).chain(std::iter::from_fn(|| proposals.try_recv().ok()));
-            refuse(queued, &ProposeError::NotLeader { leader: None });
+            if leadership::quorum_age(&self.raft) > LEASE_HEARTBEATS * self.heartbeat {
+                let queued = queue.drain(..).chain(std::iter::from_fn(|| proposals.try_recv().ok()));
+                refuse(queued, &ProposeError::NotLeader { leader: None });
+            }
         }
     }
 
@@ -347,7 +346,7 @@ impl Batcher {
         permit: OwnedSemaphorePermit,
         uncertain: Arc<AtomicBool>,
     ) -> Result<(), ()> {
-        let NextEntry { body, mut replies, .. } = entry;
+        let NextEntry { body, replies, .. } = entry;
         let (responder, result) = ProgressResponder::complete_only();
         // This keeps entries in order: it returns when the entry is queued, not when it is committed.
         if self.raft.client_write_ff(Body::new(body), Some(responder)).await.is_err() {
@@ -356,22 +355,12 @@ impl Batcher {
             }
             return Err(());
         }
-        let (shard, observer, commands) = (self.shard, Arc::clone(&self.observer), replies.len());
-        let (raft, heartbeat, proposed) = (self.raft.clone(), self.heartbeat, Instant::now());
+        let (shard, observer) = (self.shard, Arc::clone(&self.observer));
+        let proposed = Instant::now();
         tokio::spawn(async move {
-            let mut result = pin!(result);
-            let result = tokio::select! {
-                biased;
-                result = &mut result => result,
-                () = until_cut_off(&raft, heartbeat) => {
-                    // The entry keeps its permit: it may still be committed, and then determines the next position.
-                    fail(std::mem::take(&mut replies), &ProposeError::Unknown);
-                    result.await
-                }
-            };
-            match result {
+            match result.await {
                 Ok(Ok(written)) => {
-                    observer.committed(shard, commands, proposed.elapsed());
+                    observer.committed(shard, replies.len(), proposed.elapsed());
                     let misplaced = |outcome: &Outcome| {
                         matches!(outcome, Outcome::Refused(Refusal::WrongPosition { .. }))
                     };
@@ -399,16 +388,6 @@ impl Batcher {
             drop(permit);
         });
         Ok(())
-    }
-}
-
-/// Completes once this leader is cut off from its quorum, after one heartbeat at the earliest.
-async fn until_cut_off(raft: &Raft, heartbeat: Duration) {
-    loop {
-        tokio::time::sleep(heartbeat).await;
-        if leadership::quorum_age(raft) >= CUT_OFF_HEARTBEATS * heartbeat {
-            return;
-        }
     }
 }
 

@@ -13,6 +13,9 @@ use crate::{
     raft::{Raft, StateMachine},
 };
 
+/// How long a leader accepts commands after a quorum last acknowledged it, in heartbeats. openraft takes its lease from
+/// the maximum election timeout.
+pub(super) const LEASE_HEARTBEATS: u32 = 5;
 /// Timeout of a leadership transfer, after which this node remains the leader.
 const TRANSFER_TIMEOUT: Duration = Duration::from_millis(1_500);
 const POLL: Duration = Duration::from_millis(2);

@@ -75,7 +75,7 @@ pub struct Progress {
 /// Why a command has no outcome.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    /// Another node leads; the command was not proposed.
+    /// Another node leads, or the leader has no quorum; the command was not proposed.
     #[error("another node leads this shard")]
     NotLeader {
         /// The leader, if known.
@@ -227,7 +227,11 @@ impl Group {
         let leadership = self.current_leadership();
         let leader = match leadership {
             Leadership::Here { .. } | Leadership::Standby { .. } => {
-                return self.propose_here(command).await.map(|(outcome, _)| outcome);
+                return tokio::select! {
+                    biased;
+                    result = self.propose_here(command) => result.map(|(outcome, _)| outcome),
+                    () = self.until_cut_off() => Err(ProposeError::Unknown),
+                };
             }
             Leadership::Elsewhere { leader } => leader.ok_or(ProposeError::NotLeader { leader })?,
         };
@@ -238,7 +242,21 @@ impl Group {
         Ok(outcome)
     }
 
+    /// Completes once no quorum has acknowledged this leader for two leases. Takes at least that long.
+    async fn until_cut_off(&self) {
+        let limit = 2 * leadership::LEASE_HEARTBEATS * self.links.heartbeat();
+        loop {
+            tokio::time::sleep(limit).await;
+            if leadership::quorum_age(&self.raft) >= limit {
+                return;
+            }
+        }
+    }
+
     /// Proposes a command if this node leads. Returns its outcome and the index of its entry.
+    ///
+    /// Unlike [`Group::propose`], this waits for as long as the entry may still be committed in this term, even without
+    /// a quorum. So a caller that retries after reading the tables never has two attempts in flight.
     ///
     /// # Errors
     ///

@@ -119,7 +119,7 @@ fn raft_config(heartbeat: Duration, (entries_kept, bytes_kept): (u64, Option<u64
         heartbeat_interval: heartbeat,
         // A follower waits for the maximum, then for a random time between the two, before it asks for votes.
         election_timeout_min: 3 * heartbeat,
-        election_timeout_max: 5 * heartbeat,
+        election_timeout_max: u64::from(leadership::LEASE_HEARTBEATS) * heartbeat,
         install_snapshot_timeout: 10_000,
         max_payload_entries: 256,
         snapshot_policy: SnapshotPolicy::Never,

@@ -115,7 +115,7 @@ async fn a_cut_off_leader_replies_to_commands_before_and_after_its_lease_ends() 
     let within_lease = propose(leader);
     let after_lease = async {
         until("the lease has ended", || leader.quorum_age().is_some_and(|age| age > LEASE)).await;
-        // Raft refuses the first. The second queues behind the entry that is still in flight.
+        // Raft refuses the first. The second waits for the entry that is still in flight, so the batcher refuses it.
         [propose(leader).await, propose(leader).await]
     };
     let (within_lease, after_lease) = tokio::join!(within_lease, after_lease);
