@@ -229,7 +229,7 @@ impl Job {
         resolution: Resolution,
         report: Option<Report>,
     ) -> Option<bool> {
-        let resolve = ResolveStep {
+        let mut resolve = ResolveStep {
             session: self.work.session,
             step: self.work.step,
             dispatch: self.work.dispatch,
@@ -242,8 +242,7 @@ impl Job {
                 Ok(Outcome::Refused(Refusal::TooLarge { what, limit })) => {
                     let message = format!("{what} exceeds the limit of {limit}");
                     let failure = Failure::new(FailureClass::Permanent, "output_too_large", message);
-                    let failed = ResolveStep { resolution: self.failed(failure), ..resolve.clone() };
-                    return self.propose_here(failed).await.ok().map(|_| true);
+                    resolve.resolution = self.failed(failure);
                 }
                 Ok(Outcome::Refused(refusal)) => {
                     tracing::debug!(session = %self.work.session, step = %self.work.step, ?refusal, "outcome refused");
