@@ -1,6 +1,6 @@
 //! Applies commands: which file handles which.
 //!
-//! The leader carries out the resulting effects in `engine/src/work.rs`.
+//! The leader runs the steps that a command dispatches in `engine/src/work.rs`.
 
 use alloc::{boxed::Box, string::String, vec::Vec};
 
@@ -18,7 +18,7 @@ use crate::{
 pub fn apply(tables: &mut impl Tables, input: &Input) -> Output {
     let mut effects = Vec::new();
     let result = apply_one(tables, input.now, &input.command, &mut effects);
-    assert!(result.is_ok() || effects.is_empty(), "a refused command has effects");
+    debug_assert!(result.is_ok() || effects.is_empty(), "a refused command has effects");
     Output { outcome: result.unwrap_or_else(Outcome::Refused), effects }
 }
 

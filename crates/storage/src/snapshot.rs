@@ -143,9 +143,9 @@ impl Import {
     ///
     /// # Panics
     ///
-    /// The import is installed already.
+    /// The import is already installed.
     pub fn put(&mut self, rows: impl IntoIterator<Item = (Bytes, Bytes)>) -> Result<(), Error> {
-        assert!(!self.installed, "the import of shard {} is installed already", self.shard);
+        assert!(!self.installed, "the import of shard {} is already installed", self.shard);
         let prefix = keys::prefix(self.shard, self.incarnation);
         let mut batch = WriteBatch::default();
         for (key, value) in rows {

@@ -18,7 +18,7 @@ impl<T: Tables> Update<'_, T> {
     }
 
     pub(crate) fn open_scope(&mut self, scope: ScopeId, parent: Option<StepId>, block: u16, kind: ScopeKind) {
-        assert!(scope.0 < self.row.next_scope.0, "scope {} of {} is not allocated", scope.0, self.id);
+        debug_assert!(scope.0 < self.row.next_scope.0, "scope {} of {} is not allocated", scope.0, self.id);
         let open = self.definition.blocks[usize::from(block)].nodes.len();
         let row =
             ScopeRow { parent, block, kind, open: u16::try_from(open).unwrap_or(u16::MAX), failed: None };

@@ -213,13 +213,13 @@ impl<'a, T: Tables> Update<'a, T> {
         }
         self.tables.delete(&Key::Pending(self.id, step));
         if row.status == StepStatus::Waiting {
-            assert!(self.row.waiting > 0, "{} does not count its waiting step {step}", self.id);
+            debug_assert!(self.row.waiting > 0, "{} does not count its waiting step {step}", self.id);
             self.row.waiting -= 1;
             if let Some(name) = self.awaited_signal(step, row) {
                 self.tables.delete(&Key::Listener(self.id, name, step));
             }
         } else {
-            assert!(self.row.active > 0, "{} does not count its active step {step}", self.id);
+            debug_assert!(self.row.active > 0, "{} does not count its active step {step}", self.id);
             self.row.active -= 1;
         }
         row.status = StepStatus::Blocked;

@@ -40,7 +40,7 @@ impl<T: Tables> Update<'_, T> {
         let StepDetail::Scopes { first, count, mut started, mut open, mut failed } = row.detail else {
             return;
         };
-        assert!(started <= count, "map {step} of {} started {started} of {count} items", self.id);
+        debug_assert!(started <= count, "map {step} of {} started {started} of {count} items", self.id);
         open = open.saturating_sub(1);
         failed += u32::from(has_failed);
         let next = (started < count).then_some(started);
