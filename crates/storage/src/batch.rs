@@ -3,30 +3,29 @@
 use std::{
     cell::{Cell, RefCell},
     fmt,
-    sync::Arc,
 };
 
 use bytes::Bytes;
 use ids::ShardId;
 use machine::{Key, Read, Row, Tables};
-use parking_lot::Mutex;
+use parking_lot::RwLockWriteGuard;
 
 use crate::{
     Error, RowDigest, StateDb,
-    buffer::{Buffered, Memory, Rows, StoredRow},
+    buffer::{Buffered, Rows, SharedMemory, StoredRow},
     keys,
     rows::{decode, keep_first, merge, scan_db, session_gap},
 };
 
-/// Number of changed rows for which a batch has room at first: those of a few commands.
-const ROWS: usize = 56;
+/// Number of rows that a typical command changes.
+const ROWS_PER_COMMAND: usize = 8;
 
 /// Reads and writes that apply log entries to a shard. Other readers see no changes before [`Batch::commit`].
 pub struct Batch<'a> {
     db: &'a StateDb,
     prefix: [u8; 6],
     shard: ShardId,
-    memory: Arc<Mutex<Memory>>,
+    memory: SharedMemory,
     /// Changed rows, and keys that are known to have none.
     overlay: RefCell<Rows>,
     error: Cell<Option<Error>>,
@@ -39,9 +38,14 @@ impl<'a> Batch<'a> {
             prefix: keys::prefix(shard, db.incarnation(shard)),
             shard,
             memory: db.memory(shard),
-            overlay: RefCell::new(Rows::with_capacity(ROWS)),
+            overlay: RefCell::default(),
             error: Cell::new(None),
         }
+    }
+
+    /// Makes room for the rows of this many more commands.
+    pub fn reserve(&mut self, commands: usize) {
+        self.overlay.get_mut().reserve(commands * ROWS_PER_COMMAND);
     }
 
     /// Makes the rows visible, together with the applied position.
@@ -60,11 +64,14 @@ impl<'a> Batch<'a> {
         if let Some(error) = self.error.take() {
             return Err(error);
         }
-        let mut memory = self.memory.lock();
+        let mut memory = self.memory.write();
         let current = keys::prefix(self.shard, self.db.incarnation(self.shard));
         assert_eq!(self.prefix, current, "the rows of shard {} were replaced during a batch", self.shard);
         memory.add(self.overlay.into_inner(), Bytes::copy_from_slice(applied));
-        if memory.buffer.is_full() { self.db.write_buffer(self.shard, &mut memory) } else { Ok(()) }
+        if !memory.buffer.is_full() {
+            return Ok(());
+        }
+        self.db.write_buffer(self.shard, &mut RwLockWriteGuard::downgrade_to_upgradable(memory))
     }
 }
 
@@ -73,7 +80,7 @@ impl Read for Batch<'_> {
         if let Some(changed) = self.overlay.borrow().get(key) {
             return changed.row.clone();
         }
-        let in_memory = self.memory.lock().get(key);
+        let in_memory = self.memory.read().get(key);
         if let Some(row) = in_memory {
             return row;
         }
@@ -87,11 +94,11 @@ impl Read for Batch<'_> {
         };
         match read {
             Ok(Some((row, hash))) => {
-                self.memory.lock().cache.insert_current(key.clone(), row.clone(), hash);
+                self.memory.read().cache.lock().insert_current(key.clone(), row.clone(), hash);
                 Some(row)
             }
             Ok(None) => {
-                let mut memory = self.memory.lock();
+                let mut memory = self.memory.write();
                 memory.remember_absent(key);
                 if let Key::Session(id) = key {
                     let stored = || session_gap(&self.db.db, &self.prefix, *id);
@@ -113,7 +120,7 @@ impl Read for Batch<'_> {
         let range = from.clone()..to.clone();
         // Hold the lock for both reads, because creating a view writes the buffer to the database.
         let (mut buffered, stored) = {
-            let mut memory = self.memory.lock();
+            let mut memory = self.memory.write();
             (memory.buffer.copy(&range), scan_db(&self.db.db, &self.prefix, from, to))
         };
         let mut overlay = self.overlay.borrow_mut();

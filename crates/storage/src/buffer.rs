@@ -4,16 +4,17 @@
 //! therefore buffered, and only their latest versions are written, in one batch with the applied position. A
 //! crash loses nothing: entries whose rows are missing on disk are applied again from the Raft log.
 
-use std::{collections::BTreeMap, ops::Range};
+use std::{collections::BTreeMap, ops::Range, sync::Arc};
 
 use bytes::Bytes;
 use hashbrown::HashSet;
 use ids::SessionId;
 use machine::{Key, Row};
+use parking_lot::{Mutex, RwLock, RwLockUpgradableReadGuard};
 
 use crate::{
     Error, RowDigest,
-    cache::{RowCache, is_catalog_key, session_of},
+    cache::{RowCache, is_catalog_key, is_hot, session_of},
     keys,
     recent::{Gap, RecentSessions},
     row_map::RowMap,
@@ -31,9 +32,17 @@ const ABSENT_MAX: usize = 4_096;
 /// Maximum number of recent sessions per generation.
 const RECENT_MAX: usize = 8_192;
 
+/// In-memory rows of a shard, shared by its readers and its writer.
+pub(crate) type SharedMemory = Arc<RwLock<Memory>>;
+
+/// A lock that admits readers, but no changes to the buffer. Writing a full buffer takes milliseconds, in which
+/// blocked readers would stall every thread that serves requests.
+pub(crate) type Frozen<'a> = RwLockUpgradableReadGuard<'a, Memory>;
+
 /// In-memory rows of a shard.
 pub(crate) struct Memory {
-    pub(crate) cache: RowCache,
+    /// Has a lock of its own, because reads change it.
+    pub(crate) cache: Mutex<RowCache>,
     pub(crate) buffer: WriteBuffer,
     /// Keys without a row that are looked up often. In the database, each lookup would search the filter of every
     /// flushed table.
@@ -63,6 +72,14 @@ pub(crate) struct Buffered {
     pub(crate) before: StoredRow,
 }
 
+/// A buffered row on its way to the database.
+pub(crate) struct Written<'a> {
+    pub(crate) key: &'a Key,
+    pub(crate) buffered: &'a Buffered,
+    /// Its digest hash, once it is encoded.
+    pub(crate) hash: u128,
+}
+
 /// What the database holds under a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum StoredRow {
@@ -80,11 +97,26 @@ fn is_often_missed(key: &Key) -> bool {
 }
 
 /// The session that has ended, if this is its row.
-fn ended_session((key, buffered): &(Key, Buffered)) -> Option<SessionId> {
+fn ended_session(&Written { key, buffered, .. }: &Written<'_>) -> Option<SessionId> {
     match (key, &buffered.row) {
         (Key::Session(id), Some(Row::Session(row))) if row.status.is_ended() => Some(*id),
         _ => None,
     }
+}
+
+/// The changes to the cache that follow from written rows, each with its digest hash.
+pub(crate) fn cache_updates(written: &[Written<'_>]) -> Vec<(Key, Option<Row>, u128)> {
+    let ended: HashSet<SessionId> = written.iter().filter_map(ended_session).collect();
+    let is_needed = |Written { key, buffered, .. }: &&Written<'_>| {
+        // Commands hardly ever read rows of ended sessions. But an earlier version may be cached, if there was one.
+        let is_done = session_of(key).is_some_and(|id| ended.contains(&id));
+        is_hot(key) && (!is_done || buffered.before != StoredRow::Absent)
+    };
+    written
+        .iter()
+        .filter(is_needed)
+        .map(|row| (row.key.clone(), row.buffered.row.clone(), row.hash))
+        .collect()
 }
 
 fn value_len(row: Option<&Row>) -> usize {
@@ -103,7 +135,7 @@ fn value_len(row: Option<&Row>) -> usize {
 impl Memory {
     pub(crate) fn new(cached_rows: usize) -> Self {
         Self {
-            cache: RowCache::new(cached_rows),
+            cache: Mutex::new(RowCache::new(cached_rows)),
             buffer: WriteBuffer::default(),
             absent: HashSet::new(),
             recent: RecentSessions::new(RECENT_MAX),
@@ -125,7 +157,7 @@ impl Memory {
                 recent.add(id);
             }
             buffer.put(key, row, |key| match before {
-                StoredRow::Unknown => cache.hash(key).map_or(before, StoredRow::Stored),
+                StoredRow::Unknown => cache.get_mut().hash(key).map_or(before, StoredRow::Stored),
                 known => known,
             });
         }
@@ -133,20 +165,20 @@ impl Memory {
     }
 
     /// The current row, if it is in memory; `Some(None)` if it is deleted.
-    pub(crate) fn get(&mut self, key: &Key) -> Option<Option<Row>> {
+    pub(crate) fn get(&self, key: &Key) -> Option<Option<Row>> {
         match self.buffer.rows.get(key) {
             Some(buffered) => Some(buffered.row.clone()),
             None if self.is_absent(key) => Some(None),
-            None => self.cache.get(key).map(Some),
+            None => self.cache.lock().get(key).map(Some),
         }
     }
 
     /// Caches a row that was read through a view of this version of the cache. Only rows of the catalog, so that
     /// external reads do not evict rows of running sessions.
-    pub(crate) fn cache_catalog_row(&mut self, key: &Key, row: &Row, bytes: &[u8], version: u64) {
+    pub(crate) fn cache_catalog_row(&self, key: &Key, row: &Row, bytes: &[u8], version: u64) {
         if is_catalog_key(key) {
             let hash = RowDigest::row(&keys::encode_key(key), bytes);
-            self.cache.insert_seen(key.clone(), row.clone(), hash, version);
+            self.cache.lock().insert_seen(key.clone(), row.clone(), hash, version);
         }
     }
 
@@ -190,23 +222,16 @@ impl Memory {
         }
     }
 
-    /// Moves rows of the buffer to the cache after all of them were written, each with its digest hash.
-    pub(crate) fn move_to_cache(&mut self, written: Vec<(Key, Buffered)>, hashes: Vec<u128>) {
-        assert_eq!(self.buffer.rows.len(), 0, "rows were buffered during a write");
-        assert_eq!(written.len(), hashes.len(), "every written row has a hash");
-        (self.buffer.bytes, self.buffer.applied) = (0, None);
-        let ended: HashSet<SessionId> = written.iter().filter_map(ended_session).collect();
-        let rows = written.into_iter().zip(hashes).filter(|((key, buffered), _)| {
-            // Commands hardly ever read rows of ended sessions. But an earlier version may be cached, if there was one.
-            let is_done = session_of(key).is_some_and(|id| ended.contains(&id));
-            !is_done || buffered.before != StoredRow::Absent
-        });
-        self.cache.insert_written(rows.map(|((key, buffered), hash)| (key, buffered.row, hash)));
+    /// Empties the buffer after all of its rows were written. Returns it, so that they can be freed without the lock.
+    pub(crate) fn finish_write(&mut self, to_cache: Vec<(Key, Option<Row>, u128)>) -> WriteBuffer {
+        self.cache.get_mut().insert_written(to_cache);
+        let rows = Rows::with_capacity(self.buffer.rows.len().min(ROWS_MAX));
+        std::mem::replace(&mut self.buffer, WriteBuffer { rows, ..WriteBuffer::default() })
     }
 
     /// Discards all rows, because the shard's state was replaced.
     pub(crate) fn clear(&mut self) {
-        self.cache.clear();
+        self.cache.get_mut().clear();
         self.absent.clear();
         self.recent = RecentSessions::new(RECENT_MAX);
         self.buffer = WriteBuffer::default();
@@ -241,16 +266,12 @@ impl WriteBuffer {
         self.applied.as_ref()
     }
 
-    /// Takes the rows out to write them.
-    pub(crate) fn take(&mut self) -> Vec<(Key, Buffered)> {
-        self.rows.drain()
-    }
-
-    /// Puts back what could not be written.
-    pub(crate) fn restore(&mut self, rows: Vec<(Key, Buffered)>) {
-        for (key, row) in rows {
-            self.rows.insert(key, row);
-        }
+    /// All rows, in key order.
+    pub(crate) fn to_write(&self) -> Vec<Written<'_>> {
+        let mut rows: Vec<_> =
+            self.rows.iter().map(|(key, buffered)| Written { key, buffered, hash: 0 }).collect();
+        rows.sort_unstable_by_key(|row| row.key);
+        rows
     }
 
     /// Copies the rows in a range of keys.

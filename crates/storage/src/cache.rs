@@ -23,7 +23,7 @@ pub(crate) struct RowCache {
     /// Total size of the workflows in `young`: the only cached rows that may be large.
     source_bytes: usize,
     limit: usize,
-    /// Incremented by every write, and whenever the shard's rows are replaced.
+    /// Incremented before and after every write, and whenever the shard's rows are replaced.
     version: u64,
 }
 
@@ -90,13 +90,16 @@ impl RowCache {
         self.young.get(key).or_else(|| self.old.get(key)).map(|cached| cached.hash)
     }
 
+    /// Announces a write. Rows that were read before may be newer than the version of their reader from now on, so
+    /// they are no longer cached.
+    pub(crate) fn begin_write(&mut self) {
+        self.version += 1;
+    }
+
     /// Caches newly written rows with their digest hashes. They are newer than every existing view.
     pub(crate) fn insert_written(&mut self, rows: impl IntoIterator<Item = (Key, Option<Row>, u128)>) {
         self.version += 1;
         for (key, row, hash) in rows {
-            if !is_hot(&key) {
-                continue;
-            }
             match row {
                 Some(row) if is_small(&row) => {
                     let since = self.version;
@@ -136,7 +139,7 @@ fn source_len(row: &Row) -> usize {
 }
 
 /// Whether a row is worth caching, because the next commands or steps of its session read it again.
-fn is_hot(key: &Key) -> bool {
+pub(crate) fn is_hot(key: &Key) -> bool {
     matches!(key, Key::Shard) || is_catalog_key(key) || session_of(key).is_some()
 }
 

@@ -5,13 +5,10 @@ use std::{collections::BTreeSet, ops::Range};
 use hashbrown::HashMap;
 use machine::Key;
 
-/// Number of rows for which an emptied map keeps its memory.
-const ROWS_KEPT: usize = 4_096;
-
 /// A hash map that can also be read in key order.
 ///
 /// Every command reads and writes a dozen rows by their keys. Only some commands read ranges, but one of these may read
-/// thousands. So the first one sorts the keys, and they stay sorted until the map is emptied.
+/// thousands. So the first one sorts the keys, and they stay sorted from then on.
 #[derive(Debug)]
 pub(crate) struct RowMap<V> {
     rows: HashMap<Key, V>,
@@ -28,6 +25,10 @@ impl<V> Default for RowMap<V> {
 impl<V> RowMap<V> {
     pub(crate) fn with_capacity(rows: usize) -> Self {
         Self { rows: HashMap::with_capacity(rows), sorted: None }
+    }
+
+    pub(crate) fn reserve(&mut self, rows: usize) {
+        self.rows.reserve(rows);
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -84,16 +85,6 @@ impl<V> RowMap<V> {
     pub(crate) fn into_rows(self) -> impl Iterator<Item = (Key, V)> {
         self.rows.into_iter()
     }
-
-    /// Takes all rows out, in any order.
-    pub(crate) fn drain(&mut self) -> Vec<(Key, V)> {
-        self.sorted = None;
-        let rows = self.rows.drain().collect();
-        if self.rows.capacity() > 2 * ROWS_KEPT {
-            self.rows = HashMap::new();
-        }
-        rows
-    }
 }
 
 #[cfg(test)]
@@ -133,8 +124,8 @@ mod tests {
                     prop_assert_eq!(found, expected.range(range).collect::<Vec<_>>());
                 }
                 _ if number == 0 => {
-                    let drained: BTreeMap<_, _> = map.drain().into_iter().collect();
-                    prop_assert_eq!(drained, std::mem::take(&mut expected));
+                    let all: BTreeMap<_, _> = std::mem::take(&mut map).into_rows().collect();
+                    prop_assert_eq!(all, std::mem::take(&mut expected));
                 }
                 _ => prop_assert_eq!(map.get(&key(number)), expected.get(&key(number))),
             }

@@ -203,7 +203,7 @@ impl Import {
         let memory = db.memory(shard);
         let old = {
             // Hold the lock for both changes, so that a view never mixes rows of two incarnations.
-            let mut memory = memory.lock();
+            let mut memory = memory.write();
             memory.clear();
             db.incarnations.lock().insert(shard, incarnation).unwrap_or(0)
         };

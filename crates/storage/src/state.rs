@@ -12,8 +12,7 @@ use std::{fmt, path::Path, sync::Arc};
 use bytes::Bytes;
 use hashbrown::HashMap;
 use ids::ShardId;
-use machine::Key;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, DB, DBCompressionType, FlushOptions, IteratorMode,
     Options, Snapshot, WriteBatch, WriteOptions,
@@ -21,7 +20,7 @@ use rocksdb::{
 
 use crate::{
     Batch, Error, Latest, RowDigest, View,
-    buffer::{Buffered, Memory, StoredRow},
+    buffer::{Frozen, Memory, SharedMemory, StoredRow, Written, cache_updates},
     digest::digest_key,
     keys,
 };
@@ -39,6 +38,8 @@ const LEVEL_FACTOR: f64 = 100.0;
 /// Size of a block in bytes, before compression. Larger ones need smaller indexes, which took half of the block cache
 /// with the usual 4 KiB.
 const BLOCK_BYTES: usize = 16 << 10;
+/// Typical size of a row in bytes, with its key.
+const ROW_BYTES: usize = 160;
 
 /// Options of the state database.
 #[derive(Debug, Clone)]
@@ -55,7 +56,7 @@ pub struct StateDb {
     pub(crate) incarnations: Mutex<HashMap<ShardId, u32>>,
     /// Incarnation of the last import started for each shard.
     pub(crate) last_imports: Mutex<HashMap<ShardId, u32>>,
-    memories: Mutex<HashMap<ShardId, Arc<Mutex<Memory>>>>,
+    memories: Mutex<HashMap<ShardId, SharedMemory>>,
     options: StateOptions,
 }
 
@@ -109,11 +110,11 @@ impl StateDb {
     /// In-memory rows of a shard.
     ///
     /// Lock order: this lock first, then `incarnations`.
-    pub(crate) fn memory(&self, shard: ShardId) -> Arc<Mutex<Memory>> {
+    pub(crate) fn memory(&self, shard: ShardId) -> SharedMemory {
         let mut memories = self.memories.lock();
         let memory = memories
             .entry(shard)
-            .or_insert_with(|| Arc::new(Mutex::new(Memory::new(self.options.cached_rows))));
+            .or_insert_with(|| Arc::new(RwLock::new(Memory::new(self.options.cached_rows))));
         Arc::clone(memory)
     }
 
@@ -124,7 +125,7 @@ impl StateDb {
     /// The read fails.
     pub fn applied(&self, shard: ShardId) -> Result<Option<Bytes>, Error> {
         let memory = self.memory(shard);
-        let memory = memory.lock();
+        let memory = memory.read();
         if let Some(applied) = memory.buffer.applied() {
             return Ok(Some(applied.clone()));
         }
@@ -158,7 +159,7 @@ impl StateDb {
     /// Both are read under the memory lock, so the incarnation cannot be replaced and removed in between.
     pub(crate) fn snapshot(&self, shard: ShardId) -> Result<(Snapshot<'_>, u32), Error> {
         let memory = self.memory(shard);
-        let mut memory = memory.lock();
+        let mut memory = memory.upgradable_read();
         self.write_buffer(shard, &mut memory)?;
         Ok((self.db.snapshot(), self.incarnation(shard)))
     }
@@ -166,7 +167,7 @@ impl StateDb {
     /// A snapshot without the shard's buffered rows, and its current incarnation.
     pub(crate) fn stored_snapshot(&self, shard: ShardId) -> (Snapshot<'_>, u32) {
         let memory = self.memory(shard);
-        let _memory = memory.lock();
+        let _memory = memory.upgradable_read();
         (self.db.snapshot(), self.incarnation(shard))
     }
 
@@ -176,7 +177,7 @@ impl StateDb {
     ///
     /// The write fails. The rows stay in memory, and the call can be retried.
     pub fn write_out(&self, shard: ShardId) -> Result<(), Error> {
-        self.write_buffer(shard, &mut self.memory(shard).lock())
+        self.write_buffer(shard, &mut self.memory(shard).upgradable_read())
     }
 
     fn write_out_all(&self) -> Result<(), Error> {
@@ -185,36 +186,24 @@ impl StateDb {
     }
 
     /// Writes the buffered rows. If this fails, they stay in the buffer.
-    pub(crate) fn write_buffer(&self, shard: ShardId, memory: &mut Memory) -> Result<(), Error> {
-        let Some(applied) = memory.buffer.applied().cloned() else { return Ok(()) };
-        let rows = memory.buffer.take();
-        match self.write_rows(shard, &rows, &applied) {
-            Ok(hashes) => memory.move_to_cache(rows, hashes),
-            Err(error) => {
-                memory.buffer.restore(rows);
-                return Err(error);
-            }
-        }
+    pub(crate) fn write_buffer(&self, shard: ShardId, memory: &mut Frozen<'_>) -> Result<(), Error> {
+        let Some(applied) = memory.buffer.applied() else { return Ok(()) };
+        memory.cache.lock().begin_write();
+        let mut rows = memory.buffer.to_write();
+        self.write_rows(shard, &mut rows, applied)?;
+        let to_cache = cache_updates(&rows);
+        drop(memory.with_upgraded(|memory| memory.finish_write(to_cache)));
         Ok(())
     }
 
-    /// Writes rows, the digest and the applied position in one batch. Returns the digest hashes of the rows.
-    fn write_rows(
-        &self,
-        shard: ShardId,
-        rows: &[(Key, Buffered)],
-        applied: &[u8],
-    ) -> Result<Vec<u128>, Error> {
+    /// Writes rows, the digest and the applied position in one batch. Sets the digest hashes of the rows.
+    fn write_rows(&self, shard: ShardId, rows: &mut [Written<'_>], applied: &[u8]) -> Result<(), Error> {
         let incarnation = self.incarnation(shard);
         let prefix = keys::prefix(shard, incarnation);
-        let mut batch = WriteBatch::default();
+        let mut batch = WriteBatch::with_capacity_bytes(rows.len() * ROW_BYTES);
         let mut digest = self.stored_digest(shard, incarnation)?;
-        let mut hashes = vec![0; rows.len()];
-        // References, because rows are large to move.
-        let mut sorted: Vec<_> = rows.iter().zip(&mut hashes).collect();
-        sorted.sort_unstable_by(|((first, _), _), ((second, _), _)| first.cmp(second));
         let (mut full, mut scratch) = (prefix.to_vec(), Vec::new());
-        for ((key, buffered), written) in sorted {
+        for Written { key, buffered, hash: written } in rows {
             full.truncate(prefix.len());
             keys::append_key(&mut full, key);
             match buffered.before {
@@ -238,8 +227,7 @@ impl StateDb {
         }
         batch.put(digest_key(shard, incarnation), digest.0.to_be_bytes());
         batch.put(applied_key(shard, incarnation), applied);
-        self.write(batch)?;
-        Ok(hashes)
+        self.write(batch)
     }
 
     /// Makes everything applied so far durable.

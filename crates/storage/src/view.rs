@@ -1,15 +1,14 @@
 //! Read access to rows: through a consistent view, or in their latest state.
 
-use std::{cell::Cell, fmt, sync::Arc};
+use std::{cell::Cell, fmt};
 
 use ids::ShardId;
 use machine::{Key, Read, Row};
-use parking_lot::Mutex;
 use rocksdb::Snapshot;
 
 use crate::{
     Error, StateDb,
-    buffer::{Memory, SortedRows},
+    buffer::{SharedMemory, SortedRows},
     keys,
     rows::{decode, keep_first, merge, scan_db},
 };
@@ -18,7 +17,7 @@ use crate::{
 pub struct View<'a> {
     snapshot: Snapshot<'a>,
     prefix: [u8; 6],
-    memory: Arc<Mutex<Memory>>,
+    memory: SharedMemory,
     /// Version of the cache when the view was created.
     version: u64,
     /// Buffered rows that could not be written to the database when the view was created, for example because
@@ -30,13 +29,13 @@ pub struct View<'a> {
 impl<'a> View<'a> {
     pub(crate) fn new(db: &'a StateDb, shard: ShardId) -> Self {
         let shared = db.memory(shard);
-        let mut memory = shared.lock();
+        let mut memory = shared.upgradable_read();
         // Reads keep working while writes fail. The apply path reports the error.
         let unwritten = match db.write_buffer(shard, &mut memory) {
             Ok(()) => SortedRows::new(),
             Err(_) => memory.buffer.copy_all(),
         };
-        let (version, snapshot) = (memory.cache.version(), db.db.snapshot());
+        let (version, snapshot) = (memory.cache.lock().version(), db.db.snapshot());
         let prefix = keys::prefix(shard, db.incarnation(shard));
         drop(memory);
         View { snapshot, prefix, memory: shared, version, unwritten, error: Cell::new(None) }
@@ -67,7 +66,7 @@ impl Read for View<'_> {
         if let Some(row) = self.unwritten.get(key) {
             return row.clone();
         }
-        let cached = self.memory.lock().cache.get_at(key, self.version);
+        let cached = self.memory.read().cache.lock().get_at(key, self.version);
         if cached.is_some() {
             return cached;
         }
@@ -75,7 +74,7 @@ impl Read for View<'_> {
         match self.snapshot.get_pinned(&full) {
             Ok(Some(bytes)) => match decode(key, &bytes) {
                 Ok(row) => {
-                    self.memory.lock().cache_catalog_row(key, &row, &bytes, self.version);
+                    self.memory.read().cache_catalog_row(key, &row, &bytes, self.version);
                     Some(row)
                 }
                 Err(error) => keep_first(&self.error, error),
@@ -105,7 +104,7 @@ impl fmt::Debug for View<'_> {
 pub struct Latest<'a> {
     db: &'a StateDb,
     shard: ShardId,
-    memory: Arc<Mutex<Memory>>,
+    memory: SharedMemory,
     error: Cell<Option<Error>>,
 }
 
@@ -138,19 +137,18 @@ impl<'a> Latest<'a> {
 
 impl Read for Latest<'_> {
     fn get(&self, key: &Key) -> Option<Row> {
-        let (in_memory, version) = {
-            let mut memory = self.memory.lock();
-            (memory.get(key), memory.cache.version())
-        };
-        if let Some(row) = in_memory {
+        let memory = self.memory.read();
+        if let Some(row) = memory.get(key) {
             return row;
         }
+        let version = memory.cache.lock().version();
+        drop(memory);
         let read =
             self.with_prefix(|prefix| self.db.db.get_pinned([&prefix[..], &keys::encode_key(key)].concat()));
         match read {
             Ok(Some(bytes)) => match decode(key, &bytes) {
                 Ok(row) => {
-                    self.memory.lock().cache_catalog_row(key, &row, &bytes, version);
+                    self.memory.read().cache_catalog_row(key, &row, &bytes, version);
                     Some(row)
                 }
                 Err(error) => keep_first(&self.error, error),
@@ -167,7 +165,7 @@ impl Read for Latest<'_> {
         self.with_prefix(|prefix| {
             // Hold the lock for both reads, so that no row moves from the buffer to the database in between.
             let (buffered, stored) = {
-                let mut memory = self.memory.lock();
+                let mut memory = self.memory.write();
                 (memory.buffer.copy(&(from.clone()..to.clone())), scan_db(&self.db.db, prefix, from, to))
             };
             merge(buffered, stored, limit, &self.error)

@@ -48,6 +48,11 @@ impl Decoded {
         Ok(Self { log_id, payload, responder })
     }
 
+    /// Number of commands in the entry.
+    pub(super) fn commands(&self) -> usize {
+        if let Payload::Normal(entry, _) = &self.payload { entry.commands.len() } else { 0 }
+    }
+
     /// The entry, if it requests a digest of the rows before it.
     pub(super) fn digest_check(&self) -> Option<&record::Entry> {
         let Payload::Normal(entry, _) = &self.payload else { return None };

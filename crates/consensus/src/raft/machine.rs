@@ -270,6 +270,7 @@ impl StateMachine {
         self.observer.applying(self.shard);
         let mut applied = self.applied();
         let mut batch = self.db.batch(self.shard);
+        batch.reserve(entries.iter().map(Decoded::commands).sum());
         let mut replies: Vec<(ApplyResponder<Types>, Reply)> = Vec::new();
         let (mut effects, mut begins_epoch) = (Vec::new(), false);
         for Decoded { log_id, payload, responder } in entries {
