@@ -267,8 +267,9 @@ impl Inner {
     /// Each retry reopens the database and writes the whole batch again, which is idempotent. Callbacks run only
     /// after a successful write, so nothing is lost or acknowledged early.
     fn write_until_done(&self, operations: &[Op]) -> io::Result<()> {
+        let committed = self.take_committed();
         loop {
-            let error = match self.write(operations) {
+            let error = match self.write(operations, &committed) {
                 Ok(()) => {
                     if self.failing.lock().take().is_some() {
                         tracing::info!(path = %self.path.display(), "writes to the log resumed");
@@ -308,7 +309,16 @@ impl Inner {
         }
     }
 
-    fn write(&self, operations: &[Op]) -> Result<(), Error> {
+    /// The committed log ids that have changed since the last call.
+    fn take_committed(&self) -> Vec<(ShardId, Bytes)> {
+        let take = |(shard, tail): (&ShardId, &Arc<Mutex<Tail>>)| {
+            let mut tail = tail.lock();
+            std::mem::take(&mut tail.is_committed_new).then(|| Some((*shard, tail.committed.clone()?)))?
+        };
+        self.tails.read().iter().filter_map(take).collect()
+    }
+
+    fn write(&self, operations: &[Op], committed: &[(ShardId, Bytes)]) -> Result<(), Error> {
         let mut batch = WriteBatch::default();
         for op in operations {
             match op {
@@ -328,10 +338,8 @@ impl Inner {
                 Op::Stop { .. } => {}
             }
         }
-        for (shard, tail) in self.tails.read().iter() {
-            if let Some(committed) = &tail.lock().committed {
-                batch.put(meta_key(*shard, COMMITTED), committed);
-            }
+        for (shard, id) in committed {
+            batch.put(meta_key(*shard, COMMITTED), id);
         }
         let mut options = WriteOptions::default();
         options.set_sync(self.options.sync);

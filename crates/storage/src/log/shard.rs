@@ -54,7 +54,8 @@ impl ShardLog {
 
     /// Records the committed log id, which is written with the next batch.
     pub fn save_committed(&self, committed: Bytes) {
-        self.tail.lock().committed = Some(committed);
+        let mut tail = self.tail.lock();
+        (tail.committed, tail.is_committed_new) = (Some(committed), true);
     }
 
     /// Removes all entries from index `from` on.

@@ -10,8 +10,10 @@ pub(super) struct Tail {
     pub(super) entries: VecDeque<(u64, Bytes)>,
     pub(super) bytes: usize,
     pub(super) durable: u64,
-    /// Last recorded committed log id, written with the next batch.
+    /// Last recorded committed log id.
     pub(super) committed: Option<Bytes>,
+    /// Whether the next batch has to write it.
+    pub(super) is_committed_new: bool,
 }
 
 impl Tail {
