@@ -167,3 +167,20 @@ fn is_small(row: &Row) -> bool {
         data => data.value().is_none_or(|value| value.len() <= VALUE_BYTES_MAX),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_row_that_was_missed_before_a_write_is_not_cached_during_it() {
+        let (mut cache, key) = (RowCache::new(8), Key::Workflow("t".into(), "w".into()));
+        let before = cache.version();
+        cache.begin_write();
+        // The reader may have found what is being written, which views of its version must not see.
+        cache.insert_seen(key.clone(), Row::Present, 0, before);
+        assert_eq!(cache.get_at(&key, before), None);
+        cache.insert_seen(key.clone(), Row::Present, 0, cache.version());
+        assert_eq!((cache.get_at(&key, before), cache.get(&key)), (None, Some(Row::Present)));
+    }
+}
