@@ -94,8 +94,7 @@ impl<'a, R: Read> Values<'a, R> {
     }
 
     fn write_event(&self, seq: Seq, json: &mut JsonWriter<'_>) -> Result<(), Error> {
-        let event = self.view.event(self.session, seq).ok_or(Error::Missing(seq))?;
-        json.push(event.data.value().ok_or(Error::Missing(seq))?)
+        json.push(&self.view.value(self.session, seq).ok_or(Error::Missing(seq))?)
     }
 
     /// Writes an output as JSON text. Stored JSON is copied without being parsed.
@@ -282,7 +281,7 @@ impl<'a, R: Read> Values<'a, R> {
             ["steps", name, "output"] => self.event_of_output(scope, name)?,
             _ => return None,
         };
-        self.view.event(self.session, seq)?.data.value().cloned()
+        self.view.value(self.session, seq)
     }
 
     /// The event with the output of the step of this name, in `scope` or the nearest scope around it.
@@ -341,8 +340,9 @@ impl<'a, R: Read> Values<'a, R> {
         };
         let mut path = name(step);
         let mut scope = step.scope;
-        while let Some(ScopeRow { parent: Some(parent), kind, block, .. }) =
-            self.view.scope(self.session, scope)
+        while scope != ScopeId(0)
+            && let Some(ScopeRow { parent: Some(parent), kind, block, .. }) =
+                self.view.scope(self.session, scope)
         {
             let place = match kind {
                 ScopeKind::Root | ScopeKind::Case => String::new(),

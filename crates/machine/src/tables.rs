@@ -105,7 +105,8 @@ pub enum TimerKind {
     Unlock,
 }
 
-/// A row of the table that its key names. Large ones are boxed, because rows are moved often.
+/// A row of the table that its key names. Large ones are boxed, because rows are moved often; those that
+/// every step reads are shared.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Row {
     /// Of [`Key::Shard`].
@@ -115,7 +116,7 @@ pub enum Row {
     /// Of [`Key::Workflow`].
     Workflow(WorkflowRow),
     /// Of [`Key::Session`].
-    Session(Box<SessionRow>),
+    Session(Arc<SessionRow>),
     /// Of [`Key::Scope`].
     Scope(ScopeRow),
     /// Of [`Key::Step`].
@@ -123,7 +124,7 @@ pub enum Row {
     /// Of [`Key::Item`].
     Item(Value),
     /// Of [`Key::Event`]: the event and its digest.
-    Event(Box<Event>, Digest),
+    Event(Arc<Event>, Digest),
     /// Of [`Key::Pending`].
     Pending(PendingRow),
     /// Of [`Key::Idempotency`].
@@ -174,9 +175,9 @@ pub trait Read {
     // Typed reads. A row of the wrong type is a bug in the implementation, and reads as absent.
 
     /// A session.
-    fn session(&self, id: SessionId) -> Option<SessionRow> {
+    fn session(&self, id: SessionId) -> Option<Arc<SessionRow>> {
         match self.get(&Key::Session(id)) {
-            Some(Row::Session(row)) => Some(*row),
+            Some(Row::Session(row)) => Some(row),
             _ => None,
         }
     }
@@ -208,7 +209,15 @@ pub trait Read {
     /// An event.
     fn event(&self, session: SessionId, seq: Seq) -> Option<Event> {
         match self.get(&Key::Event(session, seq)) {
-            Some(Row::Event(event, _)) => Some(*event),
+            Some(Row::Event(event, _)) => Some(Arc::unwrap_or_clone(event)),
+            _ => None,
+        }
+    }
+
+    /// The value in an event, without a copy of the rest.
+    fn value(&self, session: SessionId, seq: Seq) -> Option<Value> {
+        match self.get(&Key::Event(session, seq)) {
+            Some(Row::Event(event, _)) => event.data.value().cloned(),
             _ => None,
         }
     }

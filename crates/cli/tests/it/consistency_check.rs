@@ -85,7 +85,7 @@ async fn diverged_replica_is_stopped_and_the_others_continue() {
         let Some((key, Row::Session(mut row))) = rows.into_iter().next() else {
             panic!("no session in shard 1")
         };
-        row.workflow = "another".into();
+        std::sync::Arc::make_mut(&mut row).workflow = "another".into();
         let mut batch = db.batch(shard);
         batch.put(key, Row::Session(row));
         batch.commit(&applied).unwrap();
@@ -161,7 +161,7 @@ async fn audit_detects_a_modified_event() {
         let applied = db.applied(id.shard()).unwrap().unwrap();
         let key = Key::Event(id, ids::Seq(1));
         let Some(Row::Event(mut event, digest)) = db.view(id.shard()).get(&key) else { panic!("no event 1") };
-        event.at.0 += 1;
+        std::sync::Arc::make_mut(&mut event).at.0 += 1;
         let mut batch = db.batch(id.shard());
         batch.put(key, Row::Event(event, digest));
         batch.commit(&applied).unwrap();

@@ -1,6 +1,6 @@
 //! Removes the rows of an ended session, a bounded number at a time: after its retention, or when a client deletes it.
 
-use alloc::{string::String, vec, vec::Vec};
+use alloc::{string::String, sync::Arc, vec, vec::Vec};
 
 use ids::{ScopeId, Seq, SessionId, StepId, Timestamp};
 
@@ -57,6 +57,7 @@ pub(crate) fn sweep<T: Tables>(
             return true;
         }
     }
+    let row = Arc::unwrap_or_clone(row);
     if let Some(idempotency) = row.idempotency {
         tables.delete(&Key::Idempotency(row.tenant.clone(), idempotency.lock_key, idempotency.key));
     }

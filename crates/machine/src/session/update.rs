@@ -53,7 +53,7 @@ impl<'a, T: Tables> Update<'a, T> {
         let row = tables.session(id).ok_or(Refusal::UnknownSession(id))?;
         let definition =
             tables.definition(row.definition).ok_or(Refusal::UnknownDefinition(row.definition))?;
-        Ok(Self::new(tables, now, id, row, definition, effects))
+        Ok(Self::new(tables, now, id, Arc::unwrap_or_clone(row), definition, effects))
     }
 
     pub(crate) fn new(
@@ -106,7 +106,7 @@ impl<'a, T: Tables> Update<'a, T> {
         let has_left = self.row.status.is_ended() || self.row.status == SessionStatus::Queued;
         let lock = self.row.admission.lock.as_ref().filter(|_| has_left);
         let lock = lock.map(|lock| (self.row.tenant.clone(), lock.key.clone()));
-        self.tables.put(Key::Session(self.id), Row::Session(Box::new(self.row)));
+        self.tables.put(Key::Session(self.id), Row::Session(Arc::new(self.row)));
         (self.tables, self.effects, lock)
     }
 
@@ -126,7 +126,7 @@ impl<'a, T: Tables> Update<'a, T> {
         self.row.head = event_digest(self.row.head, &event);
         self.row.next_seq = Seq(seq.0 + 1);
         self.observe(Observation::Appended { event: &event, dispatched_at });
-        self.tables.put(Key::Event(self.id, seq), Row::Event(Box::new(event), self.row.head));
+        self.tables.put(Key::Event(self.id, seq), Row::Event(Arc::new(event), self.row.head));
         seq
     }
 

@@ -60,7 +60,7 @@ impl Change<'_> {
     }
 
     /// Sessions that existed before the command and still exist.
-    fn sessions(&self) -> impl Iterator<Item = (SessionId, SessionRow, &SessionRow)> {
+    fn sessions(&self) -> impl Iterator<Item = (SessionId, std::sync::Arc<SessionRow>, &SessionRow)> {
         self.after.iter().filter_map(|(key, row)| match (key, row) {
             (Key::Session(session), Row::Session(row)) => {
                 Some((*session, self.before.session(*session)?, row.as_ref()))
@@ -264,7 +264,7 @@ fn idempotency_key_identifies_one_request(change: &Change<'_>) {
 /// An ended session does not change, unless it failed and is retried.
 fn ended_sessions_do_not_change(change: &Change<'_>) {
     for (session, before, after) in change.sessions() {
-        if !before.status.is_ended() || before == *after {
+        if !before.status.is_ended() || *before == *after {
             continue;
         }
         let retried = matches!(&change.input.command, Command::Retry { session: of } if *of == session);

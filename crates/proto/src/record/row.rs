@@ -115,7 +115,7 @@ pub(super) fn decode(key: &Key, bytes: &[u8]) -> Result<Row, Error> {
                 applied_at: Timestamp(row.applied_at),
             })
         }
-        Key::Session(_) => Row::Session(Box::new(decode_session(unseal(bytes)?)?)),
+        Key::Session(_) => Row::Session(Arc::new(decode_session(unseal(bytes)?)?)),
         Key::Scope(..) => Row::Scope(decode_scope(&unseal(bytes)?)?),
         Key::Step(..) => Row::Step(Box::new(decode_step(&unseal(bytes)?)?)),
         Key::Item(..) => {
@@ -124,7 +124,7 @@ pub(super) fn decode(key: &Key, bytes: &[u8]) -> Result<Row, Error> {
         }
         Key::Event(..) => {
             let (event, hash) = event::decode(unseal(bytes)?)?;
-            Row::Event(Box::new(event), hash)
+            Row::Event(Arc::new(event), hash)
         }
         Key::Pending(..) => {
             let row: storage::PendingRow = unseal(bytes)?;

@@ -1,5 +1,7 @@
 //! Values of sessions that wait before they begin.
 
+use std::sync::Arc;
+
 use ids::Timestamp;
 use machine::{
     Admission, Command, IfLocked, Key, Lock, LockRow, Priority, QueueLimit, QueuedRow, Row, SessionRow,
@@ -45,7 +47,7 @@ pub(crate) fn rows(of: &SessionRow) -> Vec<(Key, Row)> {
     let queued = admissions().map(|admission| {
         let (status, admitted_at) = (SessionStatus::Queued, Some(Timestamp(175)));
         let row = SessionRow { status, admission, admitted_at, ..of.clone() };
-        (Key::Session(id), Row::Session(Box::new(row)))
+        (Key::Session(id), Row::Session(Arc::new(row)))
     });
     let (timer, place) = (Some(Timestamp(176)), Some(Timestamp(177)));
     let others = [

@@ -357,7 +357,7 @@ pub(crate) fn rows() -> Vec<(String, Key, Row)> {
         SessionStatus::Canceled,
     ];
     all.extend(statuses.into_iter().map(|status| {
-        (Key::Session(id), Row::Session(Box::new(SessionRow { status, ..session_row.clone() })))
+        (Key::Session(id), Row::Session(Arc::new(SessionRow { status, ..session_row.clone() })))
     }));
     let kinds = [
         ScopeKind::Root,
@@ -395,7 +395,7 @@ pub(crate) fn rows() -> Vec<(String, Key, Row)> {
     all.extend(
         events()
             .into_iter()
-            .map(|event| (Key::Event(id, event.seq), Row::Event(Box::new(event), Digest([94; 32])))),
+            .map(|event| (Key::Event(id, event.seq), Row::Event(Arc::new(event), Digest([94; 32])))),
     );
     let suspected = StepRow {
         suspicions: vec![end(), end()],
@@ -405,7 +405,7 @@ pub(crate) fn rows() -> Vec<(String, Key, Row)> {
     all.extend(
         newer_events()
             .into_iter()
-            .map(|event| (Key::Event(id, event.seq), Row::Event(Box::new(event), Digest([95; 32])))),
+            .map(|event| (Key::Event(id, event.seq), Row::Event(Arc::new(event), Digest([95; 32])))),
     );
     let detail =
         StepDetail::Turn { turn: 116, answered: Seq(117), first, count: 118, started: 119, open: 120 };

@@ -154,7 +154,7 @@ impl Sessions {
         if begin.lock.is_none() && begin.is_simple() {
             return Ok(Admission::default());
         }
-        match self.check_level(group, SINCE_MACHINE_VERSION, "this start needs").await {
+        match Box::pin(self.check_level(group, SINCE_MACHINE_VERSION, "this start needs")).await {
             // Release 0.2 accepted a lock key, and used it only as the scope of the idempotency key.
             Err(error) if error.code == error::NOT_SUPPORTED && begin.fingerprint().is_empty() => {
                 return Ok(Admission::default());

@@ -10,6 +10,7 @@ use prometheus_client::metrics::counter::Counter;
 use tokio::{
     sync::{broadcast::error::RecvError, oneshot},
     task::JoinHandle,
+    time::Instant,
 };
 
 use super::{Result, Sessions};
@@ -69,22 +70,19 @@ impl Sessions {
     pub(crate) async fn wait_ended(&self, id: SessionId, timeout: Duration) -> Result<SessionStatus> {
         let group = self.group_of(id)?;
         let status = || group.latest().session(id).map_or(SessionStatus::Running, |row| row.status);
-        let ended = async {
-            loop {
-                // Register before checking the status, so that no end is missed.
-                let end = self.waiters.wait(id);
-                if status().is_ended() {
-                    return;
-                }
-                // An error means that `wake_all` dropped the sender: check again either way. An end that arrives in a
-                // snapshot wakes nobody.
-                let _ = tokio::time::timeout(RECHECK_INTERVAL, end).await;
+        let deadline = Instant::now() + timeout;
+        let status = loop {
+            // Register before checking the status, so that no end is missed.
+            let end = self.waiters.wait(id);
+            let (status, now) = (status(), Instant::now());
+            if status.is_ended() || now >= deadline {
+                break status;
             }
+            // An error means that `wake_all` dropped the sender: check again either way. An end that arrives in a
+            // snapshot wakes nobody.
+            let _ = tokio::time::timeout_at(deadline.min(now + RECHECK_INTERVAL), end).await;
         };
-        // A timeout is no error: the status shows whether the session has ended.
-        let _ = tokio::time::timeout(timeout, ended).await;
         self.waiters.forget(id);
-        let status = status();
         match self.until_durable(id).await {
             // Nobody may know yet that it has ended.
             Err(error) if error.code == error::NOT_COPIED => Ok(SessionStatus::Running),

@@ -119,7 +119,7 @@ impl Sessions {
                     continue;
                 }
                 bytes += value;
-                events.push(*event);
+                events.push(Arc::unwrap_or_clone(event));
             }
             check_len(bytes)?;
         }
@@ -143,7 +143,7 @@ impl Sessions {
             check_len(bytes)?;
         }
         view.check()?;
-        let history = History { origin: id, labels: row.labels, limits, events, items };
+        let history = History { origin: id, labels: row.labels.clone(), limits, events, items };
         Ok((history, definition, row.durability))
     }
 

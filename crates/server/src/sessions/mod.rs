@@ -253,7 +253,7 @@ impl Sessions {
     }
 
     /// A session's row, as of this replica.
-    pub(crate) fn row_of(&self, session: SessionId) -> Option<SessionRow> {
+    pub(crate) fn row_of(&self, session: SessionId) -> Option<Arc<SessionRow>> {
         self.group_of(session).ok()?.latest().session(session)
     }
 

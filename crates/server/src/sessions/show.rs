@@ -1,5 +1,7 @@
 //! Builds what clients see from the rows of a session.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use ids::{Digest, Seq, SessionId, StepId, Timestamp};
 use machine::{
@@ -70,7 +72,8 @@ pub(super) fn kind(specs: &SpecCache, definition: &Definition, step: StepId) -> 
 }
 
 impl Summary {
-    pub(super) fn new(id: SessionId, row: SessionRow) -> Self {
+    pub(super) fn new(id: SessionId, row: Arc<SessionRow>) -> Self {
+        let row = Arc::unwrap_or_clone(row);
         let usage = SessionUsage {
             steps: row.usage.steps,
             tokens_in: row.usage.models.tokens_in,

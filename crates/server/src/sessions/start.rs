@@ -22,6 +22,8 @@ const LOCAL_WAITING_MAX: usize = 256;
 
 impl Sessions {
     /// Starts a session, or finds the one that the same request started.
+    ///
+    /// What few starts need is boxed here and in the callees, because the future is copied several times.
     pub(crate) async fn start(&self, tenant: &str, mut start: Start) -> Result<Started> {
         let (workflow, definition) = self.definition(tenant, &start.workflow).await?;
         let identity = self.node.identity();
@@ -153,8 +155,8 @@ impl Sessions {
                 outcome => return Ok(outcome),
             }
         }
-        self.put(group, definition).await?;
-        self.propose(group, command).await
+        Box::pin(self.put(group, definition)).await?;
+        Box::pin(self.propose(group, command)).await
     }
 
     /// Finds the session that the same request started when the workflow's name stood for another definition. A
@@ -169,7 +171,7 @@ impl Sessions {
     ) -> Option<SessionId> {
         let WorkflowRef::Name(workflow) = &start.workflow else { return None };
         let view = group.latest();
-        let is_of = |row: &SessionRow| row.tenant == tenant && row.workflow == *workflow;
+        let is_of = |row: &Arc<SessionRow>| row.tenant == tenant && row.workflow == *workflow;
         if let Some(key) = &start.idempotency_key {
             let key = Key::Idempotency(tenant.into(), start.begin.lock_key().into(), key.clone());
             let Some(Row::Idempotency(used)) = view.get(&key) else { return None };
@@ -186,7 +188,7 @@ impl Sessions {
         view: &impl Read,
         tenant: &str,
         id: SessionId,
-    ) -> Result<(SessionRow, Arc<Definition>)> {
+    ) -> Result<(Arc<SessionRow>, Arc<Definition>)> {
         let row = view.session(id).filter(|row| row.tenant == tenant);
         let row = row.ok_or_else(|| ApiError::not_found(format!("session {id}")))?;
         let definition = view

@@ -2,7 +2,7 @@
 //!
 //! A request with an idempotency key is applied once; a different request under the same key is refused.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use consensus::Group;
@@ -156,7 +156,7 @@ impl Sessions {
         let events = view.scan(&Key::Event(id, from), &Key::Event(id, row.next_seq), EVENTS_SEARCHED_MAX);
         let decisions = events.into_iter().rev().filter_map(|(_, row)| {
             let Row::Event(event, _) = row else { return None };
-            match *event {
+            match Arc::unwrap_or_clone(event) {
                 Event {
                     at, step: Some(of), data: EventData::ApprovalDecided { decision, by, .. }, ..
                 } => Some((values.path(of), of, decision, by, at)),

@@ -29,7 +29,7 @@ impl Sessions {
     ) -> Result<(String, Arc<Definition>)> {
         match workflow {
             WorkflowRef::Source(source) => {
-                let definition = self.compile("workflow", source).await?;
+                let definition = Box::pin(self.compile("workflow", source)).await?;
                 Ok((definition.name.clone(), Arc::new(definition)))
             }
             WorkflowRef::Name(name) => {
@@ -38,7 +38,7 @@ impl Sessions {
                     return Ok((name.clone(), definition));
                 }
                 // This replica may lag behind: catch up, then look again.
-                self.read(group).await?;
+                Box::pin(self.read(group)).await?;
                 if let Some(definition) = named(group, tenant, name)? {
                     return Ok((name.clone(), definition));
                 }

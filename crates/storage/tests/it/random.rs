@@ -1,5 +1,7 @@
 //! Random operations against tables in memory.
 
+use std::sync::Arc;
+
 use ids::{Digest, Seq, ShardId, Timestamp};
 use machine::{
     Admission, Durability, Key, PendingRow, Read as _, Row, SessionLimits, SessionRow, SessionStatus,
@@ -47,7 +49,7 @@ fn row(key: &Key, value: u8) -> Row {
         Key::Event(_, seq) => {
             let data = machine::EventData::ItemFailed { index: value.into() };
             let event = machine::Event { seq: *seq, at: Timestamp(0), step: None, data };
-            Row::Event(Box::new(event), Digest::default())
+            Row::Event(Arc::new(event), Digest::default())
         }
         Key::Pending(..) => Row::Pending(PendingRow {
             attempt: ids::Attempt(1),
@@ -55,7 +57,7 @@ fn row(key: &Key, value: u8) -> Row {
             work: true,
             external: false,
         }),
-        Key::Session(_) => Row::Session(Box::new(session_row(value))),
+        Key::Session(_) => Row::Session(Arc::new(session_row(value))),
         _ => Row::Present,
     }
 }

@@ -20,7 +20,7 @@ impl Matching {
             let definition = view.definition(session.definition)?;
             match &definition.nodes.get(usize::from(work.step.node))?.kind {
                 NodeKind::Task { queue } => {
-                    Some(Arc::new(QueueKey { tenant: session.tenant, queue: queue.clone() }))
+                    Some(Arc::new(QueueKey { tenant: session.tenant.clone(), queue: queue.clone() }))
                 }
                 _ => None,
             }

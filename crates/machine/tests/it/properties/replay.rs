@@ -17,7 +17,7 @@ impl World {
         let events: Vec<Event> = rows
             .into_iter()
             .filter_map(|(_, row)| match row {
-                Row::Event(event, _) => Some(*event),
+                Row::Event(event, _) => Some((*event).clone()),
                 _ => None,
             })
             .collect();
@@ -63,7 +63,7 @@ impl World {
         let replayed = replayed.unwrap_or_else(|diverged| panic!("{diverged:?} of {id}:\n{}", shown()));
         let new = replayed.session(copy).unwrap();
         assert_eq!(
-            (new.status, new.head, new.next_seq, new.next_scope, new.usage, new.limits, new.error),
+            (new.status, new.head, new.next_seq, new.next_scope, new.usage, new.limits, new.error.clone()),
             (row.status, row.head, row.next_seq, row.next_scope, row.usage, row.limits, row.error.clone()),
             "{id}"
         );
@@ -108,7 +108,7 @@ impl World {
         limits: SessionLimits,
     ) {
         let new = session(78);
-        let labels = self.tables.session(origin).unwrap().labels;
+        let labels = self.tables.session(origin).unwrap().labels.clone();
         let history = History { origin, labels, limits, events: events.to_vec(), items: items.clone() };
         let history = Arc::new(history);
         let (tenant, durability) = ("other".into(), Durability::Geo);
