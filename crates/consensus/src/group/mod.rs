@@ -5,6 +5,7 @@ pub(crate) mod consistency;
 pub(crate) mod copies;
 mod disk;
 pub(crate) mod effects;
+mod failover;
 pub(crate) mod history;
 pub(crate) mod leadership;
 pub(crate) mod members;
@@ -30,7 +31,7 @@ use crate::{
     },
     mutants::{self, Mutant},
     net::Links,
-    raft::{Raft, StateMachine},
+    raft::{Awaited, Raft, StateMachine},
 };
 
 /// Timeout for requesting a transfer from the leader, and then for the new leader to become known here.
@@ -130,6 +131,7 @@ pub struct Group {
     transfers: mpsc::Sender<TransferRequest>,
     leadership: watch::Receiver<Leadership>,
     rounds: Arc<Rounds>,
+    awaited: Awaited,
     effects: Effects,
     state: Arc<StateDb>,
     stopped: watch::Receiver<Option<String>>,
@@ -157,6 +159,11 @@ impl Group {
     /// The replica's Raft instance, for the messages of its peers and to shut it down.
     pub(crate) fn raft(&self) -> &Raft {
         &self.raft
+    }
+
+    /// The entries that other nodes wait for.
+    pub(crate) fn awaited(&self) -> &Awaited {
+        &self.awaited
     }
 
     /// Who leads now.
@@ -235,7 +242,7 @@ impl Group {
             }
             Leadership::Elsewhere { leader } => leader.ok_or(ProposeError::NotLeader { leader })?,
         };
-        let (outcome, index) = self.links.propose(leader, self.shard, &command).await?;
+        let (outcome, index) = Box::pin(self.links.propose(leader, self.shard, &command)).await?;
         // So that the caller's next read on this node sees the result.
         // The command is committed, even if this replica stops.
         self.wait_until_applied(index).await;
@@ -253,7 +260,8 @@ impl Group {
         }
     }
 
-    /// Proposes a command if this node leads. Returns its outcome and the index of its entry.
+    /// Proposes a command if this node leads. Returns its outcome and the index of its entry. The command is queued
+    /// by the call, whether or not the future is polled.
     ///
     /// Unlike [`Group::propose`], this waits for as long as the entry may still be committed in this term, even without
     /// a quorum. So a caller that retries after reading the tables never has two attempts in flight.
@@ -261,7 +269,16 @@ impl Group {
     /// # Errors
     ///
     /// See [`Group::propose`].
-    pub async fn propose_here(&self, command: Command) -> Result<(Outcome, u64), ProposeError> {
+    pub fn propose_here(
+        &self,
+        command: Command,
+    ) -> impl Future<Output = Result<(Outcome, u64), ProposeError>> + use<> {
+        // At once, or the command would take up room in the future of every caller.
+        let queued = self.queue_command(command);
+        async move { queued?.await.unwrap_or(Err(ProposeError::Unknown)) }
+    }
+
+    fn queue_command(&self, command: Command) -> Result<oneshot::Receiver<ProposalResult>, ProposeError> {
         let stopped = self.stopped.borrow().clone();
         if let Some(reason) = stopped {
             return Err(ProposeError::WritesStopped { reason });
@@ -269,9 +286,11 @@ impl Group {
         if mutants::is_on(Mutant::AcknowledgeEarly)
             && let Some(outcome) = self.acknowledge_early(&command)
         {
-            return Ok((outcome, 0));
+            let (reply, early) = oneshot::channel();
+            let _ = reply.send(Ok((outcome, 0)));
+            return Ok(early);
         }
-        self.enqueue(Proposed::Command(command))?.await.unwrap_or(Err(ProposeError::Unknown))
+        self.enqueue(Proposed::Command(command))
     }
 
     fn enqueue(&self, proposed: Proposed) -> Result<oneshot::Receiver<ProposalResult>, ProposeError> {

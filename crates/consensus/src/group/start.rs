@@ -15,7 +15,7 @@ use crate::{
     Clock, ClusterClock, Effects, Group, Leadership, NodeOptions,
     clock::Anchor,
     net::Links,
-    raft::{LogStore, Network, Raft, StateMachine},
+    raft::{Awaited, LogStore, Network, Raft, StateMachine},
 };
 
 /// Maximum number of commands queued per shard. Further ones are refused with a retry delay.
@@ -46,8 +46,14 @@ impl Group {
         let machine =
             StateMachine::with_observer(Arc::clone(&state), (cluster, shard), effects.clone(), observer)?;
         let log_store = LogStore::new(log.clone());
-        let network =
-            Network { shard, links: links.clone(), state: Arc::clone(&state), first: log_store.first() };
+        let (first, awaited) = (log_store.first(), Awaited::default());
+        let network = Network {
+            shard,
+            links: links.clone(),
+            state: Arc::clone(&state),
+            first,
+            awaited: awaited.clone(),
+        };
         let config = raft_config(options.heartbeat, (options.log_entries_kept, options.log_bytes_kept));
         let config = Arc::new(config.validate()?);
         let raft = Raft::new(node.0, config, network, log_store, machine.clone()).await?;
@@ -89,7 +95,7 @@ impl Group {
             }
         });
 
-        Ok(Self {
+        let group = Self {
             shard,
             raft,
             machine,
@@ -99,6 +105,7 @@ impl Group {
             transfers,
             leadership,
             rounds: Arc::default(),
+            awaited,
             effects,
             state,
             stopped,
@@ -107,7 +114,9 @@ impl Group {
             time,
             last_check: Arc::default(),
             copies: options.log_bytes_kept.map(|_| Arc::default()),
-        })
+        };
+        tokio::spawn(group.clone().replace_dead_leaders());
+        Ok(group)
     }
 }
 

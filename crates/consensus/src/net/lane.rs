@@ -153,7 +153,7 @@ impl Lane {
             Arc::clone(&self.refused),
         );
         let (name, peer, unanswered) = (self.name, self.peer.id, Arc::clone(&pending));
-        let refused = Arc::clone(&self.refused);
+        let (refused, disconnections) = (Arc::clone(&self.refused), self.peer.disconnections.clone());
         let task = self.runtime.spawn(async move {
             if let Err(error) = run.await {
                 if error.code() == Code::AlreadyExists {
@@ -168,6 +168,8 @@ impl Lane {
             }
             // Dropping the senders tells all waiting callers that no response will arrive.
             unanswered.lock().clear();
+            // Nobody listens while the node starts or stops.
+            let _ = disconnections.send(peer);
         });
         Open { queue, pending, last_response, task: task.abort_handle() }
     }

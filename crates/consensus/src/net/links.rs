@@ -2,6 +2,8 @@
 
 use std::{
     collections::{BTreeMap, HashMap},
+    error::Error,
+    io,
     sync::{Arc, Weak},
     time::Duration,
 };
@@ -11,7 +13,10 @@ use machine::{Command, Outcome};
 use parking_lot::{Mutex, RwLock};
 use proto::peer::{Problem, peer_service_client::PeerServiceClient, problem::Kind, request, response};
 use tls::{Material, Tls};
-use tokio::{runtime::Handle, sync::Notify};
+use tokio::{
+    runtime::Handle,
+    sync::{Notify, broadcast},
+};
 use tonic::transport::{Channel, Endpoint};
 
 use super::{CallError, Start, header, lane::Lane};
@@ -25,6 +30,12 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval of HTTP/2 pings. A connection is closed if a ping is not answered within `KEEPALIVE_TIMEOUT`.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(500);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// How often a peer is dialed to find out whether its process has ended, and the pause in between. An ending process may
+/// close its connections before it stops listening.
+const DOWN_ATTEMPTS: usize = 4;
+const DOWN_PAUSE: Duration = Duration::from_millis(5);
+/// Number of disconnections that a slow listener may be behind.
+const DISCONNECTIONS_LEN: usize = 64;
 /// Timeout of a forwarded command.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum bytes per message: a request holds about 4 MiB of entries, or one larger entry.
@@ -62,6 +73,8 @@ pub(crate) struct Peer {
     pub(crate) id: NodeId,
     address: RwLock<String>,
     tls: Option<Tls>,
+    /// See [`Links::disconnections`].
+    pub(super) disconnections: broadcast::Sender<NodeId>,
 }
 
 impl Peer {
@@ -103,7 +116,7 @@ fn client(channel: Channel) -> Client {
 }
 
 /// Formats an error with its causes. The last one usually says what went wrong.
-pub(crate) fn describe(error: &dyn std::error::Error) -> String {
+pub(crate) fn describe(error: &dyn Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
     while let Some(error) = cause {
@@ -112,6 +125,13 @@ pub(crate) fn describe(error: &dyn std::error::Error) -> String {
         cause = error.source();
     }
     text
+}
+
+fn is_refusal(error: &(dyn Error + 'static)) -> bool {
+    let causes = std::iter::successors(Some(error), |&error| error.source());
+    causes
+        .filter_map(<dyn Error>::downcast_ref::<io::Error>)
+        .any(|error| error.kind() == io::ErrorKind::ConnectionRefused)
 }
 
 /// The connections to one peer.
@@ -136,6 +156,7 @@ pub(crate) struct Links {
     refused: Refusals,
     /// Notified when a peer is added or has moved.
     peer_changes: Arc<Notify>,
+    disconnections: broadcast::Sender<NodeId>,
     /// Addresses, by node name, that override the ones in the membership of this node's shards.
     moved: Arc<Mutex<BTreeMap<String, Moved>>>,
     heartbeat: Duration,
@@ -176,7 +197,18 @@ impl Links {
         let (links, refused, peer_changes) = (Arc::default(), Arc::default(), Arc::default());
         let moved = moved.iter().map(|(name, to)| (name.clone(), Moved { to: to.clone(), from: None }));
         let moved = Arc::new(Mutex::new(moved.collect()));
-        Self { me: Arc::new(me), runtime, tls, links, refused, peer_changes, moved, heartbeat }
+        let disconnections = broadcast::Sender::new(DISCONNECTIONS_LEN);
+        Self {
+            me: Arc::new(me),
+            runtime,
+            tls,
+            links,
+            refused,
+            peer_changes,
+            disconnections,
+            moved,
+            heartbeat,
+        }
     }
 
     /// A member's peer address, or its override.
@@ -223,7 +255,7 @@ impl Links {
             tls.peers().allow(host);
         }
         let (address, tls) = (RwLock::new(address), self.tls.clone());
-        let peer = Arc::new(Peer { id: node, address, tls });
+        let peer = Arc::new(Peer { id: node, address, tls, disconnections: self.disconnections.clone() });
         let lane = |name| {
             Arc::new(Lane::new(
                 name,
@@ -244,6 +276,25 @@ impl Links {
     /// Waits until a peer is added or has moved. Only one task may wait at a time.
     pub(crate) async fn peer_changed(&self) {
         self.peer_changes.notified().await;
+    }
+
+    /// The peers to which a connection breaks, or cannot be opened, from now on.
+    pub(crate) fn disconnections(&self) -> broadcast::Receiver<NodeId> {
+        self.disconnections.subscribe()
+    }
+
+    /// Whether the host of a peer refuses connections to it.
+    pub(crate) async fn is_down(&self, node: NodeId) -> bool {
+        let Some(endpoint) = self.link(node).ok().and_then(|link| link.peer.endpoint().ok()) else {
+            return false;
+        };
+        for _ in 0..DOWN_ATTEMPTS {
+            if endpoint.connect().await.is_err_and(|error| is_refusal(&error)) {
+                return true;
+            }
+            tokio::time::sleep(DOWN_PAUSE).await;
+        }
+        false
     }
 
     fn link(&self, node: NodeId) -> Result<Arc<Link>, CallError> {

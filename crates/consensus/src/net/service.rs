@@ -213,15 +213,19 @@ impl Service {
             request::Body::Propose(command) => {
                 let command = proto::record::decode_command(&command).map_err(records::invalid)?;
                 match group.propose_here(command).await {
-                    Ok((outcome, index)) => response::Body::Proposed(peer::Proposed {
-                        outcome: proto::record::encode_outcome(&outcome),
-                        index,
-                    }),
+                    Ok((outcome, index)) => {
+                        group.awaited().add(index);
+                        let outcome = proto::record::encode_outcome(&outcome);
+                        response::Body::Proposed(peer::Proposed { outcome, index })
+                    }
                     Err(error) => propose_problem(&error),
                 }
             }
             request::Body::ReadIndex(_) => match group.read_index().await {
-                Ok(index) => response::Body::ReadIndex(index),
+                Ok(index) => {
+                    group.awaited().add(index);
+                    response::Body::ReadIndex(index)
+                }
                 Err(error) => propose_problem(&error.into()),
             },
             request::Body::Change(change) => match Change::from_message(change) {

@@ -1,6 +1,7 @@
 //! openraft's types, and its traits implemented on our storage and network.
 
 mod apply;
+mod commits;
 mod digests;
 mod log_store;
 mod machine;
@@ -15,6 +16,7 @@ use bytes::Bytes;
 
 use crate::Member;
 
+pub(crate) use commits::Awaited;
 pub(crate) use digests::RecordedDigest;
 pub use log_store::LogStore;
 pub use machine::StateMachine;

@@ -11,7 +11,8 @@ use tempfile::TempDir;
 use tokio::{
     net::{TcpListener, TcpStream},
     sync::watch,
-    time::timeout,
+    task::{AbortHandle, JoinSet},
+    time::{Instant, timeout},
 };
 
 use crate::node::{listener, options};
@@ -26,20 +27,23 @@ struct Cluster {
     nodes: Vec<Node>,
     /// Whether the first node is cut off from the others.
     is_cut: watch::Sender<bool>,
+    /// The relays through which the second and the third node reach the first. One that is aborted refuses connections.
+    to_first: Vec<AbortHandle>,
     _directory: TempDir,
 }
 
 impl Cluster {
     /// Starts three nodes with one shard. The first leads it, because it has the lowest id.
-    async fn start() -> Self {
+    async fn start(heartbeat: Duration) -> Self {
         let (directory, is_cut) = (tempfile::tempdir().unwrap(), watch::Sender::new(false));
         let listeners = [listener(), listener(), listener()];
         let addresses = listeners.each_ref().map(|listener| listener.local_addr().unwrap());
-        let mut nodes = Vec::new();
+        let (mut nodes, mut to_first) = (Vec::new(), Vec::new());
         for (number, listener) in listeners.into_iter().enumerate() {
             let mut relayed = BTreeMap::new();
             for other in (0..3).filter(|other| (number == 0) != (*other == 0)) {
-                let relay = relay(addresses[other], is_cut.subscribe()).await;
+                let (relay, task) = relay(addresses[other], is_cut.subscribe()).await;
+                to_first.extend((other == 0).then_some(task));
                 relayed.insert(other.to_string(), relay.to_string());
             }
             let (node, peer) = (NodeId(number as u64 + 1), addresses[number].to_string());
@@ -48,14 +52,14 @@ impl Cluster {
                 member: Member { name: number.to_string(), peer, ..Member::default() },
                 join: vec![addresses[0].to_string()],
                 moved: relayed,
-                heartbeat: HEARTBEAT,
+                heartbeat,
                 ..options(&directory.path().join(number.to_string()))
             };
             let node = Node::start(options, listener, Arc::new(SystemClock)).await.unwrap();
             until("the node has joined", || !node.status().joining).await;
             nodes.push(node);
         }
-        Self { nodes, is_cut, _directory: directory }
+        Self { nodes, is_cut, to_first, _directory: directory }
     }
 
     fn replica(&self, node: usize) -> &Group {
@@ -68,13 +72,14 @@ impl Cluster {
 }
 
 /// Listens on a free port and forwards to `to`. While it is cut, it closes every connection.
-async fn relay(to: SocketAddr, is_cut: watch::Receiver<bool>) -> SocketAddr {
+async fn relay(to: SocketAddr, is_cut: watch::Receiver<bool>) -> (SocketAddr, AbortHandle) {
     let listener = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
     let address = listener.local_addr().unwrap();
-    tokio::spawn(async move {
+    let task = tokio::spawn(async move {
+        let mut connections = JoinSet::new();
         while let Ok((mut inbound, _)) = listener.accept().await {
             let mut is_cut = is_cut.clone();
-            tokio::spawn(async move {
+            connections.spawn(async move {
                 let forward = async {
                     let mut outbound = TcpStream::connect(to).await?;
                     tokio::io::copy_bidirectional(&mut inbound, &mut outbound).await
@@ -87,7 +92,7 @@ async fn relay(to: SocketAddr, is_cut: watch::Receiver<bool>) -> SocketAddr {
             });
         }
     });
-    address
+    (address, task.abort_handle())
 }
 
 async fn until(what: &str, holds: impl Fn() -> bool) {
@@ -105,7 +110,7 @@ async fn propose(group: &Group) -> Result<Outcome, ProposeError> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cut_off_leader_replies_to_commands_before_and_after_its_lease_ends() {
-    let cluster = Cluster::start().await;
+    let cluster = Cluster::start(HEARTBEAT).await;
     let leader = cluster.replica(0);
     until("the first node leads", || leader.is_leader()).await;
     assert_eq!(propose(leader).await, Ok(Outcome::Fired { more: false }));
@@ -129,6 +134,36 @@ async fn a_cut_off_leader_replies_to_commands_before_and_after_its_lease_ends() 
 
     cluster.is_cut.send_replace(false);
     until_writable(leader).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_that_refuses_a_majority_is_replaced_within_its_lease() {
+    let heartbeat = Duration::from_secs(1);
+    let cluster = Cluster::start(heartbeat).await;
+    let leader = cluster.replica(0);
+    until("the first node leads", || leader.is_leader()).await;
+    let term = leader.progress().term;
+
+    // One voter takes the leader for dead, and has all its turns within two heartbeats.
+    cluster.to_first[0].abort();
+    let since = Instant::now();
+    while since.elapsed() < 2 * heartbeat {
+        assert_eq!(propose(leader).await, Ok(Outcome::Fired { more: false }));
+    }
+    assert_eq!((0..3).map(|node| cluster.replica(node).progress().term).max(), Some(term));
+
+    cluster.to_first[1].abort();
+    cluster.is_cut.send_replace(true);
+    let since = Instant::now();
+    let successor = || (1..3).map(|node| cluster.replica(node)).find(|replica| replica.is_leader());
+    until("another node leads", || successor().is_some()).await;
+    // Raft's timeout would take longer, even for the voter that has given up the lease before.
+    assert!(since.elapsed() < 3 * heartbeat, "it took {:?}", since.elapsed());
+    assert_eq!(propose(successor().unwrap()).await, Ok(Outcome::Fired { more: false }));
+    assert!(leader.linearize().await.is_err(), "its lease does not let it serve stale rows");
+
+    cluster.is_cut.send_replace(false);
     cluster.stop().await;
 }
 
