@@ -101,7 +101,8 @@ impl Evaluation<'_> {
     }
 
     async fn ask(&self, request: &EvalRequest, variables: &[u8]) -> Result<EvalResponse, Failure> {
-        self.evaluate(request, variables).await.map_err(|error| failed(&error))
+        // On the heap, as most texts are plain and never need the space.
+        Box::pin(self.evaluate(request, variables)).await.map_err(|error| failed(&error))
     }
 
     async fn evaluate(&self, request: &EvalRequest, payload: &[u8]) -> Result<EvalResponse, Error> {

@@ -214,12 +214,8 @@ impl Job {
         tracing::error_span!("work", %session, %step, trace_id = format_args!("{:032x}", trace.trace))
     }
 
-    /// Proposes on this node only: if another node leads, the work has already been re-sent.
-    async fn propose_here(&self, resolve: ResolveStep) -> Result<Outcome, ProposeError> {
-        self.context.group.propose_here(Command::ResolveStep(resolve)).await.map(|(outcome, _)| outcome)
-    }
-
-    /// Proposes an outcome until the result is known.
+    /// Proposes an outcome until the result is known. On this node only: if another one leads, the work has already been
+    /// re-sent.
     ///
     /// Returns whether the outcome was accepted, or `None` if the node is stopping. Losing leadership aborts
     /// the task.
@@ -238,7 +234,8 @@ impl Job {
             report,
         };
         loop {
-            match self.propose_here(resolve.clone()).await {
+            let proposed = self.context.group.propose_here(Command::ResolveStep(resolve.clone()));
+            match proposed.await.map(|(outcome, _)| outcome) {
                 Ok(Outcome::Refused(Refusal::TooLarge { what, limit })) => {
                     let message = format!("{what} exceeds the limit of {limit}");
                     let failure = Failure::new(FailureClass::Permanent, "output_too_large", message);
@@ -271,7 +268,7 @@ pub(crate) async fn until_durable(group: &Group, session: SessionId) -> bool {
     drop(view);
     match row {
         Some(row) if row.durability == Durability::Geo => {
-            group.until_copied(row.updated_at).await.may_proceed()
+            Box::pin(group.until_copied(row.updated_at)).await.may_proceed()
         }
         _ => is_readable,
     }

@@ -43,6 +43,21 @@ pub fn parse<'t, T: Deserialize<'t>>(text: &'t [u8]) -> Result<T, Error> {
     Err(Error::LongNumber { digits, line, column })
 }
 
+/// Checks JSON like [`parse`], and returns it as values are stored: as `serde_json` writes it, without whitespace.
+///
+/// ```
+/// assert_eq!(workflow::json::compact(b"[ 1.50, 2 ]").unwrap(), b"[1.5,2]");
+/// ```
+///
+/// # Errors
+///
+/// Those of [`parse`].
+pub fn compact(text: &[u8]) -> Result<Vec<u8>, Error> {
+    let mut compact = Vec::with_capacity(text.len());
+    serde_json::to_writer(&mut compact, &parse::<serde_json::Value>(text)?)?;
+    Ok(compact)
+}
+
 /// Finds the first integer that fits neither `i64` nor `u64`. The text must be valid JSON.
 fn long_number(text: &[u8]) -> Option<std::ops::Range<usize>> {
     let mut at = 0;

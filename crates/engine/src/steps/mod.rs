@@ -105,7 +105,7 @@ impl Job {
             }
         }
         Ok(match &spec.task {
-            Task::Agent(agent) => match self.request(agent).await? {
+            Task::Agent(agent) => match Box::pin(self.request(agent)).await? {
                 Some(request) => {
                     let (agent, request) = (agent.clone(), Box::new(request));
                     Plan::CallModel { agent, request, timeout_ms: node.timeout_ms, trace }

@@ -10,7 +10,7 @@ use workflow::{Spec, Task};
 use super::{Plan, TaskInfo};
 use crate::{
     work::{self, Job, check_len, completed},
-    workers::{Assignment, Ended, Lease, OfferResult, QueueKey, Rank, Slot, TaskId, resolution},
+    workers::{Assignment, Ended, Lease, OfferResult, QueueKey, Rank, Slot, TaskId, resolution, short_text},
 };
 
 impl Job {
@@ -55,7 +55,7 @@ impl Job {
         let queue = Arc::new(QueueKey { tenant, queue: queue.clone() });
         let Work { session, step, attempt, dispatch, .. } = self.work;
         let id = TaskId { session, step, dispatch };
-        let (timeout_ms, traceparent) = (node.timeout_ms, trace.of_step(step, dispatch).to_string());
+        let (timeout_ms, traceparent) = (node.timeout_ms, short_text(trace.of_step(step, dispatch)));
         let (attempt, saved, renewal) = (attempt.0, journal.results, journal.renewal.map(|(seq, _)| seq.0));
         let assignment =
             Assignment { id, queue, path, attempt, input, timeout_ms, traceparent, saved, renewal };
@@ -107,7 +107,7 @@ impl Job {
     }
 
     async fn redispatch(&self) {
-        while !work::redispatch(&self.context.group, &[self.work]).await {}
+        while !Box::pin(work::redispatch(&self.context.group, &[self.work])).await {}
     }
 
     /// Timeout of one attempt of the step in milliseconds; 0 for none.

@@ -18,6 +18,7 @@ mod task;
 use std::{sync::Arc, time::Duration};
 
 use consensus::{AskError, Clock, Group, Peers};
+use futures_util::future::BoxFuture;
 use ids::{Dispatch, NodeId, SessionId, ShardId, Timestamp};
 use prost::Message as _;
 use proto::peer::{self, Answer, Empty, Question, answer, question, running::Piece};
@@ -25,7 +26,7 @@ use serde_json::{Value, json};
 
 pub(crate) use matching::{Ended, Lease, Matching, OfferResult, Placement, Rank, Slot, Start, resolution};
 pub use pool::{Connection, Hello, Pool, ToWorker};
-pub use task::{Assignment, QueueKey, TaskId, TaskResult};
+pub use task::{Assignment, QueueKey, TaskId, TaskResult, short_text};
 
 use crate::engine::Running;
 
@@ -210,14 +211,17 @@ impl Drop for Workers {
 }
 
 /// Sends a request to a node, and waits for the response.
-pub(crate) async fn request(
+pub(crate) fn request(
     peers: &Peers,
     node: NodeId,
     body: question::Body,
-) -> Result<answer::Body, AskError> {
+) -> BoxFuture<'_, Result<answer::Body, AskError>> {
     let message = Question { body: Some(body) }.encode_to_vec();
-    let answer = peers.ask(node, message.into(), REQUEST_TIMEOUT).await?;
-    Answer::decode(answer).ok().and_then(|answer| answer.body).ok_or(AskError::NoResponse)
+    // On the heap: most tasks stay on one node, and their futures are copied several times.
+    Box::pin(async move {
+        let answer = peers.ask(node, message.into(), REQUEST_TIMEOUT).await?;
+        Answer::decode(answer).ok().and_then(|answer| answer.body).ok_or(AskError::NoResponse)
+    })
 }
 
 /// Sends a request to the leader of a shard.

@@ -1,6 +1,10 @@
 //! Tasks and their ids, in memory and between nodes.
 
-use std::{fmt, str::FromStr, sync::Arc};
+use std::{
+    fmt::{self, Write as _},
+    str::FromStr,
+    sync::Arc,
+};
 
 use bytes::Bytes;
 use ids::{Dispatch, SessionId, StepId};
@@ -65,6 +69,15 @@ impl TaskId {
     }
 }
 
+/// Formats an id with a single allocation, where `to_string` would grow the text three times.
+#[must_use]
+pub fn short_text(id: impl fmt::Display) -> String {
+    let mut text = String::with_capacity(64);
+    // Writing to a string cannot fail.
+    let _ = write!(text, "{id}");
+    text
+}
+
 /// A task as a worker receives it.
 #[derive(Debug, Clone)]
 pub struct Assignment {
@@ -93,7 +106,7 @@ impl Assignment {
     /// again.
     #[must_use]
     pub fn idempotency_key(&self) -> String {
-        let key = format!("{}/{}/{}", self.id.session, self.id.step, self.attempt);
+        let key = short_text(format_args!("{}/{}/{}", self.id.session, self.id.step, self.attempt));
         match self.renewal {
             Some(renewal) => format!("{key}/{renewal}"),
             None => key,

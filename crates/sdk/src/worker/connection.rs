@@ -344,7 +344,7 @@ where
     fn start(&mut self, task: proto::api::Task) {
         let (id, sender, handler) = (task.id.clone(), self.sender.clone(), Arc::clone(&self.handler));
         let parts = Arc::new(Parts::new(id.clone(), task.saved, self.sender.clone()));
-        let task = Task {
+        let task = Box::new(Task {
             id: task.id,
             session: task.session,
             step: task.step,
@@ -356,10 +356,12 @@ where
             timeout: (task.timeout_ms > 0).then(|| Duration::from_millis(task.timeout_ms)),
             progress: self.sender.clone(),
             parts: Arc::clone(&parts),
-        };
+        });
         let task_id = id.clone();
         let work = tokio::spawn(async move {
-            let handled = AssertUnwindSafe(parts.run(async { handler(task).await })).catch_unwind().await;
+            // Boxed, or each future around it would hold copies of the task and of the handler's state.
+            let handling = Box::pin(async move { handler(*task).await });
+            let handled = AssertUnwindSafe(parts.run(handling)).catch_unwind().await;
             let failed = |failure: Failure| outcome::Result::Failure(failure.truncated().into());
             let result = match handled {
                 Ok(Err(given_back)) => given_back,

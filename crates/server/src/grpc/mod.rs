@@ -14,7 +14,7 @@ use std::{
 };
 
 use axum::{
-    extract::{self, State},
+    extract,
     http::Extensions,
     middleware::{Next, from_fn_with_state},
     response,
@@ -78,8 +78,7 @@ pub(crate) fn router(app: Arc<App>) -> Result<Router, String> {
         .add_service(partner::witness(Arc::clone(&app)))
         .add_service(health)
         .add_service(reflection);
-    let limited = routes.into_axum_router().layer(from_fn_with_state(Arc::clone(&app), limit));
-    let measured = limited.layer(from_fn_with_state(app, measure::measure));
+    let measured = routes.into_axum_router().layer(from_fn_with_state(app, measure::measure));
     Ok(tonic::transport::Server::builder()
         .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
         .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
@@ -88,14 +87,14 @@ pub(crate) fn router(app: Arc<App>) -> Result<Router, String> {
 }
 
 /// Applies the rate limits of address and tenant, and reports their state.
-async fn limit(State(app): State<Arc<App>>, request: extract::Request, next: Next) -> response::Response {
+async fn limit(app: &App, request: extract::Request, next: Next) -> response::Response {
     if !request.uri().path().starts_with("/orchestra.v1.") {
         return next.run(request).await;
     }
     if let Err(refusal) = http::refuse_region(request.headers()) {
         return Status::from(refusal).into_http();
     }
-    let tenant = http::tenant_of(&app, request.headers());
+    let tenant = http::tenant_of(app, request.headers());
     let buckets = app.limits.take(client_address(request.extensions()), tenant.as_deref());
     let mut response = match buckets.refusal() {
         Some(refusal) => Status::from(refusal).into_http(),

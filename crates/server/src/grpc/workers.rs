@@ -1,15 +1,15 @@
 //! The connections of workers outside the cluster.
 
 use std::{
-    collections::{BTreeSet, VecDeque},
-    pin::Pin,
+    collections::BTreeSet,
+    pin::{Pin, pin},
     sync::Arc,
     time::Duration,
 };
 
 use consensus::Group;
-use engine::workers::{Assignment, Connection, Hello, TaskId, TaskResult, ToWorker};
-use futures_util::{Stream, stream};
+use engine::workers::{Assignment, Connection, Hello, TaskId, TaskResult, ToWorker, short_text};
+use futures_util::{Stream, StreamExt as _, stream};
 use machine::limits;
 use proto::api::{
     self, FromWorker, from_worker, outcome::Result as Reported, to_worker::Message,
@@ -73,13 +73,12 @@ impl WorkerService for Service {
         tokio::spawn(listen(incoming, connection, alive, self.app.stopping.clone()));
         let outgoing = Outgoing {
             app: Arc::clone(&self.app),
-            ready: VecDeque::from([Message::Welcome(welcome)]),
             orders,
             ended,
             endpoints,
             refresh: interval_at(Instant::now() + ENDPOINTS_INTERVAL, ENDPOINTS_INTERVAL),
         };
-        Ok(Response::new(Box::pin(outgoing.into_stream())))
+        Ok(Response::new(Box::pin(outgoing.into_stream(welcome))))
     }
 }
 
@@ -130,10 +129,12 @@ async fn listen(
     _alive: mpsc::Sender<()>,
     mut stopping: tokio::sync::watch::Receiver<bool>,
 ) {
+    // Outside the loop, so that it does not register again for every message.
+    let mut stopped = pin!(async { drop(stopping.wait_for(|stopping| *stopping).await) });
     loop {
         let message = tokio::select! {
             message = incoming.message() => message,
-            _ = stopping.wait_for(|stopping| *stopping) => return,
+            () = &mut stopped => return,
         };
         let Ok(Some(message)) = message else { return };
         match message.message {
@@ -176,7 +177,6 @@ async fn listen(
 /// The stream of messages to a worker.
 struct Outgoing {
     app: Arc<App>,
-    ready: VecDeque<Message>,
     orders: mpsc::Receiver<ToWorker>,
     ended: mpsc::Receiver<()>,
     /// Node addresses last sent to the worker.
@@ -185,15 +185,16 @@ struct Outgoing {
 }
 
 impl Outgoing {
-    fn into_stream(self) -> impl Stream<Item = Result<api::ToWorker, Status>> {
-        stream::unfold(self, |mut outgoing| async move {
-            let message = Some(outgoing.next().await?);
-            Some((Ok(api::ToWorker { message }), outgoing))
-        })
+    fn into_stream(self, welcome: api::Welcome) -> impl Stream<Item = Result<api::ToWorker, Status>> {
+        let batches =
+            stream::unfold(self, |mut outgoing| async move { Some((outgoing.next().await?, outgoing)) });
+        let messages = stream::iter([Message::Welcome(welcome)]).chain(batches.flat_map(stream::iter));
+        messages.map(|message| Ok(api::ToWorker { message: Some(message) }))
     }
 
-    async fn next(&mut self) -> Option<Message> {
-        while self.ready.is_empty() {
+    /// The next messages, which are sent together.
+    async fn next(&mut self) -> Option<Vec<Message>> {
+        loop {
             let first = tokio::select! {
                 order = self.orders.recv() => order?,
                 _ = self.ended.recv() => return None,
@@ -201,29 +202,26 @@ impl Outgoing {
                     let endpoints = endpoints(&self.app);
                     if self.endpoints != endpoints {
                         self.endpoints.clone_from(&endpoints);
-                        return Some(Message::Endpoints(api::Endpoints { endpoints }));
+                        return Some(vec![Message::Endpoints(api::Endpoints { endpoints })]);
                     }
                     continue;
                 }
             };
-            self.ready.push_back(to_message(first));
             // One order is usually followed by more from the same commit. Yielding once per batch, not once per
             // message, lets other tasks run, and what they add goes out in the same packet.
             tokio::task::yield_now().await;
-            while self.ready.len() < BATCH_MAX
-                && let Ok(order) = self.orders.try_recv()
-            {
-                self.ready.push_back(to_message(order));
-            }
+            let mut batch = Vec::with_capacity(BATCH_MAX.min(1 + self.orders.len()));
+            let queued = std::iter::from_fn(|| self.orders.try_recv().ok());
+            batch.extend([first].into_iter().chain(queued).take(BATCH_MAX).map(to_message));
+            return Some(batch);
         }
-        self.ready.pop_front()
     }
 }
 
 fn to_message(order: ToWorker) -> Message {
     match order {
         ToWorker::Task(assignment) => Message::Task(task(assignment)),
-        ToWorker::Recorded(id) => Message::Recorded(id.to_string()),
+        ToWorker::Recorded(id) => Message::Recorded(short_text(id)),
         ToWorker::Saved(saved) => Message::Saved(saved),
         ToWorker::Revoked(id) => Message::Revoked(id.to_string()),
         ToWorker::Leave => Message::Leave(api::Leave {}),
@@ -232,11 +230,12 @@ fn to_message(order: ToWorker) -> Message {
 
 fn task(of: Assignment) -> api::Task {
     api::Task {
-        id: of.id.to_string(),
+        id: short_text(of.id),
         session: of.id.session.to_string(),
         queue: of.queue.queue.clone(),
         attempt: of.attempt,
-        input_json: String::from_utf8_lossy(&of.input).into_owned(),
+        // Stored values are JSON, and therefore UTF-8.
+        input_json: String::from_utf8(of.input.to_vec()).unwrap_or_default(),
         idempotency_key: of.idempotency_key(),
         timeout_ms: of.timeout_ms,
         step: of.path,

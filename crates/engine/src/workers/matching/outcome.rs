@@ -11,7 +11,6 @@ use proto::{
     api::TaskWait,
     peer::{self, Empty, answer},
 };
-use serde_json::Value;
 use tokio::sync::oneshot;
 
 use super::{Ended, Matching, nodes::release_early};
@@ -75,16 +74,25 @@ impl Matching {
     ) -> Option<bool> {
         let Some(group) = self.groups.get(&id.session.shard()) else { return Some(false) };
         match self.receiver(id, tenant) {
-            Receiver::Unavailable => return None,
-            Receiver::OtherTenant => return Some(false),
+            Receiver::Unavailable => None,
+            Receiver::OtherTenant => Some(false),
             Receiver::Job(job) => {
                 let (reply, accepted) = oneshot::channel();
                 job.send(Ended::Finished(result, reply)).ok()?;
-                return accepted.await.ok().flatten();
+                accepted.await.ok().flatten()
             }
-            Receiver::NoJob => {}
+            Receiver::NoJob => Box::pin(self.finish_without_job(group, id, tenant, result)).await,
         }
-        // No job waits for the result, but its dispatch may still be the current one.
+    }
+
+    /// Handles a result that no job waits for. Its dispatch may still be the current one.
+    async fn finish_without_job(
+        &self,
+        group: &Group,
+        id: TaskId,
+        tenant: &str,
+        result: TaskResult,
+    ) -> Option<bool> {
         if !belongs_to(group, id, tenant)? {
             return Some(false);
         }
@@ -134,9 +142,8 @@ pub(crate) fn resolution(result: TaskResult) -> Resolution {
                 format!("{what} has {} bytes, the limit is {}", json.len(), limits::VALUE_BYTES_MAX);
             return failed(FailureClass::Permanent, "output_too_large", message);
         }
-        match workflow::json::parse::<Value>(json) {
-            // Serialized again without insignificant whitespace, as all stored values are.
-            Ok(value) => resolution(Bytes::from(value.to_string())),
+        match workflow::json::compact(json) {
+            Ok(value) => resolution(value.into()),
             Err(error) => {
                 failed(FailureClass::Permanent, "malformed_output", format!("{what} is not JSON: {error}"))
             }
