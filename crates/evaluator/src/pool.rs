@@ -1,11 +1,15 @@
 //! The node's side: a bounded number of children that handle one request at a time.
 
 use std::{
+    fs::File,
     io,
-    os::unix::process::ExitStatusExt as _,
+    os::{fd::AsRawFd as _, unix::process::ExitStatusExt as _},
     path::PathBuf,
     process::Stdio,
-    sync::atomic::{AtomicU64, AtomicUsize, Ordering},
+    sync::{
+        LazyLock,
+        atomic::{AtomicU64, AtomicUsize, Ordering},
+    },
     time::Duration,
 };
 
@@ -26,6 +30,7 @@ use crate::{
     frame::{self, EvalRequest, EvalResponse, Ready, Reply},
 };
 
+const THIS_PROGRAM: &str = "/proc/self/exe";
 /// Minimum interval between checks of a child's CPU time, which the kernel counts in ticks of this length.
 const CPU_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 /// Wall-clock limit of an evaluation as a multiple of its CPU limit, because the machine may be busy.
@@ -52,8 +57,11 @@ impl Options {
     /// This works even after the program's file was replaced.
     #[must_use]
     pub fn of_this_program(limits: Limits) -> Self {
+        // Through a descriptor if possible: under Valgrind, executing the link itself would start Valgrind.
+        static PROGRAM: LazyLock<io::Result<File>> = LazyLock::new(|| File::open(THIS_PROGRAM));
         let cores = std::thread::available_parallelism().map_or(2, std::num::NonZero::get);
-        Self { program: "/proc/self/exe".into(), children: cores.min(4), limits }
+        let opened = PROGRAM.as_ref().map(|file| format!("/proc/self/fd/{}", file.as_raw_fd()));
+        Self { program: opened.as_deref().unwrap_or(THIS_PROGRAM).into(), children: cores.min(4), limits }
     }
 }
 
