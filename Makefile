@@ -130,6 +130,7 @@ vendor-chaos: build ## Runs a map of 100 items against failing vendors: SEED=n.
 	$(TARGET)/debug/chaos vendor --seed $(SEED)
 
 bench: setup ## Runs the benchmarks of docs/benchmarks/README.md against their targets, in a release build: ONLY=part-of-a-name.
+	@deploy/dev/setup.sh bench
 	$(RELEASE)
 	$(TARGET)/release/loadtest bench --directory $(TARGET) --only "$(ONLY)"
 	[ -n "$(ONLY)" ] || taskset -c 0 $(TARGET)/release/chaos switch

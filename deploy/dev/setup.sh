@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs missing build dependencies. An argument adds more: `testing` for the tests, `browser` for the dashboard
-# tests, `peers` for the comparison benchmarks. `cargo-deny` installs only that, for `make lint`. Does nothing if
-# everything is installed.
+# tests, `bench` for the benchmarks, `peers` for the comparisons. `cargo-deny` installs only that, for `make lint`. Does
+# nothing if everything is installed.
 set -euo pipefail
 
 if [ "${1:-}" = cargo-deny ]; then
@@ -36,6 +36,9 @@ fi
 if [ "${1:-}" = browser ]; then
   [ -x "${CHROMIUM:-/usr/bin/chromium}" ] || missing+=(chromium)
   command -v npm >/dev/null || missing+=(nodejs npm)
+fi
+if [ "${1:-}" = bench ]; then
+  command -v valgrind >/dev/null || missing+=(valgrind)
 fi
 if [ "${1:-}" = peers ]; then
   command -v etcd >/dev/null || missing+=(etcd-server)

@@ -2,7 +2,11 @@
 
 use std::{path::Path, sync::Arc};
 
-use crate::{answers, cluster, edge, etcd, layers, line, local, queues, recall, router, slo};
+use crate::{
+    answers,
+    cluster::{self, Loss},
+    edge, etcd, idle, instructions, layers, line, local, queues, recall, router, slo,
+};
 
 /// The target of a benchmark.
 #[derive(Clone, Copy)]
@@ -100,6 +104,8 @@ pub(crate) async fn run(runs: usize, only: &str, directory: &Path, kills: usize)
     with_workers(runs, only, directory, (1, "one node", 12_000.0, 3.0)).await?;
     with_workers(runs, only, directory, (3, "three nodes", 5_000.0, 6.0)).await?;
     etcd_reference(runs, only, directory).await?;
+    instructions_per_step(only, directory).await?;
+    idle_costs(only, directory).await?;
     leader_changes(only, directory, kills).await
 }
 
@@ -385,6 +391,43 @@ async fn with_workers(
     Ok(())
 }
 
+/// The instructions of a step against the budget of each layer.
+async fn instructions_per_step(only: &str, directory: &Path) -> anyhow::Result<()> {
+    let title = "instructions per step";
+    if !title.contains(only) {
+        return Ok(());
+    }
+    let Some(counts) = instructions::per_step(directory).await? else {
+        line(format!("{title:<52} NOT RUN: Valgrind is not installed (Debian: valgrind)"));
+        return Ok(());
+    };
+    let layers =
+        instructions::LAYERS.iter().zip(counts).map(|(layer, count)| (layer.name, layer.budget, count));
+    let budget = instructions::LAYERS.iter().map(|layer| layer.budget).sum();
+    for (layer, budget, count) in layers.chain([("all", budget, counts.iter().sum())]) {
+        let name = format!("{title}: {layer}");
+        Bench { name: &name, unit: "instructions", target: Target::AtMost(budget) }.report(vec![count]);
+    }
+    Ok(())
+}
+
+/// Memory and restart time with many sessions and workers that do nothing.
+async fn idle_costs(only: &str, directory: &Path) -> anyhow::Result<()> {
+    let bench =
+        Bench { name: "1,000,000 idle sessions, memory each", unit: "B", target: Target::AtMost(1024.0) };
+    if bench.name.contains(only) {
+        let idle::IdleSessions { bytes_each, restart_s } = idle::sessions(directory).await?;
+        bench.report(vec![bytes_each]);
+        let name = "1,000,000 idle sessions, restart after kill -9";
+        Bench { name, unit: "s", target: Target::AtMost(5.0) }.report(vec![restart_s]);
+    }
+    let bench = Bench { name: "10,000 idle workers, memory", unit: "MiB", target: Target::AtMost(1024.0) };
+    if bench.name.contains(only) {
+        bench.report(vec![idle::workers(directory).await?]);
+    }
+    Ok(())
+}
+
 /// Measures etcd on the same machine, in the same run.
 async fn etcd_reference(runs: usize, only: &str, directory: &Path) -> anyhow::Result<()> {
     let name = "etcd: three nodes, single puts, 256 clients, gRPC";
@@ -404,17 +447,17 @@ async fn etcd_reference(runs: usize, only: &str, directory: &Path) -> anyhow::Re
 }
 
 async fn leader_changes(only: &str, directory: &Path, kills: usize) -> anyhow::Result<()> {
-    let median = Bench {
-        name: "three nodes, leader killed, until the next commit",
-        unit: "s",
-        target: Target::AtMost(1.0),
-    };
-    if median.name.contains(only) {
-        let mut samples = cluster::failovers(directory, kills).await?;
-        median.report(samples.clone());
-        samples.sort_by(f64::total_cmp);
-        let p99 = Bench { name: "three nodes, leader killed, p99", unit: "s", target: Target::AtMost(1.5) };
-        p99.report(vec![samples[(samples.len() * 99).div_ceil(100) - 1]]);
+    for (loss, what, median, p99) in [(Loss::Killed, "killed", 0.5, 0.8), (Loss::Frozen, "frozen", 1.0, 1.5)]
+    {
+        let name = format!("three nodes, leader {what}, until the next commit");
+        if name.contains(only) {
+            let mut samples = cluster::failovers(directory, loss, kills).await?;
+            Bench { name: &name, unit: "s", target: Target::AtMost(median) }.report(samples.clone());
+            samples.sort_by(f64::total_cmp);
+            let name = format!("three nodes, leader {what}, p99");
+            let slowest = samples[(samples.len() * 99).div_ceil(100) - 1];
+            Bench { name: &name, unit: "s", target: Target::AtMost(p99) }.report(vec![slowest]);
+        }
     }
     let planned = Bench {
         name: "three nodes, leadership transfer, longest commit",

@@ -12,6 +12,7 @@ use std::{
 };
 
 use anyhow::{Context as _, bail};
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use proto::api::{self, session_service_client::SessionServiceClient};
 use serde_json::{Value, json};
 use testkit::{Cluster, HostSpec, Hosts, Loopback};
@@ -29,9 +30,16 @@ const TASK: &str = "name: task\nsteps:\n  - {id: a, task: {queue: q, input: inpu
 const PARTS: &str = "name: parts\nsteps:\n  - {id: parts, task: {queue: q, input: input}}\n";
 /// One command and one commit, after which the session waits.
 const ONE_COMMIT: &str = "name: one\nsteps:\n  - {id: a, wait: {signal: never}}\n";
+/// A session that waits for a day.
+const TIMER: &str = "name: timer\nsteps:\n  - {id: a, wait: {for: 24h}}\n";
+/// A step that needs no worker.
+const VALUE: &str = "name: value\nsteps:\n  - {id: a, value: input}\n";
 pub(crate) const CONFIG: &str = "[log]\nlevel = \"warn\"\n[node]\nshards = 4\ndisk_free_min_mib = 1\n";
 pub(crate) const INPUT: &str =
     r#"{"text":"an input of a usual size, a hundred bytes or so, as a client gives it to a session"}"#;
+/// Clients that keep a cluster busy while it loses a leader, and the time between the requests that measure it.
+const FAILOVER_CLIENTS: u16 = 32;
+const FAILOVER_POLL: Duration = Duration::from_millis(25);
 /// Timeout of a call.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -44,7 +52,7 @@ impl Hosts for Release {
     }
 }
 
-async fn echo(task: sdk::worker::Task) -> Result<Value, sdk::worker::Failure> {
+pub(crate) async fn echo(task: sdk::worker::Task) -> Result<Value, sdk::worker::Failure> {
     if task.step == "parts" {
         for part in ["a", "b", "c"] {
             Box::pin(task.run(part, || async { Ok(task.input.clone()) })).await?;
@@ -100,10 +108,15 @@ impl BenchCluster {
             workers.push(stop);
         }
         let loaded = Self { cluster, channels, _workers: workers, temp };
-        for source in [TASKS, TASK, PARTS, ONE_COMMIT] {
+        for source in [TASKS, TASK, PARTS, ONE_COMMIT, TIMER, VALUE] {
             loaded.apply(source).await?;
         }
         Ok(loaded)
+    }
+
+    /// The process id of the first node.
+    pub(crate) fn pid(&self) -> anyhow::Result<u32> {
+        Ok(std::fs::read_to_string(self.temp.path().join("node-0/data/pid"))?.trim().parse()?)
     }
 
     /// Stores a workflow.
@@ -145,6 +158,16 @@ impl BenchCluster {
 
     /// Starts this many sessions, which then wait forever.
     pub(crate) async fn fill(self: &Arc<Self>, clients: usize, sessions: u64) -> anyhow::Result<()> {
+        self.repeat(clients, sessions, ("one", false)).await
+    }
+
+    /// Makes this many calls.
+    pub(crate) async fn repeat(
+        self: &Arc<Self>,
+        clients: usize,
+        sessions: u64,
+        (workflow, wait): (&'static str, bool),
+    ) -> anyhow::Result<()> {
         let left = Arc::new(AtomicU64::new(sessions));
         let mut tasks = tokio::task::JoinSet::new();
         for client in 0..clients {
@@ -152,7 +175,7 @@ impl BenchCluster {
             tasks.spawn(async move {
                 let take = |left: u64| left.checked_sub(1);
                 while left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok() {
-                    loaded.call(client, "one", false).await?;
+                    loaded.call(client, workflow, wait).await?;
                 }
                 anyhow::Ok(())
             });
@@ -248,8 +271,18 @@ pub(crate) async fn dispatch_p99(directory: &Path, nodes: usize, share: f64) -> 
     init.and_then(|series| series["p99"].as_f64()).context("the report has no session_init")
 }
 
-/// Seconds from killing a shard's leader to the next commit in that shard, for a client of another node.
-pub(crate) async fn failovers(directory: &Path, kills: usize) -> anyhow::Result<Vec<f64>> {
+/// How a leader is lost.
+#[derive(Clone, Copy)]
+pub(crate) enum Loss {
+    /// Its process is killed, so its host refuses connections.
+    Killed,
+    /// It falls silent, as it does when its host is lost.
+    Frozen,
+}
+
+/// Seconds from the loss of a shard's leader to the next commit in that shard, for a client of another node. Other
+/// clients of that node write to all shards meanwhile.
+pub(crate) async fn failovers(directory: &Path, loss: Loss, kills: usize) -> anyhow::Result<Vec<f64>> {
     let temp = tempfile::tempdir_in(directory)?;
     let mut cluster = Cluster::start(temp.path(), 3, CONFIG).await?;
     let http = reqwest::Client::builder().timeout(CALL_TIMEOUT).build()?;
@@ -260,12 +293,34 @@ pub(crate) async fn failovers(directory: &Path, kills: usize) -> anyhow::Result<
         let shard = u16::try_from(kill % 4)?;
         let leader = cluster.leader(shard).await.context("the shard has no leader")?;
         let other = cluster.url((leader + 1) % 3);
-        commit(&http, &other, shard).await?;
-        cluster.kill(leader)?;
-        let killed = Instant::now();
-        commit(&http, &other, shard).await?;
-        seconds.push(killed.elapsed().as_secs_f64());
-        cluster.restart(leader).await?;
+        let mut load = tokio::task::JoinSet::new();
+        for client in 0..FAILOVER_CLIENTS {
+            let (http, other) = (http.clone(), other.clone());
+            load.spawn(async move { while commit(&http, &other, client % 4).await.is_ok() {} });
+        }
+        for _ in 0..20 {
+            commit(&http, &other, shard).await?;
+        }
+        let lost = Instant::now();
+        match loss {
+            Loss::Killed => cluster.kill(leader)?,
+            Loss::Frozen => cluster.pause(leader)?,
+        }
+        // A request to a silent leader waits for its timeout, so new ones keep being made.
+        let (mut attempts, mut tick) = (FuturesUnordered::new(), tokio::time::interval(FAILOVER_POLL));
+        loop {
+            anyhow::ensure!(lost.elapsed() < CALL_TIMEOUT, "shard {shard} commits nothing any more");
+            tokio::select! {
+                _ = tick.tick() => attempts.push(commit(&http, &other, shard)),
+                Some(Ok(())) = attempts.next() => break,
+            }
+        }
+        seconds.push(lost.elapsed().as_secs_f64());
+        drop((attempts, load));
+        match loss {
+            Loss::Killed => cluster.restart(leader).await?,
+            Loss::Frozen => cluster.resume(leader)?,
+        }
         cluster.until_healthy().await?;
     }
     Ok(seconds)

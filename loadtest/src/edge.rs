@@ -44,7 +44,7 @@ fn micros(nanos: u64) -> f64 {
 }
 
 /// Raises this process's limit of open files as far as allowed.
-fn raise_open_file_limit() -> anyhow::Result<()> {
+pub(crate) fn raise_open_file_limit() -> anyhow::Result<()> {
     let files = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files }).context("raise the file limit")
 }
@@ -52,7 +52,12 @@ fn raise_open_file_limit() -> anyhow::Result<()> {
 /// Memory of the node, in bytes.
 fn memory_of(cluster: &Path) -> anyhow::Result<f64> {
     let pid = std::fs::read_to_string(cluster.join("node-0/data/pid"))?;
-    let statm = std::fs::read_to_string(format!("/proc/{}/statm", pid.trim()))?;
+    resident_bytes(pid.trim().parse()?)
+}
+
+/// Memory of a process, in bytes.
+pub(crate) fn resident_bytes(pid: u32) -> anyhow::Result<f64> {
+    let statm = std::fs::read_to_string(format!("/proc/{pid}/statm"))?;
     let pages: f64 = statm.split(' ').nth(1).context("read the memory usage of the node")?.parse()?;
     Ok(pages * 4096.0)
 }

@@ -7,6 +7,8 @@ mod cluster;
 mod drive;
 mod edge;
 mod etcd;
+mod idle;
+mod instructions;
 mod layers;
 mod load;
 mod local;

@@ -134,8 +134,8 @@ pub(crate) async fn run(args: PeersArgs) -> anyhow::Result<bool> {
         puts.many.push(etcd.puts(clients, seconds, INPUT).await?);
     }
     let verdicts = [
-        at_least("steps per second, one node vs. Restate", one.rate() / peer.rate(), 5.0),
-        at_least("steps per second, three nodes vs. one Restate node", three.rate() / peer.rate(), 2.0),
+        at_least("steps per second, one node vs. Restate", one.rate() / peer.rate(), 10.0),
+        at_least("steps per second, three nodes vs. one Restate node", three.rate() / peer.rate(), 5.0),
         at_least("parts of a handler per second, one node vs. Restate", code.rate() / peer.rate(), 2.5),
         at_most("p99, one node vs. Restate", one.many_ms(99.0) / peer.many_ms(99.0), 1.0),
         at_most("p99, three nodes vs. Restate", three.many_ms(99.0) / peer.many_ms(99.0), 1.0),
@@ -143,7 +143,7 @@ pub(crate) async fn run(args: PeersArgs) -> anyhow::Result<bool> {
         at_most(
             "p50 with one client, commit on three nodes vs. etcd put",
             commits.one_ms(50.0) / puts.one_ms(50.0),
-            1.3,
+            0.9,
         ),
     ];
     let text = report(
