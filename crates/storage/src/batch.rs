@@ -124,7 +124,9 @@ impl Read for Batch<'_> {
             (memory.buffer.copy(&range), scan_db(&self.db.db, &self.prefix, from, to))
         };
         let mut overlay = self.overlay.borrow_mut();
-        buffered.extend(overlay.range(&range).map(|(key, changed)| (key.clone(), changed.row.clone())));
+        buffered.extend(
+            overlay.range(&range).into_iter().map(|(key, changed)| (key.clone(), changed.row.clone())),
+        );
         merge(buffered, stored, limit, &self.error)
     }
 }

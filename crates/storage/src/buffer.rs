@@ -276,7 +276,11 @@ impl WriteBuffer {
 
     /// Copies the rows in a range of keys.
     pub(crate) fn copy(&mut self, range: &Range<Key>) -> SortedRows {
-        self.rows.range(range).map(|(key, buffered)| (key.clone(), buffered.row.clone())).collect()
+        self.rows
+            .range(range)
+            .into_iter()
+            .map(|(key, buffered)| (key.clone(), buffered.row.clone()))
+            .collect()
     }
 
     /// Copies all rows.

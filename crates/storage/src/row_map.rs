@@ -5,15 +5,20 @@ use std::{collections::BTreeSet, ops::Range};
 use hashbrown::HashMap;
 use machine::Key;
 
+/// Number of ranges that are read by looking at every key. Sorting costs as much as about ten of them.
+const UNSORTED_RANGES_MAX: usize = 8;
+
 /// A hash map that can also be read in key order.
 ///
-/// Every command reads and writes a dozen rows by their keys. Only some commands read ranges, but one of these may read
-/// thousands. So the first one sorts the keys, and they stay sorted from then on.
+/// Every command reads and writes a dozen rows by their keys. Ranges are mostly read now and then, by polls for due
+/// schedules and timers, but a single command may read thousands. So the keys are sorted only after several ranges, and
+/// stay sorted from then on.
 #[derive(Debug)]
 pub(crate) struct RowMap<V> {
     rows: HashMap<Key, V>,
-    /// All keys, once a range was read.
+    /// All keys, once several ranges were read.
     sorted: Option<BTreeSet<Key>>,
+    ranges_read: usize,
 }
 
 impl<V> Default for RowMap<V> {
@@ -24,7 +29,7 @@ impl<V> Default for RowMap<V> {
 
 impl<V> RowMap<V> {
     pub(crate) fn with_capacity(rows: usize) -> Self {
-        Self { rows: HashMap::with_capacity(rows), sorted: None }
+        Self { rows: HashMap::with_capacity(rows), sorted: None, ranges_read: 0 }
     }
 
     pub(crate) fn reserve(&mut self, rows: usize) {
@@ -69,12 +74,18 @@ impl<V> RowMap<V> {
     }
 
     /// The rows in a range of keys, in order.
-    pub(crate) fn range(&mut self, range: &Range<Key>) -> impl Iterator<Item = (&Key, &V)> {
-        let Self { rows, sorted } = self;
+    pub(crate) fn range(&mut self, range: &Range<Key>) -> Vec<(&Key, &V)> {
+        let Self { rows, sorted, ranges_read } = self;
+        *ranges_read += 1;
+        if *ranges_read <= UNSORTED_RANGES_MAX {
+            let mut found: Vec<_> = rows.iter().filter(|(key, _)| range.contains(key)).collect();
+            found.sort_unstable_by_key(|(key, _)| *key);
+            return found;
+        }
         let sorted = sorted.get_or_insert_with(|| rows.keys().cloned().collect());
         assert_eq!(sorted.len(), rows.len(), "the sorted keys are out of date");
         let keys = sorted.range(range.start.clone()..range.end.clone());
-        keys.filter_map(|key| rows.get_key_value(key))
+        keys.filter_map(|key| rows.get_key_value(key)).collect()
     }
 
     /// All rows, in any order.
@@ -120,7 +131,7 @@ mod tests {
                 }
                 4 => {
                     let range = key(number)..key(number + 7);
-                    let found: Vec<_> = map.range(&range).collect();
+                    let found = map.range(&range);
                     prop_assert_eq!(found, expected.range(range).collect::<Vec<_>>());
                 }
                 _ if number == 0 => {
