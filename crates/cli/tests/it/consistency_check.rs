@@ -123,11 +123,13 @@ async fn replicas_are_compared_across_an_election_and_a_node_restart() {
     fill(&http, &cluster, 8).await;
     let leader = cluster.leader(0).await.unwrap();
     let other = cluster.members().into_iter().find(|node| *node != leader).unwrap();
-    cluster.kill(leader).unwrap();
+    // A killed leader would be replaced at once.
+    cluster.pause(leader).unwrap();
     let verified = http.post(format!("{}/v1/cluster/verify", cluster.url(other))).json(&json!({})).send();
     let verified = tokio::spawn(verified);
     let reported = replicas(&http, &cluster, other).await;
     assert_eq!(reported["nodes_missing"].as_array().unwrap().len(), 1, "{reported}");
+    cluster.kill(leader).unwrap();
     cluster.restart(leader).await.unwrap();
     let verified: Value = verified.await.unwrap().unwrap().json().await.unwrap();
     assert_eq!(verified["equal"], true, "{verified}");

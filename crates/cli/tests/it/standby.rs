@@ -304,7 +304,7 @@ async fn standby_takes_over_by_itself_once_the_witness_agrees() {
 
     // The witness has a quorum without one of its nodes.
     let leader = witness.leader(0).await.unwrap();
-    witness.kill(leader).unwrap();
+    witness.pause(leader).unwrap();
     let (code, promoted) = promote(&owner, false).await;
     assert_eq!(code, 200, "{promoted}\n{}", owner.log_tails());
     until_role(&standby, "standby").await;
@@ -363,7 +363,8 @@ async fn a_hand_over_waits_for_an_election_at_the_owner() {
     let temp = tempfile::tempdir().unwrap();
     let Pair { mut owner, standby, sessions } = Pair::start(temp.path(), 3, 1).await;
     let leader = owner.leader(0).await.unwrap();
-    owner.kill(leader).unwrap();
+    // A killed leader would be replaced at once.
+    owner.pause(leader).unwrap();
     let (code, promoted) = promote(&standby, false).await;
     assert_eq!(code, 200, "{promoted}");
     check_sessions(&standby, &sessions).await;
