@@ -10,9 +10,14 @@
 use std::time::Duration;
 
 use ids::NodeId;
-use openraft::{async_runtime::watch::WatchReceiver as _, errors::Fatal, raft::TransferLeaderRequest};
-use tokio::sync::broadcast::error::RecvError;
+use openraft::{
+    async_runtime::watch::WatchReceiver as _,
+    errors::{Fatal, RaftError},
+    raft::{TransferLeaderRequest, VoteRequest, VoteResponse},
+};
+use tokio::{sync::broadcast::error::RecvError, time::Instant};
 
+use super::leadership::LEASE_HEARTBEATS;
 use crate::{
     Group,
     raft::{Types, Vote},
@@ -25,11 +30,18 @@ const ROUNDS: usize = 2;
 /// Time for the other voters to notice the same.
 const HEAD_START: Duration = Duration::from_millis(10);
 
+/// A leader that this voter has taken for dead.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Suspicion {
+    vote: Vote,
+    /// Its last heartbeat since then, if it is alive after all.
+    heard: Option<Instant>,
+}
+
 impl Group {
     /// Watches the connections to the shard's leader for as long as the replica runs.
     pub(super) async fn replace_dead_leaders(self) {
         let mut disconnections = self.links.disconnections();
-        let mut replaced = None;
         loop {
             let peer = match disconnections.recv().await {
                 Ok(peer) => peer,
@@ -38,10 +50,16 @@ impl Group {
             };
             let vote = self.vote();
             let is_leader = vote.is_committed() && vote.leader_id().node_id == peer.0;
-            if !is_leader || replaced == Some(vote) || !self.links.is_down(peer).await {
+            if !is_leader || self.suspicion.lock().is_some_and(|known| known.vote == vote) {
                 continue;
             }
-            replaced = Some(vote);
+            if !self.links.is_down(peer).await {
+                // A leader that rejects this node closes every connection. Do not dial it each time.
+                tokio::time::sleep(self.lease()).await;
+                disconnections = disconnections.resubscribe();
+                continue;
+            }
+            *self.suspicion.lock() = Some(Suspicion { vote, heard: None });
             tracing::info!(shard = %self.shard, leader = %peer, "the leader refuses connections; replacing it");
             if self.campaign(peer, vote).await.is_err() {
                 return;
@@ -70,6 +88,31 @@ impl Group {
             tokio::time::sleep(self.links.heartbeat() / TURNS_PER_HEARTBEAT).await;
         }
         Ok(())
+    }
+
+    /// Records a heartbeat of a leader.
+    pub(crate) fn heard_from(&self, leader: Vote) {
+        if let Some(suspicion) = self.suspicion.lock().as_mut().filter(|known| known.vote == leader) {
+            suspicion.heard = Some(Instant::now());
+        }
+    }
+
+    /// Answers a pre-vote. A leader that was wrongly taken for dead has its lease back here, because openraft does not
+    /// renew a lease that it has ended.
+    pub(crate) async fn pre_vote(
+        &self,
+        request: VoteRequest<Types>,
+    ) -> Result<VoteResponse<Types>, RaftError<Types>> {
+        let vote = self.vote();
+        let heard = self.suspicion.lock().filter(|known| known.vote == vote).and_then(|known| known.heard);
+        if heard.is_some_and(|at| at.elapsed() < self.lease()) {
+            return Ok(VoteResponse::new(vote, None, false));
+        }
+        self.raft.pre_vote(request).await
+    }
+
+    fn lease(&self) -> Duration {
+        LEASE_HEARTBEATS * self.links.heartbeat()
     }
 
     fn vote(&self) -> Vote {

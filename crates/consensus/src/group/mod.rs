@@ -27,6 +27,7 @@ use crate::{
     group::{
         batcher::{Proposal, ProposalResult, Proposed, ShardTime, TransferRequest},
         copies::Copies,
+        failover::Suspicion,
         reads::Rounds,
     },
     mutants::{self, Mutant},
@@ -132,6 +133,7 @@ pub struct Group {
     leadership: watch::Receiver<Leadership>,
     rounds: Arc<Rounds>,
     awaited: Awaited,
+    suspicion: Arc<Mutex<Option<Suspicion>>>,
     effects: Effects,
     state: Arc<StateDb>,
     stopped: watch::Receiver<Option<String>>,

@@ -106,6 +106,7 @@ impl Group {
             leadership,
             rounds: Arc::default(),
             awaited,
+            suspicion: Arc::default(),
             effects,
             state,
             stopped,

@@ -2,7 +2,6 @@
 
 use std::{
     collections::{BTreeMap, HashMap},
-    error::Error,
     io,
     sync::{Arc, Weak},
     time::Duration,
@@ -14,6 +13,7 @@ use parking_lot::{Mutex, RwLock};
 use proto::peer::{Problem, peer_service_client::PeerServiceClient, problem::Kind, request, response};
 use tls::{Material, Tls};
 use tokio::{
+    net::TcpStream,
     runtime::Handle,
     sync::{Notify, broadcast},
 };
@@ -32,8 +32,8 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(500);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// How often a peer is dialed to find out whether its process has ended, and the pause in between. An ending process may
 /// close its connections before it stops listening.
-const DOWN_ATTEMPTS: usize = 4;
-const DOWN_PAUSE: Duration = Duration::from_millis(5);
+const DOWN_ATTEMPTS: usize = 3;
+const DOWN_PAUSE: Duration = Duration::from_millis(10);
 /// Number of disconnections that a slow listener may be behind.
 const DISCONNECTIONS_LEN: usize = 64;
 /// Timeout of a forwarded command.
@@ -116,7 +116,7 @@ fn client(channel: Channel) -> Client {
 }
 
 /// Formats an error with its causes. The last one usually says what went wrong.
-pub(crate) fn describe(error: &dyn Error) -> String {
+pub(crate) fn describe(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
     while let Some(error) = cause {
@@ -125,13 +125,6 @@ pub(crate) fn describe(error: &dyn Error) -> String {
         cause = error.source();
     }
     text
-}
-
-fn is_refusal(error: &(dyn Error + 'static)) -> bool {
-    let causes = std::iter::successors(Some(error), |&error| error.source());
-    causes
-        .filter_map(<dyn Error>::downcast_ref::<io::Error>)
-        .any(|error| error.kind() == io::ErrorKind::ConnectionRefused)
 }
 
 /// The connections to one peer.
@@ -285,14 +278,13 @@ impl Links {
 
     /// Whether the host of a peer refuses connections to it.
     pub(crate) async fn is_down(&self, node: NodeId) -> bool {
-        let Some(endpoint) = self.link(node).ok().and_then(|link| link.peer.endpoint().ok()) else {
-            return false;
-        };
+        let Ok(address) = self.link(node).map(|link| link.peer.address.read().clone()) else { return false };
         for _ in 0..DOWN_ATTEMPTS {
-            if endpoint.connect().await.is_err_and(|error| is_refusal(&error)) {
-                return true;
+            match tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(&address)).await {
+                Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => return true,
+                Ok(_) => tokio::time::sleep(DOWN_PAUSE).await,
+                Err(_) => break,
             }
-            tokio::time::sleep(DOWN_PAUSE).await;
         }
         false
     }

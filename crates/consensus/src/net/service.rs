@@ -187,6 +187,7 @@ impl Service {
         Ok(match body {
             request::Body::Heartbeat(heartbeat) => {
                 let request = wire::to_heartbeat(heartbeat)?;
+                group.heard_from(request.vote);
                 match group.raft().append_entries(request.clone()).await {
                     Ok(response) => response::Body::Heartbeat(wire::heartbeat_response(response, &request)),
                     Err(_) => stopped(),
@@ -196,7 +197,7 @@ impl Service {
                 Ok(response) => response::Body::Voted(wire::voted(&response)),
                 Err(_) => stopped(),
             },
-            request::Body::PreVote(ballot) => match group.raft().pre_vote(wire::to_ballot(ballot)?).await {
+            request::Body::PreVote(ballot) => match group.pre_vote(wire::to_ballot(ballot)?).await {
                 Ok(response) => response::Body::Voted(wire::voted(&response)),
                 Err(_) => stopped(),
             },

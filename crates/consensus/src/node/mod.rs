@@ -59,7 +59,7 @@ pub struct NodeOptions {
     /// cluster moved while they were down. An override ends once the shards record a new address for the member.
     pub moved: BTreeMap<String, String>,
     /// Time between two heartbeats of a shard's leader: at least three times the round trip to the farthest node. An
-    /// election begins after eight to ten missing ones.
+    /// election begins after eight to ten missing ones, or at once if the leader's host refuses connections.
     pub heartbeat: Duration,
     /// Writes stop while the disk has fewer free bytes than this.
     pub free_bytes_min: u64,

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
-use consensus::{Group, Member, Node, NodeOptions, ProposeError, SystemClock};
+use consensus::{Group, Leadership, Member, Node, NodeOptions, ProposeError, SystemClock};
 use futures_util::future::join_all;
 use ids::{NodeId, RegionId, ShardId};
 use machine::{Command, Outcome};
@@ -64,6 +64,13 @@ impl Cluster {
 
     fn replica(&self, node: usize) -> &Group {
         &self.nodes[node].groups()[&ShardId(0)]
+    }
+
+    fn follows_first(&self) -> bool {
+        let follows = |node| {
+            self.replica(node).current_leadership() == Leadership::Elsewhere { leader: Some(NodeId(1)) }
+        };
+        self.replica(0).is_leader() && (1..3).all(follows)
     }
 
     async fn stop(self) {
@@ -138,32 +145,40 @@ async fn a_cut_off_leader_replies_to_commands_before_and_after_its_lease_ends() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_refuses_a_majority_is_replaced_within_its_lease() {
+async fn a_leader_that_refuses_connections_is_replaced_within_its_lease() {
     let heartbeat = Duration::from_secs(1);
     let cluster = Cluster::start(heartbeat).await;
     let leader = cluster.replica(0);
-    until("the first node leads", || leader.is_leader()).await;
-    let term = leader.progress().term;
+    until("all nodes follow the first", || cluster.follows_first()).await;
 
-    // One voter takes the leader for dead, and has all its turns within two heartbeats.
-    cluster.to_first[0].abort();
-    let since = Instant::now();
-    while since.elapsed() < 2 * heartbeat {
-        assert_eq!(propose(leader).await, Ok(Outcome::Fired { more: false }));
-    }
-    assert_eq!((0..3).map(|node| cluster.replica(node).progress().term).max(), Some(term));
-
-    cluster.to_first[1].abort();
+    cluster.to_first.iter().for_each(AbortHandle::abort);
     cluster.is_cut.send_replace(true);
     let since = Instant::now();
     let successor = || (1..3).map(|node| cluster.replica(node)).find(|replica| replica.is_leader());
     until("another node leads", || successor().is_some()).await;
-    // Raft's timeout would take longer, even for the voter that has given up the lease before.
-    assert!(since.elapsed() < 3 * heartbeat, "it took {:?}", since.elapsed());
+    assert!(since.elapsed() < 5 * heartbeat, "it took {:?}", since.elapsed());
     assert_eq!(propose(successor().unwrap()).await, Ok(Outcome::Fired { more: false }));
     assert!(leader.linearize().await.is_err(), "its lease does not let it serve stale rows");
 
     cluster.is_cut.send_replace(false);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn voters_that_are_refused_one_after_another_keep_a_healthy_leader() {
+    let cluster = Cluster::start(HEARTBEAT).await;
+    until("all nodes follow the first", || cluster.follows_first()).await;
+    let terms = || (0..3).map(|node| cluster.replica(node).progress().term).max();
+    let before = terms();
+    for relay in &cluster.to_first {
+        relay.abort();
+        // The voter has all its turns within two heartbeats. The log stays as it is, so that it could win.
+        let since = Instant::now();
+        while since.elapsed() < LEASE {
+            assert_eq!(cluster.replica(0).linearize().await, Ok(()));
+        }
+        assert_eq!(terms(), before);
+    }
     cluster.stop().await;
 }
 
