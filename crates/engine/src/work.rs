@@ -214,8 +214,8 @@ impl Job {
         tracing::error_span!("work", %session, %step, trace_id = format_args!("{:032x}", trace.trace))
     }
 
-    /// Proposes an outcome until the result is known. On this node only: if another one leads, the work has already been
-    /// re-sent.
+    /// Proposes an outcome until the result is known. On this node only: if another one leads, the work has already
+    /// been re-sent.
     ///
     /// Returns whether the outcome was accepted, or `None` if the node is stopping. Losing leadership aborts
     /// the task.

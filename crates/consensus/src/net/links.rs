@@ -30,8 +30,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval of HTTP/2 pings. A connection is closed if a ping is not answered within `KEEPALIVE_TIMEOUT`.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(500);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_millis(1_500);
-/// How often a peer is dialed to find out whether its process has ended, and the pause in between. An ending process may
-/// close its connections before it stops listening.
+/// How often a peer is dialed to find out whether its process has ended, and the pause in between. An ending process
+/// may close its connections before it stops listening.
 const DOWN_ATTEMPTS: usize = 3;
 const DOWN_PAUSE: Duration = Duration::from_millis(10);
 /// Number of disconnections that a slow listener may be behind.

@@ -1,7 +1,7 @@
 //! Lets the commit index travel with the next entry.
 //!
-//! openraft follows every entry with a request that only says that it is committed, which doubles the messages of a busy
-//! shard. Such a request waits here for a moment, and is dropped if another one follows, because that says the same.
+//! openraft follows every entry with a request that only says that it is committed, which doubles the messages of a
+//! busy shard. Such a request waits here for a moment, and is dropped if another one follows, which says the same.
 
 use std::{pin::pin, time::Duration};
 

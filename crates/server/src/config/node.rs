@@ -47,8 +47,8 @@ pub struct Node {
     /// Allows listening beyond loopback without TLS. Default: false.
     pub insecure: bool,
     /// Milliseconds between two heartbeats of a shard's leader, 100 to 1,000: at least three times the longest round
-    /// trip between nodes of the cluster, and the same on all of them. If a leader falls silent, the next one is elected
-    /// after eight to ten heartbeats; if only its process ends, at once. Default: 100.
+    /// trip between nodes of the cluster, and the same on all of them. If a leader falls silent, the next one is
+    /// elected after eight to ten heartbeats; if only its process ends, at once. Default: 100.
     pub heartbeat_ms: u64,
     /// Free disk space in MiB below which writes stop. Default: 64.
     pub disk_free_min_mib: u64,
