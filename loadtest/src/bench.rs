@@ -6,22 +6,8 @@ use crate::{
     answers,
     cluster::{self, Loss},
     edge, etcd, idle, instructions, layers, line, local, queues, recall, router, slo,
+    target::{Bench, Target},
 };
-
-/// The target of a benchmark.
-#[derive(Clone, Copy)]
-enum Target {
-    AtLeast(f64),
-    AtMost(f64),
-    /// No target: the figure of another system, for comparison.
-    Reference,
-}
-
-struct Bench<'a> {
-    name: &'a str,
-    unit: &'static str,
-    target: Target,
-}
 
 pub(crate) async fn run(runs: usize, only: &str, directory: &Path, kills: usize) -> anyhow::Result<()> {
     let cores = std::thread::available_parallelism().map_or(0, std::num::NonZero::get);
@@ -472,33 +458,4 @@ async fn leader_changes(only: &str, directory: &Path, kills: usize) -> anyhow::R
 
 fn build() -> &'static str {
     if cfg!(debug_assertions) { "DEBUG (not representative)" } else { "release" }
-}
-
-impl Bench<'_> {
-    /// Prints the result. Returns whether the target is met.
-    fn report(&self, mut samples: Vec<f64>) -> bool {
-        samples.sort_by(f64::total_cmp);
-        let (min, max) = (samples[0], samples[samples.len() - 1]);
-        let median = samples[samples.len() / 2];
-        let number =
-            |value: f64| if value >= 1_000.0 { format!("{value:.0}") } else { format!("{value:.3}") };
-        let (target, met) = match self.target {
-            Target::AtLeast(target) => (format!(">= {}", number(target)), Some(median >= target)),
-            Target::AtMost(target) => (format!("<= {}", number(target)), Some(median <= target)),
-            Target::Reference => ("-".to_owned(), None),
-        };
-        line(format!(
-            "{:<52} {target:>12} {:>12} {:>22}  {} {}",
-            self.name,
-            number(median),
-            format!("{}..{}", number(min), number(max)),
-            self.unit,
-            match met {
-                Some(true) => "met",
-                Some(false) => "MISSED",
-                None => "",
-            }
-        ));
-        met != Some(false)
-    }
 }

@@ -20,6 +20,7 @@ mod restate;
 mod router;
 mod slo;
 mod soak;
+mod target;
 
 use std::{io::Write as _, process::ExitCode};
 
