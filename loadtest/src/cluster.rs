@@ -291,7 +291,7 @@ pub(crate) async fn failovers(directory: &Path, loss: Loss, kills: usize) -> any
     let mut seconds = Vec::new();
     for kill in 0..kills {
         let shard = u16::try_from(kill % 4)?;
-        let leader = cluster.leader(shard).await.context("the shard has no leader")?;
+        let leader = cluster.until_leader(shard).await?;
         let other = cluster.url((leader + 1) % 3);
         let mut load = tokio::task::JoinSet::new();
         for client in 0..FAILOVER_CLIENTS {

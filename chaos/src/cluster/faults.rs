@@ -21,8 +21,6 @@ use crate::{
 
 /// Shards of the clusters under test.
 const SHARDS: u16 = 4;
-/// Timeout for a healthy shard to have a leader.
-const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Timeout for a node to be refused by its peers.
 const REFUSED_TIMEOUT: Duration = Duration::from_secs(30);
@@ -245,10 +243,7 @@ async fn inject_one(
 ) -> anyhow::Result<()> {
     let shard = random.random_range(0..SHARDS);
     let members = cluster.members();
-    let leader = wait_until(&format!("a leader of shard {shard}"), LEADER_TIMEOUT, async || {
-        cluster.leader(shard).await.filter(|leader| members.contains(leader))
-    })
-    .await?;
+    let leader = cluster.until_leader(shard).await?;
     let followers: Vec<usize> = members.iter().copied().filter(|number| *number != leader).collect();
     let follower = *followers.choose(random).unwrap_or(&leader);
     match fault {

@@ -132,10 +132,7 @@ async fn check_runs_against_an_existing_cluster() {
     let check = cluster::Check { endpoints: cluster.urls(), token: None, ca: None, seed: 1, seconds: 6 };
     // The fault that an operator would cause.
     let fault = async {
-        let leader = testkit::wait_until("a leader", std::time::Duration::from_secs(10), async || {
-            cluster.leader(0).await
-        });
-        let leader = leader.await.unwrap();
+        let leader = cluster.until_leader(0).await.unwrap();
         cluster.kill(leader).unwrap();
         cluster.restart(leader).await.unwrap();
     };

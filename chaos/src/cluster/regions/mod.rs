@@ -316,7 +316,7 @@ async fn inject_one(
             world.restart(place)?;
         }
         Fault::KillWitnessLeader => {
-            let leader = world.witness.leader(0).await.unwrap_or(place);
+            let leader = world.witness.until_leader(0).await?;
             world.witness.kill(leader)?;
             pause(random, 3_000..6_000).await;
             world.witness.restart(leader).await?;
@@ -382,7 +382,7 @@ async fn kill_both_ends(
     let mut killed = Vec::new();
     for holder in [owner, standby] {
         let cluster = &mut world.holders[holder].cluster;
-        let leader = cluster.leader(0).await.context("the first shard has no leader")?;
+        let leader = cluster.until_leader(0).await?;
         cluster.kill(leader)?;
         killed.push((holder, leader));
     }

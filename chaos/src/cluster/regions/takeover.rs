@@ -56,7 +56,7 @@ pub async fn measure(seed: u64) -> anyhow::Result<Option<Measured>> {
     let temp = scratch::directory("takeover")?;
     let Some(mut world) = World::start(temp.path(), NAMES.len(), 1, seed).await? else { return Ok(None) };
     world.witness.until_balanced().await?;
-    let leader = world.witness.leader(0).await.context("the witness has no leader")?;
+    let leader = world.witness.until_leader(0).await?;
     let lost = (leader + usize::try_from(seed)?) % NAMES.len();
     let other = |number: usize| (lost + 1 + number % 2) % NAMES.len();
     world.apis()?[lost].apply(WORKFLOW).await?;

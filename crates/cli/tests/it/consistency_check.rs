@@ -121,7 +121,7 @@ async fn replicas_are_compared_across_an_election_and_a_node_restart() {
     let http = reqwest::Client::new();
     let mut cluster = Cluster::start(temp.path(), 3, "").await.unwrap();
     fill(&http, &cluster, 8).await;
-    let leader = cluster.leader(0).await.unwrap();
+    let leader = cluster.until_leader(0).await.unwrap();
     let other = cluster.members().into_iter().find(|node| *node != leader).unwrap();
     // A killed leader would be replaced at once.
     cluster.pause(leader).unwrap();

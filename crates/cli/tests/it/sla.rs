@@ -297,7 +297,7 @@ async fn sla_reports_match_the_event_logs_on_every_node() {
     // A killed node is reported as missing, and no measurements are lost with it. It returns with fewer of them,
     // which do not replace those of the others. The next leader knows which notifications were sent and does not
     // repeat them.
-    let leader = cluster.leader(0).await.unwrap();
+    let leader = cluster.until_leader(0).await.unwrap();
     let other = &apis[(leader + 1) % apis.len()];
     cluster.kill(leader).unwrap();
     pager.until_notified(&cluster, "node down", "firing").await;

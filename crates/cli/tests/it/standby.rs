@@ -181,7 +181,7 @@ async fn sessions_move_to_the_standby_and_back_and_survive_the_loss_of_their_clu
     until_recovery_point(&owner, 0.0..1_000.0).await;
 
     // It follows the owner through elections of its own.
-    let leader = standby.leader(0).await.unwrap();
+    let leader = standby.until_leader(0).await.unwrap();
     standby.kill(leader).unwrap();
     let more = start_sessions(&owner, 30..40).await;
     standby.restart(leader).await.unwrap();
@@ -292,7 +292,7 @@ async fn standby_takes_over_by_itself_once_the_witness_agrees() {
     until_equal(&owner, &standby).await;
 
     // A short silence changes nothing, and the loss of the owner is noticed although one node of the standby is down.
-    let leader = standby.leader(0).await.unwrap();
+    let leader = standby.until_leader(0).await.unwrap();
     standby.kill(leader).unwrap();
     owner.kill(0).unwrap();
     until_role(&standby, "owner").await;
@@ -303,7 +303,7 @@ async fn standby_takes_over_by_itself_once_the_witness_agrees() {
     until_equal(&standby, &owner).await;
 
     // The witness has a quorum without one of its nodes.
-    let leader = witness.leader(0).await.unwrap();
+    let leader = witness.until_leader(0).await.unwrap();
     witness.pause(leader).unwrap();
     let (code, promoted) = promote(&owner, false).await;
     assert_eq!(code, 200, "{promoted}\n{}", owner.log_tails());
@@ -362,7 +362,7 @@ async fn an_event_stream_starts_again_if_a_takeover_lost_its_last_event() {
 async fn a_hand_over_waits_for_an_election_at_the_owner() {
     let temp = tempfile::tempdir().unwrap();
     let Pair { mut owner, standby, sessions } = Pair::start(temp.path(), 3, 1).await;
-    let leader = owner.leader(0).await.unwrap();
+    let leader = owner.until_leader(0).await.unwrap();
     // A killed leader would be replaced at once.
     owner.pause(leader).unwrap();
     let (code, promoted) = promote(&standby, false).await;

@@ -76,7 +76,7 @@ async fn running_tasks_survive_leader_changes() {
     for shard in 0..4 {
         cluster.transfer(shard).await.unwrap();
     }
-    let victim = cluster.leader(0).await.unwrap();
+    let victim = cluster.until_leader(0).await.unwrap();
     cluster.kill(victim).unwrap();
     cluster.restart(victim).await.unwrap();
     cluster.until_healthy().await.unwrap();

@@ -1,10 +1,15 @@
 //! Waiting until a cluster is in some state.
 
+use std::time::Duration;
+
 use anyhow::Context as _;
 use serde_json::Value;
 
 use super::{Cluster, TIMEOUT};
 use crate::wait_until;
+
+/// Timeout for a healthy shard to have a leader.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The position of each shard in a response of `/v1/standby`. A standby has everything if its positions equal those of
 /// the owner.
@@ -34,6 +39,18 @@ impl Cluster {
             Some(())
         });
         healthy.await.with_context(|| self.log_tails())
+    }
+
+    /// Waits until a shard has a leader that is a running member, and returns it. Even a cluster without faults has
+    /// none now and then, such as during a leadership transfer or while a standby installs a copy of the shard.
+    ///
+    /// # Errors
+    ///
+    /// It takes too long; the error includes the ends of the logs.
+    pub async fn until_leader(&self, shard: u16) -> anyhow::Result<usize> {
+        let (members, what) = (self.members(), format!("a leader of shard {shard}"));
+        let leader = async || self.leader(shard).await.filter(|leader| members.contains(leader));
+        wait_until(&what, LEADER_TIMEOUT, leader).await.with_context(|| self.log_tails())
     }
 
     /// Waits until a node reports its peers' clocks to be `ms` ahead of its own, within one second.
