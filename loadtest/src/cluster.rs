@@ -289,8 +289,8 @@ pub(crate) async fn failovers(directory: &Path, loss: Loss, kills: usize) -> any
     let apply = http.post(format!("{}/v1/workflows", cluster.url(0))).body(ONE_COMMIT).send().await?;
     apply.error_for_status()?;
     let mut seconds = Vec::new();
-    for kill in 0..kills {
-        let shard = u16::try_from(kill % 4)?;
+    while seconds.len() < kills {
+        let shard = u16::try_from(seconds.len() % 4)?;
         let leader = cluster.until_leader(shard).await?;
         let other = cluster.url((leader + 1) % 3);
         let mut load = tokio::task::JoinSet::new();
@@ -300,6 +300,10 @@ pub(crate) async fn failovers(directory: &Path, loss: Loss, kills: usize) -> any
         }
         for _ in 0..20 {
             commit(&http, &other, shard).await?;
+        }
+        // The node that came back last may have been given this shard meanwhile.
+        if cluster.until_leader(shard).await? != leader {
+            continue;
         }
         let lost = Instant::now();
         match loss {
