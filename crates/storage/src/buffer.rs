@@ -225,7 +225,8 @@ impl Memory {
     /// Empties the buffer after all of its rows were written. Returns it, so that they can be freed without the lock.
     pub(crate) fn finish_write(&mut self, to_cache: Vec<(Key, Option<Row>, u128)>) -> WriteBuffer {
         self.cache.get_mut().insert_written(to_cache);
-        let rows = Rows::with_capacity(self.buffer.rows.len().min(ROWS_MAX));
+        // The batch that fills the buffer overshoots its limit.
+        let rows = Rows::with_capacity(self.buffer.rows.len().min(ROWS_MAX) * 9 / 8);
         std::mem::replace(&mut self.buffer, WriteBuffer { rows, ..WriteBuffer::default() })
     }
 

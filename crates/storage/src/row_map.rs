@@ -2,7 +2,8 @@
 
 use std::{collections::BTreeSet, ops::Range};
 
-use hashbrown::HashMap;
+use hashbrown::DefaultHashBuilder;
+use indexmap::IndexMap;
 use machine::Key;
 
 /// Number of ranges that are read by looking at every key. Sorting costs as much as about ten of them.
@@ -15,7 +16,9 @@ const UNSORTED_RANGES_MAX: usize = 8;
 /// stay sorted from then on.
 #[derive(Debug)]
 pub(crate) struct RowMap<V> {
-    rows: HashMap<Key, V>,
+    /// In the order of their insertion, which keeps the rows of a command in neighbouring cache lines. A plain hash
+    /// table would scatter them over most of a megabyte.
+    rows: IndexMap<Key, V, DefaultHashBuilder>,
     /// All keys, once several ranges were read.
     sorted: Option<BTreeSet<Key>>,
     ranges_read: usize,
@@ -29,7 +32,8 @@ impl<V> Default for RowMap<V> {
 
 impl<V> RowMap<V> {
     pub(crate) fn with_capacity(rows: usize) -> Self {
-        Self { rows: HashMap::with_capacity(rows), sorted: None, ranges_read: 0 }
+        let rows = IndexMap::with_capacity_and_hasher(rows, DefaultHashBuilder::default());
+        Self { rows, sorted: None, ranges_read: 0 }
     }
 
     pub(crate) fn reserve(&mut self, rows: usize) {
@@ -70,7 +74,7 @@ impl<V> RowMap<V> {
         if let Some(sorted) = &mut self.sorted {
             sorted.remove(key);
         }
-        self.rows.remove(key);
+        self.rows.swap_remove(key);
     }
 
     /// The rows in a range of keys, in order.

@@ -362,3 +362,37 @@ impl Drop for StateDb {
         let _ = self.write_out_all();
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use machine::{Key, Row, Tables as _};
+
+    use super::*;
+
+    #[test]
+    fn the_buffer_is_written_while_a_reader_holds_it() {
+        let temp = tempfile::tempdir().unwrap();
+        let options = StateOptions { block_cache_bytes: 1 << 20, cached_rows: 8 };
+        let (db, shard) = (Arc::new(StateDb::open(temp.path(), options).unwrap()), ShardId(0));
+        let mut batch = db.batch(shard);
+        batch.put(Key::Shard, Row::Shard(Box::default()));
+        batch.commit(b"applied").unwrap();
+
+        let memory = db.memory(shard);
+        let reader = memory.read();
+        let writer = std::thread::spawn({
+            let db = Arc::clone(&db);
+            move || db.write_out(shard)
+        });
+        let stored = async || db.db.get(applied_key(shard, 0)).unwrap();
+        let stored = testkit::wait_until("the rows to be written", Duration::from_secs(10), stored);
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
+        assert_eq!(runtime.block_on(stored).unwrap(), b"applied");
+        assert!(reader.buffer.applied().is_some(), "the reader still sees the buffered rows");
+        drop(reader);
+        writer.join().unwrap().unwrap();
+        assert!(memory.read().buffer.applied().is_none());
+    }
+}
