@@ -70,6 +70,8 @@ pub async fn measure(seed: u64) -> anyhow::Result<Option<Measured>> {
     }
     let led_witness = world.witness.leader(0).await == Some(lost);
     let killed = Instant::now();
+    // A lost region is silent. Refused connections would let the witness replace its leader at once.
+    world.cut(|from, to| from == lost || to == lost);
     world.kill(lost)?;
     start(&world, (other(0), other(0)), 0, 0).await?;
     let without_standby = killed.elapsed();
