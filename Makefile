@@ -26,6 +26,9 @@ setup: ## Installs missing build dependencies from Debian: g++, libclang and cca
 build: setup ## Builds the binary.
 	$(BUILD)
 
+release: setup ## Builds the binary to ship, with profile-guided optimization: dist/orchestra in the target directory.
+	deploy/release.sh
+
 demo: build ## Runs a session on a small project, and kills the node with kill -9 in the middle.
 	BINARY_UNDER_TEST=$(TARGET)/debug/orchestra docs/examples/demo.sh
 
@@ -153,9 +156,9 @@ load: setup ## Runs a load test on a new cluster of three nodes, with a verdict:
 	$(RELEASE)
 	$(TARGET)/release/loadtest run $(SCENARIO) --nodes 3 --directory $(TARGET) --out $(TARGET)/load
 
-bench-peers: setup ## Benchmarks the same work on Orchestra, Restate and etcd, and updates the comparison in docs/benchmarks/README.md.
+bench-peers: release ## Benchmarks the same work on Orchestra, Restate and etcd, and updates the comparison in docs/benchmarks/README.md.
 	$(RELEASE)
-	server=$$(deploy/dev/peers.sh "$(abspath $(TARGET))") && $(TARGET)/release/loadtest peers --restate "$$server" --directory $(TARGET) --write docs/benchmarks/README.md
+	server=$$(deploy/dev/peers.sh "$(abspath $(TARGET))") && BINARY_UNDER_TEST=$(abspath $(TARGET))/dist/orchestra $(TARGET)/release/loadtest peers --restate "$$server" --directory $(TARGET) --write docs/benchmarks/README.md
 
 bench-queues: setup ## Benchmarks the same tasks on Orchestra and agentexec: PYTHON=a Python 3.12 or later.
 	$(RELEASE)
@@ -167,4 +170,4 @@ bench-memory: setup ## Compares agent memory with that of OrKa, which needs an e
 	$(RELEASE)
 	python=$$(deploy/dev/orka.sh "$(abspath $(TARGET))") && $(TARGET)/release/loadtest memory --orka "$$python" --redis "$(REDIS)" --directory $(TARGET)
 
-.PHONY: help setup build demo cluster regions test docs-test ui-test api-test sdk-test sim fuzz lint fix crash cluster-test soak chaos-suite redis-suite region-suite majority dr-drill mutants vendor-chaos bench bench-regions bench-previous load bench-peers bench-queues bench-memory
+.PHONY: help setup build release demo cluster regions test docs-test ui-test api-test sdk-test sim fuzz lint fix crash cluster-test soak chaos-suite redis-suite region-suite majority dr-drill mutants vendor-chaos bench bench-regions bench-previous load bench-peers bench-queues bench-memory

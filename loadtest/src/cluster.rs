@@ -17,7 +17,7 @@ use proto::api::{self, session_service_client::SessionServiceClient};
 use serde_json::{Value, json};
 use testkit::{Cluster, HostSpec, Hosts, Loopback};
 use tokio::{sync::oneshot, time::Instant};
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint};
 
 use crate::drive::{self, LoadStats};
 
@@ -65,7 +65,8 @@ pub(crate) async fn echo(task: sdk::worker::Task) -> Result<Value, sdk::worker::
 pub(crate) struct BenchCluster {
     /// The nodes. Dropping it stops them.
     pub(crate) cluster: Cluster,
-    channels: Vec<Channel>,
+    /// A gRPC connection to each node.
+    pub(crate) channels: Vec<Channel>,
     _workers: Vec<oneshot::Sender<()>>,
     temp: tempfile::TempDir,
 }
@@ -91,13 +92,18 @@ impl BenchCluster {
         let (mut channels, mut workers) = (Vec::new(), Vec::new());
         for number in cluster.members() {
             let url = cluster.grpc_url(number);
-            channels.push(Endpoint::from_shared(url.clone())?.tcp_nodelay(true).connect().await?);
+            let mut endpoint = Endpoint::from_shared(url.clone())?.tcp_nodelay(true);
+            if let Some(ca) = cluster.ca() {
+                endpoint =
+                    endpoint.tls_config(ClientTlsConfig::new().ca_certificate(Certificate::from_pem(ca)))?;
+            }
+            channels.push(endpoint.connect().await?);
             let options = sdk::worker::Options {
                 endpoints: vec![url],
                 name: format!("bench-{number}"),
                 queues: vec!["q".into()],
                 capacity: 1024,
-                ca: None,
+                ca: cluster.ca().map(<[u8]>::to_vec),
                 token: None,
             };
             let (stop, stopped) = oneshot::channel::<()>();

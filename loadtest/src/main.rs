@@ -21,6 +21,7 @@ mod router;
 mod slo;
 mod soak;
 mod target;
+mod train;
 
 use std::{io::Write as _, process::ExitCode};
 
@@ -110,6 +111,12 @@ enum Command {
     /// Runs the load of a scenario over HTTP, on existing nodes of this machine or on a new cluster, with a
     /// verdict. Exit code 1 if sessions failed, throughput was not steady, or an objective was breached.
     Run(load::RunArgs),
+    /// Runs the load that profiles an instrumented `orchestra` for `make release`. It measures nothing.
+    Train {
+        /// Directory for data, on a real file system, not one in memory.
+        #[arg(long, default_value = ".")]
+        directory: std::path::PathBuf,
+    },
 }
 
 pub(crate) fn line(text: impl std::fmt::Display) {
@@ -160,6 +167,7 @@ async fn run() -> anyhow::Result<ExitCode> {
                 return Ok(ExitCode::FAILURE);
             }
         }
+        Command::Train { directory } => train::run(&directory).await?,
         Command::Run(args) => {
             if !load::run(args).await? {
                 return Ok(ExitCode::FAILURE);

@@ -16,6 +16,8 @@ use tokio::time::Instant;
 
 /// Timeout for a node's start.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
+/// Time that an instrumented node gets to write its profile.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval between checks of a condition.
 const POLL: Duration = Duration::from_millis(10);
 
@@ -341,6 +343,14 @@ impl NodeProcess {
 
 impl Drop for NodeProcess {
     fn drop(&mut self) {
+        // An instrumented program writes its profile only if it exits by itself, as a node does when its input closes.
+        if std::env::var_os("LLVM_PROFILE_FILE").is_some() && !self.has_exited() {
+            drop(self.child.stdin.take());
+            let until = Instant::now() + EXIT_TIMEOUT;
+            while !self.has_exited() && Instant::now() < until {
+                std::thread::park_timeout(POLL);
+            }
+        }
         // Fails if the process has already exited.
         let _ = self.child.kill();
         let _ = self.child.wait();

@@ -6,7 +6,7 @@ mod sessions;
 mod target;
 
 use std::{
-    path::PathBuf,
+    path::{Path, PathBuf},
     sync::Arc,
     time::{Duration, SystemTime},
 };
@@ -103,6 +103,15 @@ pub(crate) async fn run(args: RunArgs) -> anyhow::Result<bool> {
         Format::Json => line(serde_json::to_string_pretty(&outcome)?),
     }
     Ok(outcome.passed)
+}
+
+/// Runs a scenario on a new node for this many seconds, without a verdict.
+pub(crate) async fn exercise(scenario: &str, directory: &Path, seconds: u64) -> anyhow::Result<()> {
+    let scenario = Scenario { seconds, warm_up_seconds: 0, ..Scenario::load(scenario)? };
+    let target = Target::start(directory, 1).await?;
+    let sessions = Arc::new(Sessions::begin(&target.urls, &scenario).await?);
+    drive(&scenario, &sessions, 1).await?;
+    sessions.objectives().await.map(drop)
 }
 
 /// The measured time span.
