@@ -285,7 +285,7 @@ async fn inject_one(
     let owner = world.until_owner(home).await?;
     let place = world.holders[owner].place;
     let other = (place + 1) % world.regions();
-    let owned = world.owned_in(place).await;
+    let owned = world.owned_in(place).await?;
     let packets_cut = world.packets_cut();
     match fault {
         Fault::KillRegion => {

@@ -68,7 +68,7 @@ pub async fn measure(seed: u64) -> anyhow::Result<Option<Measured>> {
         sessions.push(start(&world, (lost, lost), number, 0).await?);
         acknowledged.push(began.elapsed());
     }
-    let led_witness = world.witness.leader(0).await == Some(lost);
+    let led_witness = world.witness.until_leader(0).await? == lost;
     let killed = Instant::now();
     // A lost region is silent. Refused connections would let the witness replace its leader at once.
     world.cut(|from, to| from == lost || to == lost);

@@ -225,14 +225,14 @@ impl World {
     }
 
     /// The regions whose sessions are owned by a cluster in this region.
-    pub(super) async fn owned_in(&self, place: usize) -> Vec<usize> {
+    pub(super) async fn owned_in(&self, place: usize) -> anyhow::Result<Vec<usize>> {
         let mut owned = Vec::new();
         for home in 0..self.regions() {
-            if self.owner(home).await.is_some_and(|owner| self.holders[owner].place == place) {
+            if self.holders[self.until_owner(home).await?].place == place {
                 owned.push(home);
             }
         }
-        owned
+        Ok(owned)
     }
 
     /// Whether a cluster in another region owns the sessions of `home`.

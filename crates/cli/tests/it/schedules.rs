@@ -39,7 +39,7 @@ async fn a_slot_starts_one_session_whoever_leads() {
 
     let before = until_started(&http, &urls[0], 2).await;
     let session: SessionId = before["session"].as_str().unwrap().parse().unwrap();
-    let leader = cluster.leader(session.shard().0).await.unwrap();
+    let leader = cluster.until_leader(session.shard().0).await.unwrap();
     cluster.kill(leader).unwrap();
     let url = &urls[(leader + 1) % 3];
     let started = before["started"].as_u64().unwrap();

@@ -48,8 +48,8 @@ impl Cluster {
     ///
     /// It takes too long; the error includes the ends of the logs.
     pub async fn until_leader(&self, shard: u16) -> anyhow::Result<usize> {
-        let (members, what) = (self.members(), format!("a leader of shard {shard}"));
-        let leader = async || self.leader(shard).await.filter(|leader| members.contains(leader));
+        let (running, what) = (self.running(), format!("a leader of shard {shard}"));
+        let leader = async || self.leader(shard).await.filter(|leader| running.contains(leader));
         wait_until(&what, LEADER_TIMEOUT, leader).await.with_context(|| self.log_tails())
     }
 
