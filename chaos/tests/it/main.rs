@@ -2,12 +2,15 @@
 
 #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
+use std::path::Path;
+
 use chaos::{
     cluster::{self, Fault},
     crash, drill, majority, poison,
     scenario::Scenario,
     vendor,
 };
+use testkit::{HostSpec, Hosts, Loopback};
 
 mod command;
 
@@ -142,4 +145,18 @@ async fn check_runs_against_an_existing_cluster() {
     report.write(temp.path()).unwrap();
     let page = std::fs::read_to_string(temp.path().join("check-3-nodes-seed-1.md")).unwrap();
     assert!(page.contains("| [check](check-3-nodes-seed-1.svg) | 3 | 1 |"), "{page}");
+}
+
+/// CI does not run `make mutants`, which starts its clusters like this.
+#[tokio::test(flavor = "multi_thread")]
+async fn another_build_of_this_release_founds_a_cluster() {
+    struct OtherBuild;
+    impl Hosts for OtherBuild {
+        fn place(&mut self, number: usize, directory: &Path) -> anyhow::Result<HostSpec> {
+            Ok(HostSpec { program: Some(testkit::binary()?), ..Loopback.place(number, directory)? })
+        }
+    }
+    let _guard = SERIAL.lock().await;
+    let temp = tempfile::tempdir().unwrap();
+    testkit::Cluster::start_on(Box::new(OtherBuild), temp.path(), 1, "").await.unwrap();
 }
