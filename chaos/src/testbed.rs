@@ -140,7 +140,7 @@ impl Hosts for Shared {
         host.program.clone_from(&testbed.previous);
         if let Some(mutant) = &testbed.mutant {
             host.program = Some(mutant.program.clone());
-            host.env.push(("ORCHESTRA_MUTANT".into(), mutant.name.clone()));
+            host.env.push(("MUTANT".into(), mutant.name.clone()));
         }
         if let Some(authority) = &testbed.authority {
             authority.issue(number, CERTIFICATE_VALID)?;

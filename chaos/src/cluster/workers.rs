@@ -15,6 +15,8 @@ use super::load::Load;
 use crate::scenario::Scenario;
 
 const WORKERS: u64 = 3;
+/// Attempts of a task that may be slow. The workflow allows twice as many, so no session fails by bad luck.
+const SLOW_ATTEMPTS: u32 = 10;
 
 /// A task in a queue that only the worker under test serves.
 const SINGLE_TASK: &str = "name: chaos-alone\nsteps: [{id: task, task: {queue: alone, input: input}}]\n";
@@ -50,9 +52,9 @@ impl Load {
             let options = self.worker_options(format!("worker-{number}"), "q", endpoints);
             let (quick, slow) = (random.random_range(1..80), random.random_range(slow_ms.clone()));
             let handler = move |task: sdk::worker::Task| async move {
-                // Some tasks are slow on every attempt, so that late results arrive while the next attempt is
-                // running.
-                let is_slow = task.session.bytes().last().is_some_and(|last| last % 4 == 0);
+                // Some tasks are slow again and again, so that late results arrive while the next attempt is running.
+                let is_slow = task.attempt <= SLOW_ATTEMPTS
+                    && task.session.bytes().last().is_some_and(|last| last % 4 == 0);
                 tokio::time::sleep(Duration::from_millis(if is_slow { slow } else { quick })).await;
                 // Returns the task id: the output must come from the dispatch that counts.
                 Ok(json!(task.id))

@@ -12,7 +12,8 @@
 pub mod backup;
 pub mod clock;
 mod group;
-mod mutants;
+#[doc(hidden)]
+pub mod mutants;
 mod net;
 mod node;
 mod permission;

@@ -1,6 +1,6 @@
-//! Deliberate bugs that break this crate's guarantees, to test the tests: any test that claims to detect lost or
+//! Deliberate bugs that break the guarantees of a cluster, to test the tests: any test that claims to detect lost or
 //! duplicated work must find each of them. They exist only in builds with the feature `mutants`, which no release
-//! has. The environment variable `ORCHESTRA_MUTANT` names the active one.
+//! has. The environment variable `MUTANT` names the active one.
 
 #[cfg(feature = "mutants")]
 use openraft::raft::AppendEntriesRequest;
@@ -10,13 +10,12 @@ use crate::raft::{Appended, Types};
 
 /// A deliberate bug.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Mutant {
+pub enum Mutant {
     /// The log is written but not synced.
     SkipFsync,
     /// A write is acknowledged when it is proposed, before any other node has it.
     AcknowledgeEarly,
     /// The leader counts entries as replicated once they are sent, so it applies entries that no majority has.
-    #[cfg_attr(not(feature = "mutants"), expect(dead_code, reason = "used only in builds with the feature"))]
     ApplyBeforeCommit,
     /// Outcomes are returned, and waiting reads released, before the rows are written.
     ReplyBeforeApply,
@@ -32,12 +31,13 @@ pub(crate) enum Mutant {
     ReadWithoutQuorum,
 }
 
+/// Whether a bug is active.
 #[cfg(feature = "mutants")]
-pub(crate) fn is_on(mutant: Mutant) -> bool {
+pub fn is_on(mutant: Mutant) -> bool {
     use std::sync::OnceLock;
     static ON: OnceLock<Option<Mutant>> = OnceLock::new();
     let on = ON.get_or_init(|| {
-        Some(match std::env::var("ORCHESTRA_MUTANT").ok()?.as_str() {
+        Some(match std::env::var("MUTANT").ok()?.as_str() {
             "skip-fsync" => Mutant::SkipFsync,
             "acknowledge-early" => Mutant::AcknowledgeEarly,
             "apply-before-commit" => Mutant::ApplyBeforeCommit,
@@ -53,8 +53,9 @@ pub(crate) fn is_on(mutant: Mutant) -> bool {
     *on == Some(mutant)
 }
 
+/// Whether a bug is active: never, in this build.
 #[cfg(not(feature = "mutants"))]
-pub(crate) const fn is_on(_: Mutant) -> bool {
+pub const fn is_on(_: Mutant) -> bool {
     false
 }
 

@@ -15,11 +15,7 @@ use openraft::{
 use proto::record;
 
 use super::{Entry, LogId, Reply, Types, records};
-use crate::{
-    Observer,
-    mutants::{self, Mutant},
-    node::observer::ObservedBatch,
-};
+use crate::{Observer, node::observer::ObservedBatch};
 
 /// A decoded entry.
 pub(super) struct Decoded {
@@ -80,13 +76,7 @@ pub(super) fn apply_entry(
     let now = row.now;
     let machine_version = row.machine_version.max(MACHINE_VERSION_FIRST);
     batch.put(Key::Shard, Row::Shard(Box::new(ShardRow { machine_version, ..row })));
-    let outcomes = entry.commands.into_iter().map(|mut command| {
-        if mutants::is_on(Mutant::StaleDispatch)
-            && let Command::ResolveStep(resolve) = &mut command
-            && let Some(row) = batch.step(resolve.session, resolve.step)
-        {
-            resolve.dispatch = row.dispatch;
-        }
+    let outcomes = entry.commands.into_iter().map(|command| {
         let output = ::machine::apply(&mut ObservedBatch { batch, observer }, &Input { now, command });
         output.effects.into_iter().for_each(&mut *emit);
         output.outcome

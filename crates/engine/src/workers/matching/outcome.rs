@@ -3,7 +3,10 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use consensus::Group;
+use consensus::{
+    Group,
+    mutants::{self, Mutant},
+};
 use machine::{
     Command, Failure, FailureClass, Outcome, Pause, Read as _, Refusal, Resolution, ResolveStep, limits,
 };
@@ -98,13 +101,14 @@ impl Matching {
         }
         // If the result itself has raised the dispatch, that may have stopped its job before the reply.
         let current = group.latest().step(id.session, id.step).map(|row| row.dispatch);
-        if current > Some(id.dispatch) {
+        let dispatch = current.filter(|_| mutants::is_on(Mutant::StaleDispatch)).unwrap_or(id.dispatch);
+        if current > Some(dispatch) {
             return work::until_durable(group, id.session).await.then_some(false);
         }
         let resolve = ResolveStep {
             session: id.session,
             step: id.step,
-            dispatch: id.dispatch,
+            dispatch,
             started_at: self.clock.wall(),
             resolution: resolution(result),
             report: None,
