@@ -5,14 +5,9 @@ use std::sync::{
     atomic::{AtomicBool, Ordering},
 };
 
-use axum::{
-    extract::{Request, State},
-    middleware::Next,
-    response::Response,
-};
-use tonic::Code;
+use tonic::{Code, service::Routes};
 
-use super::limit;
+use super::{HttpRequest, HttpResponse, limit};
 use crate::{
     app::App,
     error,
@@ -35,17 +30,17 @@ pub(super) struct Call {
     pub(super) about: OnceLock<About>,
 }
 
-/// Runs a call within the rate limits, and measures it. One layer for both, because each copies the request.
-pub(super) async fn measure(State(app): State<Arc<App>>, mut request: Request, next: Next) -> Response {
+/// Runs a call within the rate limits, and measures it.
+pub(super) async fn measure(app: &App, routes: Routes, mut request: HttpRequest) -> HttpResponse {
     let called = request.uri().path().trim_start_matches('/').split_once('/');
     let method = called.filter(|(service, method)| [SESSIONS, MEMORY].contains(service) && *method != STREAM);
-    let Some((service, method)) = method else { return limit(&app, request, next).await };
+    let Some((service, method)) = method else { return limit(app, routes, request).await };
     let (is_of_sessions, method) = (service == SESSIONS, method.to_owned());
     let call = Arc::new(Call::default());
     request.extensions_mut().insert(Arc::clone(&call));
-    let tenant = http::tenant_of(&app, request.headers()).unwrap_or_default();
+    let tenant = http::tenant_of(app, request.headers()).unwrap_or_default();
     let (began, started) = (app.sessions.node().clock().wall(), tokio::time::Instant::now());
-    let response = limit(&app, request, next).await;
+    let response = limit(app, routes, request).await;
     let took = started.elapsed();
     // A failed call has no body, so its status is in the response head.
     let header = |name: &str| response.headers().get(name).and_then(|value| value.to_str().ok());

@@ -7,18 +7,15 @@ mod schedules;
 mod workers;
 
 use std::{
+    convert::Infallible,
+    io,
     net::IpAddr,
     pin::Pin,
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
-use axum::{
-    extract,
-    http::Extensions,
-    middleware::{Next, from_fn_with_state},
-    response,
-};
+use axum::http::Extensions;
 use futures_util::{Stream, stream};
 use ids::{Seq, SessionId, TRACE_LABEL, TraceContext};
 use machine::SessionStatus;
@@ -29,14 +26,17 @@ use proto::api::{
     session_service_server::{SessionService, SessionServiceServer},
     worker_service_server::WorkerServiceServer,
 };
+use tokio::io::{AsyncRead, AsyncWrite};
 use tonic::{
     Code, Request, Response, Status,
+    body::Body,
     metadata::MetadataMap,
     server::NamedService,
     service::Routes,
-    transport::server::{Router, TcpConnectInfo, TlsConnectInfo},
+    transport::server::{Connected, TcpConnectInfo, TlsConnectInfo},
 };
 use tonic_health::{ServingStatus, server::HealthReporter};
+use tower::{ServiceExt as _, service_fn};
 
 use self::{
     convert::{
@@ -62,43 +62,61 @@ const HEALTH_INTERVAL: Duration = Duration::from_millis(250);
 /// Maximum time that a start waits for its session to end.
 const WAIT_MS_MAX: u32 = 3_600_000;
 
+type HttpRequest = axum::http::Request<Body>;
+type HttpResponse = axum::http::Response<Body>;
+
+/// Serves connections until `stopped` completes.
+pub(crate) async fn serve<Io: AsyncRead + AsyncWrite + Connected + Unpin + Send + 'static>(
+    app: Arc<App>,
+    incoming: impl Stream<Item = io::Result<Io>>,
+    stopped: impl Future<Output = ()>,
+) -> Result<(), String> {
+    let routes = routes(&app)?;
+    // Not a middleware of axum, which would box every call twice more.
+    let service = service_fn(move |request| {
+        let (app, routes) = (Arc::clone(&app), routes.clone());
+        Box::pin(async move { Ok::<_, Infallible>(measure::measure(&app, routes, request).await) })
+    });
+    let server = tonic::transport::Server::builder()
+        .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
+        .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
+        .max_concurrent_streams(accept::STREAMS_MAX);
+    server.serve_with_incoming_shutdown(service, incoming, stopped).await.map_err(|error| error.to_string())
+}
+
 /// All services: sessions, agent memory, schedules, workers, health, reflection.
-pub(crate) fn router(app: Arc<App>) -> Result<Router, String> {
+fn routes(app: &Arc<App>) -> Result<Routes, String> {
     let (reporter, health) = tonic_health::server::health_reporter();
-    tokio::spawn(report_health(Arc::clone(&app), reporter));
+    tokio::spawn(report_health(Arc::clone(app), reporter));
     let reflection = tonic_reflection::server::Builder::configure()
         .register_encoded_file_descriptor_set(api::DESCRIPTORS)
         .build_v1()
         .map_err(|error| error.to_string())?;
-    let routes = Routes::new(SessionServiceServer::new(Service { app: Arc::clone(&app) }))
-        .add_service(MemoryServiceServer::new(Service { app: Arc::clone(&app) }))
-        .add_service(ScheduleServiceServer::new(Service { app: Arc::clone(&app) }))
-        .add_service(WorkerServiceServer::new(Service { app: Arc::clone(&app) }))
-        .add_service(partner::server(Arc::clone(&app)))
-        .add_service(partner::witness(Arc::clone(&app)))
+    let routes = Routes::new(SessionServiceServer::new(Service { app: Arc::clone(app) }))
+        .add_service(MemoryServiceServer::new(Service { app: Arc::clone(app) }))
+        .add_service(ScheduleServiceServer::new(Service { app: Arc::clone(app) }))
+        .add_service(WorkerServiceServer::new(Service { app: Arc::clone(app) }))
+        .add_service(partner::server(Arc::clone(app)))
+        .add_service(partner::witness(Arc::clone(app)))
         .add_service(health)
         .add_service(reflection);
-    let measured = routes.into_axum_router().layer(from_fn_with_state(app, measure::measure));
-    Ok(tonic::transport::Server::builder()
-        .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
-        .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
-        .max_concurrent_streams(accept::STREAMS_MAX)
-        .add_routes(Routes::from(measured)))
+    Ok(routes.prepare())
 }
 
 /// Applies the rate limits of address and tenant, and reports their state.
-async fn limit(app: &App, request: extract::Request, next: Next) -> response::Response {
+async fn limit(app: &App, routes: Routes, request: HttpRequest) -> HttpResponse {
     if !request.uri().path().starts_with("/orchestra.v1.") {
-        return next.run(request).await;
+        let Ok(response) = routes.oneshot(request).await;
+        return response;
     }
     if let Err(refusal) = http::refuse_region(request.headers()) {
         return Status::from(refusal).into_http();
     }
     let tenant = http::tenant_of(app, request.headers());
     let buckets = app.limits.take(client_address(request.extensions()), tenant.as_deref());
-    let mut response = match buckets.refusal() {
-        Some(refusal) => Status::from(refusal).into_http(),
-        None => next.run(request).await,
+    let Ok(mut response) = match buckets.refusal() {
+        Some(refusal) => Ok(Status::from(refusal).into_http()),
+        None => routes.oneshot(request).await,
     };
     buckets.add_headers(response.headers_mut());
     response

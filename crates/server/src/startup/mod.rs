@@ -411,16 +411,9 @@ fn serve_grpc(
         let stopped = async move {
             let _ = stopping.wait_for(|stopping| *stopping).await;
         };
-        let served = match (grpc::router(app), incoming) {
-            (Ok(router), Either::Left(incoming)) => router
-                .serve_with_incoming_shutdown(incoming, stopped)
-                .await
-                .map_err(|error| error.to_string()),
-            (Ok(router), Either::Right(incoming)) => router
-                .serve_with_incoming_shutdown(incoming, stopped)
-                .await
-                .map_err(|error| error.to_string()),
-            (Err(error), _) => Err(error),
+        let served = match incoming {
+            Either::Left(incoming) => grpc::serve(app, incoming, stopped).await,
+            Either::Right(incoming) => grpc::serve(app, incoming, stopped).await,
         };
         if let Err(error) = served {
             tracing::error!(%error, "gRPC server failed");
