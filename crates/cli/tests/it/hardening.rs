@@ -161,7 +161,7 @@ async fn invalid_parameters_get_problem_documents_and_grpc_limits_streams() {
     let mut settings = vec![0; usize::from(head[1]) * 256 + usize::from(head[2])];
     grpc.read_exact(&mut settings).await.unwrap();
     let streams = settings.chunks(6).find(|setting| setting[..2] == [0, 3]).unwrap();
-    assert_eq!(streams[2..], [0, 0, 0, 200]);
+    assert_eq!(streams[2..], 1_024_u32.to_be_bytes());
 }
 
 #[test]
