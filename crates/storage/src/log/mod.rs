@@ -244,6 +244,9 @@ fn entry_index(key: &[u8]) -> Option<u64> {
 impl Inner {
     fn write_loop(&self, operations: &mpsc::Receiver<Op>) {
         while let Ok(first) = operations.recv() {
+            // Waking this thread has usually preempted the sender. If that has more to write, it shares this sync. On
+            // an idle core, this returns at once.
+            thread::yield_now();
             let mut batch = vec![first];
             let mut bytes = batch[0].len();
             while bytes < self.options.batch_bytes
