@@ -32,7 +32,7 @@ use crate::{
     },
     mutants::{self, Mutant},
     net::Links,
-    raft::{Awaited, Raft, StateMachine},
+    raft::{Commits, Raft, StateMachine},
 };
 
 /// Timeout for requesting a transfer from the leader, and then for the new leader to become known here.
@@ -132,7 +132,7 @@ pub struct Group {
     transfers: mpsc::Sender<TransferRequest>,
     leadership: watch::Receiver<Leadership>,
     rounds: Arc<Rounds>,
-    awaited: Awaited,
+    commits: Commits,
     suspicion: Arc<Mutex<Option<Suspicion>>>,
     effects: Effects,
     state: Arc<StateDb>,
@@ -163,9 +163,9 @@ impl Group {
         &self.raft
     }
 
-    /// The entries that other nodes wait for.
-    pub(crate) fn awaited(&self) -> &Awaited {
-        &self.awaited
+    /// When followers learn of commits.
+    pub(crate) fn commits(&self) -> &Commits {
+        &self.commits
     }
 
     /// Who leads now.

@@ -15,7 +15,7 @@ use crate::{
     Clock, ClusterClock, Effects, Group, Leadership, NodeOptions,
     clock::Anchor,
     net::Links,
-    raft::{Awaited, LogStore, Network, Raft, StateMachine},
+    raft::{Commits, LogStore, Network, Raft, StateMachine},
 };
 
 /// Maximum number of commands queued per shard. Further ones are refused with a retry delay.
@@ -46,13 +46,13 @@ impl Group {
         let machine =
             StateMachine::with_observer(Arc::clone(&state), (cluster, shard), effects.clone(), observer)?;
         let log_store = LogStore::new(log.clone());
-        let (first, awaited) = (log_store.first(), Awaited::default());
+        let (first, commits) = (log_store.first(), Commits::default());
         let network = Network {
             shard,
             links: links.clone(),
             state: Arc::clone(&state),
             first,
-            awaited: awaited.clone(),
+            commits: commits.clone(),
         };
         let config = raft_config(options.heartbeat, (options.log_entries_kept, options.log_bytes_kept));
         let config = Arc::new(config.validate()?);
@@ -83,6 +83,7 @@ impl Group {
             time: time.clone(),
             acts: options.acts.clone(),
             observer: options.observer,
+            commits: options.log_bytes_kept.is_none().then(|| commits.clone()),
         };
         let (batching, batched) =
             (tokio::spawn(batcher.run(queued_proposals, queued_transfers)), raft.clone());
@@ -105,7 +106,7 @@ impl Group {
             transfers,
             leadership,
             rounds: Arc::default(),
-            awaited,
+            commits,
             suspicion: Arc::default(),
             effects,
             state,

@@ -215,7 +215,7 @@ impl Service {
                 let command = proto::record::decode_command(&command).map_err(records::invalid)?;
                 match group.propose_here(command).await {
                     Ok((outcome, index)) => {
-                        group.awaited().add(index);
+                        group.commits().expedite(index);
                         let outcome = proto::record::encode_outcome(&outcome);
                         response::Body::Proposed(peer::Proposed { outcome, index })
                     }
@@ -224,7 +224,7 @@ impl Service {
             }
             request::Body::ReadIndex(_) => match group.read_index().await {
                 Ok(index) => {
-                    group.awaited().add(index);
+                    group.commits().expedite(index);
                     response::Body::ReadIndex(index)
                 }
                 Err(error) => propose_problem(&error.into()),

@@ -16,7 +16,7 @@ use bytes::Bytes;
 
 use crate::Member;
 
-pub(crate) use commits::Awaited;
+pub(crate) use commits::Commits;
 pub(crate) use digests::RecordedDigest;
 pub use log_store::LogStore;
 pub use machine::StateMachine;

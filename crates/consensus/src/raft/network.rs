@@ -30,7 +30,7 @@ use proto::peer::{SnapshotEnd, SnapshotHead, SnapshotPart, request, response, sn
 use storage::{Exported, StateDb};
 use tokio::sync::mpsc;
 
-use super::{Awaited, Member, Types, machine::SnapshotSource, records};
+use super::{Commits, Member, Types, machine::SnapshotSource, records};
 use crate::net::{CallError, Links, wire};
 
 /// Pause before an unreachable peer is retried.
@@ -48,7 +48,7 @@ pub(crate) struct Network {
     pub(crate) state: Arc<StateDb>,
     /// Index of the first log entry that is not purged.
     pub(crate) first: Arc<AtomicU64>,
-    pub(crate) awaited: Awaited,
+    pub(crate) commits: Commits,
 }
 
 /// The client of one shard's leader, or candidate, for one peer.
@@ -59,7 +59,7 @@ pub(crate) struct Client {
     links: Links,
     state: Arc<StateDb>,
     first: Arc<AtomicU64>,
-    awaited: Awaited,
+    commits: Commits,
     /// Whether it sends heartbeats, which use the control connection so that they never queue behind entries.
     heartbeat: bool,
 }
@@ -70,8 +70,8 @@ impl RaftNetworkFactory<Types> for Network {
     async fn new_client(&mut self, target: u64, node: &Member) -> Client {
         let target = NodeId(target);
         self.links.update_peer(target, node);
-        let Self { shard, links, state, first, awaited } = self.clone();
-        Client { shard, target, links, state, first, awaited, heartbeat: false }
+        let Self { shard, links, state, first, commits } = self.clone();
+        Client { shard, target, links, state, first, commits, heartbeat: false }
     }
 
     async fn new_heartbeat_client(&mut self, target: u64, node: &Member) -> Client {
@@ -186,7 +186,7 @@ impl Client {
             self.links.append_client(self.target).map_err(|status| unreachable(&status.message()))?;
         let gap = Arc::new(AtomicBool::new(false));
         let contiguous = until_gap(input, Arc::clone(&self.first), Arc::clone(&gap));
-        let contiguous = Box::pin(self.awaited.coalesce(contiguous));
+        let contiguous = Box::pin(self.commits.coalesce(contiguous));
         #[cfg(feature = "mutants")]
         let (contiguous, early) = crate::mutants::acknowledged_when_sent(contiguous);
         let mut request = self.links.me().request(self.target, contiguous.map(wire::append_request));
@@ -367,7 +367,7 @@ mod tests {
         let me = CallerIdentity { cluster: 1, node: NodeId(1), start: Start { count: 1, nonce: 1 } };
         let mut network = Network {
             shard: ShardId(0),
-            awaited: Awaited::default(),
+            commits: Commits::default(),
             links: Links::new(
                 me,
                 tokio::runtime::Handle::current(),
