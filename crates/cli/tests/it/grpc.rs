@@ -183,3 +183,24 @@ async fn grpc_health_and_reflection_work() {
     let names: Vec<String> = services.service.into_iter().map(|service| service.name).collect();
     assert!(names.iter().any(|name| name == service), "{names:?}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn messages_of_callers_without_a_token_are_not_buffered() {
+    let (node, _) = Fixture::with_tenants().await;
+    let channel = Channel::from_shared(format!("http://{}", node.grpc)).unwrap().connect().await.unwrap();
+    let mut client = tonic::client::Grpc::new(channel);
+    // Too large for any service, which one would say as soon as it began to read.
+    let large = HealthCheckRequest { service: "x".repeat(5 << 20) };
+    let small = HealthCheckRequest { service: "x".repeat(5 << 10) };
+    for (path, message, expected) in [
+        ("/orchestra.v1.SessionService/StartSession", &large, Code::Unauthenticated),
+        ("/orchestra.peer.v1.WitnessService/Consent", &large, Code::Unauthenticated),
+        ("/grpc.health.v1.Health/Check", &small, Code::OutOfRange),
+    ] {
+        client.ready().await.unwrap();
+        let (request, codec) =
+            (tonic::Request::new(message.clone()), tonic_prost::ProstCodec::<_, ()>::default());
+        let refused = client.unary(request, path.parse().unwrap(), codec).await.unwrap_err();
+        assert_eq!(refused.code(), expected, "{path}: {refused}");
+    }
+}

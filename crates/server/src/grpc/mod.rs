@@ -15,7 +15,7 @@ use std::{
     time::Duration,
 };
 
-use axum::http::Extensions;
+use axum::http::{Extensions, header::AUTHORIZATION};
 use futures_util::{Stream, stream};
 use ids::{Seq, SessionId, TRACE_LABEL, TraceContext};
 use machine::SessionStatus;
@@ -59,6 +59,9 @@ const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often the reported health status is updated.
 const HEALTH_INTERVAL: Duration = Duration::from_millis(250);
 
+/// Maximum size of a request to the services that need no token: health and reflection.
+const PUBLIC_MESSAGE_BYTES_MAX: usize = 4 << 10;
+
 /// Maximum time that a start waits for its session to end.
 const WAIT_MS_MAX: u32 = 3_600_000;
 
@@ -98,27 +101,35 @@ fn routes(app: &Arc<App>) -> Result<Routes, String> {
         .add_service(WorkerServiceServer::new(Service { app: Arc::clone(app) }))
         .add_service(partner::server(Arc::clone(app)))
         .add_service(partner::witness(Arc::clone(app)))
-        .add_service(health)
-        .add_service(reflection);
+        .add_service(health.max_decoding_message_size(PUBLIC_MESSAGE_BYTES_MAX))
+        .add_service(reflection.max_decoding_message_size(PUBLIC_MESSAGE_BYTES_MAX));
     Ok(routes.prepare())
 }
 
-/// Applies the rate limits of address and tenant, and reports their state.
+/// Checks the token of a call before its message is buffered. Applies the rate limits of address and tenant, and reports
+/// their state.
 async fn limit(app: &App, routes: Routes, request: HttpRequest) -> HttpResponse {
-    if !request.uri().path().starts_with("/orchestra.v1.") {
-        let Ok(response) = routes.oneshot(request).await;
-        return response;
-    }
-    if let Err(refusal) = http::refuse_region(request.headers()) {
-        return Status::from(refusal).into_http();
-    }
-    let tenant = http::tenant_of(app, request.headers());
-    let buckets = app.limits.take(client_address(request.extensions()), tenant.as_deref());
-    let Ok(mut response) = match buckets.refusal() {
+    let token = request.headers().get(AUTHORIZATION).and_then(|value| value.to_str().ok());
+    let path = request.uri().path();
+    let (refusal, buckets) = if path.starts_with("/orchestra.v1.") {
+        if let Err(refusal) = http::refuse_region(request.headers()) {
+            return Status::from(refusal).into_http();
+        }
+        let tenant = http::tenant(app, token);
+        let buckets = app.limits.take(client_address(request.extensions()), tenant.as_deref().ok());
+        (buckets.refusal().or_else(|| tenant.err()), Some(buckets))
+    } else if path.starts_with("/orchestra.peer.") {
+        (http::check_admin(&app.tokens, token).err(), None)
+    } else {
+        (None, None)
+    };
+    let Ok(mut response) = match refusal {
         Some(refusal) => Ok(Status::from(refusal).into_http()),
         None => routes.oneshot(request).await,
     };
-    buckets.add_headers(response.headers_mut());
+    if let Some(buckets) = buckets {
+        buckets.add_headers(response.headers_mut());
+    }
     response
 }
 
