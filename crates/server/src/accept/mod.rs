@@ -44,8 +44,8 @@ use self::gate::ConnectionPermit;
 pub(crate) use self::{gate::Gate, grpc::gated};
 use crate::{config, http::Endpoints};
 
-/// Maximum concurrent streams per HTTP/2 connection, for HTTP and gRPC. Clients queue further calls without an error, so
-/// this is above the default of `waiting_per_tenant`: calls that wait must not hold up the one that they wait for.
+/// Maximum concurrent streams per HTTP/2 connection, for HTTP and gRPC. Clients queue further calls silently. So this
+/// is above the default of `waiting_per_tenant`: calls that wait must not hold up the one that they wait for.
 pub(crate) const STREAMS_MAX: u32 = 1_024;
 /// How long a closing connection gets to write its pending output.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);

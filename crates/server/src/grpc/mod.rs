@@ -106,8 +106,8 @@ fn routes(app: &Arc<App>) -> Result<Routes, String> {
     Ok(routes.prepare())
 }
 
-/// Checks the token of a call before its message is buffered. Applies the rate limits of address and tenant, and reports
-/// their state.
+/// Checks the token of a call before its message is buffered. Applies the rate limits of address and tenant, and
+/// reports their state.
 async fn limit(app: &App, routes: Routes, request: HttpRequest) -> HttpResponse {
     let token = request.headers().get(AUTHORIZATION).and_then(|value| value.to_str().ok());
     let path = request.uri().path();
