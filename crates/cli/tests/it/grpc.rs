@@ -195,6 +195,7 @@ async fn messages_of_callers_without_a_token_are_not_buffered() {
     for (path, message, expected) in [
         ("/orchestra.v1.SessionService/StartSession", &large, Code::Unauthenticated),
         ("/orchestra.peer.v1.WitnessService/Consent", &large, Code::Unauthenticated),
+        ("/orchestra.peer.v1.PartnerService/Progress", &large, Code::Unauthenticated),
         ("/grpc.health.v1.Health/Check", &small, Code::OutOfRange),
     ] {
         client.ready().await.unwrap();

@@ -2,11 +2,16 @@
 
 use std::{path::Path, process::Command, time::Duration};
 
+use hyper_util::rt::TokioIo;
 use proto::api::{self, session_service_client::SessionServiceClient};
 use serde_json::{Value, json};
 use testkit::{NodeProcess, NodeSpec, binary, free_address, wait_until};
 use tls::{DevCertificates, dev_certificates};
-use tonic::transport::{Certificate, Channel, ClientTlsConfig};
+use tonic::{
+    Code,
+    transport::{Certificate, Channel, ClientTlsConfig},
+};
+use tonic_prost::ProstCodec;
 
 use crate::fixture::TIMEOUT;
 
@@ -198,6 +203,42 @@ async fn standbys_follow_their_owner_over_quic() {
     assert_eq!(copied.await.unwrap()["output"], json!(7));
     let promoted = http.post(url(&standby, "/v1/standby/promote")).json(&json!({})).send().await.unwrap();
     assert_eq!(promoted.status(), 200, "{:?}", promoted.text().await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn quic_listener_checks_the_token_before_the_message() {
+    let temp = tempfile::tempdir().unwrap();
+    let certificates = certificates(&temp.path().join("certificates"));
+    let (listen, other) = (free_address().unwrap(), free_address().unwrap());
+    let mut node = spec(temp.path(), "owner", vec![], &certificates);
+    node.config += &format!(
+        "[partner]\nurls = [\"quic://{other}\"]\nlisten = \"{listen}\"\ntoken_env = \"ADMIN\"\n\
+         [[tokens]]\ntenant = \"ops\"\ntoken_env = \"ADMIN\"\nadmin = true\n\
+         [[tokens]]\ntenant = \"acme\"\ntoken_env = \"ACME\"\n"
+    );
+    let token = |name: &str| format!("{name}-0123456789abcdef");
+    node.env = ["ADMIN", "ACME"].map(|name| (name.to_owned(), token(name))).into();
+    let mut process = NodeProcess::spawn(&node).unwrap();
+    until_ready(&mut process, &client(&certificates.ca), &node).await;
+
+    let quic = quic::Connector::new(Some(&certificates.ca), quic::Congestion::default()).unwrap();
+    let connect = tower::service_fn(move |_| {
+        let quic = quic.clone();
+        async move { quic.connect("127.0.0.1", listen.port()).await.map(TokioIo::new) }
+    });
+    let endpoint = Channel::from_shared(format!("http://{listen}")).unwrap().timeout(TIMEOUT);
+    let mut client = tonic::client::Grpc::new(endpoint.connect_with_connector(connect).await.unwrap());
+    // The message is of another type, so the status tells whether the node has decoded it.
+    for (name, expected) in
+        [("NOBODY", Code::Unauthenticated), ("ACME", Code::PermissionDenied), ("ADMIN", Code::Internal)]
+    {
+        let mut request = tonic::Request::new(api::ApplyWorkflowRequest { source: "name: w".into() });
+        request.metadata_mut().insert("authorization", format!("Bearer {}", token(name)).parse().unwrap());
+        let path = "/orchestra.peer.v1.PartnerService/Progress".parse().unwrap();
+        client.ready().await.unwrap();
+        let refused = client.unary(request, path, ProstCodec::<_, ()>::default()).await.unwrap_err();
+        assert_eq!(refused.code(), expected, "{name}: {refused}");
+    }
 }
 
 /// The authority of a running cluster can be replaced in the two steps of docs/operations.md.

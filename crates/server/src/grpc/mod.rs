@@ -106,20 +106,17 @@ fn routes(app: &Arc<App>) -> Result<Routes, String> {
     Ok(routes.prepare())
 }
 
-/// Checks the token of a call before its message is buffered. Applies the rate limits of address and tenant, and
-/// reports their state.
+/// Checks the token of a tenant's call before its message is buffered. Applies the rate limits of address and tenant,
+/// and reports their state. The services for other clusters check their tokens themselves.
 async fn limit(app: &App, routes: Routes, request: HttpRequest) -> HttpResponse {
-    let token = request.headers().get(AUTHORIZATION).and_then(|value| value.to_str().ok());
-    let path = request.uri().path();
-    let (refusal, buckets) = if path.starts_with("/orchestra.v1.") {
+    let (refusal, buckets) = if request.uri().path().starts_with("/orchestra.v1.") {
         if let Err(refusal) = http::refuse_region(request.headers()) {
             return Status::from(refusal).into_http();
         }
+        let token = request.headers().get(AUTHORIZATION).and_then(|value| value.to_str().ok());
         let tenant = http::tenant(app, token);
         let buckets = app.limits.take(client_address(request.extensions()), tenant.as_deref().ok());
         (buckets.refusal().or_else(|| tenant.err()), Some(buckets))
-    } else if path.starts_with("/orchestra.peer.") {
-        (http::check_admin(&app.tokens, token).err(), None)
     } else {
         (None, None)
     };

@@ -19,11 +19,12 @@ use proto::peer::{
 use tokio::{sync::watch, time::Instant};
 use tonic::{
     Request, Response, Status,
+    service::{Interceptor, interceptor::InterceptedService},
     transport::{Channel, Endpoint},
 };
 
-use super::{DESCRIBE_TIMEOUT, Partner, epoch, is_silence, lineage, promote, to_cluster};
-use crate::{app::App, http};
+use super::{DESCRIBE_TIMEOUT, Partner, epoch, is_silence, lineage, promote, serve::admit, to_cluster};
+use crate::app::App;
 
 /// How long consent lasts. The clusters and their witness must agree on it.
 const TERMS: Terms = Terms { length: Duration::from_secs(8), margin: Duration::from_secs(1) };
@@ -307,8 +308,11 @@ fn covers(group: &Group, described: &DescribeResponse) -> bool {
 }
 
 /// Serves as witness of other clusters.
-pub(crate) fn witness(app: Arc<App>) -> WitnessServiceServer<impl WitnessService> {
-    WitnessServiceServer::new(Witness { app, sets: Mutex::default() })
+pub(crate) fn witness(
+    app: Arc<App>,
+) -> InterceptedService<WitnessServiceServer<impl WitnessService>, impl Interceptor + Clone> {
+    let witness = Witness { app: Arc::clone(&app), sets: Mutex::default() };
+    WitnessServiceServer::with_interceptor(witness, admit(app))
 }
 
 struct Witness {
@@ -372,8 +376,6 @@ impl Witness {
 #[tonic::async_trait]
 impl WitnessService for Witness {
     async fn consent(&self, request: Request<ConsentRequest>) -> Result<Response<ConsentResponse>, Status> {
-        let header = request.metadata().get("authorization").and_then(|value| value.to_str().ok());
-        http::check_admin(&self.app.tokens, header)?;
         let ConsentRequest { cluster, epoch, of, claim } = request.into_inner();
         let cluster = to_cluster(&cluster)?;
         if cluster == self.app.sessions.node().identity().cluster {

@@ -12,7 +12,10 @@ use proto::peer::{
     partner_service_server::{PartnerService, PartnerServiceServer},
 };
 use tokio::time::Instant;
-use tonic::{Request, Response, Status};
+use tonic::{
+    Request, Response, Status,
+    service::{Interceptor, interceptor::InterceptedService},
+};
 
 use super::{MESSAGE_BYTES_MAX, WAITING_INTERVAL, compare, promote::begin_all, to_cluster};
 use crate::{
@@ -49,10 +52,23 @@ pub(crate) async fn serve_quic(
     }
 }
 
-pub(crate) fn server(app: Arc<App>) -> PartnerServiceServer<impl PartnerService> {
-    PartnerServiceServer::new(Service { app })
+/// Serves other clusters.
+pub(crate) fn server(
+    app: Arc<App>,
+) -> InterceptedService<PartnerServiceServer<impl PartnerService>, impl Interceptor + Clone> {
+    let server = PartnerServiceServer::new(Service { app: Arc::clone(&app) })
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
-        .max_encoding_message_size(MESSAGE_BYTES_MAX)
+        .max_encoding_message_size(MESSAGE_BYTES_MAX);
+    InterceptedService::new(server, admit(app))
+}
+
+/// Refuses a call without the token of an admin, before its message is buffered.
+pub(super) fn admit(app: Arc<App>) -> impl Interceptor + Clone {
+    move |request: Request<()>| {
+        let header = request.metadata().get("authorization").and_then(|value| value.to_str().ok());
+        http::check_admin(&app.tokens, header)?;
+        Ok(request)
+    }
 }
 
 struct Service {
@@ -60,11 +76,6 @@ struct Service {
 }
 
 impl Service {
-    fn admit<T>(&self, request: &Request<T>) -> Result<(), Status> {
-        let header = request.metadata().get("authorization").and_then(|value| value.to_str().ok());
-        Ok(http::check_admin(&self.app.tokens, header)?)
-    }
-
     fn group(&self, shard: u32) -> Result<Group, Status> {
         let id = u16::try_from(shard).ok().map(ShardId);
         let group = id.and_then(|id| self.app.sessions.node().groups().get(&id)).cloned();
@@ -91,7 +102,6 @@ impl Service {
 #[tonic::async_trait]
 impl PartnerService for Service {
     async fn describe(&self, request: Request<DescribeRequest>) -> Reply<DescribeResponse> {
-        self.admit(&request)?;
         let node = self.app.sessions.node();
         let identity = node.identity();
         if request.get_ref().prepare {
@@ -137,7 +147,6 @@ impl PartnerService for Service {
     type CopyStream = Messages<SnapshotPart>;
 
     async fn copy(&self, request: Request<CopyRequest>) -> Reply<Self::CopyStream> {
-        self.admit(&request)?;
         self.check_owner()?;
         let group = self.group(request.get_ref().shard)?;
         // So that the copy names its owner.
@@ -152,7 +161,6 @@ impl PartnerService for Service {
     type FollowStream = Messages<FollowResponse>;
 
     async fn follow(&self, request: Request<FollowRequest>) -> Reply<Self::FollowStream> {
-        self.admit(&request)?;
         let request = request.into_inner();
         let group = self.group(request.shard)?;
         let history = history(&group, &request).await?;
@@ -180,7 +188,6 @@ impl PartnerService for Service {
     type ProgressStream = Messages<ProgressResponse>;
 
     async fn progress(&self, request: Request<ProgressRequest>) -> Reply<Self::ProgressStream> {
-        self.admit(&request)?;
         let group = self.group(request.get_ref().shard)?;
         let messages =
             stream::unfold((group, None, Arc::clone(&self.app)), |(group, last, app)| async move {
@@ -211,7 +218,6 @@ impl PartnerService for Service {
     }
 
     async fn hand_over(&self, request: Request<HandOverRequest>) -> Reply<HandOverResponse> {
-        self.admit(&request)?;
         let request = request.into_inner();
         let to = to_cluster(&request.to)?;
         // Without a quorum, an entry would stay in the log, and might be committed once another cluster has taken over.
