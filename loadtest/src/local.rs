@@ -139,19 +139,19 @@ impl Local {
         };
         for group in node.groups().values() {
             engines.push(Engine::start(group.clone(), &services));
-            let mut updates = group.effects().watch();
+            let mut ended = group.effects().watch_ended();
             let waiting = Arc::clone(&waiting);
             tokio::spawn(async move {
                 loop {
-                    match updates.recv().await {
-                        Ok(watch) if watch.ended => {
-                            let done = waiting.lock().await.remove(&watch.session);
+                    match ended.recv().await {
+                        Ok(session) => {
+                            let done = waiting.lock().await.remove(&session);
                             if let Some(done) = done {
                                 // The receiver may be gone.
                                 let _ = done.send(());
                             }
                         }
-                        Ok(_) | Err(tokio::sync::broadcast::error::RecvError::Lagged(_)) => {}
+                        Err(tokio::sync::broadcast::error::RecvError::Lagged(_)) => {}
                         Err(tokio::sync::broadcast::error::RecvError::Closed) => return,
                     }
                 }

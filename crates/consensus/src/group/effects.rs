@@ -23,8 +23,6 @@ pub struct SessionUpdate {
     pub session: SessionId,
     /// The number after that of the last event.
     pub next: Seq,
-    /// Whether the session has ended.
-    pub ended: bool,
 }
 
 /// The effects of a shard. The state machine delivers them to one engine at a time.
@@ -39,6 +37,7 @@ struct Inner {
     overflowed: AtomicBool,
     overflow: Notify,
     updates: broadcast::Sender<SessionUpdate>,
+    ended: broadcast::Sender<SessionId>,
 }
 
 /// The engine that receives the effects of one term. Effects of another term are for that term's leader.
@@ -50,12 +49,12 @@ struct Consumer {
 
 impl Effects {
     pub(crate) fn new() -> Self {
-        let (updates, _) = broadcast::channel(UPDATES_LEN);
         let inner = Inner {
             consumer: Mutex::new(None),
             overflowed: AtomicBool::new(false),
             overflow: Notify::new(),
-            updates,
+            updates: broadcast::Sender::new(UPDATES_LEN),
+            ended: broadcast::Sender::new(UPDATES_LEN),
         };
         Self { inner: Arc::new(inner) }
     }
@@ -89,6 +88,12 @@ impl Effects {
         self.inner.updates.subscribe()
     }
 
+    /// The sessions that end, on every replica. Other commits do not wake the receiver, which costs a thread switch.
+    #[must_use]
+    pub fn watch_ended(&self) -> broadcast::Receiver<SessionId> {
+        self.inner.ended.subscribe()
+    }
+
     /// Commits a batch and delivers its effects, each with the term of its entry. No call of [`Effects::take`]
     /// can run in between.
     pub(crate) fn write_and_deliver<E>(
@@ -101,7 +106,10 @@ impl Effects {
         for (term, effect) in effects {
             if let Effect::Appended { session, next, ended } = effect {
                 // Having no watchers is not an error.
-                let _ = self.inner.updates.send(SessionUpdate { session, next, ended });
+                let _ = self.inner.updates.send(SessionUpdate { session, next });
+                if ended {
+                    let _ = self.inner.ended.send(session);
+                }
                 continue;
             }
             // A leader that was paused may apply its successor's entries before it learns that it was replaced.
@@ -143,5 +151,18 @@ mod tests {
         assert!(matches!(received.try_recv(), Ok(Effect::Timer { at: Timestamp(1) })));
         assert!(received.try_recv().is_err(), "the leader of term 4 carries that out");
         assert!(updates.try_recv().is_ok(), "every replica publishes session updates");
+    }
+
+    #[test]
+    fn only_ended_sessions_are_published_as_such() {
+        let effects = Effects::new();
+        let mut ended = effects.watch_ended();
+        let session = |unique| SessionId::new(RegionId(0), ShardId(0), unique);
+        let appended =
+            |unique, ended| (1, Effect::Appended { session: session(unique), next: Seq(1), ended });
+        let Ok(()) = effects
+            .write_and_deliver(vec![appended(1, false), appended(2, true)], || Ok::<_, Infallible>(()));
+        assert_eq!(ended.try_recv(), Ok(session(2)));
+        assert!(ended.is_empty());
     }
 }

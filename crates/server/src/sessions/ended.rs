@@ -92,15 +92,14 @@ impl Sessions {
 }
 
 fn listen(group: &Group, waiters: Arc<Waiters>, ended: Counter) -> impl Future<Output = ()> + use<> {
-    let mut updates = group.effects().watch();
+    let mut sessions = group.effects().watch_ended();
     async move {
         loop {
-            match updates.recv().await {
-                Ok(watch) if watch.ended => {
+            match sessions.recv().await {
+                Ok(session) => {
                     ended.inc();
-                    waiters.wake(watch.session);
+                    waiters.wake(session);
                 }
-                Ok(_) => {}
                 Err(RecvError::Lagged(_)) => waiters.wake_all(),
                 Err(RecvError::Closed) => return,
             }
