@@ -265,3 +265,17 @@ async fn worker_without_work_stops_though_no_node_is_reachable() {
     worker.leaving = true;
     timeout(LIMIT, worker.run(pending())).await.expect("the worker stays").unwrap();
 }
+
+/// In a build of the whole workspace, other crates enable the feature of `serde_json` that this needs.
+#[tokio::test]
+async fn floats_reach_the_handler_exactly() {
+    let mut node = Node::start().await;
+    let handler = |task: Task| async move { Ok(task.input) };
+    let _worker = tokio::spawn(run(options(&node.url), handler, pending()));
+    let (mut connection, _) = node.accept().await;
+    let input_json = "[0.9856906946328695,212.91890726713459]".to_owned();
+    let task = proto::api::Task { id: "t".into(), input_json: input_json.clone(), ..Default::default() };
+    connection.send(to_worker::Message::Task(task)).await;
+    let from_worker::Message::Outcome(outcome) = connection.next().await else { panic!("no outcome") };
+    assert_eq!(outcome.result, Some(outcome::Result::OutputJson(input_json)));
+}
