@@ -365,7 +365,8 @@ where
             let failed = |failure: Failure| outcome::Result::Failure(failure.truncated().into());
             let result = match handled {
                 Ok(Err(given_back)) => given_back,
-                Ok(Ok(Ok(output))) => match output.to_string() {
+                // A value always serializes. `Value::to_string` is slower, as it writes through a formatter.
+                Ok(Ok(Ok(output))) => match serde_json::to_string(&output).unwrap_or_default() {
                     output if output.len() > OUTPUT_BYTES_MAX => failed(Failure::too_large(output.len())),
                     output => outcome::Result::OutputJson(output),
                 },
