@@ -215,7 +215,7 @@ async fn plan_can_be_approved_at_the_terminal() {
 async fn config_init_detects_available_vendors() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let ollama = listener.local_addr().unwrap().to_string();
-    let tags = || async { axum::Json(json!({"models": [{"name": "qwen3:8b"}]})) };
+    let tags = || async { json!({"models": [{"name": "qwen3:8b"}]}).to_string() };
     let routes = axum::Router::new().route("/api/tags", axum::routing::get(tags));
     tokio::spawn(async move { axum::serve(listener, routes).await });
     let directory = tempfile::tempdir().unwrap();

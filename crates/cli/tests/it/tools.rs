@@ -1,6 +1,5 @@
 //! Agents with tools: the model calls steps of the workflow and continues with their results.
 
-use axum::Json;
 use chaos::{api::Api, crash::node_config};
 use providers::simulated::{Options, Rule};
 use reqwest::StatusCode;
@@ -102,7 +101,7 @@ async fn rejected_tool_call_is_reported_to_the_model() {
 }
 
 /// A model that calls one of these tools in each turn, and then answers with their results.
-async fn scripted_model(Json(request): Json<Value>) -> impl axum::response::IntoResponse {
+async fn scripted_model(request: String) -> impl axum::response::IntoResponse {
     const CALLS: [(&str, &str); 6] = [
         ("once", r#"{"a":1,"b":2}"#),
         ("always", r#"{"a":1,"b":2}"#),
@@ -111,6 +110,7 @@ async fn scripted_model(Json(request): Json<Value>) -> impl axum::response::Into
         ("once", r#"{"a":1,"b":3}"#),
         ("always", r#"{"a":1,"b":2}"#),
     ];
+    let request: Value = request.parse().unwrap();
     let results = request["messages"].as_array().unwrap().iter().filter(|message| message["role"] == "tool");
     let results: Vec<&str> = results.map(|message| message["content"].as_str().unwrap()).collect();
     let (delta, reason) = match CALLS.get(results.len()) {

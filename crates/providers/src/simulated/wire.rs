@@ -9,7 +9,7 @@ use std::{
 };
 
 use axum::{
-    Json, Router,
+    Router,
     body::{Body, Bytes},
     extract::{DefaultBodyLimit, State},
     http::{StatusCode, header},
@@ -38,7 +38,10 @@ pub(super) fn routes(vendor: Arc<Vendor>) -> Router {
         .route("/v1/chat/completions", post(|state, body| answer(state, body, Format::OpenAi)))
         .route("/v1/messages", post(|state, body| answer(state, body, Format::Anthropic)))
         .route("/v1/embeddings", post(embed))
-        .route("/counts", get(async |State(vendor): State<Arc<Vendor>>| Json(vendor.counts())))
+        .route(
+            "/counts",
+            get(async |State(vendor): State<Arc<Vendor>>| json_response(&json!(vendor.counts()))),
+        )
         .layer(DefaultBodyLimit::max(REQUEST_BYTES_MAX))
         .with_state(vendor)
 }
@@ -88,7 +91,15 @@ async fn answer(State(vendor): State<Arc<Vendor>>, body: Bytes, format: Format) 
 }
 
 /// Returns the vectors of texts. Only outages affect it.
-async fn embed(State(vendor): State<Arc<Vendor>>, Json(request): Json<Value>) -> Response {
+async fn embed(State(vendor): State<Arc<Vendor>>, body: Bytes) -> Response {
+    let Ok(request) = serde_json::from_slice::<Value>(&body) else {
+        return refuse(
+            Format::OpenAi,
+            StatusCode::BAD_REQUEST,
+            "invalid_request_error",
+            "the body is not JSON",
+        );
+    };
     let outage = *vendor.outage.lock();
     match outage {
         Some(Outage::Refuses) => {
@@ -103,7 +114,7 @@ async fn embed(State(vendor): State<Arc<Vendor>>, Json(request): Json<Value>) ->
     let item =
         |(index, text)| json!({"object": "embedding", "index": index, "embedding": reply::vector(text)});
     let data: Vec<Value> = texts.enumerate().map(item).collect();
-    Json(json!({"object": "list", "model": "simulated", "data": data})).into_response()
+    json_response(&json!({"object": "list", "model": "simulated", "data": data}))
 }
 
 /// An answer: text, or the arguments of a tool call.
@@ -194,7 +205,11 @@ fn refuse(format: Format, status: StatusCode, kind: &str, message: &str) -> Resp
         Format::OpenAi => json!({"error": {"type": kind, "code": null, "message": message}}),
         Format::Anthropic => json!({"type": "error", "error": {"type": kind, "message": message}}),
     };
-    (status, Json(body)).into_response()
+    (status, json_response(&body)).into_response()
+}
+
+fn json_response(body: &Value) -> Response {
+    ([(header::CONTENT_TYPE, "application/json")], body.to_string()).into_response()
 }
 
 impl Reply {
@@ -242,7 +257,7 @@ fn whole_answer(format: Format, reply: &Reply, (sent, received): (u64, u64)) -> 
             "usage": {"input_tokens": sent, "output_tokens": received},
         }),
     };
-    Json(body).into_response()
+    json_response(&body)
 }
 
 fn stream_answer(format: Format, reply: &Reply, (sent, received): (u64, u64), cut: bool) -> Response {

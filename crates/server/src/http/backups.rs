@@ -4,7 +4,6 @@ use std::{io::ErrorKind, sync::Arc};
 
 use ::backup::Manifest;
 use axum::{
-    Json,
     body::Body as ResponseBody,
     extract::{Path, State},
     http::{StatusCode, header},
@@ -12,7 +11,7 @@ use axum::{
 };
 use tokio_util::io::ReaderStream;
 
-use super::Admin;
+use super::{Admin, Json};
 use crate::{
     app::App,
     backups::{checkpoint, directory},

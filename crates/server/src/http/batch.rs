@@ -3,7 +3,6 @@
 use std::{collections::HashMap, time::Duration};
 
 use axum::{
-    Json,
     http::{HeaderMap, HeaderValue, request::Parts},
     response::{IntoResponse as _, Response},
 };
@@ -13,7 +12,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use tokio::{sync::Mutex, time::Instant};
 
-use super::{BODY_BYTES_MAX, Body, parse, unauthenticated};
+use super::{BODY_BYTES_MAX, Body, Json, parse, unauthenticated};
 use crate::error::{self, ApiError};
 
 pub(crate) const PATH: &str = "/v1/sessions/batch";

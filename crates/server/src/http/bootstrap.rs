@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc};
 
 use axum::{
-    Json, Router,
+    Router,
     http::{HeaderMap, StatusCode, header},
     middleware,
     response::{IntoResponse as _, Response},
@@ -14,7 +14,7 @@ use serde_json::json;
 use tokio::sync::watch;
 
 use super::{
-    check_admin,
+    Json, check_admin,
     edge::{self, Edge},
     system,
 };

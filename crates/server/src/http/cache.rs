@@ -2,14 +2,11 @@
 
 use std::sync::Arc;
 
-use axum::{
-    Json,
-    extract::{Query, State, rejection::QueryRejection},
-};
+use axum::extract::{Query, State, rejection::QueryRejection};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::{Admin, Caller, not_admin};
+use super::{Admin, Caller, Json, not_admin};
 use crate::{app::App, cache, error::ApiError};
 
 /// The caches of all nodes. They hold the answers of all tenants.

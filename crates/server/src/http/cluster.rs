@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use axum::{Json, extract::State};
+use axum::extract::State;
 use consensus::{Change, ConsistencyCheck, Group, Leadership, Membership, Verdict};
 use ids::{NodeId, ShardId};
 use machine::Read as _;
@@ -10,7 +10,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use super::{Admin, Body, Tenant, parse};
+use super::{Admin, Body, Json, Tenant, parse};
 use crate::{
     app::App,
     error::{self, ApiError},

@@ -3,7 +3,6 @@
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
 use axum::{
-    Json,
     extract::{Path, Query, State, rejection::QueryRejection},
     http::{HeaderMap, HeaderValue, StatusCode},
     response::{IntoResponse as _, Response, Sse, sse},
@@ -14,7 +13,7 @@ use serde::Deserialize;
 use serde_json::json;
 use tokio::sync::broadcast;
 
-use super::{Tenant, UNBUFFERED, accepts, consistency::is_stale, sessions::parse_id};
+use super::{Json, Tenant, UNBUFFERED, accepts, consistency::is_stale, sessions::parse_id};
 use crate::{
     app::App,
     error::{self, ApiError},

@@ -2,14 +2,11 @@
 
 use std::{sync::Arc, time::Duration};
 
-use axum::{
-    Json,
-    extract::{Path, Query, State, rejection::QueryRejection},
-};
+use axum::extract::{Path, Query, State, rejection::QueryRejection};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
-use super::{Body, Tenant, parse};
+use super::{Body, Json, Tenant, parse};
 use crate::{
     app::App,
     error::ApiError,

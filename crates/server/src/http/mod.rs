@@ -10,6 +10,7 @@ mod consistency;
 pub(crate) mod edge;
 mod events;
 mod history;
+mod json;
 mod memory;
 mod problem;
 mod schedules;
@@ -40,6 +41,7 @@ use machine::limits;
 use serde::Deserialize;
 use serde_json::Value;
 
+pub(crate) use json::Json;
 pub(crate) use sessions::decision;
 
 use crate::{

@@ -2,15 +2,12 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use axum::{
-    Json,
-    extract::{Path, Query, State, rejection::QueryRejection},
-};
+use axum::extract::{Path, Query, State, rejection::QueryRejection};
 use machine::Schedule;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::{Body, Tenant, parse};
+use super::{Body, Json, Tenant, parse};
 use crate::{
     app::App,
     error::ApiError,

@@ -10,7 +10,7 @@ use std::{
 };
 
 use axum::{
-    Extension, Json,
+    Extension,
     body::Body as ResponseBody,
     extract::{ConnectInfo, Path, Query, State, rejection::QueryRejection},
     http::{HeaderMap, StatusCode, header, request::Parts},
@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::{
-    About, Body, Endpoints, Tenant, Waited, batch,
+    About, Body, Endpoints, Json, Tenant, Waited, batch,
     consistency::{ReadQuery, is_stale},
     parse,
 };

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use axum::{
-    Json,
     extract::{Query, State, rejection::QueryRejection},
     http::header,
     response::{IntoResponse as _, Response},
@@ -12,7 +11,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use sla::Window;
 
-use super::{Admin, Caller};
+use super::{Admin, Caller, Json};
 use crate::{alerts, app::App, error::ApiError};
 
 #[derive(Debug, Deserialize)]

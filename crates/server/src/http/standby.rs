@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use axum::{
-    Json,
     extract::State,
     http::StatusCode,
     response::{IntoResponse as _, Response},
@@ -11,7 +10,7 @@ use axum::{
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::{Admin, Body, Tenant, parse};
+use super::{Admin, Body, Json, Tenant, parse};
 use crate::{app::App, error::ApiError, partner};
 
 pub(super) async fn status(State(app): State<Arc<App>>, _tenant: Tenant) -> Json<Value> {

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use axum::{
-    Json,
     extract::{Path, State},
     http::{HeaderMap, Method, StatusCode, header},
     response::{IntoResponse as _, Response},
@@ -12,7 +11,7 @@ use providers::BreakerState;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::{Admin, Body, MetricsReader, accepts, parse};
+use super::{Admin, Body, Json, MetricsReader, accepts, parse};
 
 use crate::{
     CODES, alerts,

@@ -2,15 +2,12 @@
 
 use std::{collections::BTreeMap, ops::RangeInclusive, sync::Arc};
 
-use axum::{
-    Json,
-    extract::{Path, State},
-};
+use axum::extract::{Path, State};
 use machine::{QueueLimit, limits::NAME_BYTES_MAX};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::{Body, Tenant, parse};
+use super::{Body, Json, Tenant, parse};
 use crate::{app::App, error::ApiError, sessions::whole_number};
 
 /// Periods of rate limits: a second to a day.

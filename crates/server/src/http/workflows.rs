@@ -2,13 +2,10 @@
 
 use std::sync::Arc;
 
-use axum::{
-    Json,
-    extract::{Path, State},
-};
+use axum::extract::{Path, State};
 use serde_json::{Value, json};
 
-use super::{Body, Tenant};
+use super::{Body, Json, Tenant};
 use crate::{app::App, error::ApiError, sessions::Workflow};
 
 type Reply<T> = Result<Json<T>, ApiError>;

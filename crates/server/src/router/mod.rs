@@ -26,7 +26,7 @@ mod regions;
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use axum::{
-    Json, Router,
+    Router,
     extract::{DefaultBodyLimit, Request, State},
     http::{StatusCode, Uri, header, request::Parts},
     middleware::{self, Next},
@@ -54,7 +54,7 @@ use crate::{
     accept::Gate,
     config::{self, Error as ConfigError},
     error::{self, ApiError},
-    http::{BODY_BYTES_MAX, Body, batch, edge},
+    http::{BODY_BYTES_MAX, Body, Json, batch, edge},
     startup::{StartError, listen, serve_http},
 };
 

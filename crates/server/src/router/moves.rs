@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use axum::{
-    Json,
     extract::{Path, Query, State, rejection::QueryRejection},
     http::request::Parts,
     response::{IntoResponse as _, Response},
@@ -17,7 +16,7 @@ use tokio::time::Instant;
 use super::{RETRY_TIMEOUT, Shared, forward::Outgoing, regions::Region};
 use crate::{
     error::{self, ApiError},
-    http::{Body, parse},
+    http::{Body, Json, parse},
 };
 
 const PROMOTE: &str = "/v1/standby/promote";
