@@ -24,6 +24,9 @@ pub enum Error {
     /// The value is too large.
     #[error("the value is larger than {OUTPUT_BYTES_MAX} bytes")]
     TooLarge,
+    /// The value is nested too deeply to be parsed. Forks and maps add levels to the outputs of their steps.
+    #[error("the value is nested more than 127 levels deep")]
+    TooDeep,
     /// A stored value is missing.
     #[error("the value of event {0} is missing")]
     Missing(Seq),
@@ -62,7 +65,7 @@ impl<'a, R: Read> Values<'a, R> {
     ///
     /// # Errors
     ///
-    /// The value is too large, or part of it is missing.
+    /// The value is too large or too deep, or part of it is missing.
     pub fn output(&self, output: OutputRef) -> Result<Value, Error> {
         self.parsed(output)
     }
@@ -71,9 +74,18 @@ impl<'a, R: Read> Values<'a, R> {
     ///
     /// # Errors
     ///
-    /// The value is too large, or part of it is missing.
+    /// The value is too large or too deep, or part of it is missing.
     pub fn session_output(&self) -> Result<Value, Error> {
         self.parsed(OutputRef::Scope(ScopeId(0)))
+    }
+
+    /// The output of the session as JSON text, at any depth.
+    ///
+    /// # Errors
+    ///
+    /// The value is too large, or part of it is missing.
+    pub fn session_output_text(&self) -> Result<String, Error> {
+        self.text(OutputRef::Scope(ScopeId(0)))
     }
 
     /// Streams the session's output as JSON text of any size, until `sink` returns false.
@@ -88,9 +100,14 @@ impl<'a, R: Read> Values<'a, R> {
     }
 
     fn parsed(&self, output: OutputRef) -> Result<Value, Error> {
+        // Every part of it was parsed before it was stored, so only the depth of the whole can be wrong.
+        self.text(output)?.parse().map_err(|_| Error::TooDeep)
+    }
+
+    fn text(&self, output: OutputRef) -> Result<String, Error> {
         let mut json = JsonWriter::default();
         self.write(output, &mut json)?;
-        serde_json::from_slice(&json.text).map_err(|_| Error::NotJson)
+        String::from_utf8(json.text).map_err(|_| Error::NotJson)
     }
 
     fn write_event(&self, seq: Seq, json: &mut JsonWriter<'_>) -> Result<(), Error> {

@@ -205,3 +205,33 @@ async fn messages_of_callers_without_a_token_are_not_buffered() {
         assert_eq!(refused.code(), expected, "{path}: {refused}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn outputs_may_be_nested_deeper_than_inputs() {
+    let node = Fixture::start("").await;
+    let mut workflow = json!({"id": "s0", "value": "input"});
+    for level in 1..=3 {
+        workflow = json!({"id": format!("s{level}"), "fork": {"b": [workflow]}});
+    }
+    let workflow = json!({"name": "deep", "steps": [workflow]});
+    // In a request, this is as deep as `serde_json` parses.
+    let input = "[".repeat(126) + &"]".repeat(126);
+    let expected = r#"{"b":"#.repeat(3) + &input + &"}".repeat(3);
+
+    let start = api::StartSessionRequest {
+        workflow_source: workflow.to_string(),
+        input_json: input.clone(),
+        wait_ms: 60_000,
+        ..Default::default()
+    };
+    let started = SessionServiceClient::new(connect(node.grpc).await).start_session(start).await;
+    assert_eq!(started.unwrap().into_inner().output_json, expected);
+
+    let body = json!({"workflow": workflow, "input": input.parse::<Value>().unwrap()});
+    let (_, started) = node.post("/v1/sessions?wait_ms=60000", &body).await;
+    let url = started["output_url"].as_str().unwrap_or_else(|| panic!("{started}"));
+    assert_eq!(node.request(Method::GET, url).send().await.unwrap().text().await.unwrap(), expected);
+    let session = node.request(Method::GET, url.trim_end_matches("/output")).send().await.unwrap();
+    let session = session.text().await.unwrap();
+    assert!(session.contains(&format!(r#""output":null,"output_url":"{url}""#)), "{session}");
+}

@@ -274,7 +274,7 @@ impl SessionService for Service {
             status = self.app.sessions.wait_ended(started.id, wait).await?;
             if status == SessionStatus::Completed {
                 match self.app.sessions.output(started.id)? {
-                    Ok(output) => output_json = output.to_string(),
+                    Ok(output) => output_json = output,
                     Err(url) => output_url = url,
                 }
             }

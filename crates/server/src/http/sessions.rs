@@ -31,7 +31,7 @@ use crate::{
     app::App,
     error::ApiError,
     partner::orphaned_since,
-    sessions::{BeginFields, Filter, Start, WorkflowRef, budget, durability, whole_number},
+    sessions::{BeginFields, Filter, Start, WorkflowRef, budget, durability, output, whole_number},
 };
 
 type Reply = Result<Response, ApiError>;
@@ -149,7 +149,8 @@ pub(super) async fn start(
         let wait = Duration::from_millis(query.wait_ms.min(WAIT_MS_MAX));
         status = app.sessions.wait_ended(started.id, wait).await?;
         if status == SessionStatus::Completed {
-            match app.sessions.output(started.id)? {
+            let parse = |text: String| text.parse().map_err(|_| output::path(started.id));
+            match app.sessions.output(started.id)?.and_then(parse) {
                 Ok(output) => body["output"] = output,
                 Err(url) => body["output_url"] = url.into(),
             }

@@ -38,7 +38,7 @@ mod ended;
 mod filter;
 mod history;
 mod memory;
-mod output;
+pub(crate) mod output;
 mod progress;
 mod read;
 mod schedules;

@@ -5,7 +5,6 @@ use std::io;
 use engine::values::{Error, Values};
 use ids::SessionId;
 use machine::{Read as _, SessionStatus};
-use serde_json::Value;
 use tokio::sync::mpsc;
 
 use super::{Result, Sessions};
@@ -14,14 +13,15 @@ use crate::error::{self, ApiError};
 /// Chunks buffered ahead of the reader.
 const CHUNKS_AHEAD: usize = 4;
 
-/// Path of an output that is too large for a response.
+/// Path of an output that is too large or too deep for a response.
 pub(crate) fn path(id: SessionId) -> String {
     format!("/v1/sessions/{id}/output")
 }
 
 impl Sessions {
-    /// Output of a completed session, or the path to read it from. The caller has checked status and owner.
-    pub(crate) fn output(&self, id: SessionId) -> Result<std::result::Result<Value, String>> {
+    /// Output of a completed session as JSON text, or the path to read it from. The caller has checked status and
+    /// owner.
+    pub(crate) fn output(&self, id: SessionId) -> Result<std::result::Result<String, String>> {
         // The rows of an ended session no longer change, so there is no need for a consistent view, which would
         // first write pending rows.
         let view = self.group_of(id)?.latest();
@@ -29,7 +29,7 @@ impl Sessions {
         let definition = view.definition(row.definition);
         let definition =
             definition.ok_or_else(|| ApiError::new(error::INTERNAL, "the definition is missing"))?;
-        let output = Values::new(&view, id, &definition).session_output();
+        let output = Values::new(&view, id, &definition).session_output_text();
         view.check()?;
         match output {
             Ok(output) => Ok(Ok(output)),

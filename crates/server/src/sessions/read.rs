@@ -70,7 +70,9 @@ impl Sessions {
             _ => Ok(Value::Null),
         };
         let (output, output_url) = match output {
-            Err(engine::values::Error::TooLarge) => (Value::Null, Some(output::path(id))),
+            Err(engine::values::Error::TooLarge | engine::values::Error::TooDeep) => {
+                (Value::Null, Some(output::path(id)))
+            }
             output => (output.unwrap_or_else(unavailable), None),
         };
         let (steps, steps_truncated) = steps(&view, id, &definition, &self.specs, &running);

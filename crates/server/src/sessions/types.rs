@@ -115,7 +115,7 @@ pub(crate) struct Session {
     pub(crate) summary: Summary,
     pub(crate) input: Value,
     pub(crate) output: Value,
-    /// Where to read an output that is too large for this response.
+    /// Where to read an output that is too large or too deep for this response.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) output_url: Option<String>,
     pub(crate) steps: Vec<Step>,
