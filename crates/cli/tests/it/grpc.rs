@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use proto::api::{self, session_service_client::SessionServiceClient};
 use reqwest::Method;
 use serde_json::{Value, json};
+use tokio::task::JoinSet;
 use tonic::{Code, transport::Channel};
 use tonic_health::pb::{
     HealthCheckRequest, health_check_response::ServingStatus, health_client::HealthClient,
@@ -234,4 +235,31 @@ async fn outputs_may_be_nested_deeper_than_inputs() {
     let session = node.request(Method::GET, url.trim_end_matches("/output")).send().await.unwrap();
     let session = session.text().await.unwrap();
     assert!(session.contains(&format!(r#""output":null,"output_url":"{url}""#)), "{session}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn waiting_calls_leave_room_for_others_on_their_connection() {
+    // More than the 200 streams that hyper allows by default.
+    const WAITING: usize = 300;
+    let node = Fixture::start("").await;
+    let client = SessionServiceClient::new(connect(node.grpc).await);
+    let start = api::StartSessionRequest {
+        workflow_source: "name: w\nsteps:\n  - {id: a, wait: {signal: never}}\n".into(),
+        wait_ms: 600_000,
+        ..Default::default()
+    };
+    let mut waiting = JoinSet::new();
+    for _ in 0..WAITING {
+        let (mut client, start) = (client.clone(), start.clone());
+        waiting.spawn(async move { client.start_session(start).await });
+    }
+    let all_started = wait_until("all sessions to be listed", TIMEOUT, async || {
+        let (mut client, list) =
+            (client.clone(), api::ListSessionsRequest { limit: 500, ..Default::default() });
+        let listed =
+            tokio::time::timeout(TIMEOUT, client.list_sessions(list)).await.expect("the call is held up");
+        (listed.unwrap().into_inner().sessions.len() == WAITING).then_some(())
+    });
+    all_started.await.unwrap();
+    assert!(waiting.try_join_next().is_none(), "a call did not wait");
 }
