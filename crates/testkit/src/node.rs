@@ -266,6 +266,9 @@ impl NodeProcess {
             .args(words)
             .args([subcommand, "--until-stdin-closes"])
             .args(["--config".as_ref(), file.as_os_str()])
+            // Inherited from an instrumented build, this keeps the process from creating its profile at the start.
+            // `deploy/release.sh` recognizes a node that crashed by its empty profile.
+            .env_remove("__LLVM_PROFILE_RT_INIT_ONCE")
             // The process exits when this pipe closes, so it never outlives this one.
             .stdin(Stdio::piped())
             .stdout(out.try_clone()?)
