@@ -15,6 +15,9 @@ pub const MAP_ITEMS_MAX: usize = 10_000;
 /// Items in flight at once per map.
 pub const MAP_PARALLEL_MAX: u16 = 256;
 
+/// Steps of a session that may be unfinished at once. Nested maps multiply them. The compiler checks this.
+pub const WIDTH_MAX: u64 = 100_000;
+
 /// Iterations per loop.
 pub const LOOP_ITERATIONS_MAX: u32 = 10_000;
 

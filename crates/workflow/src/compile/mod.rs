@@ -1,6 +1,7 @@
 //! Compiles a document to a definition.
 
 pub(crate) mod scope;
+mod width;
 
 use std::collections::HashMap;
 
@@ -139,6 +140,14 @@ impl Compiler<'_> {
             && let Err(invalid) = definition.check()
         {
             self.diagnostics.add(Position::default(), format!("invalid workflow: {invalid:?}"));
+        }
+        if self.diagnostics.is_empty() {
+            let (width, limit) = (width::of_block(&definition, 0), limits::WIDTH_MAX);
+            if width > limit {
+                let message =
+                    format!("up to {width} steps can run at once, the limit is {limit}: lower `parallel`");
+                self.diagnostics.add(document.name.at, message);
+            }
         }
         definition
     }
