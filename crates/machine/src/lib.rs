@@ -69,7 +69,7 @@ pub use session::{
     admission::{Admission, IfLocked, Lock, LockRow, Priority, QueuedRow},
     chain::{chain, event_digest},
     once::request_id,
-    replay::{Diverged, limits_at_start, replay},
+    replay::{limits_at_start, replay},
 };
 pub use tables::{
     Key, MemoryTables, MemoryTimerKind, Observation, ObservedSession, Read, Row, Tables, TimerKind,

@@ -117,6 +117,9 @@ pub const IMPORT_EVENTS_MAX: usize = 10_000;
 /// Retries in the history of an imported or forked session. Replaying one visits every step.
 pub const IMPORT_RETRIES_MAX: usize = 100;
 
+/// Rows of an imported or forked session, since feature level 3. A single event can add thousands.
+pub const IMPORT_ROWS_MAX: usize = 200_000;
+
 /// Encoded bytes of an imported or forked session.
 pub const IMPORT_BYTES_MAX: usize = 4 << 20;
 

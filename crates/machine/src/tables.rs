@@ -287,7 +287,7 @@ pub struct MemoryTables {
 
 impl MemoryTables {
     /// All rows, in key order.
-    pub fn iter(&self) -> impl Iterator<Item = (&Key, &Row)> {
+    pub fn iter(&self) -> impl ExactSizeIterator<Item = (&Key, &Row)> {
         self.rows.iter()
     }
 }

@@ -61,8 +61,7 @@ pub(crate) fn import<T: Tables>(
         tables.definition(start.definition).ok_or(Refusal::UnknownDefinition(start.definition))?;
     let (limits, hash) = (definition.limits.tightened(&start.limits), definition.hash);
     let machine_version = tables.shard().machine_version;
-    let replayed = replay(&definition, machine_version, start, &events, &history.items);
-    let mut replayed = replayed.map_err(|diverged| Refusal::NotReplayable(diverged.0))?;
+    let mut replayed = replay(&definition, machine_version, start, &events, &history.items)?;
 
     // Effects of the replayed commands were already performed for the original; the rows hold what is still
     // pending.

@@ -10,9 +10,11 @@ use ids::{Seq, SessionId, StepId, Timestamp};
 
 use crate::{
     Admission, Approval, Command, Decision, Definition, Event, EventData, Failure, IfLocked, Input, Key,
-    Lock, MemoryTables, NodeKind, Outcome, Pause, Read as _, Resolution, ResolveStep, Row, SessionLimits,
-    SessionRow, ShardRow, StartSession, StepDetail, StepRow, StepStatus, Tables as _, TaskWait, TimerKind,
-    Value, Wait, apply,
+    Lock, MemoryTables, NodeKind, Outcome, Pause, Read as _, Refusal, Resolution, ResolveStep, Row,
+    SessionLimits, SessionRow, ShardRow, StartSession, StepDetail, StepRow, StepStatus, Tables as _,
+    TaskWait, TimerKind, Value, Wait,
+    apply::{apply, check_len},
+    limits::IMPORT_ROWS_MAX,
     session::{
         admission::begin_without_lock,
         import::mark_imported,
@@ -20,9 +22,8 @@ use crate::{
     },
 };
 
-/// Replay did not reproduce the event with this number.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Diverged(pub Seq);
+/// The first feature level at which the rows of a replay are limited.
+const ROWS_LIMITED_SINCE: u32 = 3;
 
 /// Rebuilds the rows of a session from its events.
 ///
@@ -34,14 +35,14 @@ pub struct Diverged(pub Seq);
 ///
 /// # Errors
 ///
-/// The events do not follow from `start`, or do not begin with the session's first.
+/// The events do not follow from `start`, do not begin with the session's first, or make too many rows.
 pub fn replay(
     definition: &Arc<Definition>,
     machine_version: u32,
     mut start: StartSession,
     events: &[Event],
     items: &BTreeMap<StepId, Vec<Value>>,
-) -> Result<MemoryTables, Diverged> {
+) -> Result<MemoryTables, Refusal> {
     if let Some(EventData::SessionQueued { lock, until }) = events.get(1).map(|event| &event.data) {
         // A lock that nobody may hold, so that the session waits until an event says that it began.
         let lock = lock.clone().map(|key| Lock { key, limit: 0, if_locked: IfLocked::Wait, hold_ms: 0 });
@@ -51,16 +52,18 @@ pub fn replay(
     let mut replay = Replay { id: start.session, limits, definition, items, tables: MemoryTables::default() };
     replay.tables.put(Key::Shard, Row::Shard(Box::new(ShardRow { machine_version, ..ShardRow::default() })));
     replay.tables.put(Key::Definition(definition.hash), Row::Definition(Arc::clone(definition)));
-    let first = events.first().ok_or(Diverged(Seq(0)))?;
-    replay.apply(first.at, Command::StartSession(start)).ok_or(Diverged(Seq(0)))?;
+    let first = events.first().ok_or(Refusal::NotReplayable(Seq(0)))?;
+    replay.apply(first.at, Command::StartSession(start)).ok_or(Refusal::NotReplayable(Seq(0)))?;
     let mut replayed = replay.compare(events, 0)?;
     while replayed < events.len() {
         let event = &events[replayed];
-        let diverged = Diverged(event.seq);
-        replay.apply_cause(event, &events[replayed + 1..]).ok_or(diverged)?;
+        replay.apply_cause(event, &events[replayed + 1..]).ok_or(Refusal::NotReplayable(event.seq))?;
+        if machine_version >= ROWS_LIMITED_SINCE {
+            check_len("number of rows", replay.tables.iter().len(), IMPORT_ROWS_MAX)?;
+        }
         let count = replay.compare(events, replayed)?;
         if count == replayed {
-            return Err(diverged);
+            return Err(Refusal::NotReplayable(event.seq));
         }
         replayed = count;
     }
@@ -104,12 +107,12 @@ impl Replay<'_> {
     }
 
     /// Compares the events produced since `from` with the expected ones. Returns how many events there are now.
-    fn compare(&self, events: &[Event], from: usize) -> Result<usize, Diverged> {
-        let row = self.tables.session(self.id).ok_or(Diverged(Seq(0)))?;
+    fn compare(&self, events: &[Event], from: usize) -> Result<usize, Refusal> {
+        let row = self.tables.session(self.id).ok_or(Refusal::NotReplayable(Seq(0)))?;
         let replayed = usize::try_from(row.next_seq.0).unwrap_or(usize::MAX);
         for event in events.iter().take(replayed).skip(from) {
             if self.tables.event(self.id, event.seq).as_ref() != Some(event) {
-                return Err(Diverged(event.seq));
+                return Err(Refusal::NotReplayable(event.seq));
             }
         }
         Ok(replayed)
