@@ -1,5 +1,8 @@
 //! Sessions that are forked at an event, exported and imported.
 
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use machine::EventData;
+use proto::record::{decode_history, encode_history};
 use reqwest::StatusCode;
 use serde_json::{Value, json};
 
@@ -108,6 +111,14 @@ async fn exported_session_continues_in_another_cluster() {
     let (status, refused) = there.post("/v1/sessions/import", &export).await;
     assert_eq!(status, StatusCode::BAD_REQUEST);
     assert!(refused["detail"].as_str().unwrap().starts_with("history: "), "{refused}");
+    // Anybody can compute the hash chain.
+    let history = STANDARD.decode(line["export"]["history"].as_str().unwrap()).unwrap();
+    let mut history = decode_history(&history).unwrap();
+    let EventData::SessionStarted { input, .. } = &mut history.events[0].data else { panic!("no start") };
+    *input = "{x".into();
+    export["history"] = STANDARD.encode(encode_history(&history)).into();
+    let (_, refused) = there.post("/v1/sessions/import", &export).await;
+    assert_eq!(refused["detail"], "history: the value of event 0 is not JSON");
     let (status, refused) =
         there.post("/v1/sessions/import", &json!({"format": "x/1", "workflow": "", "history": ""})).await;
     assert_eq!(status, StatusCode::BAD_REQUEST);

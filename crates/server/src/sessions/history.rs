@@ -10,6 +10,7 @@ use machine::{
     Command, Definition, Durability, EventData, History, Key, Outcome, Read as _, Row, hash, limits,
 };
 use proto::record::{decode_history, encode_history};
+use serde::de::IgnoredAny;
 
 use super::{
     Result, Sessions,
@@ -38,6 +39,7 @@ impl Sessions {
     pub(crate) async fn import(&self, tenant: &str, workflow: &str, history: &str) -> Result<Started> {
         let bytes = STANDARD.decode(history).map_err(|error| invalid(&format!("not base64: {error}")))?;
         let history = decode_history(&bytes).map_err(|error| invalid(&error.to_string()))?;
+        check_values(&history)?;
         let (_, definition) = self.definition(tenant, &WorkflowRef::Source(workflow.to_owned())).await?;
         let pinned = match history.events.first().map(|event| &event.data) {
             Some(EventData::SessionStarted { definition, .. }) => *definition,
@@ -195,6 +197,20 @@ impl Sessions {
         drop(view);
         let copied = self.until_durable(session).await?;
         Ok(Started { id: session, created, status: row.status, position, durability: row.durability, copied })
+    }
+}
+
+/// Checks that all values are JSON, as readers pass them on without parsing them.
+fn check_values(history: &History) -> Result<()> {
+    let is_json = |value: &Bytes| {
+        std::str::from_utf8(value).is_ok_and(|text| serde_json::from_str::<IgnoredAny>(text).is_ok())
+    };
+    if let Some(event) = history.events.iter().find(|event| !event.data.value().is_none_or(is_json)) {
+        return Err(invalid(&format!("the value of event {} is not JSON", event.seq)));
+    }
+    match history.items.iter().find(|(_, items)| !items.iter().all(is_json)) {
+        Some((step, _)) => Err(invalid(&format!("an item of step {step} is not JSON"))),
+        None => Ok(()),
     }
 }
 
