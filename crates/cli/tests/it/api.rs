@@ -443,3 +443,16 @@ async fn rate_limit_applies_per_client_address() {
     let mut health = tonic_health::pb::health_client::HealthClient::new(channel);
     assert!(health.check(tonic_health::pb::HealthCheckRequest::default()).await.is_ok());
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn pages_of_events_are_limited_in_bytes() {
+    let node = Fixture::start("").await;
+    let steps: Vec<_> = (0..7).map(|n| json!({"id": format!("s{n}"), "value": "input"})).collect();
+    let id = node.start_inline(&json!({"name": "w", "steps": steps}), &json!("x".repeat(250_000))).await;
+    node.until(&id, &["completed"]).await;
+    for (from, count, ended) in [(0, 5, false), (5, 4, true)] {
+        let (_, page) = node.get(&format!("/v1/sessions/{id}/events?from={from}")).await;
+        let found = (page["events"].as_array().unwrap().len(), &page["next"], &page["ended"]);
+        assert_eq!(found, (count, &json!(from + count), &json!(ended)));
+    }
+}

@@ -1,5 +1,6 @@
 //! Reading sessions.
 
+use bytes::Bytes;
 use engine::{Running, values::Values};
 use ids::{Digest, Seq, SessionId, StepId, Timestamp};
 use machine::{
@@ -21,6 +22,10 @@ use crate::error::ApiError;
 
 /// Maximum steps in a response.
 pub(super) const STEPS_MAX: usize = 1_000;
+/// Size of its values at which a page of events ends. Parsed, they can take thirty times as much memory.
+const EVENTS_PAGE_BYTES: usize = 1 << 20;
+/// Events read at a time, each with a value of up to 256 KiB.
+const EVENTS_PER_SCAN: usize = 64;
 /// Maximum sessions per page.
 const SESSIONS_PAGE_MAX: usize = 500;
 /// Maximum rows scanned per shard for a page of a filtered list.
@@ -156,14 +161,22 @@ impl Sessions {
         let (row, definition) = self.owned(&view, tenant, id)?;
         let values = Values::new(&view, id, &definition);
         let to = Key::Event(id, row.next_seq);
-        let rows = view.scan(&Key::Event(id, from), &to, limit.clamp(1, EVENTS_PAGE_MAX));
-        let mut events = Vec::with_capacity(rows.len());
-        let mut next = from;
-        for (_, row) in rows {
-            let Row::Event(event, digest) = row else { continue };
-            next = Seq(event.seq.0 + 1);
-            let path = event.step.map(|step| values.path(step));
-            events.push(Event::new(&event, digest, path));
+        let limit = limit.clamp(1, EVENTS_PAGE_MAX);
+        let (mut events, mut next, mut bytes) = (Vec::new(), from, 0);
+        'page: while next < row.next_seq && events.len() < limit {
+            let rows = view.scan(&Key::Event(id, next), &to, EVENTS_PER_SCAN.min(limit - events.len()));
+            if rows.is_empty() {
+                break;
+            }
+            for (_, row) in rows {
+                let Row::Event(event, digest) = row else { break 'page };
+                next = Seq(event.seq.0 + 1);
+                events.push(Event::new(&event, digest, event.step.map(|step| values.path(step))));
+                bytes += event.data.value().map_or(0, Bytes::len);
+                if bytes >= EVENTS_PAGE_BYTES {
+                    break 'page;
+                }
+            }
         }
         view.check()?;
         Ok(EventPage { events, next, ended: row.status.is_ended() && next >= row.next_seq })
@@ -178,7 +191,7 @@ impl Sessions {
         let (mut at, mut digest) = (0u64, Digest::default());
         let mut broken = None;
         while at < row.next_seq.0 && broken.is_none() {
-            let rows = view.scan(&Key::Event(id, Seq(at)), &Key::Event(id, row.next_seq), 1_000);
+            let rows = view.scan(&Key::Event(id, Seq(at)), &Key::Event(id, row.next_seq), EVENTS_PER_SCAN);
             let events: Vec<_> = rows
                 .iter()
                 .filter_map(|(_, row)| match row {
