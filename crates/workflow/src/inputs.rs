@@ -83,6 +83,10 @@ struct Input {
 pub struct Mismatch(String);
 
 impl Inputs {
+    pub(crate) fn defaults(&self) -> impl Iterator<Item = &Value> {
+        self.0.iter().flat_map(BTreeMap::values).filter_map(|input| input.default.as_ref())
+    }
+
     /// Returns the input of a session: the given values, and defaults for the others.
     ///
     /// # Errors

@@ -1,7 +1,7 @@
 //! Sessions as the APIs see them: start, read, list, steer.
 
 use std::{
-    collections::{BTreeMap, HashMap, HashSet},
+    collections::{BTreeMap, HashSet},
     sync::Arc,
     time::Duration,
 };
@@ -16,7 +16,7 @@ use proto::peer::{answer, question};
 use providers::{CacheStatus, ProviderStatus, Router};
 use storage::View;
 use tokio::sync::broadcast;
-use workflow::{Declared, SpecCache};
+use workflow::SpecCache;
 
 use crate::{
     capacity::{Capacity, Usage},
@@ -76,8 +76,6 @@ pub struct Sessions {
     memory: Arc<::memory::Memory>,
     /// Digests of sources that have compiled in the evaluator.
     compiled: Mutex<HashSet<Digest>>,
-    /// Declarations of definitions, by digest.
-    declared: Mutex<HashMap<Digest, Arc<Declared>>>,
     /// Whether sessions can survive the loss of any cluster.
     has_geo: bool,
 }
@@ -101,7 +99,6 @@ impl Sessions {
             specs: Arc::clone(&services.specs),
             memory: Arc::clone(&services.memory),
             compiled: Mutex::default(),
-            declared: Mutex::default(),
             has_geo,
         }
     }

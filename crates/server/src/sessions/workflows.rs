@@ -6,7 +6,6 @@ use consensus::Group;
 use evaluator::EvalRequest;
 use ids::ShardId;
 use machine::{Command, Definition, Key, Read as _, Row};
-use workflow::Declared;
 
 use super::{
     Result, Sessions,
@@ -17,7 +16,7 @@ use crate::{
     slos::Slos,
 };
 
-/// Maximum entries in the caches of compiled sources and of inputs. A full cache is cleared.
+/// Maximum entries in the cache of compiled sources. A full cache is cleared.
 pub(super) const COMPILED_MAX: usize = 4_096;
 
 impl Sessions {
@@ -67,21 +66,6 @@ impl Sessions {
     pub(super) async fn put(&self, group: &Group, definition: Arc<Definition>) -> Result<()> {
         self.check_level(group, definition.machine_version(), "this workflow needs").await?;
         self.propose(group, Command::PutDefinition(definition)).await.map(drop)
-    }
-
-    /// What a definition declares about its sessions.
-    pub(super) fn declared(&self, definition: &Definition) -> Arc<Declared> {
-        let known = self.declared.lock().get(&definition.hash).cloned();
-        if let Some(declared) = known {
-            return declared;
-        }
-        let declared = Arc::new(workflow::declared(&definition.source));
-        let mut known = self.declared.lock();
-        if known.len() >= COMPILED_MAX {
-            known.clear();
-        }
-        known.insert(definition.hash, Arc::clone(&declared));
-        declared
     }
 
     /// Compiles a client's source: first in a separate process, under limits. What compiles there is compiled
