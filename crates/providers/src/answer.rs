@@ -92,6 +92,14 @@ pub(crate) struct Call {
     pub(crate) vendor_data: Value,
 }
 
+impl Call {
+    /// Approximate memory, in bytes. Even an empty call takes some.
+    fn bytes(&self) -> usize {
+        let vendor_data = if self.vendor_data.is_null() { 0 } else { self.vendor_data.to_string().len() };
+        size_of::<Self>() + self.id.len() + self.tool.len() + self.arguments.len() + vendor_data
+    }
+}
+
 /// An answer being read.
 #[derive(Debug, Default)]
 pub(crate) struct Answer {
@@ -159,7 +167,7 @@ impl Answer {
 
     /// Whether it exceeds the maximum size of an answer.
     pub(crate) fn is_too_long(&self) -> bool {
-        let calls: usize = self.calls.iter().map(|call| call.arguments.len()).sum();
+        let calls: usize = self.calls.iter().map(Call::bytes).sum();
         self.text.len() + self.refusal.len() + calls > ANSWER_BYTES_MAX
     }
 
@@ -371,6 +379,20 @@ mod tests {
             two
         );
         assert_eq!(read(&[(None, "a", "1"), (None, "", "2"), (None, "b", "3"), (None, "", "4")]), two);
+    }
+
+    #[test]
+    fn every_part_of_a_call_counts_towards_the_limit() {
+        let long = "x".repeat(ANSWER_BYTES_MAX);
+        for calls in [
+            vec![Call { id: long.clone(), ..Call::default() }],
+            vec![Call { tool: long.clone(), ..Call::default() }],
+            vec![Call { vendor_data: long.into(), ..Call::default() }],
+            (0..10_000).map(|_| Call::default()).collect(),
+        ] {
+            assert!(Answer { calls, ..Answer::default() }.is_too_long());
+        }
+        assert!(!Answer { calls: vec![Call::default()], ..Answer::default() }.is_too_long());
     }
 
     #[test]
