@@ -6,6 +6,8 @@ use sha2::{Digest as _, Sha256};
 /// Limits of generated JSON: items per array, and nesting.
 const ITEMS_MAX: u64 = 8;
 const DEPTH_MAX: usize = 8;
+/// Approximate size in bytes from which arrays get no more items. Nested arrays multiply theirs.
+const BYTES_MAX: usize = 1 << 20;
 /// Number of request lines that a generated text quotes.
 const QUOTED_LINES: usize = 40;
 
@@ -81,6 +83,7 @@ pub(super) fn json(schema: &Value, prompt: &str, seed: u64, true_rate: f64) -> V
         paths: paths(prompt),
         true_rate,
         count: 0,
+        bytes: 0,
     };
     generator.value(schema, "", 0)
 }
@@ -92,15 +95,20 @@ struct Generator {
     true_rate: f64,
     /// Number of strings generated so far.
     count: usize,
+    /// Approximate size of what was generated so far.
+    bytes: usize,
 }
 
 impl Generator {
     fn value(&mut self, schema: &Value, name: &str, depth: usize) -> Value {
+        self.bytes += size_of::<Value>() + name.len();
         if let Some(choices) =
             schema.get("enum").and_then(Value::as_array).filter(|choices| !choices.is_empty())
         {
             let at = self.random.below(choices.len() as u64);
-            return choices[usize::try_from(at).unwrap_or(0)].clone();
+            let choice = &choices[usize::try_from(at).unwrap_or(0)];
+            self.bytes += choice.to_string().len();
+            return choice.clone();
         }
         match schema.get("type").and_then(Value::as_str) {
             Some("object") if depth < DEPTH_MAX => self.object(schema, depth),
@@ -128,8 +136,10 @@ impl Generator {
         let min = bound("minItems").unwrap_or(0).min(ITEMS_MAX);
         let max = bound("maxItems").unwrap_or(ITEMS_MAX).clamp(min, ITEMS_MAX);
         let count = (min + self.random.below(max - min + 1)).max(min.max(1).min(max));
-        let item = schema.get("items").cloned().unwrap_or(Value::Null);
-        (0..count).map(|_| self.value(&item, name, depth + 1)).collect()
+        let item = &schema["items"];
+        (0..count)
+            .map_while(|_| (self.bytes < BYTES_MAX).then(|| self.value(item, name, depth + 1)))
+            .collect()
     }
 
     /// A few words of the request; for a path, one of the request's paths or a file named after one of its words.
@@ -199,6 +209,13 @@ mod tests {
         assert!(files.iter().all(|file| file["path"].is_string() && file["ok"] == true));
         assert_eq!(made, json(&schema, "Task: add a health endpoint to src/app.py", 7, 1.0));
         assert_ne!(made, json(&schema, "Task: write a parser for config.toml", 7, 1.0));
+    }
+
+    #[test]
+    fn nested_arrays_are_limited_in_size() {
+        let array = |items, _| json!({"type": "array", "minItems": 8, "items": items});
+        let schema = (0..4).fold(json!({"enum": ["x".repeat(1_000)]}), array);
+        assert!(json(&schema, "", 7, 1.0).to_string().len() <= BYTES_MAX);
     }
 
     #[test]
