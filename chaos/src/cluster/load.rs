@@ -308,6 +308,7 @@ impl Load {
             let signals = events.iter().filter(|event| event["type"] == "signal_received");
             values.extend(signals.filter_map(|event| event["data"]["payload"].as_u64()));
             next = page["next"].as_u64().unwrap_or(next);
+            // These events are too small to end a page by their size.
             if events.len() < 500 {
                 return Outcome::Ok(values);
             }
