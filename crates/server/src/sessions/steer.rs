@@ -2,13 +2,13 @@
 //!
 //! A request with an idempotency key is applied once; a different request under the same key is refused.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use bytes::Bytes;
 use consensus::Group;
 use engine::values::Values;
 use ids::{Seq, SessionId, StepId};
-use machine::{Approval, Command, Decision, Durability, Event, EventData, Key, Read as _, Row, hash};
+use machine::{Approval, Command, Decision, Durability, Event, EventData, Read as _, hash};
 use serde_json::Value;
 
 use super::{Result, Sessions, pending};
@@ -152,11 +152,9 @@ impl Sessions {
         let view = group.view();
         let (row, definition) = self.owned(&view, tenant, id).ok()?;
         let values = Values::new(&view, id, &definition);
-        let from = Seq(row.next_seq.0.saturating_sub(EVENTS_SEARCHED_MAX as u64));
-        let events = view.scan(&Key::Event(id, from), &Key::Event(id, row.next_seq), EVENTS_SEARCHED_MAX);
-        let decisions = events.into_iter().rev().filter_map(|(_, row)| {
-            let Row::Event(event, _) = row else { return None };
-            match Arc::unwrap_or_clone(event) {
+        // One at a time: together, their values could take gigabytes.
+        let decisions = (0..row.next_seq.0).rev().take(EVENTS_SEARCHED_MAX).filter_map(|seq| {
+            match view.event(id, Seq(seq))? {
                 Event {
                     at, step: Some(of), data: EventData::ApprovalDecided { decision, by, .. }, ..
                 } => Some((values.path(of), of, decision, by, at)),
