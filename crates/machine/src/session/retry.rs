@@ -11,7 +11,8 @@ use crate::{
     session::{admission::held_by, update::Update},
 };
 
-/// Feature level since which a retry restarts steps whose recovery was interrupted.
+/// Feature level since which a retry restarts steps whose recovery was interrupted, but not the steps that a
+/// recovery has replaced.
 const RECOVERIES_SINCE_MACHINE_VERSION: u32 = 3;
 
 /// Visits every step of the session once.
@@ -65,7 +66,7 @@ pub(crate) fn retry<T: Tables>(
             && row.status == StepStatus::Running
             && matches!(row.detail, StepDetail::Recovery { .. });
         let has_ended = matches!(row.status, StepStatus::Failed | StepStatus::Canceled);
-        if (has_ended || was_recovering) && update.is_relevant(step) {
+        if (has_ended || was_recovering) && update.is_relevant(step, is_newer) {
             restart_step(&mut update, step, *row);
             // It may have reached a limit at once. Nobody would use what the other steps do.
             if is_newer && update.row.status.is_ended() {
@@ -109,18 +110,30 @@ fn restart_step<T: Tables>(update: &mut Update<'_, T>, step: StepId, mut row: St
 
 impl<T: Tables> Update<'_, T> {
     /// Whether a step still affects the outcome of its session. Steps inside tolerated failures and
-    /// recoveries do not.
-    fn is_relevant(&self, step: StepId) -> bool {
+    /// recoveries do not, nor do those that a recovery has replaced.
+    fn is_relevant(&self, step: StepId, is_newer: bool) -> bool {
         let mut scope = step.scope;
         while let Some(row) = self.tables.scope(self.id, scope) {
             if row.failed.is_some() || matches!(row.kind, ScopeKind::Recovery(_)) {
                 return false;
             }
             match row.parent {
+                Some(parent) if is_newer && !self.runs(parent, scope) => return false,
                 Some(parent) => scope = parent.scope,
                 None => return true,
             }
         }
         false
+    }
+
+    /// Whether a scope is among the latest ones that a step has started.
+    fn runs(&self, step: StepId, scope: ScopeId) -> bool {
+        let (first, count) = match self.step(step).map(|row| row.detail).unwrap_or_default() {
+            StepDetail::None | StepDetail::Saved { .. } => return false,
+            StepDetail::Scopes { first, count, .. } => (first, count),
+            StepDetail::Turn { first, count, .. } => (first, count.into()),
+            StepDetail::Iteration { scope, .. } | StepDetail::Recovery { scope, .. } => (scope, 1),
+        };
+        (first.0..first.0 + count).contains(&scope.0)
     }
 }

@@ -24,7 +24,7 @@ use crate::{
     schedules::schedule,
 };
 
-const WORKFLOWS: [&str; 5] = [
+const WORKFLOWS: [&str; 6] = [
     "name: a\nretention: 1s\nsteps:\n  - {id: x, value: '1'}\n  - {id: y, after: [], value: '1', when: 'true'}\n  \
      - {id: z, after: [x, y], value: '1', retry: {max_attempts: 2, delay: 10ms}}\n",
     "name: b\nsteps:\n  - id: m\n    map:\n      items: '[1]'\n      parallel: 2\n      on_failure: continue\n      steps:\n        \
@@ -37,6 +37,8 @@ const WORKFLOWS: [&str; 5] = [
      prompt: p\n      turns: 4\n      parallel: 2\n      tools:\n        \
      - {name: t, description: d, task: {queue: q}}\n        \
      - {name: s, description: d, steps: [{id: v, value: '1'}, {id: w, wait: {approval: v}}]}\n",
+    "name: f\nsteps:\n  - id: f\n    fork: {one: [{id: p, value: '1'}], two: [{id: q, value: '1'}]}\n    \
+     recover: {max_attempts: 1, steps: [{id: r, value: '1'}]}\n  - {id: z, value: '1'}\n",
 ];
 
 struct World {
@@ -412,6 +414,9 @@ fn check_ops(ops: &[Op]) {
     // Half of the runs use the highest feature level.
     if ops.len().is_multiple_of(2) {
         world.apply(Command::Finalize { machine_version: machine::MACHINE_VERSION });
+    } else {
+        // Below it, a retry restarts the steps that a recovery has replaced, as earlier releases do.
+        world.definitions[5] = Arc::clone(&world.definitions[3]);
     }
     for op in ops {
         world.step(op);

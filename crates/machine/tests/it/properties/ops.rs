@@ -40,7 +40,7 @@ pub(super) enum Op {
 
 pub(super) fn op() -> impl Strategy<Value = Op> {
     prop_oneof![
-        2 => (0u8..6, 0usize..5, 0u8..4, 0u8..20)
+        2 => (0u8..6, 0usize..6, 0u8..4, 0u8..20)
             .prop_map(|(id, workflow, key, admission)| Op::Start(id, workflow, key, admission)),
         12 => (0usize..20, any::<u8>(), prop::bool::weighted(0.1))
             .prop_map(|(nth, how, stale)| Op::Resolve { nth, how, stale }),
@@ -55,7 +55,7 @@ pub(super) fn op() -> impl Strategy<Value = Op> {
         1 => (0u8..3, 0u8..3).prop_map(|(alert, change)| Op::Alert(alert, change)),
         2 => (0u8..2, 0u8..4, 0u8..12).prop_map(|(namespace, record, how)| Op::Memory(namespace, record, how)),
         2 => (0u8..2, 0u8..12, 0u8..6).prop_map(|(name, how, id)| Op::Schedule(name, how, id)),
-        1 => (0usize..5).prop_map(Op::Put),
+        1 => (0usize..6).prop_map(Op::Put),
         1 => Just(Op::Scan),
         1 => Just(Op::Unreferenced),
         3 => (1u16..2000).prop_map(Op::Advance),
