@@ -26,15 +26,19 @@ pub(super) fn of_block(definition: &Definition, block: u16) -> u64 {
 
 /// The width of a step: itself, and the blocks that it runs at once.
 fn of_step(definition: &Definition, number: u16) -> u64 {
-    let blocks = definition.blocks_of(number).into_iter().map(|block| of_block(definition, block));
-    let inner = match definition.nodes[usize::from(number)].kind {
-        NodeKind::Fork { .. } => blocks.fold(0, u64::saturating_add),
+    let node = &definition.nodes[usize::from(number)];
+    let recovery = node.recover.map(|recover| recover.block);
+    let blocks = definition.blocks_of(number).into_iter().filter(|block| Some(*block) != recovery);
+    let widths = blocks.map(|block| of_block(definition, block));
+    let inner = match node.kind {
+        NodeKind::Fork { .. } => widths.fold(0, u64::saturating_add),
         NodeKind::Map { parallel, .. } | NodeKind::Agent { parallel, .. } => {
-            blocks.max().unwrap_or(0).saturating_mul(parallel.into())
+            widths.max().unwrap_or(0).saturating_mul(parallel.into())
         }
-        _ => blocks.max().unwrap_or(0),
+        _ => widths.max().unwrap_or(0),
     };
-    inner.saturating_add(1)
+    // A recovery runs instead of the other blocks.
+    inner.max(recovery.map_or(0, |block| of_block(definition, block))).saturating_add(1)
 }
 
 #[cfg(test)]
@@ -55,6 +59,7 @@ mod tests {
             (format!("{a}, {}, {}, {}", after_a("x"), after_a("y"), after_a("z")), 3),
             (format!("{{id: f, fork: {{x: [{a}], y: [{b}]}}}}"), 3),
             (format!("{}, {}", map("m", 8, a), map("n", 5, b)), 9),
+            (map("m", 8, a).replace("]}}", &format!("]}}, recover: {{steps: [{}]}}}}", map("n", 20, b))), 22),
             (map("m", 10, &map("n", 4, &format!("{a}, {beside}"))), 91),
         ] {
             let definition = crate::compile("w", &format!("name: w\nsteps: [{steps}]")).unwrap();
