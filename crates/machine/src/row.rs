@@ -381,6 +381,19 @@ pub enum StepDetail {
     },
 }
 
+impl StepDetail {
+    /// The numbers of the latest scopes that the step has started.
+    pub(crate) fn started_scopes(self) -> core::ops::Range<u32> {
+        let (first, started) = match self {
+            Self::None | Self::Saved { .. } => return 0..0,
+            Self::Scopes { first, started, .. } => (first, started),
+            Self::Turn { first, started, .. } => (first, started.into()),
+            Self::Iteration { scope, .. } | Self::Recovery { scope, .. } => (scope, 1),
+        };
+        first.0..first.0 + started
+    }
+}
+
 /// A step with something pending: work, a timer, a signal or an approval.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PendingRow {

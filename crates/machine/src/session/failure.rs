@@ -1,8 +1,6 @@
 //! Handles failures: another attempt, a recovery, a tolerated item, or the end of the session.
 
-use alloc::vec::Vec;
-
-use ids::{Attempt, Dispatch, ScopeId, Seq, StepId, Timestamp};
+use ids::{Attempt, Dispatch, Seq, StepId, Timestamp};
 
 use crate::{
     EventData, Failure, FailureClass, Key, NodeKind, OnFailure, Pause, PendingRow, Report, Row, ScopeKind,
@@ -112,7 +110,7 @@ impl<T: Tables> Update<'_, T> {
                 _ => None,
             };
             if let Some(index) = tolerated {
-                self.cancel_pending(Some(&[scope_id]));
+                self.cancel_pending(Some(&(scope_id.0..scope_id.0 + 1)));
                 scope.failed = Some(seq);
                 self.tables.put(Key::Scope(self.id, scope_id), Row::Scope(scope));
                 self.event(Some(parent), EventData::ItemFailed { index });
@@ -122,7 +120,7 @@ impl<T: Tables> Update<'_, T> {
                 }
                 return;
             }
-            self.cancel_children(&parent_row);
+            self.cancel_pending(Some(&parent_row.detail.started_scopes()));
             (current, row) = (parent, parent_row);
         }
     }
@@ -133,23 +131,5 @@ impl<T: Tables> Update<'_, T> {
         self.run_scopes(step, &mut row, StepDetail::Recovery { recovery, scope });
         self.open_scope(scope, Some(step), block, ScopeKind::Recovery(recovery));
         self.put_step(step, row);
-    }
-
-    fn cancel_children(&mut self, row: &StepRow) {
-        match row.detail {
-            StepDetail::None | StepDetail::Saved { .. } => {}
-            StepDetail::Scopes { first, started, .. } => {
-                let scopes: Vec<ScopeId> = (0..started).map(|index| ScopeId(first.0 + index)).collect();
-                self.cancel_pending(Some(&scopes));
-            }
-            StepDetail::Turn { first, started, .. } => {
-                let scopes: Vec<ScopeId> =
-                    (0..started).map(|index| ScopeId(first.0 + u32::from(index))).collect();
-                self.cancel_pending(Some(&scopes));
-            }
-            StepDetail::Iteration { scope, .. } | StepDetail::Recovery { scope, .. } => {
-                self.cancel_pending(Some(&[scope]));
-            }
-        }
     }
 }

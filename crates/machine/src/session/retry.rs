@@ -128,12 +128,6 @@ impl<T: Tables> Update<'_, T> {
 
     /// Whether a scope is among the latest ones that a step has started.
     fn runs(&self, step: StepId, scope: ScopeId) -> bool {
-        let (first, count) = match self.step(step).map(|row| row.detail).unwrap_or_default() {
-            StepDetail::None | StepDetail::Saved { .. } => return false,
-            StepDetail::Scopes { first, count, .. } => (first, count),
-            StepDetail::Turn { first, count, .. } => (first, count.into()),
-            StepDetail::Iteration { scope, .. } | StepDetail::Recovery { scope, .. } => (scope, 1),
-        };
-        (first.0..first.0 + count).contains(&scope.0)
+        self.step(step).is_some_and(|row| row.detail.started_scopes().contains(&scope.0))
     }
 }

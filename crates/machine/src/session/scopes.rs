@@ -1,6 +1,7 @@
 //! Scopes: activations of a block, nested in the step that runs it.
 
 use alloc::vec::Vec;
+use core::ops::Range;
 
 use ids::{Dispatch, ScopeId, StepId};
 
@@ -60,10 +61,10 @@ impl<T: Tables> Update<'_, T> {
         }
     }
 
-    /// Whether `scope` is `root` or nested in it at any depth.
-    pub(crate) fn is_within(&self, mut scope: ScopeId, root: ScopeId) -> bool {
+    /// Whether `scope` is one of `roots`, or nested in one at any depth.
+    fn is_within(&self, mut scope: ScopeId, roots: &Range<u32>) -> bool {
         loop {
-            if scope == root {
+            if roots.contains(&scope.0) {
                 return true;
             }
             match self.tables.scope(self.id, scope).and_then(|row| row.parent) {
@@ -73,8 +74,8 @@ impl<T: Tables> Update<'_, T> {
         }
     }
 
-    /// Cancels all pending steps within the given scopes; `None` for the whole session.
-    pub(crate) fn cancel_pending(&mut self, within: Option<&[ScopeId]>) {
+    /// Cancels all pending steps within the scopes of these numbers; `None` for the whole session.
+    pub(crate) fn cancel_pending(&mut self, within: Option<&Range<u32>>) {
         // Most sessions end with nothing pending. Skip the scan, which would read from storage.
         if self.row.active == 0 && self.row.waiting == 0 {
             return;
@@ -91,15 +92,13 @@ impl<T: Tables> Update<'_, T> {
             })
             .collect();
         for step in pending {
-            let is_selected =
-                within.is_none_or(|roots| roots.iter().any(|&root| self.is_within(step.scope, root)));
-            if is_selected {
+            if within.is_none_or(|roots| self.is_within(step.scope, roots)) {
                 self.cancel_step(step, within);
             }
         }
     }
 
-    fn cancel_step(&mut self, step: StepId, within: Option<&[ScopeId]>) {
+    fn cancel_step(&mut self, step: StepId, within: Option<&Range<u32>>) {
         let Some(mut row) = self.step(step) else { return };
         let had_work = row.status == StepStatus::Ready;
         self.clear_pending(step, &mut row);
@@ -111,7 +110,7 @@ impl<T: Tables> Update<'_, T> {
         }
         // Also cancel the containers between the step and the canceled root scope.
         let mut scope = step.scope;
-        while within.is_none_or(|roots| !roots.contains(&scope)) {
+        while within.is_none_or(|roots| !roots.contains(&scope.0)) {
             let Some(parent) = self.tables.scope(self.id, scope).and_then(|row| row.parent) else { break };
             let Some(mut row) = self.step(parent).filter(|row| row.status == StepStatus::Running) else {
                 break;
