@@ -90,7 +90,7 @@ const MAY_USE: [(&str, &[&str]); 23] = [
 
 /// The further crates that the tests of a crate may use. All may use `testkit`.
 const TESTS_MAY_USE: [(&str, &[&str]); 2] =
-    [("cli", &["chaos", "machine", "proto", "providers", "storage"]), ("machine", &["workflow"])];
+    [("cli", &["chaos", "machine", "proto", "providers", "quic", "storage"]), ("machine", &["workflow"])];
 
 /// The files that take a session through the code, in reading order.
 const SIX_FILES: [&str; 6] = [
