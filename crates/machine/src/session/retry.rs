@@ -68,9 +68,13 @@ pub(crate) fn retry<T: Tables>(
         let has_ended = matches!(row.status, StepStatus::Failed | StepStatus::Canceled);
         if (has_ended || was_recovering) && update.is_relevant(step, is_newer) {
             restart_step(&mut update, step, *row);
-            // It may have reached a limit at once. Nobody would use what the other steps do.
-            if is_newer && update.row.status.is_ended() {
-                break;
+            if is_newer {
+                // It may have ended at once, and what follows from that must not wait until another step fails.
+                update.settle();
+                // It may also have reached a limit. Nobody would use what the other steps do.
+                if update.row.status.is_ended() {
+                    break;
+                }
             }
         }
     }

@@ -78,17 +78,7 @@ impl<'a, T: Tables> Update<'a, T> {
 
     /// Like [`Update::finish`], but returns the tenant and the key of a lock that may be free now.
     pub(crate) fn close(mut self) -> (&'a mut T, &'a mut Vec<Effect>, Option<(String, String)>) {
-        while let Some(todo) = self.todo.pop() {
-            match todo {
-                // The session ended first. Storing the row lets a retry find the step.
-                Todo::Activate(step) if self.row.status.is_ended() => {
-                    self.put_step(step, StepRow { status: StepStatus::Canceled, ..StepRow::blocked(0) });
-                }
-                Todo::Activate(step) => self.activate(step),
-                Todo::Ended(step) => self.after_step(step),
-                Todo::ScopeEnded(scope) => self.after_scope(scope),
-            }
-        }
+        self.settle();
         if !self.row.status.is_ended() {
             let idle = self.row.active == 0 && self.row.waiting > 0;
             self.row.status = match (self.has_begun(), idle) {
@@ -108,6 +98,21 @@ impl<'a, T: Tables> Update<'a, T> {
         let lock = lock.map(|lock| (self.row.tenant.clone(), lock.key.clone()));
         self.tables.put(Key::Session(self.id), Row::Session(Arc::new(self.row)));
         (self.tables, self.effects, lock)
+    }
+
+    /// Processes all pending consequences.
+    pub(crate) fn settle(&mut self) {
+        while let Some(todo) = self.todo.pop() {
+            match todo {
+                // The session ended first. Storing the row lets a retry find the step.
+                Todo::Activate(step) if self.row.status.is_ended() => {
+                    self.put_step(step, StepRow { status: StepStatus::Canceled, ..StepRow::blocked(0) });
+                }
+                Todo::Activate(step) => self.activate(step),
+                Todo::Ended(step) => self.after_step(step),
+                Todo::ScopeEnded(scope) => self.after_scope(scope),
+            }
+        }
     }
 
     pub(crate) fn event(&mut self, step: Option<StepId>, data: EventData) -> Seq {
