@@ -7,6 +7,9 @@ use crate::{
     StepDetail, StepRow, StepStatus, Tables, TimerKind, limits, session::update::Update,
 };
 
+/// Feature level since which a step records the failure of a child that it recovers from.
+const CAUSES_SINCE_MACHINE_VERSION: u32 = 3;
+
 impl<T: Tables> Update<'_, T> {
     /// Handles a failed attempt.
     pub(crate) fn attempt_failed(
@@ -83,6 +86,11 @@ impl<T: Tables> Update<'_, T> {
                     _ => 0,
                 };
                 if recoveries < recover.attempts_max {
+                    // The duration of a recovery counts from this event, which may be about a child.
+                    if recoveries == 0 && self.tables.shard().machine_version >= CAUSES_SINCE_MACHINE_VERSION
+                    {
+                        row.failed = Some(seq);
+                    }
                     self.recover(current, row, recover.block, recoveries + 1);
                     return;
                 }

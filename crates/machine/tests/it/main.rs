@@ -7,6 +7,7 @@ mod cost;
 mod golden;
 mod invariants;
 mod properties;
+mod recovery;
 mod schedules;
 mod script;
 mod tasks;
