@@ -1,0 +1,204 @@
+//! Rows stored in the tables. No row grows with its session.
+
+mod memory;
+mod step;
+
+use alloc::{string::String, vec::Vec};
+
+use ids::{Digest, Epoch, Position, ScopeId, Seq, SessionId, StepId, Timestamp};
+
+pub use self::{
+    memory::{Embedding, MemoryChangeRow, MemoryRow, MemoryUsageRow, NamespaceRow},
+    step::{OutputRef, PendingRow, ScopeKind, ScopeRow, StepDetail, StepRow, StepStatus, UncleanEnd},
+};
+use crate::{Admission, Failure, Idempotency, SessionLimits, Usage};
+
+/// The shard's own row.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct ShardRow {
+    /// Position of the last applied entry.
+    pub position: Position,
+    /// Shard time of the last applied entry.
+    pub now: Timestamp,
+    /// Epoch of the last applied entry.
+    pub epoch: Epoch,
+    /// Feature level in effect.
+    pub machine_version: u32,
+    /// Number of memory namespaces created so far, which numbers them.
+    pub namespaces: u64,
+    /// Position of the first entry of the epoch.
+    pub begin: Position,
+    /// Chained hash of all entries since feature level 3.
+    pub chain: u128,
+    /// Id of the cluster that owns the shard; 0 while there is no other one that could.
+    pub owner: u128,
+    /// Whether `geo` sessions go on without waiting for another cluster. Ends with the epoch.
+    pub degraded: bool,
+    /// Position of the last change to the limit of a queue. Nodes poll this instead of the limits.
+    pub limited_at: Position,
+}
+
+/// A session.
+#[derive(Debug, Clone, PartialEq)]
+pub struct SessionRow {
+    /// Owning tenant.
+    pub tenant: String,
+    /// Workflow name.
+    pub workflow: String,
+    /// Definition that the session is pinned to.
+    pub definition: Digest,
+    /// Current status.
+    pub status: SessionStatus,
+    /// Creation time.
+    pub created_at: Timestamp,
+    /// When it began, if it had to wait for that.
+    pub admitted_at: Option<Timestamp>,
+    /// Time of its last event.
+    pub updated_at: Timestamp,
+    /// End time.
+    pub ended_at: Option<Timestamp>,
+    /// Number of the next event.
+    pub next_seq: Seq,
+    /// Digest of the last event.
+    pub head: Digest,
+    /// Number of the next scope.
+    pub next_scope: ScopeId,
+    /// Usage so far, compared with the limits.
+    pub usage: SessionUsage,
+    /// Budget limits.
+    pub limits: SessionLimits,
+    /// Steps that are dispatched or in backoff.
+    pub active: u32,
+    /// Steps waiting for a timer, a signal or an approval.
+    pub waiting: u32,
+    /// Buffered signals that no step has consumed yet.
+    pub buffered_signals: u32,
+    /// Why it failed or was canceled.
+    pub error: Option<SessionError>,
+    /// Searchable labels.
+    pub labels: Vec<(String, String)>,
+    /// Where a write must be stored before it is acknowledged.
+    pub durability: Durability,
+    /// Idempotency key of its start request.
+    pub idempotency: Option<Idempotency>,
+    /// When it may begin. It keeps its lock until it ends.
+    pub admission: Admission,
+}
+
+impl SessionRow {
+    /// When its first steps started. Until then, when it was created.
+    #[must_use]
+    pub fn began_at(&self) -> Timestamp {
+        self.admitted_at.unwrap_or(self.created_at)
+    }
+}
+
+/// Status of a session.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum SessionStatus {
+    /// Work is dispatched.
+    Running,
+    /// No work is dispatched; it waits for a timer, a signal or an approval.
+    Waiting,
+    /// Ended successfully.
+    Completed,
+    /// Failed.
+    Failed,
+    /// Canceled by request.
+    Canceled,
+    /// Has not begun: it waits for its time or its lock. Since feature level 3.
+    Queued,
+}
+
+impl SessionStatus {
+    /// All statuses.
+    pub const ALL: [Self; 6] =
+        [Self::Queued, Self::Running, Self::Waiting, Self::Completed, Self::Failed, Self::Canceled];
+
+    /// Whether the session has ended.
+    #[must_use]
+    pub fn is_ended(self) -> bool {
+        matches!(self, Self::Completed | Self::Failed | Self::Canceled)
+    }
+
+    /// The name in the API.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Running => "running",
+            Self::Waiting => "waiting",
+            Self::Completed => "completed",
+            Self::Failed => "failed",
+            Self::Canceled => "canceled",
+            Self::Queued => "queued",
+        }
+    }
+}
+
+/// Why a session failed or was canceled.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SessionError {
+    /// The step that failed.
+    pub step: Option<StepId>,
+    /// Why it failed.
+    pub failure: Failure,
+}
+
+/// Usage of a session, for its budget limits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct SessionUsage {
+    /// Steps started, excluding retries.
+    pub steps: u32,
+    /// Loop iterations.
+    pub iterations: u32,
+    /// Tokens and cost of all model calls.
+    pub models: Usage,
+}
+
+/// What must have a session's state before anybody learns of it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub enum Durability {
+    /// The majority of the cluster's nodes.
+    #[default]
+    Local,
+    /// The majority of the nodes of another cluster as well.
+    Geo,
+}
+
+impl Durability {
+    /// Its name in the API and in workflows.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Local => "local",
+            Self::Geo => "geo",
+        }
+    }
+}
+
+/// A used idempotency key, kept as long as its session.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct IdempotencyRow {
+    /// Session that it started.
+    pub session: SessionId,
+    /// Digest of the request.
+    pub fingerprint: Digest,
+}
+
+/// A named workflow in the catalog.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct WorkflowRow {
+    /// Current definition.
+    pub definition: Digest,
+    /// Version of the workflow, starting at 1.
+    pub version: u32,
+    /// When this version was applied.
+    pub applied_at: Timestamp,
+}
+
+/// Marks a definition that nothing references. A new reference removes the mark.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct UnreferencedRow {
+    /// Position of the command that set the mark.
+    pub since: Position,
+}
