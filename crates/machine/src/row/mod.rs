@@ -53,6 +53,8 @@ pub struct SessionRow {
     pub created_at: Timestamp,
     /// When it began, if it had to wait for that.
     pub admitted_at: Option<Timestamp>,
+    /// By how much the last retry has extended its time limit, in milliseconds. Always 0 before feature level 3.
+    pub extended_ms: u64,
     /// Time of its last event.
     pub updated_at: Timestamp,
     /// End time.

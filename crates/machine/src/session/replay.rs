@@ -75,6 +75,13 @@ pub fn replay(
 /// Every retry extends the time limit, and the session's row holds only the extended one.
 #[must_use]
 pub fn limits_at_start(row: &SessionRow, events: &[Event]) -> SessionLimits {
+    if row.extended_ms > 0 {
+        return SessionLimits {
+            duration_ms: row.limits.duration_ms.saturating_sub(row.extended_ms),
+            ..row.limits
+        };
+    }
+    // Before feature level 3, the extensions add up, and only the events show them.
     let (mut limits, mut ended) = (row.limits, false);
     for event in events {
         match event.data {

@@ -12,8 +12,8 @@ use crate::{
 };
 
 /// Feature level since which a retry restarts steps whose recovery was interrupted, but not the steps that a
-/// recovery has replaced.
-const RECOVERIES_SINCE_MACHINE_VERSION: u32 = 3;
+/// recovery has replaced; and since which its extension of the time limit replaces that of the retry before it.
+const NEWER_RULES_SINCE_MACHINE_VERSION: u32 = 3;
 
 /// Visits every step of the session once.
 pub(crate) fn retry<T: Tables>(
@@ -26,7 +26,7 @@ pub(crate) fn retry<T: Tables>(
     if update.row.status != SessionStatus::Failed {
         return Err(Refusal::NotFailed(session));
     }
-    let is_newer = update.tables.shard().machine_version >= RECOVERIES_SINCE_MACHINE_VERSION;
+    let is_newer = update.tables.shard().machine_version >= NEWER_RULES_SINCE_MACHINE_VERSION;
     // If the root scope is gone, retention has begun to remove the session.
     if is_newer && update.tables.scope(session, ScopeId(0)).is_none() {
         return Err(Refusal::UnknownSession(session));
@@ -48,9 +48,13 @@ pub(crate) fn retry<T: Tables>(
     update.row.status = SessionStatus::Running;
     // The time limit starts over; used steps, tokens and cost still count.
     if update.row.limits.duration_ms > 0 {
-        let elapsed = now.since(update.row.began_at()).as_millis();
-        update.row.limits.duration_ms =
-            update.row.limits.duration_ms.saturating_add(u64::try_from(elapsed).unwrap_or(0));
+        let row = &mut update.row;
+        let elapsed = u64::try_from(now.since(row.began_at()).as_millis()).unwrap_or(0);
+        let limit = row.limits.duration_ms.saturating_sub(row.extended_ms);
+        row.limits.duration_ms = limit.saturating_add(elapsed);
+        if is_newer {
+            row.extended_ms = row.limits.duration_ms - limit;
+        }
     }
     if let Some(at) = update.deadline() {
         update.set_timer(at, TimerKind::Deadline);

@@ -59,6 +59,7 @@ pub(crate) fn start<T: Tables>(
         status: SessionStatus::Queued,
         created_at: now,
         admitted_at: None,
+        extended_ms: 0,
         updated_at: now,
         ended_at: None,
         next_seq: Seq(0),

@@ -228,6 +228,7 @@ fn encode_session(row: &SessionRow) -> storage::SessionRow {
         idempotency: row.idempotency.as_ref().map(idempotency),
         admission: admission::encode(&row.admission),
         admitted_at: row.admitted_at.map(|at| at.0),
+        extended_ms: row.extended_ms,
     }
 }
 
@@ -272,6 +273,7 @@ fn decode_session(row: storage::SessionRow) -> Result<SessionRow, Error> {
         idempotency: to_idempotency(row.idempotency)?,
         admission: admission::decode(row.admission)?,
         admitted_at: row.admitted_at.map(Timestamp),
+        extended_ms: row.extended_ms,
     })
 }
 

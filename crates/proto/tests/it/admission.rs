@@ -51,6 +51,7 @@ pub(crate) fn rows(of: &SessionRow) -> Vec<(Key, Row)> {
     });
     let (timer, place) = (Some(Timestamp(176)), Some(Timestamp(177)));
     let others = [
+        (Key::Session(id), Row::Session(Arc::new(SessionRow { extended_ms: 206, ..of.clone() }))),
         (Key::Queued(id), Row::Queued(QueuedRow { timer, place: None })),
         (Key::Queued(id), Row::Queued(QueuedRow { timer: None, place })),
         (

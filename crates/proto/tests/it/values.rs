@@ -288,6 +288,7 @@ pub(crate) fn rows() -> Vec<(String, Key, Row)> {
         idempotency: Some(idempotency()),
         admission: Admission::default(),
         admitted_at: None,
+        extended_ms: 0,
     };
     let scope = |kind| ScopeRow { parent: Some(step()), block: 60, kind, open: 61, failed: Some(Seq(62)) };
     let step_row = |status, output, detail| StepRow {

@@ -86,6 +86,7 @@ fn session_row(steps: u8) -> SessionRow {
         idempotency: None,
         admission: Admission::default(),
         admitted_at: None,
+        extended_ms: 0,
     }
 }
 

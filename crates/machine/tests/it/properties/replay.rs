@@ -35,6 +35,10 @@ impl World {
                 lists.entry(step).or_default().push(value);
             }
         }
+        let (copy, level) = (session(77), self.tables.shard().machine_version);
+        let (definition, limits) =
+            (self.tables.definition(row.definition).unwrap(), limits_at_start(row, &events));
+        assert_eq!(limits.duration_ms, definition.limits.duration_ms, "the first time limit of {id}");
         let start = |id| {
             let EventData::SessionStarted { tenant, workflow, definition, input } = events[0].data.clone()
             else {
@@ -47,14 +51,12 @@ impl World {
                 definition,
                 input,
                 labels: row.labels.clone(),
-                limits: limits_at_start(row, &events),
+                limits,
                 durability: Durability::Local,
                 idempotency: None,
                 admission: Admission::default(),
             }
         };
-        let definition = self.tables.definition(row.definition).unwrap();
-        let (copy, level) = (session(77), self.tables.shard().machine_version);
         let shown = || {
             let lines = events.iter().map(|of| format!("{} {:?} {} {:?}", of.seq.0, of.step, of.at, of.data));
             lines.collect::<Vec<_>>().join("\n")
@@ -96,7 +98,7 @@ impl World {
         for end in 1..events.len() {
             replay(&definition, level, start(copy), &events[..end], &lists).unwrap();
         }
-        self.check_import(id, &events, lists, limits_at_start(row, &events));
+        self.check_import(id, &events, lists, limits);
     }
 
     /// An imported session is a session like any other and can itself be exported and imported.
