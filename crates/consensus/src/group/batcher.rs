@@ -31,7 +31,7 @@ use crate::{
     Clock, Leadership, Observer, Permission, ProposeError,
     clock::{Anchor, ClusterClock, ShardClock},
     group::leadership::{self, LEASE_HEARTBEATS},
-    raft::{Body, Commits, Raft},
+    raft::{Body, Raft},
 };
 
 /// What the entries in flight may cost together: two of this shard's own, or eight of its owner's.
@@ -104,8 +104,6 @@ pub(crate) struct Batcher {
     /// See [`crate::NodeOptions::acts`].
     pub(crate) acts: watch::Receiver<Permission>,
     pub(crate) observer: Arc<dyn Observer>,
-    /// Learns how busy the shard is. `None` if there is a standby: that reads from any replica, so none may lag.
-    pub(crate) commits: Option<Commits>,
 }
 
 /// What a leader has proposed in its term, which the tables may not show yet.
@@ -349,9 +347,6 @@ impl Batcher {
         uncertain: Arc<AtomicBool>,
     ) -> Result<(), ()> {
         let NextEntry { body, replies, .. } = entry;
-        if let Some(commits) = &self.commits {
-            commits.proposing(replies.len());
-        }
         let (responder, result) = ProgressResponder::complete_only();
         // This keeps entries in order: it returns when the entry is queued, not when it is committed.
         if self.raft.client_write_ff(Body::new(body), Some(responder)).await.is_err() {

@@ -275,9 +275,16 @@ impl Group {
         &self,
         command: Command,
     ) -> impl Future<Output = Result<(Outcome, u64), ProposeError>> + use<> {
+        let urgent = is_urgent(&command).then(|| self.commits.clone());
         // At once, or the command would take up room in the future of every caller.
         let queued = self.queue_command(command);
-        async move { queued?.await.unwrap_or(Err(ProposeError::Unknown)) }
+        async move {
+            let (outcome, index) = queued?.await.unwrap_or(Err(ProposeError::Unknown))?;
+            if let Some(commits) = urgent {
+                commits.expedite(index);
+            }
+            Ok((outcome, index))
+        }
     }
 
     fn queue_command(&self, command: Command) -> Result<oneshot::Receiver<ProposalResult>, ProposeError> {
@@ -408,4 +415,10 @@ impl std::fmt::Debug for Group {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Group").field("shard", &self.shard).finish_non_exhaustive()
     }
+}
+
+/// Whether followers must learn of a command at once, because they act on its rows without asking the leader.
+fn is_urgent(command: &Command) -> bool {
+    use Command::{ApplyWorkflow, ClearCache, Finalize, LimitQueue};
+    matches!(command, ApplyWorkflow { .. } | ClearCache { .. } | Finalize { .. } | LimitQueue { .. })
 }

@@ -46,7 +46,8 @@ impl Group {
         let machine =
             StateMachine::with_observer(Arc::clone(&state), (cluster, shard), effects.clone(), observer)?;
         let log_store = LogStore::new(log.clone());
-        let (first, commits) = (log_store.first(), Commits::default());
+        // A standby reads from any replica, so none may lag.
+        let (first, commits) = (log_store.first(), Commits::new(options.log_bytes_kept.is_none()));
         let network = Network {
             shard,
             links: links.clone(),
@@ -83,7 +84,6 @@ impl Group {
             time: time.clone(),
             acts: options.acts.clone(),
             observer: options.observer,
-            commits: options.log_bytes_kept.is_none().then(|| commits.clone()),
         };
         let (batching, batched) =
             (tokio::spawn(batcher.run(queued_proposals, queued_transfers)), raft.clone());

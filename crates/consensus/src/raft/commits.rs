@@ -3,19 +3,12 @@
 //! openraft follows every entry with a request that only says that it is committed, which doubles the messages of a
 //! busy shard. Such a request waits here for a moment, and is dropped if another one follows, which says the same.
 //!
-//! The followers of a very busy shard learn of commits less often still, so that they apply several entries at once,
-//! while the code and the rows are in the processor's caches. That is always safe: a follower may know less than its
-//! leader. A forwarded command or read ends this for a while, from the next request on. Event streams and waits for the
-//! end of a session do not.
+//! Unless there is a standby, followers also learn of commits at most once per interval. So they apply several entries
+//! at once, while the code and the rows are in the processor's caches. That is always safe: a follower may know less
+//! than its leader. A forwarded command or read, or a setting that all nodes act on, ends this for a while, from the
+//! next request on. Event streams and waits for the end of a session do not.
 
-use std::{
-    pin::pin,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
-    time::Duration,
-};
+use std::{pin::pin, time::Duration};
 
 use futures_util::{Stream, StreamExt as _, stream};
 use openraft::{LogIdOptionExt as _, raft::AppendEntriesRequest};
@@ -25,25 +18,28 @@ use super::{LogId, Types};
 
 /// How long a request without entries waits for the next one.
 const DELAY: Duration = Duration::from_millis(2);
-/// Number of commands in an entry from which a shard counts as very busy. They have queued behind other entries.
-const BUSY_COMMANDS: usize = 8;
-/// Interval at which the followers of a very busy shard learn of commits.
-const BUSY_INTERVAL: Duration = Duration::from_millis(25);
+/// Interval at which followers that may lag learn of commits.
+const INTERVAL: Duration = Duration::from_millis(25);
 /// After a node has waited for an entry, the next one is likely to. So this many further entries are not held back.
 const EXPEDITED_ENTRIES: u64 = 64;
 
 type Request = AppendEntriesRequest<Types>;
 
 /// What a shard's leader knows about the urgency of its commits.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone)]
 pub(crate) struct Commits {
     /// The index after the last entry that another node has waited for; 0 if none has.
     awaited: watch::Sender<u64>,
-    is_busy: Arc<AtomicBool>,
+    may_lag: bool,
 }
 
 impl Commits {
-    /// Records that another node is about to wait until it has applied the entry at `index`.
+    /// `may_lag` says whether followers may learn of commits at intervals.
+    pub(crate) fn new(may_lag: bool) -> Self {
+        Self { awaited: watch::Sender::new(0), may_lag }
+    }
+
+    /// Records that another node needs the entry at `index` soon, for example because it waits until it is applied.
     pub(crate) fn expedite(&self, index: u64) {
         self.awaited.send_if_modified(|next| {
             let is_later = index >= *next;
@@ -52,18 +48,13 @@ impl Commits {
         });
     }
 
-    /// Records the number of commands in the next entry.
-    pub(crate) fn proposing(&self, commands: usize) {
-        self.is_busy.store(commands >= BUSY_COMMANDS, Ordering::Relaxed);
-    }
-
     /// Passes on the requests to a follower, without the commits that can wait.
     pub(super) fn coalesce<S>(&self, requests: S) -> impl Stream<Item = Request> + use<S>
     where
         S: Stream<Item = Request> + Unpin,
     {
-        let (awaited, is_busy) = (self.awaited.subscribe(), Arc::clone(&self.is_busy));
-        let follower = Follower { awaited, is_busy, commit: None, due: Instant::now() };
+        let (awaited, may_lag) = (self.awaited.subscribe(), self.may_lag);
+        let follower = Follower { awaited, may_lag, commit: None, due: Instant::now() };
         stream::unfold((follower, requests.fuse()), |(mut follower, mut requests)| async move {
             Some((follower.next(&mut requests).await?, (follower, requests)))
         })
@@ -73,7 +64,7 @@ impl Commits {
 /// What a follower has been told.
 struct Follower {
     awaited: watch::Receiver<u64>,
-    is_busy: Arc<AtomicBool>,
+    may_lag: bool,
     /// The last commit that it was sent.
     commit: Option<LogId>,
     /// When it is sent the next one at the earliest, unless a node waits for that.
@@ -104,8 +95,7 @@ impl Follower {
         } else if request.leader_commit > self.commit {
             self.commit = request.leader_commit;
             let is_expedited = awaited > 0 && self.commit.next_index() < awaited + EXPEDITED_ENTRIES;
-            let may_wait = self.is_busy.load(Ordering::Relaxed) && !is_expedited;
-            self.due = if may_wait { now + BUSY_INTERVAL } else { now };
+            self.due = if self.may_lag && !is_expedited { now + INTERVAL } else { now };
         }
         Some(request)
     }
@@ -152,11 +142,10 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_very_busy_shard_sends_commits_at_intervals_unless_nodes_wait_for_them() {
-        let commits = Commits::default();
+    async fn commits_are_sent_at_intervals_unless_nodes_wait_for_them() {
+        let commits = Commits::new(true);
         let (send, mut next) = follower(&commits);
 
-        commits.proposing(BUSY_COMMANDS);
         send(1, true);
         assert_eq!(next().await, Some((1, 1, Duration::ZERO)));
         send(2, false);
@@ -167,8 +156,8 @@ mod tests {
             "the entry does not wait, but the commit does"
         );
         send(3, false);
-        assert_eq!(next().await, Some((3, 0, BUSY_INTERVAL)));
-        tokio::time::advance(BUSY_INTERVAL).await;
+        assert_eq!(next().await, Some((3, 0, INTERVAL)));
+        tokio::time::advance(INTERVAL).await;
         send(4, true);
         assert_eq!(next().await, Some((4, 1, Duration::ZERO)), "the interval is over");
 
@@ -177,17 +166,16 @@ mod tests {
             send(committed, true);
             assert_eq!(next().await, Some((committed, 1, Duration::ZERO)), "a node has waited recently");
         }
-        commits.proposing(1);
         send(100, false);
-        assert_eq!(next().await, Some((100, 0, BUSY_INTERVAL)), "that was long ago");
+        assert_eq!(next().await, Some((100, 0, INTERVAL)), "that was long ago");
+        tokio::time::advance(INTERVAL).await;
         send(101, false);
-        assert_eq!(next().await, Some((101, 0, DELAY)), "the shard is no longer busy");
+        assert_eq!(next().await, Some((101, 0, DELAY)), "the shard has been quiet");
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_follower_that_catches_up_learns_of_every_commit() {
-        let commits = Commits::default();
-        commits.proposing(BUSY_COMMANDS);
+        let commits = Commits::new(true);
         let behind = |index, commit| Request {
             leader_commit: request(commit, false).leader_commit,
             ..request(index, true)
@@ -199,7 +187,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_commit_waits_for_the_next_entry_unless_a_node_waits_for_it() {
-        let commits = Commits::default();
+        let commits = Commits::new(false);
         let (send, mut next) = follower(&commits);
 
         send(1, false);

@@ -367,7 +367,7 @@ mod tests {
         let me = CallerIdentity { cluster: 1, node: NodeId(1), start: Start { count: 1, nonce: 1 } };
         let mut network = Network {
             shard: ShardId(0),
-            commits: Commits::default(),
+            commits: Commits::new(false),
             links: Links::new(
                 me,
                 tokio::runtime::Handle::current(),
