@@ -373,9 +373,9 @@ impl PeerService for Served {
         let shard = request.metadata().get(header::SHARD).and_then(|shard| shard.to_str().ok());
         let group = shard.and_then(|shard| self.0.group(shard.parse().ok()?));
         let group = group.ok_or_else(|| Status::unavailable("the shard is not running on this node"))?;
-        let (service, stream_group) = (Arc::clone(&self.0), group.clone());
+        let (service, stream_group) = (Arc::clone(&self.0), Arc::new(group.clone()));
         let entries = stream::unfold((request.into_inner(), accepted), move |(mut requests, accepted)| {
-            let (service, group) = (Arc::clone(&service), stream_group.clone());
+            let (service, group) = (Arc::clone(&service), Arc::clone(&stream_group));
             async move {
                 let message = requests.message().await.ok()??;
                 // Nothing waits for a learner, so its catch-up traffic is throttled to leave room for the rest.

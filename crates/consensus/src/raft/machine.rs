@@ -47,7 +47,7 @@ type SnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<Types>;
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Applied {
     pub(crate) id: Option<LogId>,
-    pub(crate) membership: StoredMembership,
+    pub(crate) membership: Arc<StoredMembership>,
 }
 
 /// The state machine of a shard.
@@ -114,7 +114,7 @@ impl StateMachine {
         let applied = match db.applied(shard)? {
             Some(bytes) => {
                 let (id, membership) = records::open_applied(&bytes)?;
-                Applied { id, membership }
+                Applied { id, membership: Arc::new(membership) }
             }
             None => Applied::default(),
         };
@@ -270,15 +270,16 @@ impl StateMachine {
         self.observer.applying(self.shard);
         let mut applied = self.applied();
         let mut batch = self.db.batch(self.shard);
-        batch.reserve(entries.iter().map(Decoded::commands).sum());
+        let commands = entries.iter().map(Decoded::commands).sum();
+        batch.reserve(commands);
         let mut replies: Vec<(ApplyResponder<Types>, Reply)> = Vec::new();
-        let (mut effects, mut begins_epoch) = (Vec::new(), false);
+        let (mut effects, mut begins_epoch) = (Vec::with_capacity(commands * 2), false);
         for Decoded { log_id, payload, responder } in entries {
             assert!(applied.id < Some(log_id), "entry {log_id} of shard {} is out of order", self.shard);
             let reply = match payload {
                 Payload::Blank => Reply::default(),
                 Payload::Membership(membership) => {
-                    applied.membership = StoredMembership::new(Some(log_id), membership);
+                    applied.membership = Arc::new(StoredMembership::new(Some(log_id), membership));
                     Reply::default()
                 }
                 Payload::Normal(entry, body) => {
@@ -395,7 +396,7 @@ impl RaftStateMachine<Types> for StateMachine {
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
         let applied = self.applied();
-        Ok((applied.id, applied.membership))
+        Ok((applied.id, Arc::unwrap_or_clone(applied.membership)))
     }
 
     async fn apply<Strm>(&mut self, mut entries: Strm) -> io::Result<()>
@@ -445,7 +446,7 @@ impl RaftStateMachine<Types> for StateMachine {
             SnapshotSource::Live { db, shard } => copy(&db, shard, &self.db, self.shard)?,
         };
         self.install(import).await?;
-        let applied = Applied { id: meta.last_log_id, membership: meta.last_membership.clone() };
+        let applied = Applied { id: meta.last_log_id, membership: Arc::new(meta.last_membership.clone()) };
         *self.flushed.lock() = applied.clone();
         *self.captured.lock() = None;
         self.update_ownership();
@@ -465,7 +466,10 @@ impl RaftStateMachine<Types> for StateMachine {
 impl StateMachine {
     fn snapshot(&self, applied: Applied) -> openraft::type_config::alias::SnapshotOf<Types, SnapshotSource> {
         Snapshot {
-            meta: SnapshotMeta { last_log_id: applied.id, last_membership: applied.membership },
+            meta: SnapshotMeta {
+                last_log_id: applied.id,
+                last_membership: Arc::unwrap_or_clone(applied.membership),
+            },
             snapshot: SnapshotSource::Live { db: Arc::clone(&self.db), shard: self.shard },
         }
     }
