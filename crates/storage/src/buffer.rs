@@ -242,20 +242,12 @@ impl Memory {
 impl WriteBuffer {
     fn put(&mut self, key: Key, row: Option<Row>, before: impl FnOnce(&Key) -> StoredRow) {
         self.bytes += value_len(row.as_ref());
-        if let Some(buffered) = self.rows.get_mut(&key) {
-            self.bytes -= value_len(buffered.row.as_ref());
-            if row.is_none() && buffered.before == StoredRow::Absent {
-                // Created and deleted between two writes: nothing to write.
-                self.rows.remove(&key);
-            } else {
-                buffered.row = row;
-            }
-            return;
-        }
-        let before = before(&key);
-        if row.is_some() || before != StoredRow::Absent {
-            self.rows.insert(key, Buffered { row, before });
-        }
+        self.rows.update(key, |key, replaced| {
+            self.bytes -= value_len(replaced.and_then(|buffered| buffered.row.as_ref()));
+            let before = replaced.map_or_else(|| before(key), |buffered| buffered.before);
+            // A row that is created and deleted between two writes is never written.
+            (row.is_some() || before != StoredRow::Absent).then_some(Buffered { row, before })
+        });
     }
 
     pub(crate) fn is_full(&self) -> bool {

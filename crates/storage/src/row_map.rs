@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, ops::Range};
 
 use hashbrown::DefaultHashBuilder;
-use indexmap::IndexMap;
+use indexmap::{IndexMap, map::Entry};
 use machine::Key;
 
 /// Number of ranges that are read by looking at every key. Sorting costs as much as about ten of them.
@@ -48,17 +48,26 @@ impl<V> RowMap<V> {
         self.rows.get(key)
     }
 
-    pub(crate) fn get_mut(&mut self, key: &Key) -> Option<&mut V> {
-        self.rows.get_mut(key)
-    }
-
-    pub(crate) fn insert(&mut self, key: Key, value: V) {
-        if let Some(sorted) = &mut self.sorted
-            && !self.rows.contains_key(&key)
-        {
-            sorted.insert(key.clone());
+    /// Replaces the value of a key, with a single lookup. `None` stands for no value, before and afterwards.
+    pub(crate) fn update(&mut self, key: Key, update: impl FnOnce(&Key, Option<&V>) -> Option<V>) {
+        match self.rows.entry(key) {
+            Entry::Occupied(mut entry) => match update(entry.key(), Some(entry.get())) {
+                Some(value) => *entry.get_mut() = value,
+                None => {
+                    if let Some(sorted) = &mut self.sorted {
+                        sorted.remove(entry.key());
+                    }
+                    entry.swap_remove();
+                }
+            },
+            Entry::Vacant(entry) => {
+                let Some(value) = update(entry.key(), None) else { return };
+                if let Some(sorted) = &mut self.sorted {
+                    sorted.insert(entry.key().clone());
+                }
+                entry.insert(value);
+            }
         }
-        self.rows.insert(key, value);
     }
 
     pub(crate) fn get_or_insert(&mut self, key: Key, value: V) -> &mut V {
@@ -68,13 +77,6 @@ impl<V> RowMap<V> {
             }
             value
         })
-    }
-
-    pub(crate) fn remove(&mut self, key: &Key) {
-        if let Some(sorted) = &mut self.sorted {
-            sorted.remove(key);
-        }
-        self.rows.swap_remove(key);
     }
 
     /// The rows in a range of keys, in order.
@@ -126,11 +128,11 @@ mod tests {
                     prop_assert_eq!(map.get_or_insert(key(number), 0), inserted);
                 }
                 1..3 => {
-                    map.insert(key(number), change);
+                    map.update(key(number), |_, _| Some(change));
                     expected.insert(key(number), change);
                 }
                 3 => {
-                    map.remove(&key(number));
+                    map.update(key(number), |_, _| None);
                     expected.remove(&key(number));
                 }
                 4 => {
