@@ -178,6 +178,9 @@ impl Traces {
         ((attribute, status), failed): ((&'static str, i64), bool),
     ) {
         let root = TraceContext::of_session(session, given);
+        if !self.is_sampled(root) {
+            return;
+        }
         let parent = given.map_or(root.span, |given| given.span);
         // Random, because many requests may be about one session.
         let context = root.child(REQUEST, &[from.0, random::any()]);
@@ -196,13 +199,15 @@ impl Traces {
         });
     }
 
-    fn export(&self, span: Span) {
-        let Span { name, kind, context, parent, from, to, attributes, failed } = span;
+    /// Whether the spans of a trace are exported.
+    fn is_sampled(&self, context: TraceContext) -> bool {
         #[allow(clippy::cast_possible_truncation, reason = "the last bits")]
         let place = context.trace as u64 & ((1 << 56) - 1);
-        if !context.sampled || place >= self.sampled_below {
-            return;
-        }
+        context.sampled && place < self.sampled_below
+    }
+
+    fn export(&self, span: Span) {
+        let Span { name, kind, context, parent, from, to, attributes, failed } = span;
         self.processor.on_end(SpanData {
             span_context: SpanContext::new(
                 TraceId::from(context.trace),
@@ -243,6 +248,9 @@ impl Traces {
         }
         let given = client_context(session.row);
         let root = TraceContext::of_session(session.session, given);
+        if !self.is_sampled(root) {
+            return;
+        }
         let of_work = match (&event.data, event.step) {
             (
                 EventData::StepCompleted { dispatch, started_at, report, attempt, .. }
