@@ -316,7 +316,10 @@ impl Runner {
             job.until_durable().await;
             let Ok(permit) = permits.acquire_owned().await else { return };
             let started_at = job.context.services.clock.wall();
-            if let Some(task) = tasks.lock().get_mut(&key).filter(|task| task.serial == serial) {
+            // For the task of a worker, its lease has the time.
+            if !work.external
+                && let Some(task) = tasks.lock().get_mut(&key).filter(|task| task.serial == serial)
+            {
                 task.started_at = Some(started_at);
             }
             job.run(started_at, placement, permit).await;

@@ -3,7 +3,7 @@
 //! The trace id is the client's, or else the unique part of the session id. Span ids are hashes of what the
 //! spans cover. Format: W3C Trace Context, `traceparent` version 00 (<https://www.w3.org/TR/trace-context/>).
 
-use core::fmt;
+use core::{fmt, str};
 
 use crate::{Dispatch, ParseError, SessionId, StepId};
 
@@ -69,11 +69,23 @@ fn mix(numbers: &[u64]) -> u64 {
 
 impl fmt::Display for TraceContext {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "00-{:032x}-{:016x}-{:02x}", self.trace, self.span, u8::from(self.sampled))
+        // Every task has one, and `{:032x}` is several times slower.
+        let mut text = *b"00-00000000000000000000000000000000-0000000000000000-00";
+        write_hex(self.trace, &mut text[3..35]);
+        write_hex(self.span.into(), &mut text[36..52]);
+        write_hex(self.sampled.into(), &mut text[53..]);
+        f.write_str(str::from_utf8(&text).map_err(|_| fmt::Error)?)
     }
 }
 
-impl core::str::FromStr for TraceContext {
+fn write_hex(mut number: u128, out: &mut [u8]) {
+    for digit in out.iter_mut().rev() {
+        *digit = b"0123456789abcdef"[(number & 15) as usize];
+        number >>= 4;
+    }
+}
+
+impl str::FromStr for TraceContext {
     type Err = ParseError;
 
     fn from_str(text: &str) -> Result<Self, ParseError> {

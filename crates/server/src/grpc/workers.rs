@@ -220,7 +220,7 @@ impl Outgoing {
 
 fn to_message(order: ToWorker) -> Message {
     match order {
-        ToWorker::Task(assignment) => Message::Task(task(assignment)),
+        ToWorker::Task(assignment) => Message::Task(task(*assignment)),
         ToWorker::Recorded(id) => Message::Recorded(short_text(id)),
         ToWorker::Saved(saved) => Message::Saved(saved),
         ToWorker::Revoked(id) => Message::Revoked(id.to_string()),

@@ -52,7 +52,7 @@ struct State {
     engines: HashMap<ShardId, mpsc::UnboundedSender<Start>>,
     queues: HashMap<Arc<QueueKey>, Queue>,
     waiting: BTreeMap<Key, Waiting>,
-    leased: BTreeMap<Key, Leased>,
+    leased: HashMap<Key, Leased>,
     /// Steps that an earlier leader may have assigned. A worker may still reconnect with them.
     unclaimed: BTreeMap<Key, Unclaimed>,
     /// How often the current attempt lost its worker.

@@ -56,7 +56,8 @@ impl Matching {
             detail: "the worker that may still run it to reconnect".into(),
             progress: String::new(),
         });
-        let leased = state.leased.range(range).map(|(key, task)| Running {
+        let leased: BTreeMap<_, _> = state.leased.iter().filter(|(key, _)| range.contains(key)).collect();
+        let leased = leased.into_iter().map(|(key, task)| Running {
             step: key.1,
             dispatch: task.dispatch,
             started_at: Some(task.since),

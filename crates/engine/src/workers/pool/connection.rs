@@ -18,7 +18,7 @@ use super::{
 #[derive(Debug, Clone)]
 pub enum ToWorker {
     /// Run this task.
-    Task(Assignment),
+    Task(Box<Assignment>),
     /// The outcome of this task is known; the worker can forget it.
     Recorded(TaskId),
     /// Results of a task were saved, or refused.

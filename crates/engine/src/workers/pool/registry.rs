@@ -212,7 +212,7 @@ impl Registry {
                 share.start(assignment.id, Instant::now());
             }
             self.tasks.insert(assignment.id, held);
-            room.send(ToWorker::Task(assignment));
+            room.send(ToWorker::Task(Box::new(assignment)));
             worker.busy += 1;
             return Some(worker.hello.name.clone());
         }
