@@ -15,7 +15,8 @@ TARGET := $(or $(CARGO_TARGET_DIR),target)
 # Tests enable further features too, so CI builds the programs together with them, once.
 BUILD = cargo build --locked --workspace --bins $(if $(CI),--tests)
 # The RocksDB library of a dev build is used again, if there is one.
-RELEASE = env $$(deploy/dev/rocksdb.sh "$(TARGET)") cargo build --locked --release --workspace --bins
+OPTIMIZED = env $$(deploy/dev/rocksdb.sh "$(TARGET)") cargo build --locked --release --workspace
+RELEASE = $(OPTIMIZED) --bins
 
 help: ## Lists the targets.
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 16
@@ -157,7 +158,7 @@ load: setup ## Runs a load test on a new cluster of three nodes, with a verdict:
 	$(TARGET)/release/loadtest run $(SCENARIO) --nodes 3 --directory $(TARGET) --out $(TARGET)/load
 
 bench-peers: release ## Benchmarks the same work on Orchestra, Restate and etcd, and updates the comparison in docs/benchmarks/README.md.
-	$(RELEASE)
+	$(OPTIMIZED) --bin loadtest
 	server=$$(deploy/dev/peers.sh "$(abspath $(TARGET))") && BINARY_UNDER_TEST=$(abspath $(TARGET))/dist/orchestra $(TARGET)/release/loadtest peers --restate "$$server" --directory $(TARGET) --write docs/benchmarks/README.md
 
 bench-queues: setup ## Benchmarks the same tasks on Orchestra and agentexec: PYTHON=a Python 3.12 or later.
