@@ -2,7 +2,10 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicUsize, Ordering},
+    },
 };
 
 use axum::{body::Bytes, http::StatusCode};
@@ -242,4 +245,30 @@ async fn unauthorized_requests_add_no_spans_to_a_session_trace() {
         Some(cancels()).filter(|statuses| statuses.contains(&"200".to_owned()))
     });
     assert_eq!(exported.await.unwrap(), ["200"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_receiver_that_refuses_spans_is_logged_once() {
+    const REFUSALS: usize = 2;
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let extra = format!("[traces]\notlp = \"http://{}/?key=hidden\"\n", listener.local_addr().unwrap());
+    let requests = Arc::new(AtomicUsize::new(0));
+    let handler = move |_: Bytes| async move {
+        let is_refused = requests.fetch_add(1, Ordering::Relaxed) < REFUSALS;
+        if is_refused { StatusCode::UNAUTHORIZED } else { StatusCode::OK }
+    };
+    let routes = axum::Router::new().route("/v1/traces", axum::routing::post(handler));
+    tokio::spawn(async move { axum::serve(listener, routes).await });
+    let node =
+        Fixture::with_env(&extra, &[("ORCHESTRA_LOG".into(), "warn,server::traces=info".into())]).await;
+
+    let workflow = json!({"name": "value", "steps": [{"id": "a", "value": "input"}]});
+    let resumed = wait_until("exports to resume", TIMEOUT, async || {
+        node.start_inline(&workflow, &json!(null)).await;
+        Some(node.node.log_tail()).filter(|log| log.contains("resumed exporting traces"))
+    });
+    let log = resumed.await.unwrap_or_else(|error| panic!("{error}\n{}", node.node.log_tail()));
+    let warnings: Vec<_> = log.lines().filter(|line| line.contains("cannot export traces")).collect();
+    assert!(matches!(warnings[..], [warning] if warning.contains("status code: 401")), "{log}");
+    assert!(!log.contains("hidden"), "{log}");
 }

@@ -6,6 +6,8 @@
 //! client talks to exports the span of the request. Span ids are computed ([`ids::TraceContext`]), so that the
 //! spans of different nodes form one trace, whoever leads.
 
+mod export;
+
 use std::{
     borrow::Cow,
     collections::{BTreeMap, HashMap},
@@ -23,11 +25,7 @@ use opentelemetry::{
     InstrumentationScope, KeyValue,
     trace::{SpanContext, SpanId, SpanKind, Status, TraceFlags, TraceId, TraceState},
 };
-use opentelemetry_otlp::{Protocol, SpanExporter, WithExportConfig as _};
-use opentelemetry_sdk::{
-    Resource,
-    trace::{BatchConfigBuilder, BatchSpanProcessor, SpanData, SpanEvents, SpanLinks, SpanProcessor as _},
-};
+use opentelemetry_sdk::trace::{BatchSpanProcessor, SpanData, SpanEvents, SpanLinks, SpanProcessor as _};
 use parking_lot::Mutex;
 use storage::MetadataEntry;
 use tokio::sync::watch;
@@ -41,12 +39,6 @@ const QUORUM: u64 = 2;
 const CALL: u64 = 3;
 const APPLY: u64 = 4;
 const DISPATCH: u64 = 5;
-/// Queue length and maximum batch size, in spans. A node that runs thousands of sessions per second produces tens
-/// of thousands of spans, and each request costs as much as a hundred of them.
-const QUEUE_MAX: usize = 16_384;
-const BATCH_MAX: usize = 4_096;
-/// Maximum delay of an incomplete batch.
-const SEND_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum workflows whose node kinds are cached.
 const KINDS_MAX: usize = 1_024;
 
@@ -121,29 +113,10 @@ impl Traces {
     ///
     /// The receiver's URL is invalid, or the exporter cannot be built.
     pub(crate) fn new(config: &config::Traces, node: &str) -> Result<Self, String> {
-        let endpoint = config.endpoint()?;
-        let exporter = SpanExporter::builder()
-            .with_http()
-            .with_protocol(Protocol::HttpBinary)
-            .with_endpoint(endpoint)
-            .build()
-            .map_err(|error| error.to_string())?;
-        let batches = BatchConfigBuilder::default()
-            .with_max_queue_size(QUEUE_MAX)
-            .with_max_export_batch_size(BATCH_MAX)
-            .with_scheduled_delay(SEND_INTERVAL)
-            .build();
-        let mut processor = BatchSpanProcessor::builder(exporter).with_batch_config(batches).build();
-        let resource = Resource::builder()
-            .with_service_name("orchestra")
-            .with_attribute(KeyValue::new("service.version", env!("CARGO_PKG_VERSION")))
-            .with_attribute(KeyValue::new("service.instance.id", node.to_owned()))
-            .build();
-        processor.set_resource(&resource);
         #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "checked to be a share")]
         let sampled_below = (config.share * (1u64 << 56) as f64) as u64;
         Ok(Self {
-            processor,
+            processor: export::processor(config, node)?,
             scope: InstrumentationScope::builder("orchestra").with_version(env!("CARGO_PKG_VERSION")).build(),
             names: config.span_names,
             sampled_below,
