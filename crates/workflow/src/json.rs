@@ -1,6 +1,11 @@
 //! Parses external JSON without silently rounding large integers.
 
-use serde::Deserialize;
+use std::{fmt, ops::Range};
+
+use serde::{
+    Deserialize, Serialize,
+    de::{self, DeserializeSeed},
+};
 
 /// Why JSON was rejected.
 #[derive(Debug, thiserror::Error)]
@@ -53,13 +58,111 @@ pub fn parse<'t, T: Deserialize<'t>>(text: &'t [u8]) -> Result<T, Error> {
 ///
 /// Those of [`parse`].
 pub fn compact(text: &[u8]) -> Result<Vec<u8>, Error> {
-    let mut compact = Vec::with_capacity(text.len());
-    serde_json::to_writer(&mut compact, &parse::<serde_json::Value>(text)?)?;
-    Ok(compact)
+    let mut transcoder =
+        Transcoder { out: Vec::with_capacity(text.len()), keys: Vec::new(), has_float: false };
+    let mut reader = serde_json::Deserializer::from_slice(text);
+    let transcoded = (&mut transcoder).deserialize(&mut reader).and_then(|()| reader.end());
+    if transcoded.is_ok() && !(transcoder.has_float && long_number(text).is_some()) {
+        return Ok(transcoder.out);
+    }
+    // This reports the error, or keeps the last value of a repeated key.
+    Ok(serde_json::to_vec(&parse::<serde_json::Value>(text)?)?)
+}
+
+/// Writes JSON while it is parsed, which saves an allocation for every key and value. Fails on a repeated key.
+struct Transcoder {
+    out: Vec<u8>,
+    /// Where the keys of the open objects are in `out`.
+    keys: Vec<Range<usize>>,
+    /// Whether a number was read as a float, as an integer beyond 64 bits is.
+    has_float: bool,
+}
+
+impl Transcoder {
+    fn write<E: de::Error>(&mut self, scalar: impl Serialize) -> Result<(), E> {
+        serde_json::to_writer(&mut self.out, &scalar).map_err(E::custom)
+    }
+
+    /// Ends an array or object, in which every element is followed by a comma.
+    fn close(&mut self, bracket: u8) {
+        self.out.pop_if(|last| *last == b',');
+        self.out.push(bracket);
+    }
+}
+
+impl<'t> DeserializeSeed<'t> for &mut Transcoder {
+    type Value = ();
+
+    fn deserialize<D: de::Deserializer<'t>>(self, deserializer: D) -> Result<(), D::Error> {
+        deserializer.deserialize_any(self)
+    }
+}
+
+impl<'t> de::Visitor<'t> for &mut Transcoder {
+    type Value = ();
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a JSON value")
+    }
+
+    fn visit_unit<E: de::Error>(self) -> Result<(), E> {
+        self.write(())
+    }
+
+    fn visit_bool<E: de::Error>(self, value: bool) -> Result<(), E> {
+        self.write(value)
+    }
+
+    fn visit_i64<E: de::Error>(self, value: i64) -> Result<(), E> {
+        self.write(value)
+    }
+
+    fn visit_u64<E: de::Error>(self, value: u64) -> Result<(), E> {
+        self.write(value)
+    }
+
+    fn visit_f64<E: de::Error>(self, value: f64) -> Result<(), E> {
+        self.has_float = true;
+        self.write(value)
+    }
+
+    fn visit_str<E: de::Error>(self, value: &str) -> Result<(), E> {
+        self.write(value)
+    }
+
+    fn visit_seq<A: de::SeqAccess<'t>>(self, mut elements: A) -> Result<(), A::Error> {
+        self.out.push(b'[');
+        while elements.next_element_seed(&mut *self)?.is_some() {
+            self.out.push(b',');
+        }
+        self.close(b']');
+        Ok(())
+    }
+
+    fn visit_map<A: de::MapAccess<'t>>(self, mut fields: A) -> Result<(), A::Error> {
+        let outer_keys = self.keys.len();
+        self.out.push(b'{');
+        let mut start = self.out.len();
+        while fields.next_key_seed(&mut *self)?.is_some() {
+            self.keys.push(start..self.out.len());
+            self.out.push(b':');
+            fields.next_value_seed(&mut *self)?;
+            self.out.push(b',');
+            start = self.out.len();
+        }
+        self.close(b'}');
+        let (keys, text) = (&mut self.keys[outer_keys..], |key: &Range<usize>| &self.out[key.clone()]);
+        keys.sort_unstable_by_key(text);
+        if keys.windows(2).any(|pair| text(&pair[0]) == text(&pair[1])) {
+            return Err(de::Error::custom("repeated key"));
+        }
+        self.keys.truncate(outer_keys);
+        Ok(())
+    }
 }
 
 /// Finds the first integer that fits neither `i64` nor `u64`. The text must be valid JSON.
-fn long_number(text: &[u8]) -> Option<std::ops::Range<usize>> {
+fn long_number(text: &[u8]) -> Option<Range<usize>> {
     let mut at = 0;
     while let Some(&byte) = text.get(at) {
         match byte {
@@ -92,9 +195,46 @@ fn long_number(text: &[u8]) -> Option<std::ops::Range<usize>> {
 
 #[cfg(test)]
 mod tests {
+    use proptest::{collection::vec, prelude::*, sample::select};
     use serde_json::{Value, json};
 
     use super::*;
+
+    /// JSON in many notations, with repeated keys. Some of it is invalid.
+    fn text() -> impl Strategy<Value = String> {
+        const SCALARS: [&str; 12] = [
+            "null",
+            " true ",
+            "-0",
+            "-7",
+            "1.50",
+            "1e2",
+            "1e999",
+            "18446744073709551615",
+            "18446744073709551616",
+            r#""\u0041\/\n,""#,
+            r#""""#,
+            "nul",
+        ];
+        const KEYS: [&str; 5] = [r#""a""#, r#""\u0061""#, r#""ab""#, r#""b""#, r#""""#];
+        select(&SCALARS[..]).prop_map(str::to_owned).prop_recursive(4, 16, 3, |value| {
+            let field = (select(&KEYS[..]), value.clone()).prop_map(|(key, value)| format!("{key}: {value}"));
+            prop_oneof![
+                vec(value, 0..4).prop_map(|elements| format!("[ {}]", elements.join(", "))),
+                vec(field, 0..4).prop_map(|fields| format!("{{{} }}", fields.join(",\n"))),
+            ]
+        })
+    }
+
+    proptest! {
+        #[test]
+        fn compact_equals_parsing_and_writing(text in text(), rest in select(&["", "", " ", "1"][..])) {
+            let text = (text + rest).into_bytes();
+            let expected = parse::<Value>(&text).map(|value| value.to_string().into_bytes());
+            let message = |error: Error| error.to_string();
+            prop_assert_eq!(compact(&text).map_err(message), expected.map_err(message));
+        }
+    }
 
     #[test]
     fn integers_are_exact_or_rejected() {
