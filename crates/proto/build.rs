@@ -23,7 +23,10 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let out = PathBuf::from(env::var("OUT_DIR")?);
     let public = protox::compile(API, [&root])?;
     fs::write(out.join("descriptors.bin"), public.encode_to_vec())?;
-    tonic_prost_build::configure().bytes(".orchestra").compile_fds(public)?;
+    tonic_prost_build::configure()
+        .bytes(".orchestra")
+        .codec_path("crate::codec::SmallBuffers")
+        .compile_fds(public)?;
     tonic_prost_build::configure().bytes(".orchestra").compile_fds(protox::compile([STORAGE], [&root])?)?;
     tonic_prost_build::configure().bytes(".orchestra").compile_fds(protox::compile([SLA], [&root])?)?;
     // Peer messages contain storage records and messages of workers: reuse the types generated above instead of
