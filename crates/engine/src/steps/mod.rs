@@ -27,7 +27,7 @@ pub(crate) enum Plan {
     /// Call a model.
     CallModel { agent: Box<Agent>, request: Box<ModelRequest>, timeout_ms: u64, trace: TraceContext },
     /// Assign it to a worker.
-    Assign(Assignment, Rank),
+    Assign(Box<Assignment>, Rank),
     /// The work is no longer needed.
     Gone,
 }

@@ -46,7 +46,7 @@ impl Job {
         input: Bytes,
         task: Option<TaskInfo>,
         trace: TraceContext,
-    ) -> Result<Option<(Assignment, Rank)>, Failure> {
+    ) -> Result<Option<(Box<Assignment>, Rank)>, Failure> {
         check_len("the input", input.len(), limits::VALUE_BYTES_MAX)?;
         let (NodeKind::Task { queue }, Some(TaskInfo { tenant, path, journal, rank })) = (&node.kind, task)
         else {
@@ -59,11 +59,11 @@ impl Job {
         let (attempt, saved, renewal) = (attempt.0, journal.results, journal.renewal.map(|(seq, _)| seq.0));
         let assignment =
             Assignment { id, queue, path, attempt, input, timeout_ms, traceparent, saved, renewal };
-        Ok(Some((assignment, rank)))
+        Ok(Some((Box::new(assignment), rank)))
     }
 
     /// Assigns the work to a free worker. If none is free, the work waits in its queue and this job ends.
-    pub(crate) async fn assign(&self, slot: Option<Slot>, assignment: Assignment, rank: Rank) {
+    pub(crate) async fn assign(&self, slot: Option<Slot>, assignment: Box<Assignment>, rank: Rank) {
         let matching = &self.context.services.workers.matching;
         let slot = slot.or_else(|| matching.reserve_or_enqueue(&assignment.queue, self.work, &rank));
         let Some(slot) = slot else { return };

@@ -26,7 +26,7 @@ impl Matching {
     pub(crate) async fn assign(
         self: &Arc<Self>,
         mut slot: Slot,
-        assignment: Assignment,
+        assignment: Box<Assignment>,
         (work, rank): (Work, &Rank),
     ) -> OfferResult {
         let (id, key) = (assignment.id, (work.session, work.step));
@@ -78,7 +78,7 @@ impl Matching {
     async fn offer(
         &self,
         node: NodeId,
-        assignment: Assignment,
+        assignment: Box<Assignment>,
         more: bool,
     ) -> Result<Option<String>, AskError> {
         let me = self.peers.me();

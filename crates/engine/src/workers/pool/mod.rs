@@ -127,13 +127,15 @@ impl Pool {
             saved: offer.saved,
             renewal: offer.renewal,
         };
-        peer::Offered { worker: self.assign(assignment, NodeId(offer.from), offer.more).unwrap_or_default() }
+        peer::Offered {
+            worker: self.assign(Box::new(assignment), NodeId(offer.from), offer.more).unwrap_or_default(),
+        }
     }
 
     /// Assigns a leader's task to a worker, and returns the worker's name.
     ///
     /// If no worker takes it, or if the leader has `more`, the leader is notified when a slot is free.
-    pub(super) fn assign(&self, assignment: Assignment, from: NodeId, more: bool) -> Option<String> {
+    pub(super) fn assign(&self, assignment: Box<Assignment>, from: NodeId, more: bool) -> Option<String> {
         let queue = Arc::clone(&assignment.queue);
         let mut registry = self.registry.lock();
         let worker = registry.assign(assignment);

@@ -196,7 +196,7 @@ impl Registry {
     }
 
     /// Gives a task to the next worker of its queue that has a free slot, and returns the worker's name.
-    pub(super) fn assign(&mut self, assignment: Assignment) -> Option<String> {
+    pub(super) fn assign(&mut self, assignment: Box<Assignment>) -> Option<String> {
         let has_room = self.shares.get(assignment.queue.as_ref()).is_none_or(Share::has_room);
         let state = self.queues.get_mut(&assignment.queue).filter(|_| has_room)?;
         for _ in 0..state.workers.len() {
@@ -212,7 +212,7 @@ impl Registry {
                 share.start(assignment.id, Instant::now());
             }
             self.tasks.insert(assignment.id, held);
-            room.send(ToWorker::Task(Box::new(assignment)));
+            room.send(ToWorker::Task(assignment));
             worker.busy += 1;
             return Some(worker.hello.name.clone());
         }

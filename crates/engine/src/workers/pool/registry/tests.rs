@@ -29,8 +29,8 @@ fn task(number: u64) -> TaskId {
     TaskId { session, step: StepId::default(), dispatch: Dispatch(1) }
 }
 
-fn assignment(number: u64, queue_name: &str) -> Assignment {
-    Assignment {
+fn assignment(number: u64, queue_name: &str) -> Box<Assignment> {
+    Box::new(Assignment {
         id: task(number),
         queue: queue(queue_name),
         path: "step".to_owned(),
@@ -40,7 +40,7 @@ fn assignment(number: u64, queue_name: &str) -> Assignment {
         traceparent: String::new(),
         renewal: None,
         saved: Vec::new(),
-    }
+    })
 }
 
 #[test]
