@@ -1,7 +1,10 @@
 #!/usr/bin/env bash
-# Builds the `orchestra` to ship, with profile-guided optimization, as `dist/orchestra` in the target directory. It
-# takes two release builds: an instrumented one runs the load of `loadtest train`, and its profile guides the second.
-# See https://doc.rust-lang.org/rustc/profile-guided-optimization.html.
+# Builds the `orchestra` to ship as `dist/orchestra` in the target directory. Two profiles of `loadtest train` guide it:
+#
+# 1. The compiler inlines and optimizes by one, which takes an instrumented build before the real one
+#    (https://doc.rust-lang.org/rustc/profile-guided-optimization.html).
+# 2. BOLT lays out the linked code by another, including that of RocksDB and jemalloc
+#    (https://github.com/llvm/llvm-project/tree/main/bolt). LLVM_BOLT names its program, if it is not Debian's.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
@@ -9,6 +12,9 @@ host=$(rustc --print host-tuple)
 built=$target/$host/release
 dist=$target/dist
 rustup component add llvm-tools
+deploy/dev/setup.sh release
+bolt=${LLVM_BOLT:-/usr/lib/llvm-22/bin/llvm-bolt}
+export CARGO_PROFILE_RELEASE_LTO=fat
 flags=${RUSTFLAGS:-}
 unset RUSTFLAGS
 for setting in $(deploy/dev/rocksdb.sh "$target"); do export "${setting?}"; done
@@ -17,6 +23,15 @@ flags="${RUSTFLAGS:-} $flags"
 # With `--target`, the flags do not apply to build scripts and macros.
 build() {
   RUSTFLAGS="$flags $1" cargo build --locked --release --workspace --target "$host" "${@:2}"
+}
+
+# Runs the load on the program $1. If that is instrumented, its processes leave their profiles in $work.
+train() {
+  (cd "$work" && BINARY_UNDER_TEST=$1 LLVM_PROFILE_FILE=$work/%p.profraw exec "$built/loadtest" train) &
+  local load=$!
+  wait "$load"
+  # The load generator shares crates with the node, but uses them in other ways.
+  rm "$work/$load.profraw"
 }
 
 build "-Cprofile-generate -Cdebuginfo=0" --bin orchestra --bin loadtest
@@ -29,19 +44,28 @@ mkdir -p "$dist"
 rm -f "$dist"/{inputs,orchestra}
 work=$(mktemp -d "$dist/train.XXXXXX")
 trap 'rm -rf "$work"' EXIT
-(cd "$work" && BINARY_UNDER_TEST=$built/orchestra LLVM_PROFILE_FILE=$work/%p.profraw exec "$built/loadtest" train) &
-load=$!
-wait "$load"
-# The load generator shares crates with the node, but uses them in other ways.
-rm "$work/$load.profraw"
+
+train "$built/orchestra"
 for profile in "$work"/*.profraw; do
   [ -s "$profile" ] || { echo "error: a node of the training load did not write its profile" >&2; exit 1; }
 done
 tools=$(rustc --print sysroot)/lib/rustlib/$host/bin
 "$tools/llvm-profdata" merge --output "$dist/orchestra.profdata" "$work"/*.profraw
+# Without `-pgso=false`, whatever the load did not reach would be optimized for size. BOLT needs the relocations.
+build "-Cprofile-use=$dist/orchestra.profdata -Cllvm-args=-pgso=false -Clink-arg=-Wl,--emit-relocs" --bin orchestra
 
-# Without `-pgso=false`, whatever the load did not reach would be optimized for size.
-build "-Cprofile-use=$dist/orchestra.profdata -Cllvm-args=-pgso=false" --bin orchestra
-cp "$built/orchestra" "$dist/orchestra"
+# Leaves the cryptography as it is: much of it is assembly, with tables between its instructions.
+rewrite() {
+  "$bolt" "$built/orchestra" -skip-funcs='aws_lc_.*' "$@"
+}
+
+rewrite -o "$work/orchestra" -instrument -instrumentation-file="$work/layout" -instrumentation-file-append-pid
+train "$work/orchestra"
+"$(dirname "$(realpath "$bolt")")/merge-fdata" -o "$dist/orchestra.fdata" "$work"/layout.*.fdata
+rewrite -o "$work/orchestra" -data="$dist/orchestra.fdata" -update-debug-sections \
+  -reorder-blocks=ext-tsp -reorder-functions=cdsort -split-functions -split-all-cold -split-eh
+# No test has run the rewritten code yet.
+train "$work/orchestra"
+mv "$work/orchestra" "$dist/orchestra"
 echo "$inputs" > "$dist/inputs"
 echo "built $dist/orchestra"

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs missing build dependencies. An argument adds more: `testing` for the tests, `browser` for the dashboard
-# tests, `bench` for the benchmarks, `peers` for the comparisons. `cargo-deny` installs only that, for `make lint`. Does
-# nothing if everything is installed.
+# tests, `bench` for the benchmarks, `peers` for the comparisons, `release` for the binary to ship. `cargo-deny`
+# installs only that, for `make lint`. Does nothing if everything is installed.
 set -euo pipefail
 
 if [ "${1:-}" = cargo-deny ]; then
@@ -43,6 +43,10 @@ fi
 if [ "${1:-}" = peers ]; then
   command -v etcd >/dev/null || missing+=(etcd-server)
   command -v npm >/dev/null || missing+=(nodejs npm)
+fi
+if [ "${1:-}" = release ] && [ -z "${LLVM_BOLT:-}" ]; then
+  [ -x /usr/lib/llvm-22/bin/llvm-bolt ] || missing+=(bolt-22)
+  [ -f /usr/lib/llvm-22/lib/libbolt_rt_instr.a ] || missing+=(libbolt-22-dev)
 fi
 [ ${#missing[@]} -eq 0 ] && exit 0
 
