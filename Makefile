@@ -27,7 +27,7 @@ setup: ## Installs missing build dependencies from Debian: g++, libclang and cca
 build: setup ## Builds the binary.
 	$(BUILD)
 
-release: setup ## Builds the binary to ship, with profile-guided optimization: dist/orchestra in the target directory.
+release: setup ## Builds the binary to ship, optimized with profiles of a training load: dist/orchestra in the target directory.
 	deploy/release.sh
 
 demo: build ## Runs a session on a small project, and kills the node with kill -9 in the middle.

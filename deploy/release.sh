@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
 # Builds the `orchestra` to ship as `dist/orchestra` in the target directory. Two profiles of `loadtest train` guide it:
 #
-# 1. The compiler inlines and optimizes by one, which takes an instrumented build before the real one
+# 1. The first guides the compiler, so an instrumented build precedes the real one
 #    (https://doc.rust-lang.org/rustc/profile-guided-optimization.html).
-# 2. BOLT lays out the linked code by another, including that of RocksDB and jemalloc
-#    (https://github.com/llvm/llvm-project/tree/main/bolt). LLVM_BOLT names its program, if it is not Debian's.
+# 2. The second guides BOLT, which reorders the linked code, including RocksDB and jemalloc
+#    (https://github.com/llvm/llvm-project/tree/main/bolt). Set LLVM_BOLT to use another `llvm-bolt` than Debian's.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
@@ -13,7 +13,8 @@ built=$target/$host/release
 dist=$target/dist
 rustup component add llvm-tools
 deploy/dev/setup.sh release
-bolt=${LLVM_BOLT:-/usr/lib/llvm-22/bin/llvm-bolt}
+bolt=$(command -v "${LLVM_BOLT:-/usr/lib/llvm-22/bin/llvm-bolt}") \
+  || { echo "error: LLVM_BOLT must name an llvm-bolt program, found ${LLVM_BOLT:-nothing}" >&2; exit 1; }
 export CARGO_PROFILE_RELEASE_LTO=fat
 flags=${RUSTFLAGS:-}
 unset RUSTFLAGS
@@ -54,7 +55,7 @@ tools=$(rustc --print sysroot)/lib/rustlib/$host/bin
 # Without `-pgso=false`, whatever the load did not reach would be optimized for size. BOLT needs the relocations.
 build "-Cprofile-use=$dist/orchestra.profdata -Cllvm-args=-pgso=false -Clink-arg=-Wl,--emit-relocs" --bin orchestra
 
-# Leaves the cryptography as it is: much of it is assembly, with tables between its instructions.
+# Skips the public functions of AWS-LC: some are assembly with tables between their instructions.
 rewrite() {
   "$bolt" "$built/orchestra" -skip-funcs='aws_lc_.*' "$@"
 }
@@ -64,7 +65,7 @@ train "$work/orchestra"
 "$(dirname "$(realpath "$bolt")")/merge-fdata" -o "$dist/orchestra.fdata" "$work"/layout.*.fdata
 rewrite -o "$work/orchestra" -data="$dist/orchestra.fdata" -update-debug-sections \
   -reorder-blocks=ext-tsp -reorder-functions=cdsort -split-functions -split-all-cold -split-eh
-# No test has run the rewritten code yet.
+# Checks that the rewritten program serves the load.
 train "$work/orchestra"
 mv "$work/orchestra" "$dist/orchestra"
 echo "$inputs" > "$dist/inputs"

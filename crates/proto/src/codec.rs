@@ -6,8 +6,8 @@ use prost::Message;
 use tonic::codec::{BufferSettings, Codec};
 use tonic_prost::{ProstDecoder, ProstEncoder};
 
-/// Initial size of a call's two buffers. With tonic's 8 KiB, every call that waits for its session holds that much,
-/// and the allocator's thread cache has too few blocks of that size.
+/// Initial size of a call's two buffers. Less than tonic's 8 KiB, because a call holds a buffer while it waits for a
+/// session, and most messages are small.
 const BUFFER_BYTES: usize = 1 << 10;
 /// Buffered bytes at which a stream yields to the connection. This is tonic's default.
 const YIELD_BYTES: usize = 32 << 10;

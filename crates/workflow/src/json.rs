@@ -65,7 +65,7 @@ pub fn compact(text: &[u8]) -> Result<Vec<u8>, Error> {
     if transcoded.is_ok() && !(transcoder.has_float && long_number(text).is_some()) {
         return Ok(transcoder.out);
     }
-    // This reports the error, or keeps the last value of a repeated key.
+    // Slow path: reports the error, or keeps the last value of a repeated key.
     Ok(serde_json::to_vec(&parse::<serde_json::Value>(text)?)?)
 }
 
@@ -74,7 +74,7 @@ struct Transcoder {
     out: Vec<u8>,
     /// Where the keys of the open objects are in `out`.
     keys: Vec<Range<usize>>,
-    /// Whether a number was read as a float, as an integer beyond 64 bits is.
+    /// Whether a number was read as a float. Integers beyond 64 bits are read as floats too.
     has_float: bool,
 }
 

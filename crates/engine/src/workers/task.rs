@@ -78,7 +78,7 @@ pub fn short_text(id: impl fmt::Display) -> String {
     text
 }
 
-/// A task as a worker receives it. Passed in a box, or every future on its way would hold a copy.
+/// A task as a worker receives it. Boxed, so that the futures that carry it stay small.
 #[derive(Debug, Clone)]
 pub struct Assignment {
     /// Identifies this assignment.
