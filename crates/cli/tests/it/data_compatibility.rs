@@ -30,6 +30,9 @@ async fn data_of_every_release_opens_and_its_sessions_continue() {
         let sessions = get("/v1/sessions".into()).await["sessions"].as_array().unwrap().clone();
         let statuses: Vec<_> = sessions.iter().map(|session| session["status"].as_str().unwrap()).collect();
         assert_eq!(statuses, ["waiting", "completed", "waiting"], "{version}");
+        let workflow = get(format!("/v1/workflows/{}", sessions[1]["workflow"].as_str().unwrap())).await;
+        let lasts = workflow["source"].as_str().unwrap().contains("retention: 36500d");
+        assert!(lasts, "{version}: the completed session would expire, and fail this test on a later day");
         for session in &sessions {
             let id = session["id"].as_str().unwrap();
             if session["status"] == "waiting" {
