@@ -208,7 +208,10 @@ async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Log { level, remote } => commands::config::log(level.as_deref(), &remote).await,
         Command::Doctor(args) => commands::cluster::doctor(args).await,
         Command::Completions { shell } => {
-            clap_complete::generate(shell, &mut Cli::command(), "orchestra", &mut std::io::stdout());
+            // Through a buffer, because the generator panics if a write fails.
+            let mut script = Vec::new();
+            clap_complete::generate(shell, &mut Cli::command(), "orchestra", &mut script);
+            output::line(String::from_utf8(script)?.trim_end());
             Ok(ExitCode::SUCCESS)
         }
     }

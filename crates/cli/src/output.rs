@@ -1,7 +1,7 @@
 //! Output of the command line.
 
 use std::{
-    io::{IsTerminal as _, Write as _},
+    io::{ErrorKind, IsTerminal as _, Write as _},
     sync::atomic::{AtomicBool, Ordering},
 };
 
@@ -37,10 +37,17 @@ pub(crate) fn set_format(format: Format, wide: bool) {
     WIDE.store(wide, Ordering::Relaxed);
 }
 
-/// Prints a line. Like other tools, exits quietly if the pipe is closed.
+/// Prints a line. Like other tools, exits quietly if the pipe is closed. Any other error ends the program with 1, so
+/// that no script mistakes a truncated file for the whole output.
 pub(crate) fn line(text: impl std::fmt::Display) {
-    if writeln!(std::io::stdout(), "{text}").is_err() {
-        std::process::exit(0);
+    match writeln!(std::io::stdout(), "{text}") {
+        Ok(()) => {}
+        Err(error) if error.kind() == ErrorKind::BrokenPipe => std::process::exit(0),
+        Err(error) => {
+            // Standard error may be closed.
+            let _ = writeln!(std::io::stderr(), "error: cannot write to standard output: {error}");
+            std::process::exit(1);
+        }
     }
 }
 

@@ -1,6 +1,9 @@
 //! The command line against a node.
 
-use std::process::{Command, Output};
+use std::{
+    fs::File,
+    process::{Command, Output, Stdio},
+};
 
 use serde_json::{Value, json};
 
@@ -124,6 +127,26 @@ async fn the_command_line_works_against_a_node() {
     assert!(page.starts_with(&format!("## {id}\n")) && page.contains("| session_started"), "{page}");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_full_disk_fails_a_command_and_a_closed_pipe_does_not() {
+    let node = Fixture::start("").await;
+    let quick = json!({"name": "quick", "steps": [{"id": "a", "value": "1"}]});
+    let id = node.start_inline(&quick, &json!(null)).await;
+    for args in [["export", &id], ["completions", "bash"]] {
+        let run_into = |stdout: Stdio| {
+            let mut command = Command::new(env!("CARGO_BIN_EXE_orchestra"));
+            command.args(args).env("ORCHESTRA_URL", node.node.url()).stdout(stdout).output().unwrap()
+        };
+        let full = run_into(File::options().write(true).open("/dev/full").unwrap().into());
+        assert_eq!(full.status.code(), Some(1), "{args:?}: {}", text(&full));
+        assert!(text(&full).starts_with("error: cannot write to standard output: "), "{}", text(&full));
+        let (reader, writer) = std::io::pipe().unwrap();
+        drop(reader);
+        let closed = run_into(writer.into());
+        assert_eq!((closed.status.code(), text(&closed).as_str()), (Some(0), ""), "{args:?}");
+    }
+}
+
 /// Tables fit a terminal of 100 columns, which `script` of util-linux provides.
 #[tokio::test(flavor = "multi_thread")]
 async fn tables_fit_the_terminal() {
@@ -171,8 +194,8 @@ async fn start_names_missing_inputs_and_pending_approvals() {
     let mut waiting = Command::new(env!("CARGO_BIN_EXE_orchestra"))
         .args(["start", "--workflow", "review", "--input", r#"{"text": "t"}"#, "--wait"])
         .env("ORCHESTRA_URL", node.node.url())
-        .stderr(std::process::Stdio::piped())
-        .stdout(std::process::Stdio::null())
+        .stderr(Stdio::piped())
+        .stdout(Stdio::null())
         .spawn()
         .unwrap();
     let mut stderr = std::io::BufReader::new(waiting.stderr.take().unwrap());
@@ -196,8 +219,8 @@ async fn plan_can_be_approved_at_the_terminal() {
             .args(["-qec", &start, "/dev/null"])
             .env("ORCHESTRA_URL", node.node.url())
             .current_dir(node.directory())
-            .stdin(std::process::Stdio::piped())
-            .stdout(std::process::Stdio::piped())
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
             .spawn()
             .unwrap();
         // Keep the input open until the end, as a user's terminal does.
