@@ -224,7 +224,8 @@ async fn input(args: &StartArgs, client: &Client) -> anyhow::Result<Value> {
         return Ok(json!({}));
     }
     let Some(task) = &args.task else {
-        let workflow = client.get(&format!("/v1/workflows/{}", args.workflow)).await?;
+        let path = format!("/v1/workflows/{}", args.workflow);
+        let workflow = client.send_with_retries(|| client.request(Method::GET, &path)).await?;
         let inputs = workflow::declared(workflow["source"].as_str().unwrap_or_default()).inputs;
         return inputs.complete(json!({})).map_err(|missing| {
             let example =

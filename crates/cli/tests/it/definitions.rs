@@ -1,4 +1,4 @@
-//! Workflow definitions are removed once nothing refers to them.
+//! Workflow definitions: every node shows the latest one, and they are removed once nothing refers to them.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,11 @@ use machine::{Key, Read as _};
 use reqwest::{Method, StatusCode};
 use serde_json::json;
 use storage::{StateDb, StateOptions};
-use testkit::wait_until;
+use testkit::{Cluster, wait_until};
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::TcpStream,
+};
 
 use crate::fixture::{Fixture, TIMEOUT};
 
@@ -78,4 +82,34 @@ async fn unreferenced_definitions_are_removed() {
     assert!(kept.is_superset(&expected), "{kept:?} without one of {expected:?}");
     // The definition of the session just started may be there, or already removed with it.
     assert!(kept.len() <= expected.len() + 1, "{kept:?} beyond {expected:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_lags_shows_the_latest_version_of_a_workflow() {
+    let temp = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(temp.path(), 3, "").await.unwrap();
+    cluster.until_balanced().await.unwrap();
+    let leader = cluster.until_leader(0).await.unwrap();
+    let follower = cluster.members().into_iter().find(|node| *node != leader).unwrap();
+    let apply = async |url: String, step: &str| {
+        let workflow = json!({"name": "named", "steps": [{"id": step, "value": "1"}]});
+        let applied = reqwest::Client::new().post(format!("{url}/v1/workflows")).json(&workflow).send().await;
+        applied.unwrap().error_for_status().unwrap();
+    };
+    apply(cluster.url(follower), "old_step").await;
+    cluster.pause(follower).unwrap();
+    // Enough for catching up to take longer than a request.
+    for number in 0..20 {
+        apply(cluster.url(leader), &format!("step_{number}")).await;
+    }
+    apply(cluster.url(leader), "new_step").await;
+    // The request waits in the socket, so that the node gets it before it has caught up.
+    let address = cluster.url(follower).replace("http://", "");
+    let mut connection = TcpStream::connect(&address).await.unwrap();
+    let request = format!("GET /v1/workflows/named HTTP/1.1\r\nhost: {address}\r\nconnection: close\r\n\r\n");
+    connection.write_all(request.as_bytes()).await.unwrap();
+    cluster.resume(follower).unwrap();
+    let mut response = String::new();
+    connection.read_to_string(&mut response).await.unwrap();
+    assert!(response.contains("new_step"), "{response}\n{}", cluster.log_tails());
 }

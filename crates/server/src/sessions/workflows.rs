@@ -20,7 +20,8 @@ use crate::{
 pub(super) const COMPILED_MAX: usize = 4_096;
 
 impl Sessions {
-    /// Resolves a name or source to its definition.
+    /// Resolves a name or source to its definition. A replica that lags may return an earlier version of a name:
+    /// asking the leader would add a round trip to every start.
     pub(super) async fn definition(
         &self,
         tenant: &str,
@@ -38,13 +39,7 @@ impl Sessions {
                 }
                 // This replica may lag behind: catch up, then look again.
                 Box::pin(self.read(group)).await?;
-                if let Some(definition) = named(group, tenant, name)? {
-                    return Ok((name.clone(), definition));
-                }
-                let source = workflow::builtin(name).ok_or_else(|| {
-                    ApiError::new(error::UNKNOWN_WORKFLOW, format!("no workflow is named {name:?}"))
-                })?;
-                Ok((name.clone(), Arc::new(compile(name, source)?)))
+                Ok((name.clone(), named_or_builtin(group, tenant, name)?))
             }
         }
     }
@@ -143,11 +138,13 @@ impl Sessions {
         }
     }
 
-    /// A workflow with its source.
+    /// The latest version of a workflow, with its source.
     pub(crate) async fn workflow(&self, tenant: &str, name: &str) -> Result<Workflow> {
-        let (name, definition) = self.definition(tenant, &WorkflowRef::Name(name.into())).await?;
+        let group = self.group(ShardId(0))?;
+        self.read(group).await?;
+        let definition = named_or_builtin(group, tenant, name)?;
         let (hash, source) = (Some(definition.hash), Some(definition.source.clone()));
-        Ok(Workflow { name, definition: hash, source, ..Workflow::default() })
+        Ok(Workflow { name: name.into(), definition: hash, source, ..Workflow::default() })
     }
 }
 
@@ -163,6 +160,15 @@ fn named(group: &Group, tenant: &str, name: &str) -> Result<Option<Arc<Definitio
     };
     view.check()?;
     Ok(definition)
+}
+
+fn named_or_builtin(group: &Group, tenant: &str, name: &str) -> Result<Arc<Definition>> {
+    if let Some(definition) = named(group, tenant, name)? {
+        return Ok(definition);
+    }
+    let source = workflow::builtin(name)
+        .ok_or_else(|| ApiError::new(error::UNKNOWN_WORKFLOW, format!("no workflow is named {name:?}")))?;
+    compile(name, source).map(Arc::new)
 }
 
 fn compile(file: &str, source: &str) -> Result<Definition> {
