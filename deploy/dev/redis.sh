@@ -10,7 +10,7 @@ if redis-server --version 2>/dev/null | grep -qE ' v=([89]|[1-9][0-9])\.'; then
   ln -sf "$(command -v redis-server)" "$directory/bin/redis-server"
 elif command -v micromamba >/dev/null; then
   echo "installing Redis 8 from conda-forge"
-  micromamba create --yes --quiet --prefix "$directory" --channel conda-forge 'redis-server>=8' >/dev/null
+  micromamba create --yes --quiet --prefix "$directory" --channel conda-forge redis-server=8 >/dev/null
 else
   echo "error: install Redis 8 or micromamba, then run this again" >&2
   exit 1

@@ -135,12 +135,13 @@ async fn schedules_belong_to_their_tenant_and_say_what_is_wrong() {
         let detail = problem["detail"].as_str().unwrap_or_default();
         assert!(status.is_client_error() && detail.contains(expected), "{body}: {status} {problem}");
     }
-    let body = json!({"cron": "0 2 * * *", "time_zone": "Europe/Berlin", "workflow": "tick",
+    // On leap days only: a slot would change the schedule while it is compared.
+    let body = json!({"cron": "0 2 29 2 *", "time_zone": "Europe/Berlin", "workflow": "tick",
         "budget": {"steps": 5}, "labels": {"team": "ops"}});
     assert_eq!(put("a b", body.clone()).await.0, StatusCode::BAD_REQUEST);
-    let (status, set) = put("nightly", body.clone()).await;
+    let (status, set) = put("rarely", body.clone()).await;
     assert_eq!((status, &set["budget"]["steps"], &set["paused"]), (StatusCode::OK, &json!(5), &json!(false)));
-    assert_eq!(put("nightly", body.clone()).await.1, set, "nothing changes");
+    assert_eq!(put("rarely", body.clone()).await.1, set, "nothing changes");
     put("later", body).await;
     let (_, first) = node.get("/v1/schedules?limit=1").await;
     assert_eq!((&first["schedules"][0]["name"], &first["next_cursor"]), (&json!("later"), &json!("later")));
@@ -149,8 +150,8 @@ async fn schedules_belong_to_their_tenant_and_say_what_is_wrong() {
 
     node.set_token(Some(&tokens[1]));
     assert_eq!(node.get("/v1/schedules").await.1["schedules"], json!([]));
-    assert_eq!(node.get("/v1/schedules/nightly").await.0, StatusCode::NOT_FOUND);
-    assert_eq!(node.post("/v1/schedules/nightly/pause", &json!({})).await.0, StatusCode::NOT_FOUND);
+    assert_eq!(node.get("/v1/schedules/rarely").await.0, StatusCode::NOT_FOUND);
+    assert_eq!(node.post("/v1/schedules/rarely/pause", &json!({})).await.0, StatusCode::NOT_FOUND);
 }
 
 #[tokio::test(flavor = "multi_thread")]

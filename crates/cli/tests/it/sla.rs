@@ -279,8 +279,9 @@ async fn sla_reports_match_the_event_logs_on_every_node() {
         assert_eq!(find(&report["objectives"], "name", "cache hits")["state"], "insufficient_data");
     };
     for api in &apis {
-        let report = reported(api, "/v1/sla", 0).await;
-        agrees(&report);
+        agrees(&reported(api, "/v1/sla", 0).await);
+        // Not in its own window, the calendar month, which may have just begun.
+        let report = reported(api, "/v1/sla?window=1h", 0).await;
         let uptime = find(&report["objectives"], "name", "uptime");
         assert!(uptime["n"].as_u64().unwrap() > 0, "{uptime}");
     }
