@@ -60,6 +60,23 @@ impl Commits {
     }
 }
 
+/// A single label `reason`.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct ReasonLabels {
+    reason: &'static str,
+}
+
+/// Spans that were not exported.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct DroppedSpans(Family<ReasonLabels, Counter>);
+
+impl DroppedSpans {
+    /// The counter for a reason.
+    pub(crate) fn because(&self, reason: &'static str) -> Counter {
+        self.0.get_or_create(&ReasonLabels { reason }).clone()
+    }
+}
+
 /// Histogram buckets of response times, in seconds.
 pub(crate) const RESPONSE_SECONDS: [f64; 12] =
     [0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.0, 5.0];
@@ -75,6 +92,7 @@ pub(crate) struct Metrics {
     pub(crate) commits: Commits,
     pub(crate) model_calls: ModelCalls,
     pub(crate) cache_lookups: CacheLookups,
+    pub(crate) dropped_spans: DroppedSpans,
     pub(crate) work_running: Gauge,
     pub(crate) shards_led: Gauge,
     pub(crate) log_syncs: Gauge<u64, AtomicU64>,
@@ -101,6 +119,7 @@ impl Metrics {
             commits: Commits::new(),
             model_calls: ModelCalls::new(),
             cache_lookups: CacheLookups::default(),
+            dropped_spans: DroppedSpans::default(),
             work_running: Gauge::default(),
             shards_led: Gauge::default(),
             log_syncs: Gauge::default(),
@@ -154,6 +173,7 @@ impl Metrics {
             "Commands that this node has committed as leader",
             m.commits.commands.clone(),
         );
+        registry.register("spans_dropped", "Spans that were not exported", m.dropped_spans.0.clone());
         registry.register("work_running", "Work running or queued on this node", m.work_running.clone());
         registry.register("shards_led", "Shards led by this node", m.shards_led.clone());
         registry.register("log_syncs", "Syncs of the log since the node started", m.log_syncs.clone());

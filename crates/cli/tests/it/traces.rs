@@ -271,4 +271,10 @@ async fn a_receiver_that_refuses_spans_is_logged_once() {
     let warnings: Vec<_> = log.lines().filter(|line| line.contains("cannot export traces")).collect();
     assert!(matches!(warnings[..], [warning] if warning.contains("status code: 401")), "{log}");
     assert!(!log.contains("hidden"), "{log}");
+    let metrics = node.request(reqwest::Method::GET, "/metrics").send().await.unwrap().text().await.unwrap();
+    let dropped = |reason: &str| {
+        let series = format!("orchestra_spans_dropped_total{{reason=\"{reason}\"}} ");
+        metrics.lines().find_map(|line| line.strip_prefix(&series)?.parse::<usize>().ok())
+    };
+    assert!(dropped("export_failed") >= Some(REFUSALS) && dropped("queue_full") == Some(0), "{metrics}");
 }

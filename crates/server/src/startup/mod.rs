@@ -102,8 +102,7 @@ impl Server {
         let router = Arc::new(vendors::router(&config, vendor.as_ref(), redactor, observer, redis.clone())?);
         let mut options =
             node_options(&config, identity, [http, grpc, peer], (tls.clone(), partner.as_deref()));
-        let traces = config.traces.as_ref().map(|of| Traces::new(of, &options.member.name)).transpose();
-        let traces = traces.map_err(|error| StartError::Traces(format!("[traces]: {error}")))?.map(Arc::new);
+        let traces = start_traces(&config, &options.member.name, &metrics)?;
         let commits = metrics.commits.clone();
         let telemetry = Telemetry { slos: Arc::clone(&slos), traces: traces.clone(), commits };
         options.observer = Arc::new(telemetry) as Arc<dyn Observer>;
@@ -234,6 +233,11 @@ fn start_redis(config: &Config, redactor: &Redactor) -> Result<Option<Arc<Redis>
     let Some(redis) = &config.redis else { return Ok(None) };
     let options = redis.options(redactor).map_err(StartError::Secret)?;
     Ok(Some(Arc::new(Redis::start(options))))
+}
+
+fn start_traces(config: &Config, node: &str, metrics: &Metrics) -> Result<Option<Arc<Traces>>, StartError> {
+    let traces = config.traces.as_ref().map(|of| Traces::new(of, node, &metrics.dropped_spans)).transpose();
+    Ok(traces.map_err(|error| StartError::Traces(format!("[traces]: {error}")))?.map(Arc::new))
 }
 
 /// Builds what the engines share. Tries the evaluator first, so that a broken one fails the start of the node and

@@ -15,23 +15,24 @@ use std::{
         Arc, OnceLock,
         atomic::{AtomicU64, Ordering},
     },
-    time::{Duration, SystemTime},
+    time::Duration,
 };
 
 use consensus::{Clock, Leadership, Observer};
 use ids::{Digest, NodeId, SessionId, ShardId, StepId, TRACE_LABEL, Timestamp, TraceContext};
 use machine::{Definition, Event, EventData, Failure, Observation, ObservedSession, Report, SessionRow};
-use opentelemetry::{
-    InstrumentationScope, KeyValue,
-    trace::{SpanContext, SpanId, SpanKind, Status, TraceFlags, TraceId, TraceState},
-};
-use opentelemetry_sdk::trace::{BatchSpanProcessor, SpanData, SpanEvents, SpanLinks, SpanProcessor as _};
+use opentelemetry::{KeyValue, trace::SpanKind};
 use parking_lot::Mutex;
 use storage::MetadataEntry;
 use tokio::sync::watch;
 use workflow::{Spec, Task};
 
-use crate::{config, gen_ai, metrics::Commits, slos::Slos};
+use self::export::Queue;
+use crate::{
+    config, gen_ai,
+    metrics::{Commits, DroppedSpans},
+    slos::Slos,
+};
 
 /// Kinds of spans besides those of steps. Span ids are derived from them.
 const REQUEST: u64 = 1;
@@ -44,8 +45,7 @@ const KINDS_MAX: usize = 1_024;
 
 /// Exports spans to an OTLP receiver.
 pub(crate) struct Traces {
-    processor: BatchSpanProcessor,
-    scope: InstrumentationScope,
+    queue: Queue,
     names: config::SpanNames,
     /// Share of traces to export, as an upper bound for the last 56 bits of their ids.
     sampled_below: u64,
@@ -112,12 +112,11 @@ impl Traces {
     /// # Errors
     ///
     /// The receiver's URL is invalid, or the exporter cannot be built.
-    pub(crate) fn new(config: &config::Traces, node: &str) -> Result<Self, String> {
+    pub(crate) fn new(config: &config::Traces, node: &str, dropped: &DroppedSpans) -> Result<Self, String> {
         #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "checked to be a share")]
         let sampled_below = (config.share * (1u64 << 56) as f64) as u64;
         Ok(Self {
-            processor: export::processor(config, node)?,
-            scope: InstrumentationScope::builder("orchestra").with_version(env!("CARGO_PKG_VERSION")).build(),
+            queue: Queue::start(config, node, dropped)?,
             names: config.span_names,
             sampled_below,
             kinds: Mutex::default(),
@@ -137,7 +136,7 @@ impl Traces {
 
     /// Exports the remaining spans, and shuts down.
     pub(crate) fn stop(&self) {
-        if let Err(error) = self.processor.shutdown_with_timeout(Duration::from_secs(2)) {
+        if let Err(error) = self.queue.stop(Duration::from_secs(2)) {
             tracing::warn!(%error, "cannot export the last spans");
         }
     }
@@ -160,7 +159,7 @@ impl Traces {
         let attributes =
             vec![KeyValue::new("orchestra.session", session.to_string()), KeyValue::new(attribute, status)];
         let failed = failed.then(|| status.to_string());
-        self.export(Span {
+        self.queue.push(Span {
             name: name.into(),
             kind: SpanKind::Server,
             context,
@@ -177,31 +176,6 @@ impl Traces {
         #[allow(clippy::cast_possible_truncation, reason = "the last bits")]
         let place = context.trace as u64 & ((1 << 56) - 1);
         context.sampled && place < self.sampled_below
-    }
-
-    fn export(&self, span: Span) {
-        let Span { name, kind, context, parent, from, to, attributes, failed } = span;
-        self.processor.on_end(SpanData {
-            span_context: SpanContext::new(
-                TraceId::from(context.trace),
-                SpanId::from(context.span),
-                TraceFlags::SAMPLED,
-                false,
-                TraceState::default(),
-            ),
-            parent_span_id: SpanId::from(parent),
-            parent_span_is_remote: true,
-            span_kind: kind,
-            name,
-            start_time: time(from),
-            end_time: time(to.max(from)),
-            attributes,
-            dropped_attributes_count: 0,
-            events: SpanEvents::default(),
-            links: SpanLinks::default(),
-            status: failed.map_or(Status::Unset, Status::error),
-            instrumentation_scope: self.scope.clone(),
-        });
     }
 
     /// Records the time: what the shard applies next was committed before now.
@@ -239,7 +213,7 @@ impl Traces {
         if let Some((step, dispatch, started_at, what)) = of_work {
             parent = root.of_step(step, dispatch);
             if let Some(dispatched_at) = dispatched_at.filter(|dispatched_at| *dispatched_at < started_at) {
-                self.export(Span::within(
+                self.queue.push(Span::within(
                     root,
                     parent.child(DISPATCH, &[]),
                     "dispatch",
@@ -273,7 +247,7 @@ impl Traces {
         for (name, kind, time) in stages {
             let mut span = Span::within(parent, parent.child(kind, &[event.seq.0]), name, time);
             span.attributes.push(KeyValue::new("orchestra.event", event.data.kind()));
-            self.export(span);
+            self.queue.push(span);
         }
     }
 
@@ -295,7 +269,7 @@ impl Traces {
             KeyValue::new("orchestra.outcome", event.data.kind()),
         ];
         attributes.extend(gen_ai::session_attributes(&session.row.workflow));
-        self.export(Span {
+        self.queue.push(Span {
             name: gen_ai::session_span_name(&session.row.workflow).into(),
             kind: SpanKind::Internal,
             context: root,
@@ -335,7 +309,7 @@ impl Traces {
             (_, config::SpanNames::Orchestra) => format!("step {name}"),
         };
         let failed = failure.map(|failure| failure.code.clone());
-        self.export(Span {
+        self.queue.push(Span {
             name: title.into(),
             kind: SpanKind::Internal,
             context,
@@ -351,7 +325,7 @@ impl Traces {
         for (number, call) in (0..).zip(&report.calls) {
             let ended = begun.plus_millis(call.latency_ms);
             let last = call.failure.is_none();
-            self.export(Span {
+            self.queue.push(Span {
                 name: format!("chat {}", call.model).into(),
                 kind: SpanKind::Client,
                 context: context.child(CALL, &[number]),
@@ -386,10 +360,6 @@ impl Traces {
 /// Trace context that the client sent when it started the session.
 pub(crate) fn client_context(row: &SessionRow) -> Option<TraceContext> {
     row.labels.iter().find(|(key, _)| key == TRACE_LABEL)?.1.parse().ok()
-}
-
-fn time(at: Timestamp) -> SystemTime {
-    SystemTime::UNIX_EPOCH + Duration::from_micros(at.0)
 }
 
 /// Forwards the observations of consensus to SLOs, traces and metrics.
