@@ -30,7 +30,8 @@ build: setup ## Builds the binary.
 release: setup ## Builds the binary to ship, optimized with profiles of a training load: dist/orchestra in the target directory.
 	deploy/release.sh
 
-demo: build ## Runs a session on a small project, and kills the node with kill -9 in the middle.
+demo: setup ## Runs a session on a small project, and kills the node with kill -9 in the middle.
+	$(subst --bins,--bin orchestra,$(BUILD))
 	BINARY_UNDER_TEST=$(TARGET)/debug/orchestra docs/examples/demo.sh
 
 cluster: build ## Starts three nodes on this machine and prints what to try, such as killing one of them.
