@@ -8,7 +8,10 @@ use std::{
     },
 };
 
-use axum::{body::Bytes, http::StatusCode};
+use axum::{
+    body::Bytes,
+    http::{HeaderMap, StatusCode},
+};
 use chaos::api::Api;
 use opentelemetry_proto::tonic::{
     collector::trace::v1::{ExportTraceServiceRequest, ExportTraceServiceResponse},
@@ -253,14 +256,20 @@ async fn a_receiver_that_refuses_spans_is_logged_once() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let extra = format!("[traces]\notlp = \"http://{}/?key=hidden\"\n", listener.local_addr().unwrap());
     let requests = Arc::new(AtomicUsize::new(0));
-    let handler = move |_: Bytes| async move {
-        let is_refused = requests.fetch_add(1, Ordering::Relaxed) < REFUSALS;
+    let handler = move |headers: HeaderMap, _: Bytes| async move {
+        let expected = [("authorization", "Bearer hidden"), ("content-type", "application/x-protobuf")];
+        let is_valid =
+            expected.iter().all(|(name, value)| headers.get(*name).is_some_and(|given| given == value));
+        let is_refused = requests.fetch_add(1, Ordering::Relaxed) < REFUSALS || !is_valid;
         if is_refused { StatusCode::UNAUTHORIZED } else { StatusCode::OK }
     };
     let routes = axum::Router::new().route("/v1/traces", axum::routing::post(handler));
     tokio::spawn(async move { axum::serve(listener, routes).await });
-    let node =
-        Fixture::with_env(&extra, &[("ORCHESTRA_LOG".into(), "warn,server::traces=info".into())]).await;
+    let env = [
+        ("ORCHESTRA_LOG".into(), "warn,server::traces=info".into()),
+        ("OTEL_EXPORTER_OTLP_HEADERS".into(), "authorization=Bearer%20hidden".into()),
+    ];
+    let node = Fixture::with_env(&extra, &env).await;
 
     let workflow = json!({"name": "value", "steps": [{"id": "a", "value": "input"}]});
     let resumed = wait_until("exports to resume", TIMEOUT, async || {

@@ -207,9 +207,8 @@ impl Server {
             }
         }
         self.listeners.iter().for_each(JoinHandle::abort);
-        if let Some(traces) = self.app.traces.clone() {
-            // Blocks while the last spans are sent.
-            let _ = tokio::task::spawn_blocking(move || traces.stop()).await;
+        if let Some(traces) = &self.app.traces {
+            traces.stop().await;
         }
         let mut app = self.app;
         for _ in 0..100 {

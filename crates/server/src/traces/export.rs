@@ -1,213 +1,238 @@
-//! Sends batches of spans to the OTLP receiver, on a thread of its own.
+//! Sends batches of spans to the receiver, by OTLP over HTTP
+//! (<https://opentelemetry.io/docs/specs/otlp/#otlphttp>).
 
-use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering},
-    },
-    time::{Duration, SystemTime},
-};
+use std::{env, time::Duration};
 
-use ids::Timestamp;
-use opentelemetry::{
-    InstrumentationScope, KeyValue,
-    trace::{SpanContext, SpanId, Status, TraceFlags, TraceId, TraceState},
-};
-use opentelemetry_otlp::{Protocol, WithExportConfig as _};
-use opentelemetry_sdk::{
-    Resource,
-    error::{OTelSdkError, OTelSdkResult},
-    trace::{
-        BatchConfigBuilder, BatchSpanProcessor, SpanData, SpanEvents, SpanExporter, SpanLinks,
-        SpanProcessor as _,
-    },
-};
+use bytes::Bytes;
+use opentelemetry::{InstrumentationScope, KeyValue};
+use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceResponse;
+use opentelemetry_sdk::Resource;
+use percent_encoding::percent_decode_str;
 use prometheus_client::metrics::counter::Counter;
+use prost::Message as _;
+use reqwest::{
+    Client, Response,
+    header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, RETRY_AFTER},
+    redirect,
+};
 
-use super::Span;
-use crate::{config, metrics::DroppedSpans};
+use super::{
+    encode,
+    queue::{Batch, Export},
+};
+use crate::config;
 
-/// Queue length and maximum batch size, in spans. A node that runs thousands of sessions per second produces tens
-/// of thousands of spans, and each request costs as much as a hundred of them.
-const QUEUE_MAX: usize = 16_384;
-const BATCH_MAX: usize = 4_096;
-/// Maximum delay of an incomplete batch.
-const SEND_INTERVAL: Duration = Duration::from_secs(1);
+/// The first of these variables that is set has the headers for the receiver.
+const HEADER_VARIABLES: [&str; 2] = ["OTEL_EXPORTER_OTLP_TRACES_HEADERS", "OTEL_EXPORTER_OTLP_HEADERS"];
+/// Timeout of a request.
+const TIMEOUT: Duration = Duration::from_secs(10);
+const RETRIES_MAX: u32 = 3;
+/// Pause before the first retry. It doubles with each further one.
+const BACKOFF: Duration = Duration::from_millis(100);
+/// The longest pause that a receiver can ask for.
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(30);
+/// Maximum size of a response that is read.
+const RESPONSE_BYTES_MAX: usize = 64 << 10;
 
-/// The spans that wait for export.
-pub(super) struct Queue {
-    processor: BatchSpanProcessor,
+/// The client of the receiver.
+pub(super) struct Exporter {
+    http: Client,
+    url: String,
+    resource: Resource,
     scope: InstrumentationScope,
-    /// Number of spans whose export has not begun. The limit applies here, because the processor does not report what
-    /// it drops.
-    len: Arc<AtomicUsize>,
-    overflowed: Counter,
+    dropped: Counter,
+    /// Number of spans that were dropped since the last complete success.
+    failed_spans: u64,
 }
 
-impl Queue {
-    /// Starts the thread that exports the spans of the node with this name.
-    pub(super) fn start(config: &config::Traces, node: &str, dropped: &DroppedSpans) -> Result<Self, String> {
-        let exporter = opentelemetry_otlp::SpanExporter::builder()
-            .with_http()
-            .with_protocol(Protocol::HttpBinary)
-            .with_endpoint(config.endpoint()?)
+/// Why the receiver did not take all spans of a batch.
+struct Failure {
+    reason: String,
+    spans: u64,
+    /// The minimum pause before a retry; `None` if the batch must not be sent again.
+    retry_after: Option<Duration>,
+}
+
+impl Exporter {
+    /// Creates the exporter of the node with this name. `dropped` counts the spans that the receiver does not take.
+    pub(super) fn new(config: &config::Traces, node: &str, dropped: Counter) -> Result<Self, String> {
+        let given = HEADER_VARIABLES.into_iter().find_map(|name| Some((name, env::var(name).ok()?)));
+        let headers = given.map(|(name, list)| headers(&list).map_err(|error| format!("{name}: {error}")));
+        let http = Client::builder()
+            .user_agent(concat!("orchestra/", env!("CARGO_PKG_VERSION")))
+            .default_headers(headers.transpose()?.unwrap_or_default())
+            .timeout(TIMEOUT)
+            // The headers are meant for the receiver only.
+            .redirect(redirect::Policy::none())
             .build()
             .map_err(|error| error.to_string())?;
-        Ok(Self::with_exporter(exporter, node, dropped))
-    }
-
-    fn with_exporter(exporter: impl SpanExporter + 'static, node: &str, dropped: &DroppedSpans) -> Self {
-        let batches = BatchConfigBuilder::default()
-            .with_max_queue_size(QUEUE_MAX)
-            .with_max_export_batch_size(BATCH_MAX)
-            .with_scheduled_delay(SEND_INTERVAL)
-            .build();
-        let len = Arc::default();
-        let exporter = MonitoredExporter {
-            exporter,
-            queue_len: Arc::clone(&len),
-            dropped: dropped.because("export_failed"),
-            failed: AtomicUsize::new(0),
-        };
-        let mut processor = BatchSpanProcessor::builder(exporter).with_batch_config(batches).build();
         let resource = Resource::builder()
             .with_service_name("orchestra")
             .with_attribute(KeyValue::new("service.version", env!("CARGO_PKG_VERSION")))
             .with_attribute(KeyValue::new("service.instance.id", node.to_owned()))
             .build();
-        processor.set_resource(&resource);
         let scope =
             InstrumentationScope::builder("orchestra").with_version(env!("CARGO_PKG_VERSION")).build();
-        Self { processor, scope, len, overflowed: dropped.because("queue_full") }
+        Ok(Self { http, url: config.endpoint()?, resource, scope, dropped, failed_spans: 0 })
     }
 
-    /// Adds a span, or drops it if the queue is full.
-    pub(super) fn push(&self, span: Span) {
-        let add_one = |len| (len < QUEUE_MAX).then_some(len + 1);
-        if self.len.fetch_update(Ordering::Acquire, Ordering::Relaxed, add_one).is_err() {
-            self.overflowed.inc();
-            return;
+    async fn send_with_retries(&self, batch: Batch) -> Result<(), Failure> {
+        let request = Bytes::from(encode::request(&self.resource, &self.scope, &batch.bytes));
+        for retry in 0..RETRIES_MAX {
+            let sent = self.send(request.clone(), batch.spans).await;
+            let Err(Failure { retry_after: Some(asked), .. }) = sent else { return sent };
+            let backoff = (BACKOFF * (1 << retry)).mul_f64(random::within(1.0..1.5));
+            tokio::time::sleep(asked.clamp(backoff, RETRY_AFTER_MAX)).await;
         }
-        let Span { name, kind, context, parent, from, to, attributes, failed } = span;
-        self.processor.on_end(SpanData {
-            span_context: SpanContext::new(
-                TraceId::from(context.trace),
-                SpanId::from(context.span),
-                TraceFlags::SAMPLED,
-                false,
-                TraceState::default(),
-            ),
-            parent_span_id: SpanId::from(parent),
-            parent_span_is_remote: true,
-            span_kind: kind,
-            name,
-            start_time: time(from),
-            end_time: time(to.max(from)),
-            attributes,
-            dropped_attributes_count: 0,
-            events: SpanEvents::default(),
-            links: SpanLinks::default(),
-            status: failed.map_or(Status::Unset, Status::error),
-            instrumentation_scope: self.scope.clone(),
-        });
+        self.send(request, batch.spans).await
     }
 
-    /// Exports the remaining spans, and ends the thread.
-    pub(super) fn stop(&self, timeout: Duration) -> OTelSdkResult {
-        self.processor.shutdown_with_timeout(timeout)
-    }
-}
-
-fn time(at: Timestamp) -> SystemTime {
-    SystemTime::UNIX_EPOCH + Duration::from_micros(at.0)
-}
-
-/// Counts spans, and logs when exports begin to fail and when they succeed again. The SDK's own logging would report
-/// every batch.
-#[derive(Debug)]
-struct MonitoredExporter<E> {
-    exporter: E,
-    queue_len: Arc<AtomicUsize>,
-    dropped: Counter,
-    /// Number of spans in the batches that have failed since the last success.
-    failed: AtomicUsize,
-}
-
-impl<E: SpanExporter> SpanExporter for MonitoredExporter<E> {
-    async fn export(&self, batch: Vec<SpanData>) -> OTelSdkResult {
-        let spans = batch.len();
-        self.queue_len.fetch_sub(spans, Ordering::Release);
-        let result = self.exporter.export(batch).await;
-        if result.is_err() {
-            self.dropped.inc_by(spans as u64);
+    async fn send(&self, request: Bytes, spans: u64) -> Result<(), Failure> {
+        let request = self.http.post(&self.url).header(CONTENT_TYPE, "application/x-protobuf").body(request);
+        let response = request.send().await.map_err(|error| {
+            // The URL may contain a key.
+            let error = error.without_url();
+            let causes =
+                std::iter::successors(Some(&error as &dyn std::error::Error), |error| error.source());
+            let reason = format!("network error: {}", causes.last().unwrap_or(&error));
+            Failure { reason, spans, retry_after: Some(Duration::ZERO) }
+        })?;
+        let status = response.status();
+        if !status.is_success() {
+            let asked = response.headers().get(RETRY_AFTER).and_then(|text| text.to_str().ok()?.parse().ok());
+            let is_temporary = matches!(status.as_u16(), 429 | 502..=504);
+            let retry_after = is_temporary.then(|| Duration::from_secs(asked.unwrap_or(0)));
+            return Err(Failure { reason: format!("status code: {status}"), spans, retry_after });
         }
-        match &result {
-            Ok(()) => match self.failed.swap(0, Ordering::Relaxed) {
+        match decode(response).await.and_then(|response| response.partial_success) {
+            Some(partial) if partial.rejected_spans > 0 => Err(Failure {
+                reason: format!("some spans were rejected: {}", partial.error_message),
+                spans: partial.rejected_spans.unsigned_abs().min(spans),
+                retry_after: None,
+            }),
+            _ => Ok(()),
+        }
+    }
+}
+
+impl Export for Exporter {
+    /// Logs when exports begin to fail and when they succeed again, not every batch.
+    async fn export(&mut self, batch: Batch) {
+        match self.send_with_retries(batch).await {
+            Ok(()) => match std::mem::take(&mut self.failed_spans) {
                 0 => {}
                 failed_spans => tracing::info!(failed_spans, "resumed exporting traces"),
             },
-            Err(error) if self.failed.fetch_add(spans, Ordering::Relaxed) == 0 => {
-                // The exporter calls every failure internal, even a refusal by the receiver.
-                let reason = match error {
-                    OTelSdkError::InternalFailure(reason) => reason.clone(),
-                    other => other.to_string(),
-                };
-                tracing::warn!(reason, "cannot export traces to `traces.otlp`; dropping spans");
+            Err(Failure { reason, spans, .. }) => {
+                if self.failed_spans == 0 {
+                    tracing::warn!(reason, "cannot export traces to `traces.otlp`; dropping spans");
+                }
+                self.failed_spans += spans;
+                self.dropped.inc_by(spans);
             }
-            Err(_) => {}
         }
-        result
     }
+}
 
-    fn shutdown_with_timeout(&self, timeout: Duration) -> OTelSdkResult {
-        self.exporter.shutdown_with_timeout(timeout)
+/// The body of a successful response; `None` if it is incomplete, too large or something else.
+async fn decode(mut response: Response) -> Option<ExportTraceServiceResponse> {
+    let mut body = Vec::new();
+    while let Some(chunk) = response.chunk().await.ok()? {
+        body.extend_from_slice(&chunk);
+        if body.len() > RESPONSE_BYTES_MAX {
+            return None;
+        }
     }
+    ExportTraceServiceResponse::decode(&*body).ok()
+}
 
-    fn set_resource(&mut self, resource: &Resource) {
-        self.exporter.set_resource(resource);
-    }
+/// Parses `name=value,...` with percent-encoded values. Errors do not quote the text, which may be a secret.
+fn headers(list: &str) -> Result<HeaderMap, String> {
+    let header = |pair: &str| {
+        let (name, value) = pair.split_once('=')?;
+        let mut value =
+            HeaderValue::from_bytes(&percent_decode_str(value.trim()).collect::<Vec<_>>()).ok()?;
+        value.set_sensitive(true);
+        Some((name.trim().parse::<HeaderName>().ok()?, value))
+    };
+    let invalid =
+        |number| format!("item {number} is not a header; expected name=value, with %2C for a comma");
+    let pairs = (1..).zip(list.split(',')).filter(|(_, pair)| !pair.trim().is_empty());
+    pairs.map(|(number, pair)| header(pair).ok_or_else(|| invalid(number))).collect()
 }
 
 #[cfg(test)]
 mod tests {
-    use std::sync::mpsc;
+    use std::{collections::VecDeque, sync::Arc};
 
-    use ids::TraceContext;
+    use axum::{http::StatusCode, response::IntoResponse as _};
+    use opentelemetry_proto::tonic::collector::trace::v1::ExportTracePartialSuccess;
+    use parking_lot::Mutex;
+    use tokio::time::Instant;
 
     use super::*;
 
-    const TIMEOUT: Duration = Duration::from_secs(60);
+    /// Exports ten spans to a receiver that gives exactly these responses. Returns how many were dropped.
+    async fn dropped(responses: impl IntoIterator<Item = axum::response::Response>) -> u64 {
+        let responses = Arc::new(Mutex::new(VecDeque::from_iter(responses)));
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let config = format!("otlp = \"http://{}\"", listener.local_addr().unwrap());
+        // Left over unless the exporter sends a request too many.
+        responses.lock().push_back(StatusCode::OK.into_response());
+        let left = Arc::clone(&responses);
+        let respond = async move |_: Bytes| responses.lock().pop_front().unwrap();
+        let routes = axum::Router::new().route("/v1/traces", axum::routing::post(respond));
+        tokio::spawn(async move { axum::serve(listener, routes).await });
+        let dropped = Counter::default();
+        let mut exporter = Exporter::new(&toml::from_str(&config).unwrap(), "node", dropped.clone()).unwrap();
+        exporter.export(Batch { bytes: Vec::new(), spans: 10 }).await;
+        assert_eq!(left.lock().len(), 1);
+        dropped.get()
+    }
 
-    /// Holds each batch until the test has received its size.
-    #[derive(Debug)]
-    struct SlowExporter(mpsc::SyncSender<usize>);
+    #[tokio::test]
+    async fn only_temporary_failures_are_retried() {
+        let cases: [(&[u16], u64); 4] =
+            [(&[429, 502, 504, 200], 0), (&[503, 503, 503, 503], 10), (&[500], 10), (&[503, 400], 10)];
+        for (statuses, expected) in cases {
+            let responses =
+                statuses.iter().map(|&status| StatusCode::from_u16(status).unwrap().into_response());
+            assert_eq!(dropped(responses).await, expected, "{statuses:?}");
+        }
+    }
 
-    impl SpanExporter for SlowExporter {
-        async fn export(&self, batch: Vec<SpanData>) -> OTelSdkResult {
-            self.0.send(batch.len()).map_err(|error| OTelSdkError::InternalFailure(error.to_string()))
+    #[tokio::test]
+    async fn retries_wait_as_long_as_the_receiver_asks() {
+        let began = Instant::now();
+        let busy = (StatusCode::TOO_MANY_REQUESTS, [(RETRY_AFTER, "1")]).into_response();
+        assert_eq!(dropped([busy, "any body".into_response()]).await, 0);
+        assert!(began.elapsed() >= Duration::from_secs(1));
+    }
+
+    #[tokio::test]
+    async fn redirects_are_not_followed() {
+        assert_eq!(dropped([axum::response::Redirect::temporary("/v1/traces").into_response()]).await, 10);
+    }
+
+    #[tokio::test]
+    async fn rejected_spans_count_as_dropped() {
+        for (rejected_spans, expected) in [(0, 0), (3, 3), (11, 10)] {
+            let partial_success =
+                Some(ExportTracePartialSuccess { rejected_spans, error_message: "old".into() });
+            let body = ExportTraceServiceResponse { partial_success }.encode_to_vec();
+            assert_eq!(dropped([body.into_response()]).await, expected);
         }
     }
 
     #[test]
-    fn every_span_is_exported_or_counted_as_dropped() {
-        let (dropped, (sender, batches)) = (DroppedSpans::default(), mpsc::sync_channel(0));
-        let queue = Queue::with_exporter(SlowExporter(sender), "node", &dropped);
-        let context = TraceContext { trace: 1, span: 1, sampled: true };
-        let mut earlier_drops = 0;
-        // The second round shows that exported spans make room again.
-        for _ in 0..2 {
-            for _ in 0..2 * QUEUE_MAX {
-                queue.push(Span::within(context, context, "span", (Timestamp(0), Timestamp(1))));
-            }
-            let drops = usize::try_from(dropped.because("queue_full").get()).unwrap() - earlier_drops;
-            assert!((QUEUE_MAX - BATCH_MAX..=QUEUE_MAX).contains(&drops), "{drops} spans were dropped");
-            let mut exported = 0;
-            while exported + drops < 2 * QUEUE_MAX {
-                exported += batches.recv_timeout(TIMEOUT).expect("spans were dropped, but not counted");
-            }
-            assert_eq!(exported + drops, 2 * QUEUE_MAX);
-            earlier_drops += drops;
+    fn headers_are_percent_decoded() {
+        let parsed = headers("Authorization=Basic%20a2V5==, x-team = a%2Cb,").unwrap();
+        let parsed: Vec<_> =
+            parsed.iter().map(|(name, value)| (name.as_str(), value.to_str().unwrap())).collect();
+        assert_eq!(parsed, [("authorization", "Basic a2V5=="), ("x-team", "a,b")]);
+        for invalid in ["a=b,secret", "a=b,Authorization: Basic secret==", "a=b,c=secret%0A"] {
+            let error = headers(invalid).unwrap_err();
+            assert!(error.starts_with("item 2 ") && !error.contains("secret"), "{error}");
         }
-        assert_eq!(dropped.because("export_failed").get(), 0);
     }
 }

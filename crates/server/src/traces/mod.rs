@@ -6,7 +6,9 @@
 //! client talks to exports the span of the request. Span ids are computed ([`ids::TraceContext`]), so that the
 //! spans of different nodes form one trace, whoever leads.
 
+mod encode;
 mod export;
+mod queue;
 
 use std::{
     borrow::Cow,
@@ -27,7 +29,7 @@ use storage::MetadataEntry;
 use tokio::sync::watch;
 use workflow::{Spec, Task};
 
-use self::export::Queue;
+use self::{export::Exporter, queue::Queue};
 use crate::{
     config, gen_ai,
     metrics::{Commits, DroppedSpans},
@@ -42,6 +44,8 @@ const APPLY: u64 = 4;
 const DISPATCH: u64 = 5;
 /// Maximum workflows whose node kinds are cached.
 const KINDS_MAX: usize = 1_024;
+/// How long a node that stops waits for the export of its last spans.
+const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Exports spans to an OTLP receiver.
 pub(crate) struct Traces {
@@ -78,6 +82,7 @@ enum Kind {
 }
 
 /// A span to export.
+#[derive(Debug)]
 struct Span {
     name: Cow<'static, str>,
     kind: SpanKind,
@@ -111,12 +116,13 @@ impl std::fmt::Debug for Traces {
 impl Traces {
     /// # Errors
     ///
-    /// The receiver's URL is invalid, or the exporter cannot be built.
+    /// The receiver's URL or headers are invalid, or the HTTP client cannot be built.
     pub(crate) fn new(config: &config::Traces, node: &str, dropped: &DroppedSpans) -> Result<Self, String> {
         #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "checked to be a share")]
         let sampled_below = (config.share * (1u64 << 56) as f64) as u64;
+        let exporter = Exporter::new(config, node, dropped.because("export_failed"))?;
         Ok(Self {
-            queue: Queue::start(config, node, dropped)?,
+            queue: Queue::start(exporter, dropped.because("queue_full")),
             names: config.span_names,
             sampled_below,
             kinds: Mutex::default(),
@@ -135,9 +141,9 @@ impl Traces {
     }
 
     /// Exports the remaining spans, and shuts down.
-    pub(crate) fn stop(&self) {
-        if let Err(error) = self.queue.stop(Duration::from_secs(2)) {
-            tracing::warn!(%error, "cannot export the last spans");
+    pub(crate) async fn stop(&self) {
+        if tokio::time::timeout(STOP_TIMEOUT, self.queue.stop()).await.is_err() {
+            tracing::warn!("cannot export the last spans in time");
         }
     }
 
@@ -159,7 +165,7 @@ impl Traces {
         let attributes =
             vec![KeyValue::new("orchestra.session", session.to_string()), KeyValue::new(attribute, status)];
         let failed = failed.then(|| status.to_string());
-        self.queue.push(Span {
+        self.queue.push(&Span {
             name: name.into(),
             kind: SpanKind::Server,
             context,
@@ -213,7 +219,7 @@ impl Traces {
         if let Some((step, dispatch, started_at, what)) = of_work {
             parent = root.of_step(step, dispatch);
             if let Some(dispatched_at) = dispatched_at.filter(|dispatched_at| *dispatched_at < started_at) {
-                self.queue.push(Span::within(
+                self.queue.push(&Span::within(
                     root,
                     parent.child(DISPATCH, &[]),
                     "dispatch",
@@ -247,7 +253,7 @@ impl Traces {
         for (name, kind, time) in stages {
             let mut span = Span::within(parent, parent.child(kind, &[event.seq.0]), name, time);
             span.attributes.push(KeyValue::new("orchestra.event", event.data.kind()));
-            self.queue.push(span);
+            self.queue.push(&span);
         }
     }
 
@@ -269,7 +275,7 @@ impl Traces {
             KeyValue::new("orchestra.outcome", event.data.kind()),
         ];
         attributes.extend(gen_ai::session_attributes(&session.row.workflow));
-        self.queue.push(Span {
+        self.queue.push(&Span {
             name: gen_ai::session_span_name(&session.row.workflow).into(),
             kind: SpanKind::Internal,
             context: root,
@@ -309,7 +315,7 @@ impl Traces {
             (_, config::SpanNames::Orchestra) => format!("step {name}"),
         };
         let failed = failure.map(|failure| failure.code.clone());
-        self.queue.push(Span {
+        self.queue.push(&Span {
             name: title.into(),
             kind: SpanKind::Internal,
             context,
@@ -325,7 +331,7 @@ impl Traces {
         for (number, call) in (0..).zip(&report.calls) {
             let ended = begun.plus_millis(call.latency_ms);
             let last = call.failure.is_none();
-            self.queue.push(Span {
+            self.queue.push(&Span {
                 name: format!("chat {}", call.model).into(),
                 kind: SpanKind::Client,
                 context: context.child(CALL, &[number]),
