@@ -251,7 +251,8 @@ pub(crate) fn text_of(body: &str) -> String {
 
 /// When to retry: milliseconds, seconds or a date (RFC 9110, 10.2.3), from the vendor's header or a proxy's copy
 /// of it.
-fn retry_after(headers: &HeaderMap) -> Option<Duration> {
+#[must_use]
+pub fn retry_after(headers: &HeaderMap) -> Option<Duration> {
     let text = |name: &str| headers.get(name)?.to_str().ok().map(str::trim);
     for prefix in ["", "llm_provider-"] {
         let ms = text(&format!("{prefix}retry-after-ms")).and_then(seconds);

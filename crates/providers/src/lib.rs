@@ -29,6 +29,7 @@ use serde_json::Value;
 
 pub use breaker::{Breaker, BreakerOptions, BreakerState};
 pub use cache::{CacheOptions, CacheStatus, Reuse, SharedFuture, SharedStore, SharedValue, Vacancy};
+pub use error::retry_after;
 pub use http::{HttpOptions, HttpProvider};
 pub use prices::{Price, Prices};
 pub use router::{

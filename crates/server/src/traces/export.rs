@@ -5,16 +5,20 @@ use std::{env, time::Duration};
 
 use bytes::Bytes;
 use opentelemetry::{InstrumentationScope, KeyValue};
-use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceResponse;
+use opentelemetry_proto::tonic::collector::trace::v1::{
+    ExportTracePartialSuccess, ExportTraceServiceResponse,
+};
 use opentelemetry_sdk::Resource;
 use percent_encoding::percent_decode_str;
 use prometheus_client::metrics::counter::Counter;
 use prost::Message as _;
+use providers::{Redactor, retry_after};
 use reqwest::{
     Client, Response,
-    header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, RETRY_AFTER},
+    header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue},
     redirect,
 };
+use tokio::time::Instant;
 
 use super::{
     encode,
@@ -22,46 +26,51 @@ use super::{
 };
 use crate::config;
 
-/// The first of these variables that is set has the headers for the receiver.
-const HEADER_VARIABLES: [&str; 2] = ["OTEL_EXPORTER_OTLP_TRACES_HEADERS", "OTEL_EXPORTER_OTLP_HEADERS"];
-/// Timeout of a request.
+/// Default time for the export of a batch, including retries.
 const TIMEOUT: Duration = Duration::from_secs(10);
 const RETRIES_MAX: u32 = 3;
 /// Pause before the first retry. It doubles with each further one.
 const BACKOFF: Duration = Duration::from_millis(100);
-/// The longest pause that a receiver can ask for.
-const RETRY_AFTER_MAX: Duration = Duration::from_secs(30);
 /// Maximum size of a response that is read.
 const RESPONSE_BYTES_MAX: usize = 64 << 10;
+/// Minimum interval between log lines about rejected spans.
+const REJECTIONS_LOG_INTERVAL: Duration = Duration::from_secs(60);
+/// Maximum length of a receiver's message in the log.
+const MESSAGE_BYTES_MAX: usize = 256;
 
 /// The client of the receiver.
 pub(super) struct Exporter {
     http: Client,
     url: String,
+    timeout: Duration,
+    /// Removes the values of headers from what the receiver says.
+    secrets: Redactor,
     resource: Resource,
     scope: InstrumentationScope,
     dropped: Counter,
-    /// Number of spans that were dropped since the last complete success.
+    /// Number of spans in the batches that have failed since the last success.
     failed_spans: u64,
+    rejections_logged_at: Option<Instant>,
 }
 
-/// Why the receiver did not take all spans of a batch.
+/// Why a request failed.
 struct Failure {
     reason: String,
-    spans: u64,
-    /// The minimum pause before a retry; `None` if the batch must not be sent again.
+    /// The minimum pause before a retry; `None` if the request must not be sent again.
     retry_after: Option<Duration>,
 }
 
 impl Exporter {
     /// Creates the exporter of the node with this name. `dropped` counts the spans that the receiver does not take.
     pub(super) fn new(config: &config::Traces, node: &str, dropped: Counter) -> Result<Self, String> {
-        let given = HEADER_VARIABLES.into_iter().find_map(|name| Some((name, env::var(name).ok()?)));
-        let headers = given.map(|(name, list)| headers(&list).map_err(|error| format!("{name}: {error}")));
+        let headers = setting("HEADERS", headers)?.unwrap_or_default();
+        let timeout = setting("TIMEOUT", milliseconds)?.unwrap_or(TIMEOUT);
+        let secrets = Redactor::default();
+        let values = headers.values().filter_map(|value| value.to_str().ok());
+        values.flat_map(str::split_whitespace).for_each(|word| secrets.learn(word));
         let http = Client::builder()
             .user_agent(concat!("orchestra/", env!("CARGO_PKG_VERSION")))
-            .default_headers(headers.transpose()?.unwrap_or_default())
-            .timeout(TIMEOUT)
+            .default_headers(headers)
             // The headers are meant for the receiver only.
             .redirect(redirect::Policy::none())
             .build()
@@ -73,44 +82,63 @@ impl Exporter {
             .build();
         let scope =
             InstrumentationScope::builder("orchestra").with_version(env!("CARGO_PKG_VERSION")).build();
-        Ok(Self { http, url: config.endpoint()?, resource, scope, dropped, failed_spans: 0 })
+        let url = config.endpoint()?;
+        Ok(Self {
+            http,
+            url,
+            timeout,
+            secrets,
+            resource,
+            scope,
+            dropped,
+            failed_spans: 0,
+            rejections_logged_at: None,
+        })
     }
 
-    async fn send_with_retries(&self, batch: Batch) -> Result<(), Failure> {
-        let request = Bytes::from(encode::request(&self.resource, &self.scope, &batch.bytes));
+    async fn send_with_retries(&self, spans: &[u8]) -> Result<Response, Failure> {
+        let request = Bytes::from(encode::request(&self.resource, &self.scope, spans));
+        let began = Instant::now();
+        let left = || self.timeout.saturating_sub(began.elapsed());
         for retry in 0..RETRIES_MAX {
-            let sent = self.send(request.clone(), batch.spans).await;
-            let Err(Failure { retry_after: Some(asked), .. }) = sent else { return sent };
+            let sent = self.send(request.clone(), left()).await;
             let backoff = (BACKOFF * (1 << retry)).mul_f64(random::within(1.0..1.5));
-            tokio::time::sleep(asked.clamp(backoff, RETRY_AFTER_MAX)).await;
+            let pause = sent.as_ref().err().and_then(|failure| Some(failure.retry_after?.max(backoff)));
+            let Some(pause) = pause.filter(|pause| *pause < left()) else { return sent };
+            tokio::time::sleep(pause).await;
         }
-        self.send(request, batch.spans).await
+        self.send(request, left()).await
     }
 
-    async fn send(&self, request: Bytes, spans: u64) -> Result<(), Failure> {
+    async fn send(&self, request: Bytes, timeout: Duration) -> Result<Response, Failure> {
         let request = self.http.post(&self.url).header(CONTENT_TYPE, "application/x-protobuf").body(request);
-        let response = request.send().await.map_err(|error| {
+        let response = request.timeout(timeout).send().await.map_err(|error| {
             // The URL may contain a key.
             let error = error.without_url();
             let causes =
                 std::iter::successors(Some(&error as &dyn std::error::Error), |error| error.source());
             let reason = format!("network error: {}", causes.last().unwrap_or(&error));
-            Failure { reason, spans, retry_after: Some(Duration::ZERO) }
+            Failure { reason, retry_after: Some(Duration::ZERO) }
         })?;
         let status = response.status();
-        if !status.is_success() {
-            let asked = response.headers().get(RETRY_AFTER).and_then(|text| text.to_str().ok()?.parse().ok());
-            let is_temporary = matches!(status.as_u16(), 429 | 502..=504);
-            let retry_after = is_temporary.then(|| Duration::from_secs(asked.unwrap_or(0)));
-            return Err(Failure { reason: format!("status code: {status}"), spans, retry_after });
+        if status.is_success() {
+            return Ok(response);
         }
-        match decode(response).await.and_then(|response| response.partial_success) {
-            Some(partial) if partial.rejected_spans > 0 => Err(Failure {
-                reason: format!("some spans were rejected: {}", partial.error_message),
-                spans: partial.rejected_spans.unsigned_abs().min(spans),
-                retry_after: None,
-            }),
-            _ => Ok(()),
+        let is_temporary = matches!(status.as_u16(), 429 | 502..=504);
+        let retry_after = is_temporary.then(|| retry_after(response.headers()).unwrap_or_default());
+        Err(Failure { reason: format!("status code: {status}"), retry_after })
+    }
+
+    /// Counts the spans that the receiver has rejected from a batch of `spans`.
+    fn count_rejected(&mut self, partial: &ExportTracePartialSuccess, spans: u64) {
+        let rejected = u64::try_from(partial.rejected_spans).unwrap_or(0).min(spans);
+        self.dropped.inc_by(rejected);
+        if rejected > 0 && self.rejections_logged_at.is_none_or(|at| at.elapsed() >= REJECTIONS_LOG_INTERVAL)
+        {
+            self.rejections_logged_at = Some(Instant::now());
+            let mut reason = self.secrets.redact(&partial.error_message);
+            reason.truncate(reason.floor_char_boundary(MESSAGE_BYTES_MAX));
+            tracing::warn!(rejected, reason, "the receiver of traces rejected some spans");
         }
     }
 }
@@ -118,23 +146,28 @@ impl Exporter {
 impl Export for Exporter {
     /// Logs when exports begin to fail and when they succeed again, not every batch.
     async fn export(&mut self, batch: Batch) {
-        match self.send_with_retries(batch).await {
-            Ok(()) => match std::mem::take(&mut self.failed_spans) {
-                0 => {}
-                failed_spans => tracing::info!(failed_spans, "resumed exporting traces"),
-            },
-            Err(Failure { reason, spans, .. }) => {
+        match self.send_with_retries(&batch.bytes).await {
+            Ok(response) => {
+                if self.failed_spans > 0 {
+                    let failed_spans = std::mem::take(&mut self.failed_spans);
+                    tracing::info!(failed_spans, "resumed exporting traces");
+                }
+                if let Some(partial) = decode(response).await.and_then(|body| body.partial_success) {
+                    self.count_rejected(&partial, batch.spans);
+                }
+            }
+            Err(Failure { reason, .. }) => {
                 if self.failed_spans == 0 {
                     tracing::warn!(reason, "cannot export traces to `traces.otlp`; dropping spans");
                 }
-                self.failed_spans += spans;
-                self.dropped.inc_by(spans);
+                self.failed_spans += batch.spans;
+                self.dropped.inc_by(batch.spans);
             }
         }
     }
 }
 
-/// The body of a successful response; `None` if it is incomplete, too large or something else.
+/// The body of a successful response; `None` if it is incomplete, too large or not an OTLP response.
 async fn decode(mut response: Response) -> Option<ExportTraceServiceResponse> {
     let mut body = Vec::new();
     while let Some(chunk) = response.chunk().await.ok()? {
@@ -144,6 +177,23 @@ async fn decode(mut response: Response) -> Option<ExportTraceServiceResponse> {
         }
     }
     ExportTraceServiceResponse::decode(&*body).ok()
+}
+
+/// Reads one of OpenTelemetry's environment variables: that for traces, or else that for all signals. An empty one
+/// counts as unset (<https://opentelemetry.io/docs/specs/otel/protocol/exporter/>).
+fn setting<T>(name: &str, parse: fn(&str) -> Result<T, String>) -> Result<Option<T>, String> {
+    let variables = ["TRACES_", ""].map(|signal| format!("OTEL_EXPORTER_OTLP_{signal}{name}"));
+    let read = |variable: &String| {
+        let text = env::var(variable).ok().filter(|text| !text.is_empty())?;
+        Some(parse(&text).map_err(|error| format!("{variable}: {error}")))
+    };
+    variables.iter().find_map(read).transpose()
+}
+
+fn milliseconds(text: &str) -> Result<Duration, String> {
+    let ms = text.parse::<u32>().ok().filter(|ms| *ms > 0);
+    let ms = ms.ok_or_else(|| format!("expected a number of milliseconds above 0, found {text:?}"))?;
+    Ok(Duration::from_millis(ms.into()))
 }
 
 /// Parses `name=value,...` with percent-encoded values. Errors do not quote the text, which may be a secret.
@@ -165,29 +215,33 @@ fn headers(list: &str) -> Result<HeaderMap, String> {
 mod tests {
     use std::{collections::VecDeque, sync::Arc};
 
-    use axum::{http::StatusCode, response::IntoResponse as _};
-    use opentelemetry_proto::tonic::collector::trace::v1::ExportTracePartialSuccess;
+    use axum::{
+        http::{StatusCode, header::RETRY_AFTER},
+        response::IntoResponse as _,
+    };
     use parking_lot::Mutex;
-    use tokio::time::Instant;
 
     use super::*;
+
+    fn exporter(receiver: &tokio::net::TcpListener) -> Exporter {
+        let config = format!("otlp = \"http://{}\"", receiver.local_addr().unwrap());
+        Exporter::new(&toml::from_str(&config).unwrap(), "node", Counter::default()).unwrap()
+    }
 
     /// Exports ten spans to a receiver that gives exactly these responses. Returns how many were dropped.
     async fn dropped(responses: impl IntoIterator<Item = axum::response::Response>) -> u64 {
         let responses = Arc::new(Mutex::new(VecDeque::from_iter(responses)));
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let config = format!("otlp = \"http://{}\"", listener.local_addr().unwrap());
+        let mut exporter = exporter(&listener);
         // Left over unless the exporter sends a request too many.
         responses.lock().push_back(StatusCode::OK.into_response());
         let left = Arc::clone(&responses);
         let respond = async move |_: Bytes| responses.lock().pop_front().unwrap();
         let routes = axum::Router::new().route("/v1/traces", axum::routing::post(respond));
         tokio::spawn(async move { axum::serve(listener, routes).await });
-        let dropped = Counter::default();
-        let mut exporter = Exporter::new(&toml::from_str(&config).unwrap(), "node", dropped.clone()).unwrap();
         exporter.export(Batch { bytes: Vec::new(), spans: 10 }).await;
         assert_eq!(left.lock().len(), 1);
-        dropped.get()
+        exporter.dropped.get()
     }
 
     #[tokio::test]
@@ -210,13 +264,27 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn no_retry_is_made_after_the_timeout() {
+        let busy = (StatusCode::SERVICE_UNAVAILABLE, [(RETRY_AFTER, TIMEOUT.as_secs())]).into_response();
+        assert_eq!(dropped([busy]).await, 10);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_silent_receiver_holds_a_batch_no_longer_than_the_timeout() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (mut exporter, began) = (exporter(&listener), Instant::now());
+        exporter.export(Batch { bytes: Vec::new(), spans: 10 }).await;
+        assert_eq!((began.elapsed().as_secs(), exporter.dropped.get()), (TIMEOUT.as_secs(), 10));
+    }
+
+    #[tokio::test]
     async fn redirects_are_not_followed() {
         assert_eq!(dropped([axum::response::Redirect::temporary("/v1/traces").into_response()]).await, 10);
     }
 
     #[tokio::test]
     async fn rejected_spans_count_as_dropped() {
-        for (rejected_spans, expected) in [(0, 0), (3, 3), (11, 10)] {
+        for (rejected_spans, expected) in [(0, 0), (3, 3), (11, 10), (-1, 0)] {
             let partial_success =
                 Some(ExportTracePartialSuccess { rejected_spans, error_message: "old".into() });
             let body = ExportTraceServiceResponse { partial_success }.encode_to_vec();

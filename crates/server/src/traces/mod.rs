@@ -116,7 +116,7 @@ impl std::fmt::Debug for Traces {
 impl Traces {
     /// # Errors
     ///
-    /// The receiver's URL or headers are invalid, or the HTTP client cannot be built.
+    /// The receiver's URL or an environment variable is invalid, or the HTTP client cannot be built.
     pub(crate) fn new(config: &config::Traces, node: &str, dropped: &DroppedSpans) -> Result<Self, String> {
         #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "checked to be a share")]
         let sampled_below = (config.share * (1u64 << 56) as f64) as u64;
@@ -143,7 +143,7 @@ impl Traces {
     /// Exports the remaining spans, and shuts down.
     pub(crate) async fn stop(&self) {
         if tokio::time::timeout(STOP_TIMEOUT, self.queue.stop()).await.is_err() {
-            tracing::warn!("cannot export the last spans in time");
+            tracing::warn!("timed out exporting the last spans");
         }
     }
 

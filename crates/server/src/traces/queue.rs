@@ -76,22 +76,29 @@ async fn run(
     open: Arc<Mutex<Batch>>,
     stopping: CancellationToken,
 ) {
-    let take_open = || mem::take(&mut *open.lock());
+    let take_open = || Some(mem::take(&mut *open.lock())).filter(|batch| batch.spans > 0);
     let mut tick = tokio::time::interval(SEND_INTERVAL);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
-        let (batch, is_last) = tokio::select! {
+        let batch = tokio::select! {
             biased;
-            batch = full.recv() => batch.map_or_else(|| (take_open(), true), |batch| (batch, false)),
-            () = stopping.cancelled() => (take_open(), true),
-            _ = tick.tick() => (take_open(), false),
+            () = stopping.cancelled(), if !full.is_closed() => {
+                // The batches that are queued already still arrive.
+                full.close();
+                continue;
+            }
+            batch = full.recv() => match batch {
+                Some(batch) => Some(batch),
+                None => break,
+            },
+            _ = tick.tick() => take_open(),
         };
-        if batch.spans > 0 {
+        if let Some(batch) = batch {
             exporter.export(batch).await;
         }
-        if is_last {
-            return;
-        }
+    }
+    if let Some(batch) = take_open() {
+        exporter.export(batch).await;
     }
 }
 
