@@ -5,7 +5,6 @@
 //! are not stable, so no other file contains them.
 
 use machine::{Call, Report};
-use opentelemetry::KeyValue;
 use prometheus_client::{
     encoding::EncodeLabelSet,
     metrics::{family::Family, histogram::Histogram},
@@ -13,47 +12,44 @@ use prometheus_client::{
 };
 use providers::{FinishedCall, Link};
 
-/// Operation name of a model call.
-const CHAT: &str = "chat";
+use crate::traces::{Attribute, Value};
 
-/// Name of a session's span.
-pub(crate) fn session_span_name(workflow: &str) -> String {
-    format!("invoke_workflow {workflow}")
-}
+/// Operation name of a model call. Followed by the model's name, it forms the span name.
+pub(crate) const CHAT: &str = "chat";
+/// Operation name of a session. Followed by the workflow's name, it forms the span name.
+pub(crate) const INVOKE_WORKFLOW: &str = "invoke_workflow";
 
 /// Attributes of a session's span.
-pub(crate) fn session_attributes(workflow: &str) -> [KeyValue; 2] {
-    [
-        KeyValue::new("gen_ai.operation.name", "invoke_workflow"),
-        KeyValue::new("gen_ai.workflow.name", workflow.to_owned()),
-    ]
+pub(crate) fn session_attributes(workflow: &str) -> [Attribute<'_>; 2] {
+    [("gen_ai.operation.name", Value::Text(INVOKE_WORKFLOW)), ("gen_ai.workflow.name", Value::Text(workflow))]
 }
 
 /// Attributes of a model call's span.
-pub(crate) fn call_attributes(call: &Call, report: &Report, role: &str, has_usage: bool) -> Vec<KeyValue> {
+pub(crate) fn call_attributes<'a>(
+    call: &'a Call,
+    report: &Report,
+    role: Option<&'a str>,
+) -> Vec<Attribute<'a>> {
     let mut attributes = vec![
-        KeyValue::new("gen_ai.operation.name", CHAT),
-        KeyValue::new("gen_ai.provider.name", call.provider.clone()),
-        KeyValue::new("gen_ai.request.model", call.model.clone()),
+        ("gen_ai.operation.name", Value::Text(CHAT)),
+        ("gen_ai.provider.name", Value::Text(&call.provider)),
+        ("gen_ai.request.model", Value::Text(&call.model)),
     ];
-    if !role.is_empty() {
-        attributes.push(KeyValue::new("gen_ai.agent.name", role.to_owned()));
+    attributes.extend(role.map(|role| ("gen_ai.agent.name", Value::Text(role))));
+    if let Some(failure) = &call.failure {
+        attributes.push(("error.type", Value::Text(&failure.code)));
+        return attributes;
     }
     // Usage is known only for all calls together, and reported with the one that succeeded.
-    let number =
-        |name: &'static str, value: u64| KeyValue::new(name, i64::try_from(value).unwrap_or(i64::MAX));
-    if has_usage {
-        attributes.push(number("gen_ai.usage.input_tokens", report.usage.tokens_in));
-        attributes.push(number("gen_ai.usage.output_tokens", report.usage.tokens_out));
-        attributes.push(number("gen_ai.usage.cache_read.input_tokens", report.token_details.cached));
-        let cache_written = report.token_details.cache_written;
-        attributes.push(number("gen_ai.usage.cache_creation.input_tokens", cache_written));
-        attributes.push(number("gen_ai.usage.reasoning.output_tokens", report.token_details.reasoning));
-        attributes.push(number("orchestra.cost_microusd", report.usage.cost_microusd));
-    }
-    if let Some(failure) = &call.failure {
-        attributes.push(KeyValue::new("error.type", failure.code.clone()));
-    }
+    let usage = [
+        ("gen_ai.usage.input_tokens", report.usage.tokens_in),
+        ("gen_ai.usage.output_tokens", report.usage.tokens_out),
+        ("gen_ai.usage.cache_read.input_tokens", report.token_details.cached),
+        ("gen_ai.usage.cache_creation.input_tokens", report.token_details.cache_written),
+        ("gen_ai.usage.reasoning.output_tokens", report.token_details.reasoning),
+        ("orchestra.cost_microusd", report.usage.cost_microusd),
+    ];
+    attributes.extend(usage.map(|(name, count)| (name, Value::Number(count.try_into().unwrap_or(i64::MAX)))));
     attributes
 }
 

@@ -20,6 +20,7 @@ use opentelemetry_proto::tonic::{
 use prost::Message as _;
 use serde_json::{Value, json};
 use testkit::{Cluster, wait_until};
+use tokio::task::AbortHandle;
 
 use crate::fixture::{Fixture, TIMEOUT};
 
@@ -89,6 +90,25 @@ async fn receiver() -> (String, Arc<Mutex<Vec<Span>>>) {
     (url, received)
 }
 
+/// Starts a worker that returns its input; returns it and the trace contexts that it receives.
+fn start_worker(cluster: &Cluster) -> (AbortHandle, Arc<Mutex<Vec<String>>>) {
+    let given: Arc<Mutex<Vec<String>>> = Arc::default();
+    let options = sdk::worker::Options {
+        endpoints: cluster.members().into_iter().map(|number| cluster.grpc_url(number)).collect(),
+        name: "traced".into(),
+        queues: vec!["q".into()],
+        capacity: 8,
+        ca: None,
+        token: None,
+    };
+    let contexts = Arc::clone(&given);
+    let handler = move |task: sdk::worker::Task| {
+        contexts.lock().unwrap().push(task.traceparent.clone());
+        async move { Ok(task.input) }
+    };
+    (tokio::spawn(sdk::worker::run(options, handler, std::future::pending())).abort_handle(), given)
+}
+
 /// Starts a session over gRPC in the client's trace, signals it and tries to retry it; returns its id.
 async fn start_over_grpc(url: String) -> String {
     let channel = tonic::transport::Channel::from_shared(url).unwrap().connect().await.unwrap();
@@ -130,23 +150,7 @@ async fn a_session_is_one_connected_trace_across_nodes() {
     cluster.until_balanced().await.unwrap();
     let apis: Vec<Api> = cluster.urls().iter().map(|url| Api::new(url).unwrap()).collect();
     apis[0].apply(WORKFLOW).await.unwrap();
-    let given: Arc<Mutex<Vec<String>>> = Arc::default();
-    let (contexts, (stop, stopped)) = (Arc::clone(&given), tokio::sync::oneshot::channel::<()>());
-    let options = sdk::worker::Options {
-        endpoints: cluster.members().into_iter().map(|number| cluster.grpc_url(number)).collect(),
-        name: "traced".into(),
-        queues: vec!["q".into()],
-        capacity: 8,
-        ca: None,
-        token: None,
-    };
-    let handler = move |task: sdk::worker::Task| {
-        contexts.lock().unwrap().push(task.traceparent.clone());
-        async move { Ok(task.input) }
-    };
-    let working = tokio::spawn(sdk::worker::run(options, handler, async {
-        let _ = stopped.await;
-    }));
+    let (working, given) = start_worker(&cluster);
     let mut sessions = Vec::new();
     for number in 0..SESSIONS {
         sessions
@@ -171,7 +175,6 @@ async fn a_session_is_one_connected_trace_across_nodes() {
         assert_eq!(cluster.stop(number).await.unwrap(), Some(0), "{}", cluster.log_tails());
     }
     // The worker's nodes are gone, so do not wait for it to stop.
-    let _ = stop.send(());
     working.abort();
     let spans = received.lock().unwrap().clone();
     let mut nodes_of_traces = BTreeSet::new();
@@ -214,6 +217,36 @@ async fn a_session_is_one_connected_trace_across_nodes() {
     let of_client = spans.iter().filter(|span| span.trace == "4bf92f3577b34da6a3ce929d0e0e4736").count();
     assert!(of_client >= 8, "the client's trace continues: {of_client} spans");
     check_calls_of_grpc(&spans);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn steps_have_the_same_attributes_in_both_naming_schemes() {
+    let schemes = [("orchestra", ["step write", "task build"]), ("oao", ["oao.step.0", "oao.tool.build"])];
+    for (scheme, names) in schemes {
+        let (otlp, received) = receiver().await;
+        let temp = tempfile::tempdir().unwrap();
+        let config = format!("[traces]\notlp = \"{otlp}\"\nspan_names = \"{scheme}\"\n");
+        let cluster = Cluster::start(temp.path(), 1, &config).await.unwrap();
+        let (working, _) = start_worker(&cluster);
+        let api = Api::new(&cluster.url(0)).unwrap();
+        api.apply(WORKFLOW).await.unwrap();
+        api.start("traced", "key", &json!(1)).await.unwrap();
+        let steps = wait_until("the spans of both steps", TIMEOUT, async || {
+            let mut spans = received.lock().unwrap().clone();
+            spans.retain(|span| span.attributes.contains_key("orchestra.step"));
+            (spans.len() >= 2).then_some(spans)
+        });
+        let steps = steps.await.unwrap_or_else(|error| panic!("{error}\n{}", cluster.log_tails()));
+        working.abort();
+        let steps = <[Span; 2]>::try_from(steps).unwrap();
+        assert_eq!(steps.each_ref().map(|span| &span.name), names);
+        let expected = [
+            json!({"orchestra.step": "0.0", "orchestra.step.name": "write", "orchestra.attempt": "1"}),
+            json!({"orchestra.step": "0.1", "orchestra.step.name": "build", "orchestra.attempt": "1",
+                   "messaging.destination.name": "q"}),
+        ];
+        assert_eq!(steps.map(|span| json!(span.attributes)), expected);
+    }
 }
 
 /// Callers who may not see a session leave no span in its trace.

@@ -59,7 +59,8 @@ pub(super) async fn measure(app: &App, routes: Routes, mut request: HttpRequest)
     {
         let ended = app.sessions.node().clock().wall();
         let status = ("rpc.grpc.status_code", code as i64);
-        traces.requested(format!("{SESSIONS}/{method}"), (session, given), (began, ended), (status, failed));
+        let name = format_args!("{SESSIONS}/{method}");
+        traces.requested(name, (session, given), (began, ended), (status, failed));
     }
     // Clients may send any method name: an unknown one must not become a label.
     let method = if call.reached.load(Ordering::Relaxed) { method } else { "none".to_owned() };

@@ -4,32 +4,34 @@
 //! (<https://github.com/open-telemetry/opentelemetry-proto>). The generated types would need a dozen allocations per
 //! span, and four passes over them.
 
-use opentelemetry::{InstrumentationScope, Key, Value};
-use opentelemetry_proto::tonic::trace::v1::{SpanFlags, span::SpanKind, status::StatusCode};
+use std::{fmt, io::Write as _};
+
+use opentelemetry::InstrumentationScope;
+use opentelemetry_proto::tonic::trace::v1::{SpanFlags, status::StatusCode};
 use opentelemetry_sdk::Resource;
 use prost::encoding::{WireType, encode_key, encode_varint, fixed32, fixed64, int32, int64};
 
-use super::Span;
+use super::{Attribute, Span, Value};
 
 /// Sampled, with a parent that may be in another process.
 const FLAGS: u32 = 1 | SpanFlags::ContextHasIsRemoteMask as u32 | SpanFlags::ContextIsRemoteMask as u32;
 
 /// Appends a span as an element of `ScopeSpans.spans`.
-pub(super) fn span(out: &mut Vec<u8>, span: &Span) {
+pub(super) fn span(out: &mut Vec<u8>, span: &Span<'_>) {
     message(out, 2, |out| {
         bytes(out, 1, &span.context.trace.to_be_bytes());
         bytes(out, 2, &span.context.span.to_be_bytes());
         if span.parent != 0 {
             bytes(out, 4, &span.parent.to_be_bytes());
         }
-        bytes(out, 5, span.name.as_bytes());
-        int32::encode(6, &SpanKind::from(span.kind.clone()).into(), out);
+        text(out, 5, span.name);
+        int32::encode(6, &span.kind.into(), out);
         fixed64::encode(7, &span.from.0.saturating_mul(1_000), out);
         fixed64::encode(8, &span.to.max(span.from).0.saturating_mul(1_000), out);
-        for pair in &span.attributes {
-            attribute(out, 9, &pair.key, &pair.value);
+        for pair in span.attributes {
+            attribute(out, 9, *pair);
         }
-        if let Some(reason) = &span.failed {
+        if let Some(reason) = span.failed {
             message(out, 15, |out| {
                 bytes(out, 2, reason.as_bytes());
                 int32::encode(3, &StatusCode::Error.into(), out);
@@ -43,7 +45,11 @@ pub(super) fn span(out: &mut Vec<u8>, span: &Span) {
 pub(super) fn request(resource: &Resource, scope: &InstrumentationScope, spans: &[u8]) -> Vec<u8> {
     let mut request = Vec::with_capacity(spans.len() + 1_024);
     message(&mut request, 1, |out| {
-        message(out, 1, |out| resource.iter().for_each(|(key, value)| attribute(out, 1, key, value)));
+        message(out, 1, |out| {
+            for (key, value) in resource {
+                attribute(out, 1, (key.as_str(), Value::Text(&value.as_str())));
+            }
+        });
         message(out, 2, |out| {
             message(out, 1, |out| {
                 bytes(out, 1, scope.name().as_bytes());
@@ -55,15 +61,21 @@ pub(super) fn request(resource: &Resource, scope: &InstrumentationScope, spans: 
     request
 }
 
-/// Appends a `KeyValue`. Values other than integers are sent as text.
-fn attribute(out: &mut Vec<u8>, field: u32, key: &Key, value: &Value) {
+/// Appends a `KeyValue`.
+fn attribute(out: &mut Vec<u8>, field: u32, (key, value): Attribute<'_>) {
     message(out, field, |out| {
-        bytes(out, 1, key.as_str().as_bytes());
+        bytes(out, 1, key.as_bytes());
         message(out, 2, |out| match value {
-            Value::I64(number) => int64::encode(3, number, out),
-            other => bytes(out, 1, other.as_str().as_bytes()),
+            Value::Text(value) => bytes(out, 1, value.as_bytes()),
+            Value::Id(id) => text(out, 1, format_args!("{id}")),
+            Value::Number(number) => int64::encode(3, &number, out),
         });
     });
+}
+
+fn text(out: &mut Vec<u8>, field: u32, text: fmt::Arguments<'_>) {
+    // Writing to a vector cannot fail.
+    message(out, field, |out| drop(out.write_fmt(text)));
 }
 
 fn bytes(out: &mut Vec<u8>, field: u32, bytes: &[u8]) {
@@ -90,11 +102,11 @@ fn message(out: &mut Vec<u8>, field: u32, write: impl FnOnce(&mut Vec<u8>)) {
 
 #[cfg(test)]
 mod tests {
-    use std::time::{Duration, SystemTime};
+    use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
     use ids::{Timestamp, TraceContext};
     use opentelemetry::{
-        KeyValue,
+        KeyValue, Value as SdkValue,
         trace::{SpanContext, SpanKind, Status, TraceFlags, TraceState},
     };
     use opentelemetry_proto::{
@@ -107,55 +119,88 @@ mod tests {
 
     use super::*;
 
-    fn any_span() -> impl Strategy<Value = Span> {
+    fn any_span() -> impl Strategy<Value = SpanData> {
         // Lengths of one, two and three bytes.
         let text = || prop_oneof![8 => ".{0,80}", 1 => (16_300..16_400usize).prop_map(|len| "x".repeat(len))];
-        let value = prop_oneof![text().prop_map(Value::from), any::<i64>().prop_map(Value::from)];
+        let value = prop_oneof![text().prop_map(SdkValue::from), any::<i64>().prop_map(SdkValue::from)];
         let attributes = vec((".{0,40}", value).prop_map(|(key, value)| KeyValue::new(key, value)), 0..4);
         let kind = prop::sample::select(vec![SpanKind::Internal, SpanKind::Server, SpanKind::Client]);
         let ids = (any::<u128>(), any::<u64>(), prop_oneof![Just(0), any::<u64>()]);
-        let time = || (0..1u64 << 53).prop_map(Timestamp);
+        let time = || (0..1u64 << 53).prop_map(|micros| UNIX_EPOCH + Duration::from_micros(micros));
         (text(), kind, ids, (time(), time()), attributes, prop::option::of(text())).prop_map(
-            |(name, kind, (trace, span, parent), (from, to), attributes, failed)| {
-                let context = TraceContext { trace, span, sampled: true };
-                Span { name: name.into(), kind, context, parent, from, to, attributes, failed }
+            |(name, span_kind, (trace, id, parent), (start_time, end_time), attributes, failed)| SpanData {
+                span_context: SpanContext::new(
+                    trace.into(),
+                    id.into(),
+                    TraceFlags::SAMPLED,
+                    false,
+                    TraceState::NONE,
+                ),
+                parent_span_id: parent.into(),
+                parent_span_is_remote: true,
+                span_kind,
+                name: name.into(),
+                start_time,
+                end_time,
+                attributes,
+                dropped_attributes_count: 0,
+                events: SpanEvents::default(),
+                links: SpanLinks::default(),
+                status: failed.map_or(Status::Unset, Status::error),
+                instrumentation_scope: scope(),
             },
         )
     }
 
-    fn for_the_sdk(span: Span, scope: &InstrumentationScope) -> SpanData {
-        let time = |at: Timestamp| SystemTime::UNIX_EPOCH + Duration::from_micros(at.0);
-        let (trace, id) = (span.context.trace.into(), span.context.span.into());
-        SpanData {
-            span_context: SpanContext::new(trace, id, TraceFlags::SAMPLED, false, TraceState::default()),
-            parent_span_id: span.parent.into(),
-            parent_span_is_remote: true,
-            span_kind: span.kind,
-            name: span.name,
-            start_time: time(span.from),
-            end_time: time(span.to.max(span.from)),
-            attributes: span.attributes,
-            dropped_attributes_count: 0,
-            events: SpanEvents::default(),
-            links: SpanLinks::default(),
-            status: span.failed.map_or(Status::Unset, Status::error),
-            instrumentation_scope: scope.clone(),
-        }
+    fn encode(out: &mut Vec<u8>, data: &SpanData) {
+        let time = |at: SystemTime| {
+            Timestamp(at.duration_since(UNIX_EPOCH).unwrap().as_micros().try_into().unwrap())
+        };
+        let attributes = data.attributes.iter().enumerate().map(|(number, KeyValue { key, value, .. })| {
+            let value = match value {
+                SdkValue::I64(value) => Value::Number(*value),
+                SdkValue::String(value) if number % 2 == 0 => Value::Text(value.as_str()),
+                other => Value::Id(other),
+            };
+            (key.as_str(), value)
+        });
+        let context = TraceContext {
+            trace: u128::from_be_bytes(data.span_context.trace_id().to_bytes()),
+            span: u64::from_be_bytes(data.span_context.span_id().to_bytes()),
+            sampled: true,
+        };
+        let ours = Span {
+            name: format_args!("{}", data.name),
+            kind: data.span_kind.clone().into(),
+            context,
+            parent: u64::from_be_bytes(data.parent_span_id.to_bytes()),
+            from: time(data.start_time),
+            to: time(data.end_time),
+            attributes: &attributes.collect::<Vec<_>>(),
+            failed: if let Status::Error { description } = &data.status { Some(description) } else { None },
+        };
+        span(out, &ours);
+    }
+
+    fn scope() -> InstrumentationScope {
+        InstrumentationScope::builder("scope").with_version("1.2").build()
     }
 
     proptest! {
     #[test]
-    fn requests_equal_those_of_the_sdk(spans in vec(any_span(), 1..5)) {
+    fn requests_equal_those_of_the_sdk(mut spans in vec(any_span(), 1..5)) {
         let resource = Resource::builder().with_service_name("service").build();
-        let scope = InstrumentationScope::builder("scope").with_version("1.2").build();
         let mut encoded = Vec::new();
-        spans.iter().for_each(|one| span(&mut encoded, one));
-        let mut ours = ExportTraceServiceRequest::decode(&*request(&resource, &scope, &encoded)).unwrap();
+        for span in &mut spans {
+            encode(&mut encoded, span);
+            // Unlike the SDK, the encoder never lets a span end before it begins.
+            span.end_time = span.end_time.max(span.start_time);
+        }
+        let mut ours = ExportTraceServiceRequest::decode(&*request(&resource, &scope(), &encoded)).unwrap();
         // A missing status means the same as an empty one.
         for span in &mut ours.resource_spans[0].scope_spans[0].spans {
             span.status.get_or_insert_default();
         }
-        let spans = spans.into_iter().map(|span| for_the_sdk(span, &scope)).collect();
         prop_assert_eq!(ours.resource_spans, group_spans_by_resource_and_scope(spans, &(&resource).into()));
     }
     }

@@ -9,10 +9,11 @@
 mod encode;
 mod export;
 mod queue;
+mod span;
 
 use std::{
-    borrow::Cow,
     collections::{BTreeMap, HashMap},
+    fmt,
     sync::{
         Arc, OnceLock,
         atomic::{AtomicU64, Ordering},
@@ -22,14 +23,15 @@ use std::{
 
 use consensus::{Clock, Leadership, Observer};
 use ids::{Digest, NodeId, SessionId, ShardId, StepId, TRACE_LABEL, Timestamp, TraceContext};
-use machine::{Definition, Event, EventData, Failure, Observation, ObservedSession, Report, SessionRow};
-use opentelemetry::{KeyValue, trace::SpanKind};
+use machine::{Event, EventData, Failure, Node, NodeKind, Observation, ObservedSession, Report, SessionRow};
+use opentelemetry_proto::tonic::trace::v1::span::SpanKind;
 use parking_lot::Mutex;
 use storage::MetadataEntry;
 use tokio::sync::watch;
 use workflow::{Spec, Task};
 
-use self::{export::Exporter, queue::Queue};
+pub(crate) use self::span::{Attribute, Value};
+use self::{export::Exporter, queue::Queue, span::Span};
 use crate::{
     config, gen_ai,
     metrics::{Commits, DroppedSpans},
@@ -42,8 +44,8 @@ const QUORUM: u64 = 2;
 const CALL: u64 = 3;
 const APPLY: u64 = 4;
 const DISPATCH: u64 = 5;
-/// Maximum workflows whose node kinds are cached.
-const KINDS_MAX: usize = 1_024;
+/// Maximum number of agent nodes whose roles are cached.
+const ROLES_MAX: usize = 8_192;
 /// How long a node that stops waits for the export of its last spans.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -53,8 +55,8 @@ pub(crate) struct Traces {
     names: config::SpanNames,
     /// Share of traces to export, as an upper bound for the last 56 bits of their ids.
     sampled_below: u64,
-    /// Kinds of the nodes of recent workflows.
-    kinds: Mutex<HashMap<Digest, Arc<[Kind]>>>,
+    /// Roles of the agents of recent workflows, by definition and node.
+    roles: Mutex<HashMap<(Digest, u16), Option<String>>>,
     started: OnceLock<Started>,
 }
 
@@ -73,42 +75,8 @@ struct Replica {
     last_commit: Mutex<Option<(SessionId, Timestamp)>>,
 }
 
-/// What a node of a workflow does.
-#[derive(Debug, Clone)]
-enum Kind {
-    Agent(String),
-    Task(String),
-    Other,
-}
-
-/// A span to export.
-#[derive(Debug)]
-struct Span {
-    name: Cow<'static, str>,
-    kind: SpanKind,
-    context: TraceContext,
-    parent: u64,
-    from: Timestamp,
-    to: Timestamp,
-    attributes: Vec<KeyValue>,
-    failed: Option<String>,
-}
-
-impl Span {
-    /// A span for something inside this node, as a child of another span.
-    fn within(
-        parent: TraceContext,
-        context: TraceContext,
-        name: &'static str,
-        (from, to): (Timestamp, Timestamp),
-    ) -> Self {
-        let (kind, parent) = (SpanKind::Internal, parent.span);
-        Self { name: name.into(), kind, context, parent, from, to, attributes: Vec::new(), failed: None }
-    }
-}
-
-impl std::fmt::Debug for Traces {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+impl fmt::Debug for Traces {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Traces").finish_non_exhaustive()
     }
 }
@@ -125,7 +93,7 @@ impl Traces {
             queue: Queue::start(exporter, dropped.because("queue_full")),
             names: config.span_names,
             sampled_below,
-            kinds: Mutex::default(),
+            roles: Mutex::default(),
             started: OnceLock::new(),
         })
     }
@@ -150,7 +118,7 @@ impl Traces {
     /// Exports the span of an answered request about a session, with its status and whether the node failed.
     pub(crate) fn requested(
         &self,
-        name: String,
+        name: fmt::Arguments<'_>,
         (session, given): (SessionId, Option<TraceContext>),
         (from, to): (Timestamp, Timestamp),
         ((attribute, status), failed): ((&'static str, i64), bool),
@@ -162,18 +130,16 @@ impl Traces {
         let parent = given.map_or(root.span, |given| given.span);
         // Random, because many requests may be about one session.
         let context = root.child(REQUEST, &[from.0, random::any()]);
-        let attributes =
-            vec![KeyValue::new("orchestra.session", session.to_string()), KeyValue::new(attribute, status)];
         let failed = failed.then(|| status.to_string());
         self.queue.push(&Span {
-            name: name.into(),
+            name,
             kind: SpanKind::Server,
             context,
             parent,
             from,
             to,
-            attributes,
-            failed,
+            attributes: &[("orchestra.session", Value::Id(&session)), (attribute, Value::Number(status))],
+            failed: failed.as_deref(),
         });
     }
 
@@ -222,11 +188,11 @@ impl Traces {
                 self.queue.push(&Span::within(
                     root,
                     parent.child(DISPATCH, &[]),
-                    "dispatch",
+                    format_args!("dispatch"),
                     (dispatched_at, started_at),
                 ));
             }
-            self.work(session, (step, parent, root.span), (started_at, event.at), what);
+            self.work(session, (step, parent, root), (started_at, event.at), what);
         }
         self.commit(started, replica, (session.session, event), parent);
         if event.data.ends_session() {
@@ -248,12 +214,14 @@ impl Traces {
             return;
         }
         let committed = Timestamp(replica.applying.load(Ordering::Relaxed)).max(event.at);
-        let stages =
-            [("quorum", QUORUM, (event.at, committed)), ("apply", APPLY, (committed, started.clock.wall()))];
+        let stages = [
+            (format_args!("quorum"), QUORUM, (event.at, committed)),
+            (format_args!("apply"), APPLY, (committed, started.clock.wall())),
+        ];
+        let attributes = &[("orchestra.event", Value::Text(event.data.kind()))];
         for (name, kind, time) in stages {
-            let mut span = Span::within(parent, parent.child(kind, &[event.seq.0]), name, time);
-            span.attributes.push(KeyValue::new("orchestra.event", event.data.kind()));
-            self.queue.push(&span);
+            let span = Span::within(parent, parent.child(kind, &[event.seq.0]), name, time);
+            self.queue.push(&Span { attributes, ..span });
         }
     }
 
@@ -265,24 +233,26 @@ impl Traces {
         (root, given): (TraceContext, Option<TraceContext>),
     ) {
         let failed = match &event.data {
-            EventData::SessionFailed { failure } => Some(failure.code.clone()),
+            EventData::SessionFailed { failure } => Some(failure.code.as_str()),
             _ => None,
         };
-        let mut attributes = vec![
-            KeyValue::new("orchestra.session", session.session.to_string()),
-            KeyValue::new("orchestra.workflow", session.row.workflow.clone()),
-            KeyValue::new("orchestra.tenant", session.row.tenant.clone()),
-            KeyValue::new("orchestra.outcome", event.data.kind()),
-        ];
-        attributes.extend(gen_ai::session_attributes(&session.row.workflow));
+        let workflow = &session.row.workflow;
+        let [operation, workflow_name] = gen_ai::session_attributes(workflow);
         self.queue.push(&Span {
-            name: gen_ai::session_span_name(&session.row.workflow).into(),
+            name: format_args!("{} {workflow}", gen_ai::INVOKE_WORKFLOW),
             kind: SpanKind::Internal,
             context: root,
             parent: given.map_or(0, |given| given.span),
             from: session.row.created_at,
             to: event.at,
-            attributes,
+            attributes: &[
+                ("orchestra.session", Value::Id(&session.session)),
+                ("orchestra.workflow", Value::Text(workflow)),
+                ("orchestra.tenant", Value::Text(&session.row.tenant)),
+                ("orchestra.outcome", Value::Text(event.data.kind())),
+                operation,
+                workflow_name,
+            ],
             failed,
         });
     }
@@ -291,75 +261,65 @@ impl Traces {
     fn work(
         &self,
         session: &ObservedSession<'_>,
-        (step, context, parent): (StepId, TraceContext, u64),
+        (step, context, parent): (StepId, TraceContext, TraceContext),
         (from, to): (Timestamp, Timestamp),
         (attempt, report, failure): (u32, Option<&Report>, Option<&Failure>),
     ) {
-        let name = session.definition.nodes.get(usize::from(step.node)).map_or("", |node| node.name.as_str());
-        let kind = self.kind(session.definition, step);
-        let mut attributes = vec![
-            KeyValue::new("orchestra.step", step.to_string()),
-            KeyValue::new("orchestra.step.name", name.to_owned()),
-            KeyValue::new("orchestra.attempt", i64::from(attempt)),
-        ];
-        let title = match (&kind, self.names) {
-            (Kind::Task(queue), config::SpanNames::Oao) => {
-                attributes.push(KeyValue::new("messaging.destination.name", queue.clone()));
-                format!("oao.tool.{name}")
-            }
-            (_, config::SpanNames::Oao) => format!("oao.step.{}", step.node),
-            (Kind::Task(queue), config::SpanNames::Orchestra) => {
-                attributes.push(KeyValue::new("messaging.destination.name", queue.clone()));
-                format!("task {name}")
-            }
-            (_, config::SpanNames::Orchestra) => format!("step {name}"),
+        let Some(node) = session.definition.nodes.get(usize::from(step.node)) else { return };
+        let queue = if let NodeKind::Task { queue } = &node.kind { Some(queue.as_str()) } else { None };
+        let name = match (self.names, queue) {
+            (config::SpanNames::Orchestra, Some(_)) => format_args!("task {}", node.name),
+            (config::SpanNames::Orchestra, None) => format_args!("step {}", node.name),
+            (config::SpanNames::Oao, Some(_)) => format_args!("oao.tool.{}", node.name),
+            (config::SpanNames::Oao, None) => format_args!("oao.step.{}", step.node),
         };
-        let failed = failure.map(|failure| failure.code.clone());
+        let of_task = [
+            ("orchestra.step", Value::Id(&step)),
+            ("orchestra.step.name", Value::Text(&node.name)),
+            ("orchestra.attempt", Value::Number(attempt.into())),
+            ("messaging.destination.name", Value::Text(queue.unwrap_or_default())),
+        ];
+        let [of_step @ .., _destination] = &of_task;
         self.queue.push(&Span {
-            name: title.into(),
-            kind: SpanKind::Internal,
-            context,
-            parent,
-            from,
-            to,
-            attributes,
-            failed,
+            attributes: if queue.is_some() { &of_task } else { of_step },
+            failed: failure.map(|failure| failure.code.as_str()),
+            ..Span::within(parent, context, name, (from, to))
         });
-        let Some(report) = report else { return };
-        let role = if let Kind::Agent(role) = kind { role } else { String::new() };
-        let mut begun = from;
-        for (number, call) in (0..).zip(&report.calls) {
-            let ended = begun.plus_millis(call.latency_ms);
-            let last = call.failure.is_none();
-            self.queue.push(&Span {
-                name: format!("chat {}", call.model).into(),
-                kind: SpanKind::Client,
-                context: context.child(CALL, &[number]),
-                parent: context.span,
-                from: begun,
-                to: ended,
-                attributes: gen_ai::call_attributes(call, report, &role, last),
-                failed: call.failure.as_ref().map(|failure| failure.code.clone()),
-            });
-            begun = ended;
+        if let Some(report) = report.filter(|report| !report.calls.is_empty()) {
+            let role = self.role((session.definition.hash, step.node), node);
+            self.calls(context, from, report, role.as_deref());
         }
     }
 
-    fn kind(&self, definition: &Definition, step: StepId) -> Kind {
-        let mut known = self.kinds.lock();
-        if !known.contains_key(&definition.hash) {
-            if known.len() >= KINDS_MAX {
-                known.clear();
-            }
-            let kind = |node: &machine::Node| match (&node.kind, Spec::parse(&node.spec)) {
-                (machine::NodeKind::Task { queue }, _) => Kind::Task(queue.clone()),
-                (_, Ok(Spec { task: Task::Agent(agent), .. })) => Kind::Agent(agent.role),
-                _ => Kind::Other,
-            };
-            known.insert(definition.hash, definition.nodes.iter().map(kind).collect());
+    /// Exports the spans of a step's provider calls, which were made one after the other.
+    fn calls(&self, step: TraceContext, mut from: Timestamp, report: &Report, role: Option<&str>) {
+        for (number, call) in (0..).zip(&report.calls) {
+            let to = from.plus_millis(call.latency_ms);
+            self.queue.push(&Span {
+                name: format_args!("{} {}", gen_ai::CHAT, call.model),
+                kind: SpanKind::Client,
+                context: step.child(CALL, &[number]),
+                parent: step.span,
+                from,
+                to,
+                attributes: &gen_ai::call_attributes(call, report, role),
+                failed: call.failure.as_ref().map(|failure| failure.code.as_str()),
+            });
+            from = to;
         }
-        let kinds = known.get(&definition.hash);
-        kinds.and_then(|kinds| kinds.get(usize::from(step.node))).cloned().unwrap_or(Kind::Other)
+    }
+
+    /// The role of a node, if it is an agent.
+    fn role(&self, key: (Digest, u16), node: &Node) -> Option<String> {
+        let mut roles = self.roles.lock();
+        if roles.len() >= ROLES_MAX {
+            roles.clear();
+        }
+        let parse = || match Spec::parse(&node.spec) {
+            Ok(Spec { task: Task::Agent(agent), .. }) => Some(agent.role),
+            _ => None,
+        };
+        roles.entry(key).or_insert_with(parse).clone()
     }
 }
 

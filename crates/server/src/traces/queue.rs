@@ -50,7 +50,7 @@ impl Queue {
     /// Adds a span. If that fills its batch and the queue is full, drops the batch.
     ///
     /// The span is encoded here, while it is in the processor's cache.
-    pub(super) fn push(&self, span: &Span) {
+    pub(super) fn push(&self, span: &Span<'_>) {
         let mut open = self.open.lock();
         encode::span(&mut open.bytes, span);
         open.spans += 1;
@@ -118,8 +118,9 @@ mod tests {
     /// Adds spans, of which two fill a batch.
     fn push(queue: &Queue, spans: usize) {
         let context = TraceContext { trace: 1, span: 1, sampled: true };
-        let span = Span::within(context, context, "", (Timestamp(0), Timestamp(1)));
-        let span = Span { name: "x".repeat(BATCH_BYTES / 2).into(), ..span };
+        let name = "x".repeat(BATCH_BYTES / 2);
+        let name = format_args!("{name}");
+        let span = Span::within(context, context, name, (Timestamp(0), Timestamp(1)));
         (0..spans).for_each(|_| queue.push(&span));
     }
 

@@ -1,0 +1,46 @@
+//! Spans on their way to the encoder. They borrow their strings, so that only those of model calls allocate.
+
+use std::fmt;
+
+use ids::{Timestamp, TraceContext};
+use opentelemetry_proto::tonic::trace::v1::span::SpanKind;
+
+/// A span to export.
+#[derive(Clone, Copy)]
+pub(super) struct Span<'a> {
+    pub(super) name: fmt::Arguments<'a>,
+    pub(super) kind: SpanKind,
+    pub(super) context: TraceContext,
+    /// Span id of the parent; 0 for none.
+    pub(super) parent: u64,
+    pub(super) from: Timestamp,
+    pub(super) to: Timestamp,
+    pub(super) attributes: &'a [Attribute<'a>],
+    /// The reason, if the operation failed.
+    pub(super) failed: Option<&'a str>,
+}
+
+/// Name and value of an attribute.
+pub(crate) type Attribute<'a> = (&'a str, Value<'a>);
+
+/// The value of an attribute.
+#[derive(Clone, Copy)]
+pub(crate) enum Value<'a> {
+    Text(&'a str),
+    /// Sent as text.
+    Id(&'a dyn fmt::Display),
+    Number(i64),
+}
+
+impl<'a> Span<'a> {
+    /// A span for something inside this node, as a child of another span.
+    pub(super) fn within(
+        parent: TraceContext,
+        context: TraceContext,
+        name: fmt::Arguments<'a>,
+        (from, to): (Timestamp, Timestamp),
+    ) -> Self {
+        let (kind, parent) = (SpanKind::Internal, parent.span);
+        Self { name, kind, context, parent, from, to, attributes: &[], failed: None }
+    }
+}
