@@ -320,3 +320,27 @@ async fn a_receiver_that_refuses_spans_is_logged_once() {
     };
     assert!(dropped("export_failed") >= Some(REFUSALS) && dropped("queue_full") == Some(0), "{metrics}");
 }
+
+#[test]
+fn config_check_validates_the_exporter_variables() {
+    let temp = tempfile::tempdir().unwrap();
+    let file = temp.path().join("orchestra.toml");
+    std::fs::write(&file, "[traces]\notlp = \"http://127.0.0.1:4318\"\n").unwrap();
+    let cases: [(&[_], _); 5] = [
+        (&[("TIMEOUT", "5s")], Some("OTEL_EXPORTER_OTLP_TIMEOUT: expected a number of milliseconds")),
+        (&[("HEADERS", "hidden")], Some("OTEL_EXPORTER_OTLP_HEADERS: item 1 is not a header")),
+        // The variable for traces takes precedence, unless it is empty.
+        (&[("TRACES_TIMEOUT", "5000"), ("TIMEOUT", "5s")], None),
+        (&[("TRACES_TIMEOUT", "0"), ("TIMEOUT", "5000")], Some("OTEL_EXPORTER_OTLP_TRACES_TIMEOUT: ")),
+        (&[("TRACES_TIMEOUT", ""), ("TIMEOUT", "5s")], Some("OTEL_EXPORTER_OTLP_TIMEOUT: ")),
+    ];
+    for (variables, expected) in cases {
+        let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_orchestra"));
+        command.env_clear();
+        command.envs(variables.iter().map(|(name, value)| (format!("OTEL_EXPORTER_OTLP_{name}"), value)));
+        let output = command.args(["config", "check"]).arg(&file).output().unwrap();
+        let error = String::from_utf8(output.stderr).unwrap();
+        assert_eq!(output.status.success(), expected.is_none(), "{variables:?}: {error}");
+        assert!(error.contains(expected.unwrap_or_default()) && !error.contains("hidden"), "{error}");
+    }
+}

@@ -1,7 +1,7 @@
 //! Sends batches of spans to the receiver, by OTLP over HTTP
 //! (<https://opentelemetry.io/docs/specs/otlp/#otlphttp>).
 
-use std::{env, time::Duration};
+use std::time::Duration;
 
 use bytes::Bytes;
 use opentelemetry::{InstrumentationScope, KeyValue};
@@ -9,15 +9,10 @@ use opentelemetry_proto::tonic::collector::trace::v1::{
     ExportTracePartialSuccess, ExportTraceServiceResponse,
 };
 use opentelemetry_sdk::Resource;
-use percent_encoding::percent_decode_str;
 use prometheus_client::metrics::counter::Counter;
 use prost::Message as _;
 use providers::{Redactor, retry_after};
-use reqwest::{
-    Client, Response,
-    header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue},
-    redirect,
-};
+use reqwest::{Client, Response, header::CONTENT_TYPE, redirect};
 use tokio::time::Instant;
 
 use super::{
@@ -26,8 +21,6 @@ use super::{
 };
 use crate::config;
 
-/// Default time for the export of a batch, including retries.
-const TIMEOUT: Duration = Duration::from_secs(10);
 const RETRIES_MAX: u32 = 3;
 /// Pause before the first retry. It doubles with each further one.
 const BACKOFF: Duration = Duration::from_millis(100);
@@ -63,8 +56,7 @@ struct Failure {
 impl Exporter {
     /// Creates the exporter of the node with this name. `dropped` counts the spans that the receiver does not take.
     pub(super) fn new(config: &config::Traces, node: &str, dropped: Counter) -> Result<Self, String> {
-        let headers = setting("HEADERS", headers)?.unwrap_or_default();
-        let timeout = setting("TIMEOUT", milliseconds)?.unwrap_or(TIMEOUT);
+        let (headers, timeout) = (config::Traces::headers()?, config::Traces::timeout()?);
         let secrets = Redactor::default();
         let values = headers.values().filter_map(|value| value.to_str().ok());
         values.flat_map(str::split_whitespace).for_each(|word| secrets.learn(word));
@@ -179,38 +171,6 @@ async fn decode(mut response: Response) -> Option<ExportTraceServiceResponse> {
     ExportTraceServiceResponse::decode(&*body).ok()
 }
 
-/// Reads one of OpenTelemetry's environment variables: that for traces, or else that for all signals. An empty one
-/// counts as unset (<https://opentelemetry.io/docs/specs/otel/protocol/exporter/>).
-fn setting<T>(name: &str, parse: fn(&str) -> Result<T, String>) -> Result<Option<T>, String> {
-    let variables = ["TRACES_", ""].map(|signal| format!("OTEL_EXPORTER_OTLP_{signal}{name}"));
-    let read = |variable: &String| {
-        let text = env::var(variable).ok().filter(|text| !text.is_empty())?;
-        Some(parse(&text).map_err(|error| format!("{variable}: {error}")))
-    };
-    variables.iter().find_map(read).transpose()
-}
-
-fn milliseconds(text: &str) -> Result<Duration, String> {
-    let ms = text.parse::<u32>().ok().filter(|ms| *ms > 0);
-    let ms = ms.ok_or_else(|| format!("expected a number of milliseconds above 0, found {text:?}"))?;
-    Ok(Duration::from_millis(ms.into()))
-}
-
-/// Parses `name=value,...` with percent-encoded values. Errors do not quote the text, which may be a secret.
-fn headers(list: &str) -> Result<HeaderMap, String> {
-    let header = |pair: &str| {
-        let (name, value) = pair.split_once('=')?;
-        let mut value =
-            HeaderValue::from_bytes(&percent_decode_str(value.trim()).collect::<Vec<_>>()).ok()?;
-        value.set_sensitive(true);
-        Some((name.trim().parse::<HeaderName>().ok()?, value))
-    };
-    let invalid =
-        |number| format!("item {number} is not a header; expected name=value, with %2C for a comma");
-    let pairs = (1..).zip(list.split(',')).filter(|(_, pair)| !pair.trim().is_empty());
-    pairs.map(|(number, pair)| header(pair).ok_or_else(|| invalid(number))).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use std::{collections::VecDeque, sync::Arc};
@@ -222,6 +182,9 @@ mod tests {
     use parking_lot::Mutex;
 
     use super::*;
+
+    /// The documented default.
+    const TIMEOUT_SECS: u64 = 10;
 
     fn exporter(receiver: &tokio::net::TcpListener) -> Exporter {
         let config = format!("otlp = \"http://{}\"", receiver.local_addr().unwrap());
@@ -265,7 +228,7 @@ mod tests {
 
     #[tokio::test]
     async fn no_retry_is_made_after_the_timeout() {
-        let busy = (StatusCode::SERVICE_UNAVAILABLE, [(RETRY_AFTER, TIMEOUT.as_secs())]).into_response();
+        let busy = (StatusCode::SERVICE_UNAVAILABLE, [(RETRY_AFTER, TIMEOUT_SECS)]).into_response();
         assert_eq!(dropped([busy]).await, 10);
     }
 
@@ -274,7 +237,7 @@ mod tests {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (mut exporter, began) = (exporter(&listener), Instant::now());
         exporter.export(Batch { bytes: Vec::new(), spans: 10 }).await;
-        assert_eq!((began.elapsed().as_secs(), exporter.dropped.get()), (TIMEOUT.as_secs(), 10));
+        assert_eq!((began.elapsed().as_secs(), exporter.dropped.get()), (TIMEOUT_SECS, 10));
     }
 
     #[tokio::test]
@@ -289,18 +252,6 @@ mod tests {
                 Some(ExportTracePartialSuccess { rejected_spans, error_message: "old".into() });
             let body = ExportTraceServiceResponse { partial_success }.encode_to_vec();
             assert_eq!(dropped([body.into_response()]).await, expected);
-        }
-    }
-
-    #[test]
-    fn headers_are_percent_decoded() {
-        let parsed = headers("Authorization=Basic%20a2V5==, x-team = a%2Cb,").unwrap();
-        let parsed: Vec<_> =
-            parsed.iter().map(|(name, value)| (name.as_str(), value.to_str().unwrap())).collect();
-        assert_eq!(parsed, [("authorization", "Basic a2V5=="), ("x-team", "a,b")]);
-        for invalid in ["a=b,secret", "a=b,Authorization: Basic secret==", "a=b,c=secret%0A"] {
-            let error = headers(invalid).unwrap_err();
-            assert!(error.starts_with("item 2 ") && !error.contains("secret"), "{error}");
         }
     }
 }
