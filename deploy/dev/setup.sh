@@ -24,6 +24,8 @@ if [ "${1:-}" = testing ]; then
   # For nodes with a wrong clock.
   compgen -G '/usr/lib*/*/faketime/libfaketimeMT.so*' >/dev/null \
     || compgen -G '/usr/lib*/faketime/libfaketimeMT.so*' >/dev/null || missing+=(libfaketime)
+  # To observe system calls.
+  command -v strace >/dev/null || missing+=(strace)
   # To scrape a node, and to test the exported rules.
   command -v promtool >/dev/null && command -v prometheus >/dev/null || missing+=(prometheus)
   # Redis, without a service that runs all the time.

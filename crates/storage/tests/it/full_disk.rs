@@ -13,7 +13,7 @@ use crate::state::{open, session};
 const DISK_MIB: u32 = 200;
 
 /// Generates incompressible values.
-fn noise() -> impl FnMut() -> Bytes {
+pub(crate) fn noise() -> impl FnMut() -> Bytes {
     let mut noise = 1u32;
     move || {
         let next = || {

@@ -7,3 +7,4 @@ mod full_disk;
 mod log;
 mod random;
 mod state;
+mod write_back;
