@@ -127,20 +127,6 @@ fn storage_layers(runs: usize, only: &str, directory: &Path) -> anyhow::Result<(
     Ok(())
 }
 
-/// Compares this release with an earlier one, in alternation. Returns whether it is as fast, but for 3 %.
-pub(crate) async fn versus(program: &Path, rounds: usize, directory: &Path) -> anyhow::Result<bool> {
-    line(format!("{} build against {}, {rounds} rounds", build(), program.display()));
-    let mut all_met = true;
-    for (nodes, title) in [(1, "one node"), (3, "three nodes")] {
-        let [sessions, commits] = cluster::against(program, directory, nodes, rounds).await?;
-        for (what, samples) in [("sessions of 3 tasks", sessions), ("single commits", commits)] {
-            let name = format!("{title}, {what}, vs. other release");
-            all_met &= Bench { name: &name, unit: "ratio", target: Target::AtLeast(0.97) }.report(samples);
-        }
-    }
-    Ok(all_met)
-}
-
 /// Cost of an answer from the cache, and of the loss of Redis.
 async fn reused_answers(runs: usize, only: &str, directory: &Path) -> anyhow::Result<()> {
     let bench =
@@ -456,6 +442,6 @@ async fn leader_changes(only: &str, directory: &Path, kills: usize) -> anyhow::R
     Ok(())
 }
 
-fn build() -> &'static str {
+pub(crate) fn build() -> &'static str {
     if cfg!(debug_assertions) { "DEBUG (not representative)" } else { "release" }
 }

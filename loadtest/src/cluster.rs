@@ -3,7 +3,7 @@
 
 use std::{
     convert::Infallible,
-    path::{Path, PathBuf},
+    path::Path,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -15,7 +15,7 @@ use anyhow::{Context as _, bail};
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use proto::api::{self, session_service_client::SessionServiceClient};
 use serde_json::{Value, json};
-use testkit::{Cluster, HostSpec, Hosts, Loopback};
+use testkit::{Cluster, Hosts, Loopback};
 use tokio::{sync::oneshot, time::Instant};
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint};
 
@@ -43,15 +43,6 @@ const FAILOVER_POLL: Duration = Duration::from_millis(25);
 /// Timeout of a call.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Nodes on loopback that run another release.
-struct Release(PathBuf);
-
-impl Hosts for Release {
-    fn place(&mut self, number: usize, directory: &Path) -> anyhow::Result<HostSpec> {
-        Ok(HostSpec { program: Some(self.0.clone()), ..Loopback.place(number, directory)? })
-    }
-}
-
 pub(crate) async fn echo(task: sdk::worker::Task) -> Result<Value, sdk::worker::Failure> {
     if task.step == "parts" {
         for part in ["a", "b", "c"] {
@@ -74,11 +65,6 @@ pub(crate) struct BenchCluster {
 impl BenchCluster {
     pub(crate) async fn start(directory: &Path, nodes: usize) -> anyhow::Result<Self> {
         Self::start_with(Box::new(Loopback), directory, nodes, CONFIG).await
-    }
-
-    /// Starts nodes that run another release.
-    async fn start_release(program: &Path, directory: &Path, nodes: usize) -> anyhow::Result<Self> {
-        Self::start_with(Box::new(Release(program.to_owned())), directory, nodes, CONFIG).await
     }
 
     pub(crate) async fn start_with(
@@ -122,7 +108,22 @@ impl BenchCluster {
 
     /// The process id of the first node.
     pub(crate) fn pid(&self) -> anyhow::Result<u32> {
-        Ok(std::fs::read_to_string(self.temp.path().join("node-0/data/pid"))?.trim().parse()?)
+        self.pid_of(0)
+    }
+
+    fn pid_of(&self, node: usize) -> anyhow::Result<u32> {
+        Ok(std::fs::read_to_string(self.temp.path().join(format!("node-{node}/data/pid")))?.trim().parse()?)
+    }
+
+    /// Processor time that all nodes have used, in seconds.
+    #[expect(clippy::cast_precision_loss, reason = "counts far below 2^52")]
+    pub(crate) fn cpu_seconds(&self) -> anyhow::Result<f64> {
+        let mut ticks = 0;
+        for node in self.cluster.members() {
+            let stat = procfs::process::Process::new(self.pid_of(node)?.try_into()?)?.stat()?;
+            ticks += stat.utime + stat.stime;
+        }
+        Ok(ticks as f64 / procfs::ticks_per_second() as f64)
     }
 
     /// Stores a workflow.
@@ -229,33 +230,6 @@ impl BenchCluster {
     pub(crate) async fn commits(self: &Arc<Self>, clients: usize, seconds: u64) -> anyhow::Result<LoadStats> {
         self.drive(clients, seconds, ("one", false)).await
     }
-}
-
-/// Throughput of this release relative to that of `program`, an earlier one, in each round: of sessions, and of single
-/// commits. Both run at once and take turns, so that what else happens on the machine slows down both.
-pub(crate) async fn against(
-    program: &Path,
-    directory: &Path,
-    nodes: usize,
-    rounds: usize,
-) -> anyhow::Result<[Vec<f64>; 2]> {
-    let theirs = Arc::new(BenchCluster::start_release(program, directory, nodes).await?);
-    let ours = Arc::new(BenchCluster::start(directory, nodes).await?);
-    let mut ratios = [Vec::new(), Vec::new()];
-    for (work, ratios) in [("tasks", true), ("one", false)].into_iter().zip(&mut ratios) {
-        // The first round is not counted: connections and caches are cold.
-        for round in 0..=rounds {
-            let mut rates = [0.0; 2];
-            let turns = if round % 2 == 0 { [0, 1] } else { [1, 0] };
-            for turn in turns {
-                rates[turn] = [&theirs, &ours][turn].drive(256, 3, work).await?.per_second;
-            }
-            if round > 0 {
-                ratios.push(rates[1] / rates[0]);
-            }
-        }
-    }
-    Ok(ratios)
 }
 
 /// The p99 time from the start of a session to the start of its first task, in milliseconds, as the cluster

@@ -22,6 +22,7 @@ mod slo;
 mod soak;
 mod target;
 mod train;
+mod versus;
 
 use std::{io::Write as _, process::ExitCode};
 
@@ -57,18 +58,9 @@ enum Command {
         #[arg(long, default_value_t = 100)]
         kills: usize,
     },
-    /// Compares throughput with that of an earlier release, in alternation. Exit code 1 if this one is more than
-    /// 3 % slower.
-    Versus {
-        /// The `orchestra` of the earlier release, from the same kind of build as this program.
-        program: std::path::PathBuf,
-        /// Rounds, in which each release has a turn of 3 seconds.
-        #[arg(long, default_value_t = 20)]
-        rounds: usize,
-        /// Directory for data, on a real file system, not one in memory.
-        #[arg(long, default_value = ".")]
-        directory: std::path::PathBuf,
-    },
+    /// Compares throughput and processor time with those of other builds, in alternation. Exit code 1 if this
+    /// build is more than 3 % slower than one of them. Set `BINARY_UNDER_TEST` to name this build's `orchestra`.
+    Versus(versus::VersusArgs),
     /// Runs full load for a long time. Exit code 1 if a shard elected a leader, or if throughput afterwards is below
     /// 90 % of that of new nodes.
     Soak {
@@ -134,8 +126,8 @@ fn main() -> anyhow::Result<ExitCode> {
 async fn run() -> anyhow::Result<ExitCode> {
     match Cli::parse().command {
         Command::Bench { runs, only, directory, kills } => bench::run(runs, &only, &directory, kills).await?,
-        Command::Versus { program, rounds, directory } => {
-            if !bench::versus(&program, rounds, &directory).await? {
+        Command::Versus(args) => {
+            if !versus::run(args).await? {
                 return Ok(ExitCode::FAILURE);
             }
         }

@@ -1,0 +1,177 @@
+//! Compares builds of `orchestra` in alternation.
+//!
+//! The speed of a shared machine drifts by more than most changes gain. So the clusters of all builds run at once and
+//! take short turns. Each turn has the same number of calls, so that their databases grow alike.
+
+use std::{
+    fmt,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use anyhow::Context as _;
+use clap::{Args, ValueEnum, value_parser};
+use testkit::{HostSpec, Hosts, Loopback};
+use tokio::time::Instant;
+
+use crate::{
+    bench,
+    cluster::{BenchCluster, CONFIG},
+    line,
+};
+
+/// The share of every other build's throughput that this one must reach.
+const RATIO_MIN: f64 = 0.97;
+
+#[derive(Debug, Args)]
+pub(crate) struct VersusArgs {
+    /// Other builds of `orchestra`, or scripts that `exec` one with another environment.
+    #[arg(required = true)]
+    programs: Vec<PathBuf>,
+    /// Sizes of the clusters.
+    #[arg(long, value_delimiter = ',', default_value = "1,3", value_parser = value_parser!(u8).range(1..=7))]
+    nodes: Vec<u8>,
+    /// What the clients call.
+    #[arg(long, value_delimiter = ',', default_value = "sessions,commits")]
+    work: Vec<Work>,
+    /// Concurrent clients.
+    #[arg(long, default_value_t = 256, value_parser = value_parser!(u16).range(1..))]
+    clients: u16,
+    /// Calls per turn. With fewer than 10 per client, the start and the end of a turn distort its rate.
+    #[arg(long, default_value_t = 4_000, value_parser = value_parser!(u32).range(1..))]
+    calls: u32,
+    /// Rounds, in which each build has one turn.
+    #[arg(long, default_value_t = 60, value_parser = value_parser!(u16).range(2..))]
+    rounds: u16,
+    /// Directory for data, on a real file system, not one in memory.
+    #[arg(long, default_value = ".")]
+    directory: PathBuf,
+}
+
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum Work {
+    /// Sessions of three tasks.
+    Sessions,
+    /// Starts that take a single commit.
+    Commits,
+}
+
+/// Nodes on loopback that run a given program, or this build.
+struct Program(Option<PathBuf>);
+
+impl Hosts for Program {
+    fn place(&mut self, number: usize, directory: &Path) -> anyhow::Result<HostSpec> {
+        Ok(HostSpec { program: self.0.clone(), ..Loopback.place(number, directory)? })
+    }
+}
+
+/// The cluster of one build, and its measurements.
+struct Build {
+    name: String,
+    loaded: Arc<BenchCluster>,
+    /// Duration of each turn, in seconds.
+    turns: Vec<f64>,
+    /// Processor time of the nodes before the first turn, in seconds.
+    cpu_before: f64,
+}
+
+/// Runs all comparisons. Returns whether this build reached [`RATIO_MIN`] in each.
+pub(crate) async fn run(args: VersusArgs) -> anyhow::Result<bool> {
+    let VersusArgs { clients, calls, rounds, .. } = args;
+    line(format!("{} build, {clients} clients, {rounds} rounds of {calls} calls", bench::build()));
+    let mut all_met = true;
+    for &nodes in &args.nodes {
+        for &work in &args.work {
+            all_met &= compare(&args, nodes.into(), work).await?;
+        }
+    }
+    Ok(all_met)
+}
+
+async fn compare(args: &VersusArgs, nodes: usize, work: Work) -> anyhow::Result<bool> {
+    let (title, call) = match work {
+        Work::Sessions => ("sessions of 3 tasks", ("tasks", true)),
+        Work::Commits => ("single commits", ("one", false)),
+    };
+    let turn = async |loaded: &Arc<BenchCluster>| {
+        let started = Instant::now();
+        loaded.repeat(args.clients.into(), args.calls.into(), call).await?;
+        anyhow::Ok(started.elapsed().as_secs_f64())
+    };
+    let mut builds = Vec::new();
+    for program in [None].into_iter().chain(args.programs.iter().map(Some)) {
+        let name = program.map_or_else(|| "this build".to_owned(), |path| path.display().to_string());
+        let hosts = Box::new(Program(program.map(std::path::absolute).transpose()?));
+        let loaded = BenchCluster::start_with(hosts, &args.directory, nodes, CONFIG).await;
+        let loaded = Arc::new(loaded.with_context(|| format!("cannot start {name}"))?);
+        // Not counted: connections and caches are cold.
+        turn(&loaded).await?;
+        builds.push(Build { name, cpu_before: loaded.cpu_seconds()?, loaded, turns: Vec::new() });
+    }
+    let mut order: Vec<&mut Build> = builds.iter_mut().collect();
+    for _ in 0..args.rounds {
+        // A flush may outlast its turn. In a fixed order, it would always slow down the same build.
+        order.sort_by_cached_key(|_| random::any::<u64>());
+        for build in &mut order {
+            build.turns.push(turn(&build.loaded).await?);
+        }
+    }
+
+    line(format!("\n{title}, cluster of {nodes}"));
+    line(format!("{:>9} {:>14} {:>18}  build", "calls/s", "CPU µs a call", "this build vs. it"));
+    let (calls, mut all_met) = (f64::from(args.calls) * f64::from(args.rounds), true);
+    for (index, Build { name, loaded, turns, cpu_before }) in builds.iter().enumerate() {
+        let rate = calls / turns.iter().sum::<f64>();
+        let cpu = (loaded.cpu_seconds()? - cpu_before) * 1e6 / calls;
+        let speedup = Speedup::new(&builds[0].turns, turns);
+        let is_met = speedup.mean >= RATIO_MIN;
+        let speedup = if index == 0 { String::new() } else { speedup.to_string() };
+        line(format!(
+            "{rate:>9.0} {cpu:>14.1} {speedup:>18}  {name}{}",
+            if is_met { "" } else { "  MISSED" }
+        ));
+        all_met &= is_met;
+    }
+    Ok(all_met)
+}
+
+/// Throughput of one build relative to that of another.
+struct Speedup {
+    /// Geometric mean over the rounds. An arithmetic one would let noise count as a gain.
+    mean: f64,
+    /// Its standard error, if the rounds are independent.
+    error: f64,
+}
+
+impl Speedup {
+    /// Compares the durations of turns, round by round.
+    #[expect(clippy::cast_precision_loss, reason = "a number of rounds")]
+    fn new(ours: &[f64], theirs: &[f64]) -> Self {
+        let logs = ours.iter().zip(theirs).map(|(ours, theirs)| (theirs / ours).ln());
+        let count = logs.len() as f64;
+        let mean = logs.clone().sum::<f64>() / count;
+        let variance = logs.map(|log| (log - mean).powi(2)).sum::<f64>() / (count - 1.0);
+        Self { mean: mean.exp(), error: mean.exp() * (variance / count).sqrt() }
+    }
+}
+
+impl fmt::Display for Speedup {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:.3} ± {:.3}", self.mean, self.error)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn drift_between_rounds_cancels_out() {
+        assert_eq!(Speedup::new(&[1.0, 2.0, 4.0], &[1.5, 3.0, 6.0]).to_string(), "1.500 ± 0.000");
+    }
+
+    #[test]
+    fn noise_is_no_gain() {
+        assert_eq!(Speedup::new(&[1.0, 2.0], &[2.0, 1.0]).to_string(), "1.000 ± 0.693");
+    }
+}
