@@ -3,6 +3,7 @@
 //! HTTP is served here because neither axum nor hyper closes a connection that sends half a request head, or none.
 //! gRPC is served by tonic; its connections pass through [`gated`].
 
+mod coalesce;
 mod gate;
 mod grpc;
 
