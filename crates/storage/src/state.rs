@@ -322,8 +322,9 @@ fn db_options(options: &StateOptions) -> Options {
     // Write tables back as they grow: one large sync at the end would delay the log, which shares the disk.
     db_options.set_bytes_per_sync(1 << 20);
     db_options.set_keep_log_file_num(4);
-    // Most lookups of missing rows are for steps that are about to start.
-    db_options.set_memtable_prefix_bloom_ratio(0.05);
+    // For lookups of missing rows, such as new idempotency keys. About 10 bits per row: every insert touches the
+    // filter, and a larger one does not stay in the processor's caches.
+    db_options.set_memtable_prefix_bloom_ratio(0.005);
     db_options.set_memtable_whole_key_filtering(true);
     let mut table = BlockBasedOptions::default();
     table.set_block_cache(&Cache::new_lru_cache(options.block_cache_bytes));
