@@ -15,6 +15,14 @@ const API: [&str; 4] = [
     "orchestra/v1/memory.proto",
     "orchestra/v1/schedules.proto",
 ];
+/// Large fields of stored records, which would make every command and event as large.
+const BOXED: [&str; 5] = [
+    "report",
+    "Command.kind.put_definition",
+    "Command.kind.start_session",
+    "Command.kind.import_session",
+    "Command.kind.update_schedule",
+];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let root = PathBuf::from(env::var("CARGO_MANIFEST_DIR")?).join(ROOT);
@@ -27,7 +35,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .bytes(".orchestra")
         .codec_path("crate::codec::SmallBuffers")
         .compile_fds(public)?;
-    tonic_prost_build::configure().bytes(".orchestra").compile_fds(protox::compile([STORAGE], [&root])?)?;
+    let storage = BOXED.iter().fold(tonic_prost_build::configure(), |config, field| config.boxed(field));
+    storage.bytes(".orchestra").compile_fds(protox::compile([STORAGE], [&root])?)?;
     tonic_prost_build::configure().bytes(".orchestra").compile_fds(protox::compile([SLA], [&root])?)?;
     // Peer messages contain storage records and messages of workers: reuse the types generated above instead of
     // generating them again.

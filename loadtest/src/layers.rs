@@ -25,7 +25,7 @@ pub(crate) fn definition(source: &str) -> Arc<Definition> {
 }
 
 pub(crate) fn start_command(id: SessionId, definition: &Definition) -> Command {
-    Command::StartSession(StartSession {
+    Command::StartSession(Arc::new(StartSession {
         session: id,
         tenant: "bench".into(),
         workflow: definition.name.clone(),
@@ -38,7 +38,7 @@ pub(crate) fn start_command(id: SessionId, definition: &Definition) -> Command {
         durability: Durability::Local,
         idempotency: None,
         admission: Admission::default(),
-    })
+    }))
 }
 
 fn resolve(work: &Work) -> Command {

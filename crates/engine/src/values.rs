@@ -449,7 +449,7 @@ mod tests {
             machine::apply(&mut tables, &Input { now, command }).effects
         };
         apply(Command::PutDefinition(Arc::clone(&definition)));
-        let started = apply(Command::StartSession(StartSession {
+        let started = apply(Command::StartSession(Arc::new(StartSession {
             session,
             tenant: "t".into(),
             workflow: "w".into(),
@@ -460,7 +460,7 @@ mod tests {
             durability: Durability::Local,
             idempotency: None,
             admission: Admission::default(),
-        }));
+        })));
         let work = started.iter().find_map(|effect| match effect {
             Effect::Dispatch(work) => Some(*work),
             _ => None,

@@ -223,7 +223,7 @@ impl Job {
         &self,
         started_at: Timestamp,
         resolution: Resolution,
-        report: Option<Report>,
+        report: Option<Box<Report>>,
     ) -> Option<bool> {
         let mut resolve = ResolveStep {
             session: self.work.session,

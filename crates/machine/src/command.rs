@@ -41,7 +41,7 @@ pub enum Command {
         at: Position,
     },
     /// Starts a session.
-    StartSession(StartSession),
+    StartSession(Arc<StartSession>),
     /// Records the outcome of a step's work.
     ResolveStep(ResolveStep),
     /// Raises the fencing token of steps whose work may have been lost with an earlier leader.
@@ -183,6 +183,8 @@ pub enum Command {
     },
 }
 
+const _: () = assert!(size_of::<Command>() <= 160, "commands are moved often; box what is large");
+
 /// An update of an alert.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AlertChange {
@@ -292,7 +294,7 @@ pub struct ResolveStep {
     /// The result.
     pub resolution: Resolution,
     /// Model calls and usage, for agents.
-    pub report: Option<Report>,
+    pub report: Option<Box<Report>>,
 }
 
 /// The result of a step's work or evaluation.

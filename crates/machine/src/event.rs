@@ -1,6 +1,6 @@
 //! Events: the stored facts of a session.
 
-use alloc::{string::String, vec::Vec};
+use alloc::{boxed::Box, string::String, vec::Vec};
 
 use ids::{Attempt, Digest, Dispatch, ScopeId, Seq, SessionId, StepId, Timestamp};
 
@@ -53,7 +53,7 @@ pub enum EventData {
         /// Its output; `None` if it consists of other steps' outputs.
         output: Option<Value>,
         /// Model calls and usage.
-        report: Option<Report>,
+        report: Option<Box<Report>>,
     },
     /// An attempt failed.
     StepFailed {
@@ -66,7 +66,7 @@ pub enum EventData {
         /// Why.
         failure: Failure,
         /// Model calls and usage.
-        report: Option<Report>,
+        report: Option<Box<Report>>,
         /// Time of the next attempt; `None` if there is none.
         retry_at: Option<Timestamp>,
     },
@@ -100,7 +100,7 @@ pub enum EventData {
         /// The model's answer, including the arguments of the calls.
         answer: Value,
         /// Model calls and usage.
-        report: Option<Report>,
+        report: Option<Box<Report>>,
     },
     /// A part of a task is finished. Since feature level 3.
     ResultSaved {

@@ -89,7 +89,7 @@ pub enum ScheduleUpdate {
     /// Creates or replaces it. A paused schedule remains paused.
     Set {
         /// What to start, and when.
-        schedule: Schedule,
+        schedule: Box<Schedule>,
         /// Its next slot.
         next: Option<Timestamp>,
     },
@@ -148,7 +148,7 @@ pub(crate) fn update<T: Tables>(
     let (row, outcome) = match update {
         // Applying a file again must not move the next slot, if there is one.
         ScheduleUpdate::Set { schedule, .. }
-            if *schedule == row.schedule && (row.paused || row.has_ended() || row.next.is_some()) =>
+            if **schedule == row.schedule && (row.paused || row.has_ended() || row.next.is_some()) =>
         {
             return Ok(Outcome::Done);
         }
@@ -158,7 +158,7 @@ pub(crate) fn update<T: Tables>(
             let has_same_slots = (&before.cron, &before.time_zone) == (&after.cron, &after.time_zone);
             // The next slot may be due already, and must not be lost.
             let next = row.next.filter(|_| has_same_slots).or_else(|| next.filter(|_| !row.paused));
-            (ScheduleRow { schedule: schedule.clone(), set_at: now, next, ..row }, Outcome::Done)
+            (ScheduleRow { schedule: Schedule::clone(schedule), set_at: now, next, ..row }, Outcome::Done)
         }
         ScheduleUpdate::Pause => (ScheduleRow { paused: true, next: None, ..row }, Outcome::Done),
         ScheduleUpdate::Resume { .. } if !row.paused => return Ok(Outcome::Done),

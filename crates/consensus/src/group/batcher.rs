@@ -50,7 +50,6 @@ const ENTRY_COMMANDS_MAX: usize = 1024;
 const COMPARE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// What can be proposed.
-#[expect(clippy::large_enum_variant, reason = "almost all are commands")]
 pub(crate) enum Proposed {
     Command(Command),
     /// The body of an entry that the cluster that owns the shard has made.
@@ -283,7 +282,8 @@ impl Batcher {
             let proposed = Proposed::Command(Command::Finalize { machine_version: MACHINE_VERSION });
             queue.push_front(Proposal { bytes: proposed.bytes(), proposed, reply: oneshot::channel().0 });
         }
-        let (mut commands, mut replies, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let (mut commands, mut replies) = (Vec::with_capacity(queue.len()), Vec::with_capacity(queue.len()));
+        let mut bytes = 0;
         while let Some(next) = queue.pop_front() {
             let is_full = bytes + next.bytes > ENTRY_BYTES_MAX || next.proposed.is_alone();
             if !commands.is_empty() && is_full {

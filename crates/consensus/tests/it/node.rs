@@ -98,7 +98,7 @@ pub(crate) fn definition_of(kind: NodeKind) -> Arc<Definition> {
 }
 
 pub(crate) fn start_session(unique: u128) -> Command {
-    Command::StartSession(StartSession {
+    Command::StartSession(Arc::new(StartSession {
         session: SessionId::new(RegionId(0), ShardId(1), unique),
         tenant: "t".into(),
         workflow: "w".into(),
@@ -109,7 +109,7 @@ pub(crate) fn start_session(unique: u128) -> Command {
         durability: Durability::Local,
         idempotency: None,
         admission: Admission::default(),
-    })
+    }))
 }
 
 #[tokio::test(flavor = "multi_thread")]

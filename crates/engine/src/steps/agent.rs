@@ -85,7 +85,7 @@ impl Job {
         agent: &Agent,
         ModelRequest { request, reuse }: ModelRequest,
         timeout_ms: u64,
-    ) -> (Resolution, Option<Report>) {
+    ) -> (Resolution, Option<Box<Report>>) {
         let deadline =
             (timeout_ms > 0).then(|| tokio::time::Instant::now() + Duration::from_millis(timeout_ms));
         let calls_before = request.turns.iter().map(|turn| turn.calls.len()).sum();
@@ -110,7 +110,7 @@ impl Job {
         if self.context.group.latest().shard().machine_version < COUNTS_SINCE_MACHINE_VERSION {
             report.token_details = TokenDetails::default();
         }
-        (resolution, Some(report))
+        (resolution, Some(Box::new(report)))
     }
 
     /// Turns a text answer into a resolution.

@@ -1,5 +1,7 @@
 //! Handles failures: another attempt, a recovery, a tolerated item, or the end of the session.
 
+use alloc::boxed::Box;
+
 use ids::{Attempt, Dispatch, Seq, StepId, Timestamp};
 
 use crate::{
@@ -19,7 +21,7 @@ impl<T: Tables> Update<'_, T> {
         failure: Failure,
         random: u16,
         pause: Pause,
-        report: Option<Report>,
+        report: Option<Box<Report>>,
     ) {
         self.clear_pending(step, &mut row);
         let retry = self.definition.node(step.node).retry;

@@ -53,7 +53,7 @@ pub fn replay(
     replay.tables.put(Key::Shard, Row::Shard(Box::new(ShardRow { machine_version, ..ShardRow::default() })));
     replay.tables.put(Key::Definition(definition.hash), Row::Definition(Arc::clone(definition)));
     let first = events.first().ok_or(Refusal::NotReplayable(Seq(0)))?;
-    replay.apply(first.at, Command::StartSession(start)).ok_or(Refusal::NotReplayable(Seq(0)))?;
+    replay.apply(first.at, Command::StartSession(start.into())).ok_or(Refusal::NotReplayable(Seq(0)))?;
     let mut replayed = replay.compare(events, 0)?;
     while replayed < events.len() {
         let event = &events[replayed];

@@ -254,7 +254,7 @@ impl<'a, T: Tables> Update<'a, T> {
         mut row: StepRow,
         output: OutputRef,
         value: Option<Value>,
-        report: Option<crate::Report>,
+        report: Option<Box<crate::Report>>,
     ) {
         self.clear_pending(step, &mut row);
         self.recovery_ended(&row, true);

@@ -1,5 +1,7 @@
 //! Agent turns: every tool call is a scope of its own, and the model is called again once all have ended.
 
+use alloc::boxed::Box;
+
 use ids::{Attempt, Dispatch, ScopeId, StepId};
 
 use crate::{
@@ -15,7 +17,7 @@ impl<T: Tables> Update<'_, T> {
         mut row: StepRow,
         answer: &Value,
         calls: &[u16],
-        report: Option<Report>,
+        report: Option<Box<Report>>,
     ) {
         let NodeKind::Agent { turns_max, parallel, .. } = self.node(step).kind else { return };
         let (turn, previous) = match row.detail {

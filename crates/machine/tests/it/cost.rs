@@ -48,7 +48,7 @@ fn step_cost_is_independent_of_session_length() {
     let definition = Arc::new(workflow::compile("w", &format!("name: long\nsteps:\n{steps}")).unwrap());
     let mut tables = MemoryTables::default();
     run(&mut tables, Command::PutDefinition(Arc::clone(&definition)));
-    run(&mut tables, Command::StartSession(start(&definition)));
+    run(&mut tables, Command::StartSession(start(&definition).into()));
     let row_count = |tables: &MemoryTables| tables.iter().count();
     let mut added = Vec::new();
     for _ in 0..10_000 {
@@ -76,7 +76,7 @@ fn few_events_cannot_import_too_many_rows() {
     let definition = Arc::new(workflow::compile("w", &format!("name: wide\nsteps:\n{maps}")).unwrap());
     let mut tables = MemoryTables::default();
     run(&mut tables, Command::PutDefinition(Arc::clone(&definition)));
-    run(&mut tables, Command::StartSession(start(&definition)));
+    run(&mut tables, Command::StartSession(start(&definition).into()));
     let (list, mut items) = (vec![Value::from_static(b"1"); 10_000], BTreeMap::new());
     for work in pending_effects(&tables, None, 20).0 {
         run(&mut tables, resolve(work, Resolution::Items(list.clone())));

@@ -90,7 +90,7 @@ impl World {
             Op::Start(id, workflow, key, how) => {
                 let mut start = self.start(*id, *workflow, *key);
                 start.admission = admission(self.now, *how);
-                Command::StartSession(start)
+                Command::StartSession(start.into())
             }
             Op::Schedule(name, how, id) => Command::Schedule {
                 tenant: "t".into(),
@@ -184,7 +184,7 @@ impl World {
             0 => ScheduleUpdate::Pause,
             1 => ScheduleUpdate::Resume { next },
             2 => ScheduleUpdate::Remove,
-            3..6 => ScheduleUpdate::Set { schedule: Schedule { overlap, ..schedule("a") }, next },
+            3..6 => ScheduleUpdate::Set { schedule: Box::new(Schedule { overlap, ..schedule("a") }), next },
             _ => {
                 let row = self.tables.get(&Key::Schedule("t".into(), name.to_string()));
                 let slot = if let Some(Row::Schedule(row)) = row { row.next } else { None };
@@ -262,9 +262,11 @@ impl World {
             }),
             started_at: Timestamp(self.now.0 - u64::from(how)),
             resolution,
-            report: (reports && how.is_multiple_of(4)).then(|| Report {
-                usage: Usage { tokens_in: 5, tokens_out: 1, cost_microusd: 2 },
-                ..Report::default()
+            report: (reports && how.is_multiple_of(4)).then(|| {
+                Box::new(Report {
+                    usage: Usage { tokens_in: 5, tokens_out: 1, cost_microusd: 2 },
+                    ..Report::default()
+                })
             }),
         })
     }

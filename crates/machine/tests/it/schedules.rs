@@ -21,7 +21,7 @@ impl World {
         let definition = Arc::new(workflow::compile("w", source).unwrap());
         let mut world = Self { tables: MemoryTables::default(), definition: definition.hash };
         world.apply(1, Command::PutDefinition(definition));
-        world.update(1, ScheduleUpdate::Set { schedule: schedule("a"), next: Some(at(10)) });
+        world.update(1, ScheduleUpdate::Set { schedule: Box::new(schedule("a")), next: Some(at(10)) });
         world
     }
 
@@ -117,7 +117,7 @@ fn a_running_session_prevents_the_next_of_its_schedule() {
     assert_eq!(world.start(30, [30, 40], 3), started(3));
     assert_eq!((world.row().started, world.row().skipped, world.row().session), (2, 1, Some(id(3))));
     let overlapping = Schedule { overlap: true, ..schedule("a") };
-    world.update(31, ScheduleUpdate::Set { schedule: overlapping, next: Some(at(40)) });
+    world.update(31, ScheduleUpdate::Set { schedule: Box::new(overlapping), next: Some(at(40)) });
     assert_eq!(world.start(40, [40, 50], 4), started(4));
 }
 
@@ -125,7 +125,7 @@ fn a_running_session_prevents_the_next_of_its_schedule() {
 fn a_schedule_ends_after_its_runs_however_often_it_is_set() {
     let mut world = World::new();
     let set = |max_runs, next| ScheduleUpdate::Set {
-        schedule: Schedule { overlap: true, max_runs, ..schedule("a") },
+        schedule: Box::new(Schedule { overlap: true, max_runs, ..schedule("a") }),
         next: Some(at(next)),
     };
     world.update(2, set(2, 10));
@@ -148,9 +148,9 @@ fn a_schedule_ends_after_its_runs_however_often_it_is_set() {
 fn setting_a_schedule_again_changes_nothing() {
     let mut world = World::new();
     let before = world.row();
-    world.update(5, ScheduleUpdate::Set { schedule: schedule("a"), next: Some(at(99)) });
+    world.update(5, ScheduleUpdate::Set { schedule: Box::new(schedule("a")), next: Some(at(99)) });
     assert_eq!(world.row(), before);
-    world.update(5, ScheduleUpdate::Set { schedule: schedule("b"), next: Some(at(99)) });
+    world.update(5, ScheduleUpdate::Set { schedule: Box::new(schedule("b")), next: Some(at(99)) });
     assert_eq!((world.due(98), world.due(99)), (vec![], vec![at(99)]));
 }
 
@@ -158,11 +158,11 @@ fn setting_a_schedule_again_changes_nothing() {
 fn changing_a_schedule_neither_drops_nor_repeats_a_slot() {
     let mut world = World::new();
     let other = |workflow: &str| Schedule { workflow: workflow.into(), ..schedule("a") };
-    world.update(11, ScheduleUpdate::Set { schedule: other("x"), next: Some(at(20)) });
+    world.update(11, ScheduleUpdate::Set { schedule: Box::new(other("x")), next: Some(at(20)) });
     assert_eq!(world.due(11), [at(10)], "it is late, but not dropped");
     assert_eq!(world.start(11, [10, 20], 1), started(1));
     // By a node whose clock is behind.
-    world.update(12, ScheduleUpdate::Set { schedule: schedule("b"), next: Some(at(10)) });
+    world.update(12, ScheduleUpdate::Set { schedule: Box::new(schedule("b")), next: Some(at(10)) });
     assert_eq!((world.start(12, [10, 20], 2), world.due(20)), (Outcome::Done, vec![at(20)]));
     assert!(world.tables.session(id(2)).is_none());
 }
@@ -171,7 +171,7 @@ fn changing_a_schedule_neither_drops_nor_repeats_a_slot() {
 fn a_paused_schedule_has_no_slot() {
     let mut world = World::new();
     world.update(5, ScheduleUpdate::Pause);
-    world.update(6, ScheduleUpdate::Set { schedule: schedule("b"), next: Some(at(7)) });
+    world.update(6, ScheduleUpdate::Set { schedule: Box::new(schedule("b")), next: Some(at(7)) });
     assert_eq!((world.row().paused, world.row().schedule.cron.as_str(), world.due(99)), (true, "b", vec![]));
     assert_eq!(world.start(10, [10, 20], 1), Outcome::Done);
     world.update(11, ScheduleUpdate::Resume { next: Some(at(20)) });
@@ -203,7 +203,7 @@ fn a_schedule_without_a_next_slot_gets_one_when_it_is_set_again() {
     let action = SlotAction::Fail("unknown time zone".into());
     world.update(10, ScheduleUpdate::Fire { slot: at(10), next: None, action });
     assert_eq!((world.row().paused, world.due(99)), (false, vec![]));
-    world.update(11, ScheduleUpdate::Set { schedule: schedule("a"), next: Some(at(20)) });
+    world.update(11, ScheduleUpdate::Set { schedule: Box::new(schedule("a")), next: Some(at(20)) });
     assert_eq!(world.due(99), [at(20)]);
 }
 
@@ -211,7 +211,7 @@ fn a_schedule_without_a_next_slot_gets_one_when_it_is_set_again() {
 fn a_tenant_has_a_limited_number_of_schedules() {
     let mut world = World::new();
     let mut set = |tenant: &str, number: usize| {
-        let update = ScheduleUpdate::Set { schedule: schedule("a"), next: None };
+        let update = ScheduleUpdate::Set { schedule: Box::new(schedule("a")), next: None };
         let (tenant, name) = (tenant.to_owned(), format!("{number}"));
         world.apply(1, Command::Schedule { tenant, name, update })
     };

@@ -69,10 +69,10 @@ impl Script {
     fn schedule(&mut self, name: &str, rest: &[&str]) -> String {
         let time = |key: &str| rest.iter().find_map(|word| word.strip_prefix(key)?.parse().ok()).map(at);
         let update = if name == "schedule" {
-            ScheduleUpdate::Set { schedule: schedule("a"), next: time("next=") }
+            ScheduleUpdate::Set { schedule: Box::new(schedule("a")), next: time("next=") }
         } else {
             let Command::StartSession(start) = self.command("start", rest) else { unreachable!() };
-            let action = SlotAction::Start(Box::new(start));
+            let action = SlotAction::Start(Box::new(Arc::unwrap_or_clone(start)));
             ScheduleUpdate::Fire { slot: time("slot=").unwrap(), next: time("next="), action }
         };
         let text = self.apply(Command::Schedule { tenant: "acme".into(), name: "s".into(), update });
@@ -100,11 +100,11 @@ impl Script {
                 started_at: self.now,
                 resolution,
                 report: (tokens > 0 || usage.cost_microusd > 0)
-                    .then(|| Report { usage, ..Report::default() }),
+                    .then(|| Box::new(Report { usage, ..Report::default() })),
             })
         };
         match name {
-            "start" => Command::StartSession(StartSession {
+            "start" => Command::StartSession(Arc::new(StartSession {
                 session: id,
                 tenant: "acme".into(),
                 workflow: "script".into(),
@@ -128,7 +128,7 @@ impl Script {
                     fingerprint: Digest([u8::try_from(number("print=")).unwrap(); 32]),
                 }),
                 admission: admission(self.now, rest),
-            }),
+            })),
             "complete" => resolve(Resolution::Completed(json(rest[2]))),
             "fail" => {
                 let class = match rest[2] {

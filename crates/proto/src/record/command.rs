@@ -23,13 +23,13 @@ use crate::{
 
 pub(super) fn encode(command: &Command) -> storage::Command {
     let kind = match command {
-        Command::PutDefinition(put) => Kind::PutDefinition(definition::encode(put)),
+        Command::PutDefinition(put) => Kind::PutDefinition(Box::new(definition::encode(put))),
         Command::ApplyWorkflow { tenant, name, definition } => Kind::ApplyWorkflow(storage::ApplyWorkflow {
             tenant: tenant.clone(),
             name: name.clone(),
             definition: digest(*definition),
         }),
-        Command::StartSession(start) => Kind::StartSession(encode_start(start)),
+        Command::StartSession(start) => Kind::StartSession(Box::new(encode_start(start))),
         Command::ResolveStep(resolve) => Kind::ResolveStep(encode_resolve(resolve)),
         Command::Redispatch(steps) => {
             Kind::Redispatch(storage::Redispatch { steps: steps.iter().map(encode_step).collect() })
@@ -64,12 +64,12 @@ pub(super) fn encode(command: &Command) -> storage::Command {
         Command::Retry { session: id } => Kind::Retry(session(*id)),
         Command::Delete { session: id } => Kind::Delete(session(*id)),
         Command::ImportSession { session: id, tenant, history: of, durability: needed } => {
-            Kind::ImportSession(storage::ImportSession {
+            Kind::ImportSession(Box::new(storage::ImportSession {
                 session: session(*id),
                 tenant: tenant.clone(),
                 history: Some(history::encode(of)),
                 durability: durability(*needed),
-            })
+            }))
         }
         Command::Once { session: id, id: request, command } => Kind::Once(Box::new(storage::Once {
             session: session(*id),
@@ -93,11 +93,13 @@ pub(super) fn encode(command: &Command) -> storage::Command {
             namespace: namespace.clone(),
             update: Some(memory::encode_update(update)),
         }),
-        Command::Schedule { tenant, name, update } => Kind::UpdateSchedule(storage::UpdateSchedule {
-            tenant: tenant.clone(),
-            name: name.clone(),
-            update: Some(schedule::encode_update(update)),
-        }),
+        Command::Schedule { tenant, name, update } => {
+            Kind::UpdateSchedule(Box::new(storage::UpdateSchedule {
+                tenant: tenant.clone(),
+                name: name.clone(),
+                update: Some(schedule::encode_update(update)),
+            }))
+        }
         Command::Finalize { machine_version } => Kind::Finalize(*machine_version),
         Command::BeginEpoch { owner, epoch } => Kind::BeginEpoch(storage::BeginEpoch {
             owner: owner.to_be_bytes().to_vec().into(),
@@ -163,7 +165,7 @@ fn encode_resolve(resolve: &ResolveStep) -> storage::ResolveStep {
         step: Some(step(resolve.step)),
         dispatch: resolve.dispatch.0,
         started_at: resolve.started_at.0,
-        report: resolve.report.as_ref().map(report),
+        report: resolve.report.as_deref().map(report),
         resolution: Some(match &resolve.resolution {
             Resolution::Completed(value) => Message::Completed(value.clone()),
             Resolution::Failed { failure: why, random, pause } => Message::Failed(storage::FailedAttempt {
@@ -200,13 +202,13 @@ fn encode_resolve(resolve: &ResolveStep) -> storage::ResolveStep {
 
 pub(super) fn decode(command: storage::Command) -> Result<Command, Error> {
     Ok(match command.kind.ok_or_else(|| missing("a command"))? {
-        Kind::PutDefinition(put) => Command::PutDefinition(Arc::new(definition::decode(put)?)),
+        Kind::PutDefinition(put) => Command::PutDefinition(Arc::new(definition::decode(*put)?)),
         Kind::ApplyWorkflow(apply) => Command::ApplyWorkflow {
             tenant: apply.tenant,
             name: apply.name,
             definition: to_digest(&apply.definition)?,
         },
-        Kind::StartSession(start) => Command::StartSession(decode_start(start)?),
+        Kind::StartSession(start) => Command::StartSession(Arc::new(decode_start(*start)?)),
         Kind::ResolveStep(resolve) => Command::ResolveStep(decode_resolve(resolve)?),
         Kind::Redispatch(redispatch) => Command::Redispatch(decode_steps(redispatch.steps)?),
         Kind::Unreferenced(found) => Command::Unreferenced {

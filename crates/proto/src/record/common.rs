@@ -118,8 +118,8 @@ pub(super) fn to_usage(usage: Option<storage::Usage>) -> Usage {
     Usage { tokens_in: usage.tokens_in, tokens_out: usage.tokens_out, cost_microusd: usage.cost_microusd }
 }
 
-pub(super) fn report(report: &Report) -> storage::Report {
-    storage::Report {
+pub(super) fn report(report: &Report) -> Box<storage::Report> {
+    Box::new(storage::Report {
         provider: report.provider.clone(),
         model: report.model.clone(),
         usage: Some(usage(report.usage)),
@@ -143,16 +143,16 @@ pub(super) fn report(report: &Report) -> storage::Report {
         cached: report
             .cached
             .map(|CachedAnswer { age_ms, saved_microusd }| storage::CachedAnswer { age_ms, saved_microusd }),
-    }
+    })
 }
 
-pub(super) fn to_report(report: Option<storage::Report>) -> Result<Option<Report>, Error> {
+pub(super) fn to_report(report: Option<Box<storage::Report>>) -> Result<Option<Box<Report>>, Error> {
     let Some(report) = report else { return Ok(None) };
     let calls = report.calls.into_iter().map(|call| {
         let failure = call.failure.map(|failure| to_failure(Some(failure))).transpose()?;
         Ok(Call { provider: call.provider, model: call.model, latency_ms: call.latency_ms, failure })
     });
-    Ok(Some(Report {
+    Ok(Some(Box::new(Report {
         provider: report.provider,
         model: report.model,
         usage: to_usage(report.usage),
@@ -165,7 +165,7 @@ pub(super) fn to_report(report: Option<storage::Report>) -> Result<Option<Report
             estimated: counted.estimated,
         }),
         cached: report.cached.map(|of| CachedAnswer { age_ms: of.age_ms, saved_microusd: of.saved_microusd }),
-    }))
+    })))
 }
 
 pub(super) fn limits(limits: &SessionLimits) -> storage::Limits {

@@ -44,7 +44,7 @@ fn encode_data(data: &EventData) -> Data {
                 dispatch: dispatch.0,
                 started_at: started_at.0,
                 output: output.clone(),
-                report: given.as_ref().map(report),
+                report: given.as_deref().map(report),
             })
         }
         EventData::StepFailed { attempt, dispatch, started_at, failure: why, report: given, retry_at } => {
@@ -53,7 +53,7 @@ fn encode_data(data: &EventData) -> Data {
                 dispatch: dispatch.0,
                 started_at: started_at.0,
                 failure: Some(failure(why)),
-                report: given.as_ref().map(report),
+                report: given.as_deref().map(report),
                 retry_at: retry_at.map(|at| at.0),
             })
         }
@@ -84,7 +84,7 @@ fn encode_data(data: &EventData) -> Data {
             first: first.0,
             calls: wide(calls),
             answer: answer.clone(),
-            report: given.as_ref().map(report),
+            report: given.as_deref().map(report),
         }),
         EventData::ResultSaved { previous, saved } => Data::ResultSaved(storage::ResultSaved {
             previous: previous.map(|seq| seq.0),

@@ -90,13 +90,18 @@ impl Entry {
     /// The bytes are not an entry, or contain a kind of command that this version does not know.
     pub fn decode(bytes: Bytes) -> Result<Self, Error> {
         let message = storage::Entry::decode(bytes).map_err(|error| Error::Body(error.to_string()))?;
+        // Commands are large, and collecting results would copy them whenever the vector grows.
+        let mut commands = Vec::with_capacity(message.commands.len());
+        for command in message.commands {
+            commands.push(command::decode(command)?);
+        }
         Ok(Self {
             incarnation: message.incarnation,
             epoch: Epoch(message.epoch),
             position: Position(message.position),
             now: Timestamp(message.now),
             machine_version: message.machine_version,
-            commands: message.commands.into_iter().map(command::decode).collect::<Result<_, _>>()?,
+            commands,
             before: common::to_optional_u128(&message.before)?,
         })
     }
@@ -117,7 +122,7 @@ pub fn command_len(command: &Command) -> usize {
         Command::PutDefinition(definition) => definition.source.len() * 2 + definition.nodes.len() * BASE,
         Command::StartSession(start) => start_len(start),
         Command::ResolveStep(resolve) => {
-            resolve.report.as_ref().map_or(0, report)
+            resolve.report.as_deref().map_or(0, report)
                 + match &resolve.resolution {
                     Resolution::Completed(value)
                     | Resolution::Renewed(value)

@@ -38,7 +38,7 @@ pub(super) fn decode_update(update: update_schedule::Update) -> Result<ScheduleU
     use update_schedule::{Update, fire::Action};
     Ok(match update {
         Update::Set(set) => {
-            ScheduleUpdate::Set { schedule: decode(set.schedule)?, next: set.next.map(Timestamp) }
+            ScheduleUpdate::Set { schedule: Box::new(decode(set.schedule)?), next: set.next.map(Timestamp) }
         }
         Update::Pause(_) => ScheduleUpdate::Pause,
         Update::Resume(resume) => ScheduleUpdate::Resume { next: resume.next.map(Timestamp) },

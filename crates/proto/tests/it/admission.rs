@@ -37,7 +37,7 @@ pub(crate) fn commands() -> impl Iterator<Item = Command> {
     let starts = admissions().map(|admission| {
         let mut start = start();
         start.admission = admission;
-        Command::StartSession(start)
+        Command::StartSession(start.into())
     });
     starts.chain([None, tasks(0, 0), tasks(200, 0), tasks(200, 205)].map(limit))
 }

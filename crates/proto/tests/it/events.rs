@@ -18,7 +18,7 @@ pub(crate) fn events() -> Vec<Event> {
             dispatch: Dispatch(2),
             started_at: Timestamp(36),
             output: Some("4".into()),
-            report: Some(report()),
+            report: Some(Box::new(report())),
         },
         EventData::StepFailed {
             attempt: Attempt(1),
@@ -79,7 +79,7 @@ pub(crate) fn newer_events() -> Vec<Event> {
         dispatch: Dispatch(2),
         started_at: Timestamp(105),
         output: None,
-        report: Some(Report { token_details, ..report() }),
+        report: Some(Box::new(Report { token_details, ..report() })),
     };
     let event = |data| Event { seq: Seq(49), at: Timestamp(99), step: Some(step()), data };
     let called = EventData::ToolsCalled {
@@ -91,14 +91,14 @@ pub(crate) fn newer_events() -> Vec<Event> {
         first: ScopeId(112),
         calls: vec![0, 113],
         answer: "{}".into(),
-        report: Some(report()),
+        report: Some(Box::new(report())),
     };
     let reused = EventData::StepCompleted {
         attempt: Attempt(1),
         dispatch: Dispatch(2),
         started_at: Timestamp(105),
         output: None,
-        report: Some(Report { cached: cached(), ..report() }),
+        report: Some(Box::new(Report { cached: cached(), ..report() })),
     };
     let queued =
         |lock: Option<&str>, until| EventData::SessionQueued { lock: lock.map(str::to_owned), until };

@@ -26,9 +26,14 @@ pub(crate) fn updates() -> Vec<ScheduleUpdate> {
     let next = Some(Timestamp(165));
     let fire = |action| ScheduleUpdate::Fire { slot: Timestamp(166), next, action };
     vec![
-        ScheduleUpdate::Set { schedule: schedule(), next },
+        ScheduleUpdate::Set { schedule: Box::new(schedule()), next },
         ScheduleUpdate::Set {
-            schedule: Schedule { durability: None, overlap: false, skip_missed: false, ..schedule() },
+            schedule: Box::new(Schedule {
+                durability: None,
+                overlap: false,
+                skip_missed: false,
+                ..schedule()
+            }),
             next: None,
         },
         ScheduleUpdate::Pause,
@@ -37,7 +42,7 @@ pub(crate) fn updates() -> Vec<ScheduleUpdate> {
         fire(SlotAction::Start(Box::new(start()))),
         fire(SlotAction::Miss),
         fire(SlotAction::Fail("why".into())),
-        ScheduleUpdate::Set { schedule: Schedule { max_runs: 3, ..schedule() }, next },
+        ScheduleUpdate::Set { schedule: Box::new(Schedule { max_runs: 3, ..schedule() }), next },
     ]
 }
 

@@ -103,7 +103,7 @@ fn resolve(resolution: Resolution, report: Option<Report>) -> Command {
         dispatch: Dispatch(26),
         started_at: Timestamp(27),
         resolution,
-        report,
+        report: report.map(Box::new),
     })
 }
 
@@ -147,8 +147,12 @@ pub(crate) fn commands() -> Vec<(String, Command)> {
     let mut all = vec![
         Command::PutDefinition(Arc::new(definition())),
         Command::ApplyWorkflow { tenant: "t".into(), name: "w".into(), definition: Digest([24; 32]) },
-        Command::StartSession(StartSession { durability: Durability::Local, idempotency: None, ..start() }),
-        Command::StartSession(start()),
+        Command::StartSession(Arc::new(StartSession {
+            durability: Durability::Local,
+            idempotency: None,
+            ..start()
+        })),
+        Command::StartSession(start().into()),
         Command::Redispatch(vec![(session(), step())]),
         Command::Signal { session: session(), name: "s".into(), payload: "3".into(), id: 33 },
         Command::Cancel { session: session(), reason: "enough".into() },

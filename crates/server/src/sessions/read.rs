@@ -314,7 +314,7 @@ fn build_step<R: Read>(
     let parent = view.scope(id, step.scope).and_then(|scope| scope.parent);
     let models = total_usage(view, id, &row).map(|(report, turns)| ModelUse {
         turns: Some(turns).filter(|turns| *turns > 0),
-        usage: Tokens::from(&report),
+        usage: Tokens::from(&*report),
         provider: report.provider,
         model: report.model,
         cost_microusd: report.usage.cost_microusd,
@@ -339,7 +339,7 @@ fn build_step<R: Read>(
 }
 
 /// Total usage of a step's model calls, and the number of agent turns that called tools.
-fn total_usage(view: &impl Read, id: SessionId, row: &StepRow) -> Option<(Report, u16)> {
+fn total_usage(view: &impl Read, id: SessionId, row: &StepRow) -> Option<(Box<Report>, u16)> {
     let mut total = match row.output {
         OutputRef::Event(seq) => match view.event(id, seq)?.data {
             EventData::StepCompleted { report, .. } => report,

@@ -169,7 +169,8 @@ impl Sessions {
         declared.inputs.complete(start.input).map_err(|error| ApiError::invalid(error.to_string()))?;
         self.check_durability(schedule.durability.unwrap_or(declared.durability))?;
         self.capacity.bounded(schedule.limits)?;
-        self.update_schedule(tenant, name, ScheduleUpdate::Set { schedule, next }).await?;
+        self.update_schedule(tenant, name, ScheduleUpdate::Set { schedule: Box::new(schedule), next })
+            .await?;
         self.schedule(tenant, name).await
     }
 

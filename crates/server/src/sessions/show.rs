@@ -151,10 +151,10 @@ fn data_json(data: &EventData) -> Value {
         }
         EventData::StepCompleted { attempt, dispatch, started_at, output, report } => json!({
             "attempt": attempt.0, "dispatch": dispatch.0, "started_at": started_at.to_string(),
-            "output": output.as_ref().map(parsed), "report": report.as_ref().map(report_json)}),
+            "output": output.as_ref().map(parsed), "report": report.as_deref().map(report_json)}),
         EventData::StepFailed { attempt, dispatch, started_at, failure, report, retry_at } => json!({
             "attempt": attempt.0, "dispatch": dispatch.0, "started_at": started_at.to_string(),
-            "error": Failure::from(failure), "report": report.as_ref().map(report_json),
+            "error": Failure::from(failure), "report": report.as_deref().map(report_json),
             "retry_at": retry_at.map(|at| at.to_string())}),
         EventData::StepDeferred { attempt, dispatch, failure, until } => json!({"attempt": attempt.0,
             "dispatch": dispatch.0, "error": Failure::from(failure), "until": until.to_string()}),
@@ -167,7 +167,7 @@ fn data_json(data: &EventData) -> Value {
             });
             json!({"attempt": attempt.0, "dispatch": dispatch.0, "started_at": started_at.to_string(),
                 "turn": turn, "text": answer.text, "calls": calls.collect::<Vec<_>>(),
-                "report": report.as_ref().map(report_json)})
+                "report": report.as_deref().map(report_json)})
         }
         EventData::ResultSaved { saved, .. } => {
             let error = saved.result.as_ref().err().map(Failure::from);

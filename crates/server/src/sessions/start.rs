@@ -52,7 +52,7 @@ impl Sessions {
             Err(refused) if !is_retry(group, tenant, id, &start) => return Err(refused),
             _ => {}
         }
-        let command = Command::StartSession(prepared);
+        let command = Command::StartSession(Arc::new(prepared));
         let (session, created) = match self.propose_start(group, definition, command).await {
             Ok(Outcome::Started { session, created }) => (session, created),
             Ok(_) => return Err(ApiError::new(error::INTERNAL, "unexpected outcome of a start")),

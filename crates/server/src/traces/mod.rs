@@ -175,9 +175,9 @@ impl Traces {
                 EventData::StepCompleted { dispatch, started_at, report, attempt, .. }
                 | EventData::ToolsCalled { dispatch, started_at, report, attempt, .. },
                 Some(step),
-            ) => Some((step, *dispatch, *started_at, (attempt.0, report.as_ref(), None))),
+            ) => Some((step, *dispatch, *started_at, (attempt.0, report.as_deref(), None))),
             (EventData::StepFailed { dispatch, started_at, report, attempt, failure, .. }, Some(step)) => {
-                Some((step, *dispatch, *started_at, (attempt.0, report.as_ref(), Some(failure))))
+                Some((step, *dispatch, *started_at, (attempt.0, report.as_deref(), Some(failure))))
             }
             _ => None,
         };
