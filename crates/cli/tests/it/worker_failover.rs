@@ -5,13 +5,14 @@ use std::sync::{
     atomic::{AtomicU64, Ordering},
 };
 
+use proto::api::to_worker::Message;
 use serde_json::{Value, json};
 use testkit::{Cluster, wait_until};
 use tokio::sync::Semaphore;
 
 use crate::{
     fixture::TIMEOUT,
-    workers::{WorkerProcess, of_type, one_task},
+    workers::{Raw, WorkerProcess, of_type, one_task},
 };
 
 /// A worker connected to every node, whose tasks finish only once the test opens the gate.
@@ -97,6 +98,45 @@ async fn running_tasks_survive_leader_changes() {
         assert_eq!(of_type(events, "step_completed").len(), 1);
     }
     assert_eq!(workers.begun.load(Ordering::SeqCst), SESSIONS, "no task began twice");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_result_that_its_leader_could_not_commit_goes_to_the_next_leader() {
+    let temp = tempfile::tempdir().unwrap();
+    let config = "[node]\nshards = 1\nworker_lease_ms = 600000\nworker_reconnect_ms = 600000\n";
+    let mut cluster = Cluster::start(temp.path(), 3, config).await.unwrap();
+    cluster.until_balanced().await.unwrap();
+    let leader = cluster.until_leader(0).await.unwrap();
+    let (http, url, followers) =
+        (reqwest::Client::new(), cluster.url(leader), [1, 2].map(|by| (leader + by) % 3));
+    let get =
+        async |url: &str| http.get(url).timeout(TIMEOUT / 10).send().await.ok()?.json::<Value>().await.ok();
+    let mut worker = Raw::connect(&cluster.grpc_url(leader), "instance-1", &[]).await;
+    let start = http.post(format!("{url}/v1/sessions")).json(&json!({"workflow": one_task()}));
+    start.send().await.unwrap().error_for_status().unwrap();
+    let task = worker.task().await;
+
+    for follower in followers {
+        cluster.kill(follower).unwrap();
+    }
+    worker.finish(&task.id, "7").await;
+    let workers = format!("{url}/v1/workers");
+    let received = async || get(&workers).await.filter(|list| list["workers"][0]["busy"] == 0);
+    wait_until("the leader to receive the result", TIMEOUT, received).await.unwrap();
+    // The followers elect a leader that has never seen the result.
+    cluster.pause(leader).unwrap();
+    for follower in followers {
+        cluster.spawn(follower).unwrap();
+    }
+    let session = format!("{}/v1/sessions/{}", cluster.url(followers[0]), task.session);
+    let readable = async || get(&session).await.filter(|session| session["status"] == "running");
+    wait_until("a read through the next leader", TIMEOUT, readable).await.unwrap();
+    cluster.resume(leader).unwrap();
+
+    assert_eq!(worker.next().await, Message::Recorded(task.id), "{}", cluster.log_tails());
+    let completed = async || get(&session).await.filter(|session| session["output"] == 7);
+    let completed = wait_until("the session's output", TIMEOUT, completed).await;
+    completed.unwrap_or_else(|error| panic!("{error}\n{}", cluster.log_tails()));
 }
 
 /// A worker given a single endpoint learns the others while connected.

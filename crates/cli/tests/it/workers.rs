@@ -31,13 +31,13 @@ pub(crate) fn one_task() -> Value {
 }
 
 /// A worker whose every message the test controls.
-struct Raw {
+pub(crate) struct Raw {
     sender: mpsc::Sender<FromWorker>,
     messages: Streaming<ToWorker>,
 }
 
 impl Raw {
-    async fn connect(url: &str, instance: &str, assigned: &[&str]) -> Self {
+    pub(crate) async fn connect(url: &str, instance: &str, assigned: &[&str]) -> Self {
         let mut client = WorkerServiceClient::connect(url.to_owned()).await.unwrap();
         let (sender, outgoing) = mpsc::channel(16);
         let hello = Hello {
@@ -55,19 +55,19 @@ impl Raw {
         Self { sender, messages }
     }
 
-    async fn next(&mut self) -> to_worker::Message {
+    pub(crate) async fn next(&mut self) -> to_worker::Message {
         let next = tokio::time::timeout(TIMEOUT, self.messages.message()).await;
         next.expect("a message in time").unwrap().unwrap().message.unwrap()
     }
 
-    async fn task(&mut self) -> Task {
+    pub(crate) async fn task(&mut self) -> Task {
         match self.next().await {
             to_worker::Message::Task(task) => task,
             other => panic!("expected a task, got {other:?}"),
         }
     }
 
-    async fn finish(&self, task: &str, output: &str) {
+    pub(crate) async fn finish(&self, task: &str, output: &str) {
         let result = Some(outcome::Result::OutputJson(output.into()));
         let outcome = Outcome { task: task.into(), result };
         let message = Some(from_worker::Message::Outcome(outcome));

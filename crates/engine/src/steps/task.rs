@@ -84,14 +84,14 @@ impl Job {
         let failed =
             |code: &str, message: String| self.failed(Failure::new(FailureClass::Transient, code, message));
         match ended {
-            Ok(Ended::Finished(result, reply)) => {
+            Ok(Ended::Finished(delivery)) => {
                 self.context.services.workers.matching.clear_losses(&self.work);
-                let accepted = self.propose(started_at, resolution(result), None).await;
+                let accepted = self.propose(started_at, resolution(&delivery.result), None).await;
                 // Until then, the worker must not forget the result.
                 let is_durable = work::until_durable(&self.context.group, self.work.session).await;
-                let accepted = accepted.filter(|_| is_durable);
-                // Fails if the worker's node is gone.
-                let _ = reply.send(accepted);
+                if let Some(accepted) = accepted.filter(|_| is_durable) {
+                    delivery.confirm(accepted);
+                }
             }
             Ok(Ended::Lost) if self.context.services.workers.matching.record_loss(&self.work) => {
                 let message = "too many workers were lost while running the step".to_owned();

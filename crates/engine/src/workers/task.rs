@@ -135,6 +135,11 @@ pub enum TaskResult {
 }
 
 impl TaskResult {
+    /// Whether the task is assigned again afterwards, within the same attempt.
+    pub(super) fn continues(&self) -> bool {
+        matches!(self, Self::Waits(_) | Self::Renews(_))
+    }
+
     pub(super) fn message(&self, id: TaskId, tenant: &str) -> peer::Finished {
         let result = match self {
             Self::Output(output) => peer::finished::Result::Output(output.clone()),

@@ -111,7 +111,7 @@ fn check(tenant: String, hello: api::Hello, here: &Identity) -> Result<Hello, Ap
     }
     let tasks = hello.in_hand.iter().map(|id| parse(id, here)).collect::<Result<_, _>>()?;
     let api::Hello { name, instance, queues, capacity, .. } = hello;
-    Ok(Hello { tenant, name, instance, queues, capacity, tasks })
+    Ok(Hello { tenant: tenant.into(), name: name.into(), instance, queues, capacity, tasks })
 }
 
 fn parse(id: &str, here: &Identity) -> Result<TaskId, ApiError> {

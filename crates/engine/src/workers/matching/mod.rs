@@ -26,7 +26,7 @@ use self::{
     line::{Line, Step},
     nodes::{NodeSlots, release_slot},
 };
-use super::{Pool, QueueKey, TaskId, TaskResult, Timeouts, request};
+use super::{Pool, QueueKey, TaskId, Timeouts, pool::Delivery, request};
 
 /// Number of lost workers at which an attempt fails.
 const LOSSES_MAX: u32 = 3;
@@ -92,7 +92,7 @@ struct Leased {
     node: NodeId,
     /// Identifies the run of that node; 0 until the node has accepted the task.
     incarnation: u64,
-    worker: String,
+    worker: Arc<str>,
     progress: String,
     since: ids::Timestamp,
     /// When the task counts as lost unless a worker claims it first. Set when its node restarted.
@@ -105,8 +105,8 @@ struct Leased {
 /// How a lease ends.
 #[derive(Debug)]
 pub(crate) enum Ended {
-    /// The worker reports a result, and learns whether it was accepted.
-    Finished(TaskResult, oneshot::Sender<Option<bool>>),
+    /// The worker reports a result.
+    Finished(Delivery),
     /// No worker has the task any more.
     Lost,
     /// Its worker was stopped before it had finished, which is no fault of the task.
@@ -289,6 +289,8 @@ impl Matching {
         let mut state = self.state.lock();
         let key = (work.session, work.step);
         state.unclaimed.remove(&key);
+        // The tasks of a queue share its name, instead of keeping a copy each.
+        let queue = &Arc::clone(state.queues.get_key_value(queue).map_or(queue, |(shared, _)| shared));
         let step = Step { due: rank.due(), key, dispatch: work.dispatch };
         if let Some(node) = state.reserve(queue, self.peers.me()) {
             return Some(self.slot(queue, node, step.due));
@@ -309,7 +311,7 @@ impl Matching {
             queue: Arc::clone(queue),
             node,
             incarnation: 0,
-            worker: String::new(),
+            worker: Arc::default(),
             progress: String::new(),
             since: self.clock.wall(),
             lost_at: None,

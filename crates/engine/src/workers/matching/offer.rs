@@ -80,7 +80,7 @@ impl Matching {
         node: NodeId,
         assignment: Box<Assignment>,
         more: bool,
-    ) -> Result<Option<String>, AskError> {
+    ) -> Result<Option<Arc<str>>, AskError> {
         let me = self.peers.me();
         if node == me {
             return Ok(self.pool.assign(assignment, me, more));
@@ -100,7 +100,9 @@ impl Matching {
             more,
         };
         match request(&self.peers, node, question::Body::Offer(offer)).await? {
-            answer::Body::Offered(offered) => Ok(Some(offered.worker).filter(|worker| !worker.is_empty())),
+            answer::Body::Offered(offered) => {
+                Ok(Some(offered.worker).filter(|worker| !worker.is_empty()).map(Arc::from))
+            }
             _ => Err(AskError::NoResponse),
         }
     }

@@ -19,7 +19,7 @@ use tokio::sync::oneshot;
 use super::{Ended, Matching, nodes::release_early};
 use crate::{
     work,
-    workers::{TaskId, TaskResult},
+    workers::{TaskId, TaskResult, pool::Delivery},
 };
 
 /// Who receives the result of a task.
@@ -30,7 +30,17 @@ enum Receiver {
     OtherTenant,
     /// No job waits for the result.
     NoJob,
-    Job(oneshot::Sender<Ended>),
+    Job(WaitingJob),
+}
+
+/// The job that waits for the result of a task.
+pub(in crate::workers) struct WaitingJob(oneshot::Sender<Ended>);
+
+impl WaitingJob {
+    pub(in crate::workers) fn finish(self, delivery: Delivery) {
+        // If the job has ended meanwhile, this drops the delivery, which is then repeated.
+        let _ = self.0.send(Ended::Finished(delivery));
+    }
 }
 
 impl Matching {
@@ -51,7 +61,12 @@ impl Matching {
         if let Some(queue) = release_early(&mut state, key) {
             self.start_queued(state, &queue);
         }
-        Receiver::Job(job)
+        Receiver::Job(WaitingJob(job))
+    }
+
+    /// Takes the job that waits for a task's result, if this node has one.
+    pub(in crate::workers) fn waiting_job(self: &Arc<Self>, id: TaskId, tenant: &str) -> Option<WaitingJob> {
+        if let Receiver::Job(job) = self.receiver(id, tenant) { Some(job) } else { None }
     }
 
     /// Handles a result from a worker of another node.
@@ -80,9 +95,9 @@ impl Matching {
             Receiver::Unavailable => None,
             Receiver::OtherTenant => Some(false),
             Receiver::Job(job) => {
-                let (reply, accepted) = oneshot::channel();
-                job.send(Ended::Finished(result, reply)).ok()?;
-                accepted.await.ok().flatten()
+                let (delivery, accepted) = Delivery::awaited(result);
+                job.finish(delivery);
+                accepted.await.ok()
             }
             Receiver::NoJob => Box::pin(self.finish_without_job(group, id, tenant, result)).await,
         }
@@ -110,7 +125,7 @@ impl Matching {
             step: id.step,
             dispatch,
             started_at: self.clock.wall(),
-            resolution: resolution(result),
+            resolution: resolution(&result),
             report: None,
         };
         let accepted = match group.propose_here(Command::ResolveStep(resolve)).await {
@@ -134,7 +149,7 @@ pub(super) fn belongs_to(group: &Group, id: TaskId, tenant: &str) -> Option<bool
 }
 
 /// Turns a worker's result into a resolution.
-pub(crate) fn resolution(result: TaskResult) -> Resolution {
+pub(crate) fn resolution(result: &TaskResult) -> Resolution {
     let failed = |class, code: &str, message: String| Resolution::Failed {
         failure: Failure::new(class, code, message),
         random: random::within(0..=1000),
@@ -154,19 +169,19 @@ pub(crate) fn resolution(result: TaskResult) -> Resolution {
         }
     };
     match result {
-        TaskResult::Output(output) => checked("the output", &output, Resolution::Completed),
-        TaskResult::Renews(input) => checked("the new input", &input, Resolution::Renewed),
+        TaskResult::Output(output) => checked("the output", output, Resolution::Completed),
+        TaskResult::Renews(input) => checked("the new input", input, Resolution::Renewed),
         TaskResult::Failed { code, message, permanent } => {
-            let class = if permanent { FailureClass::Permanent } else { FailureClass::Transient };
-            failed(class, self::code(&code), message)
+            let class = if *permanent { FailureClass::Permanent } else { FailureClass::Transient };
+            failed(class, self::code(code), message.clone())
         }
         TaskResult::Waits(TaskWait { signal, for_ms: 0, .. }) if signal.is_empty() => {
             let message = "the task waits for neither a signal nor a time".to_owned();
             failed(FailureClass::Permanent, "invalid_wait", message)
         }
         TaskResult::Waits(TaskWait { name, signal, for_ms }) => {
-            let signal = Some(signal).filter(|signal| !signal.is_empty());
-            Resolution::Suspended(machine::TaskWait { name, signal, for_ms })
+            let signal = Some(signal).filter(|signal| !signal.is_empty()).cloned();
+            Resolution::Suspended(machine::TaskWait { name: name.clone(), signal, for_ms: *for_ms })
         }
     }
 }

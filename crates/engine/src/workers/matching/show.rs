@@ -62,7 +62,7 @@ impl Matching {
             dispatch: task.dispatch,
             started_at: Some(task.since),
             progress: task.progress.clone(),
-            detail: match (task.worker.as_str(), task.progress.as_str()) {
+            detail: match (&*task.worker, task.progress.as_str()) {
                 ("", _) => format!("a worker connected to node {}", task.node),
                 (worker, "") => format!("worker {worker}"),
                 (worker, progress) => format!("worker {worker} ({progress})"),

@@ -33,9 +33,9 @@ pub enum ToWorker {
 #[derive(Debug, Clone)]
 pub struct Hello {
     /// The tenant whose sessions it works for.
-    pub tenant: String,
+    pub tenant: Arc<str>,
     /// Its human-readable name.
-    pub name: String,
+    pub name: Arc<str>,
     /// Identifies this run of the worker.
     pub instance: String,
     /// The queues it serves.
@@ -56,14 +56,14 @@ pub struct Connection {
 impl Pool {
     /// Adds a worker that has connected. `None` if the node is about to stop.
     pub fn connect(self: &Arc<Self>, hello: Hello) -> Option<(Connection, mpsc::Receiver<ToWorker>)> {
-        let tenant = hello.tenant.clone();
+        let tenant = Arc::clone(&hello.tenant);
         // So that a limit applies to a worker that starts right after it was set.
         if let Some(matching) = self.matching.get().and_then(Weak::upgrade) {
             self.read_limits(&matching);
         }
         let Added { worker, messages, tasks } = self.registry.lock().add(hello)?;
         for (shard, tasks) in tasks {
-            tokio::spawn(Arc::clone(self).claim_tasks(shard, tasks, tenant.clone()));
+            tokio::spawn(Arc::clone(self).claim_tasks(shard, tasks, Arc::clone(&tenant)));
         }
         self.changed.notify_one();
         Some((Connection { pool: Arc::clone(self), worker }, messages))
@@ -113,7 +113,7 @@ impl Connection {
         registry.keep_alive(self.worker);
         let Some((tenant, freed)) = registry.finish(self.worker, id) else { return };
         drop(registry);
-        tokio::spawn(Arc::clone(&self.pool).deliver(id, tenant, result));
+        self.pool.deliver(id, tenant, result);
         self.pool.notify_leaders(freed);
     }
 }

@@ -4,6 +4,7 @@
 //! module communicates with the leaders of shards.
 
 mod connection;
+mod delivery;
 mod limits;
 mod registry;
 mod shares;
@@ -25,9 +26,10 @@ use serde_json::Value;
 use tokio::{sync::Notify, time::Instant};
 
 pub use self::connection::{Connection, Hello, ToWorker};
+pub(crate) use self::delivery::Delivery;
 pub(super) use self::limits::share_limits;
 use self::registry::{Loss, Registry, WaitingLeader};
-use super::{Assignment, Matching, QueueKey, TaskId, TaskResult, Timeouts, request, request_leader};
+use super::{Assignment, Matching, QueueKey, TaskId, Timeouts, request, request_leader};
 
 /// Interval between announcements of this node's workers.
 const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(1);
@@ -77,7 +79,7 @@ impl Pool {
 
     /// Claims the tasks of a reconnected worker from the shard's leader, and revokes those that it may not
     /// keep.
-    async fn claim_tasks(self: Arc<Self>, shard: ShardId, tasks: Vec<TaskId>, tenant: String) {
+    async fn claim_tasks(self: Arc<Self>, shard: ShardId, tasks: Vec<TaskId>, tenant: Arc<str>) {
         loop {
             let body = question::Body::Present(self.tasks(&tasks, &tenant));
             if let Ok(answer::Body::Kept(kept)) = request_leader(&self.peers, shard, body).await {
@@ -127,15 +129,14 @@ impl Pool {
             saved: offer.saved,
             renewal: offer.renewal,
         };
-        peer::Offered {
-            worker: self.assign(Box::new(assignment), NodeId(offer.from), offer.more).unwrap_or_default(),
-        }
+        let worker = self.assign(Box::new(assignment), NodeId(offer.from), offer.more);
+        peer::Offered { worker: worker.as_deref().unwrap_or_default().to_owned() }
     }
 
     /// Assigns a leader's task to a worker, and returns the worker's name.
     ///
     /// If no worker takes it, or if the leader has `more`, the leader is notified when a slot is free.
-    pub(super) fn assign(&self, assignment: Box<Assignment>, from: NodeId, more: bool) -> Option<String> {
+    pub(super) fn assign(&self, assignment: Box<Assignment>, from: NodeId, more: bool) -> Option<Arc<str>> {
         let queue = Arc::clone(&assignment.queue);
         let mut registry = self.registry.lock();
         let worker = registry.assign(assignment);
@@ -183,50 +184,12 @@ impl Pool {
         });
     }
 
-    /// Delivers a result to the shard's leader, and retries across leader changes.
-    async fn deliver(self: Arc<Self>, id: TaskId, tenant: String, result: TaskResult) {
-        let goes_on = matches!(result, TaskResult::Waits(_) | TaskResult::Renews(_));
-        // A leader of an older release would not understand it.
-        let refusal = if goes_on { self.refusal() } else { None };
-        let result = refusal.map_or(result, |TaskFailure { code, message, permanent }| TaskResult::Failed {
-            code,
-            message,
-            permanent,
-        });
-        let accepted = loop {
-            match self.finish(id, &tenant, result.clone()).await {
-                Some(accepted) => break accepted,
-                None => tokio::time::sleep(RETRY_PAUSE).await,
-            }
-        };
-        // A task that goes on at once has its next dispatch before the leader replies.
-        if !accepted && !goes_on {
-            tracing::info!(task = %id, "rejected an outcome that arrived too late");
-        }
-        let freed = self.registry.lock().remove_task(id, ToWorker::Recorded(id));
-        self.notify_leaders(freed);
-    }
-
     /// Reports to a shard's leader that no worker has these tasks any more.
     async fn report_lost(self: Arc<Self>, Loss { shard, tenant, handed_back }: Loss, tasks: Vec<TaskId>) {
         let body = question::Body::Lost(peer::Tasks { handed_back, ..self.tasks(&tasks, &tenant) });
         let is_known = matches!(request_leader(&self.peers, shard, body).await, Ok(answer::Body::Done(_)));
         let freed = self.registry.lock().reported(tasks, is_known);
         self.notify_leaders(freed);
-    }
-
-    /// Reports a result to the shard's leader. Returns whether it was accepted, or `None` if it must be
-    /// reported again.
-    async fn finish(&self, id: TaskId, tenant: &str, result: TaskResult) -> Option<bool> {
-        let leader = self.peers.leader(id.session.shard())?;
-        if leader == self.peers.me() {
-            return self.matching.get()?.upgrade()?.finish(id, tenant, result).await;
-        }
-        let body = question::Body::Finished(result.message(id, tenant));
-        match request(&self.peers, leader, body).await {
-            Ok(answer::Body::Recorded(recorded)) => Some(recorded.counts),
-            _ => None,
-        }
     }
 
     /// Has a task's leader save results, across leader changes, and tells the worker.

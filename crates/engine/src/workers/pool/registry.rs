@@ -51,7 +51,7 @@ struct QueueState {
 }
 
 struct HeldTask {
-    tenant: String,
+    tenant: Arc<str>,
     /// Its queue. For a task from another node: all queues of its worker, until the leader has named the right one.
     queues: Vec<Arc<QueueKey>>,
     worker: Option<u64>,
@@ -69,15 +69,14 @@ struct HeldTask {
 #[derive(Debug, PartialEq, Eq, Hash)]
 pub(super) struct Loss {
     pub(super) shard: ShardId,
-    pub(super) tenant: String,
+    pub(super) tenant: Arc<str>,
     pub(super) handed_back: bool,
 }
 
 impl HeldTask {
-    fn new(tenant: &str, queues: Vec<Arc<QueueKey>>, worker: Option<u64>) -> Self {
-        let tenant = tenant.to_owned();
+    fn new(tenant: &Arc<str>, queues: Vec<Arc<QueueKey>>, worker: Option<u64>) -> Self {
         Self {
-            tenant,
+            tenant: Arc::clone(tenant),
             queues,
             worker,
             orphaned_at: None,
@@ -127,7 +126,8 @@ impl Registry {
         let (sender, messages) =
             mpsc::channel(2 * (hello.capacity as usize + hello.tasks.len()) + SPARE_MESSAGES);
         let queues: BTreeSet<&String> = hello.queues.iter().collect();
-        let key = |queue: &String| Arc::new(QueueKey { tenant: hello.tenant.clone(), queue: queue.clone() });
+        let key =
+            |queue: &String| Arc::new(QueueKey { tenant: hello.tenant.to_string(), queue: queue.clone() });
         let queues: Vec<Arc<QueueKey>> = queues.into_iter().map(key).collect();
         for queue in &queues {
             self.queues.entry(Arc::clone(queue)).or_default().workers.push_back(worker);
@@ -196,9 +196,9 @@ impl Registry {
     }
 
     /// Gives a task to the next worker of its queue that has a free slot, and returns the worker's name.
-    pub(super) fn assign(&mut self, assignment: Box<Assignment>) -> Option<String> {
+    pub(super) fn assign(&mut self, assignment: Box<Assignment>) -> Option<Arc<str>> {
         let has_room = self.shares.get(assignment.queue.as_ref()).is_none_or(Share::has_room);
-        let state = self.queues.get_mut(&assignment.queue).filter(|_| has_room)?;
+        let (queue, state) = self.queues.get_key_value_mut(&assignment.queue).filter(|_| has_room)?;
         for _ in 0..state.workers.len() {
             state.workers.rotate_left(1);
             let Some(&id) = state.workers.back() else { break };
@@ -207,14 +207,14 @@ impl Registry {
                 continue;
             }
             let Ok(room) = worker.messages.try_reserve() else { continue };
-            let held = HeldTask::new(&worker.hello.tenant, vec![Arc::clone(&assignment.queue)], Some(id));
+            let held = HeldTask::new(&worker.hello.tenant, vec![Arc::clone(queue)], Some(id));
             if let Some(share) = self.shares.get_mut(assignment.queue.as_ref()) {
                 share.start(assignment.id, Instant::now());
             }
             self.tasks.insert(assignment.id, held);
             room.send(ToWorker::Task(assignment));
             worker.busy += 1;
-            return Some(worker.hello.name.clone());
+            return Some(Arc::clone(&worker.hello.name));
         }
         None
     }
@@ -248,7 +248,7 @@ impl Registry {
 
     /// The tenant of a task that this worker has.
     pub(super) fn tenant(&self, worker: u64, task: TaskId) -> Option<&str> {
-        self.tasks.get(&task).filter(|held| held.worker == Some(worker)).map(|held| held.tenant.as_str())
+        self.tasks.get(&task).filter(|held| held.worker == Some(worker)).map(|held| &*held.tenant)
     }
 
     /// Whether any of these tasks is registered here.
@@ -264,7 +264,7 @@ impl Registry {
     /// Marks a task as finished. Returns its tenant, and the leader to notify of the free slot.
     ///
     /// `None` if it was finished already, or if the worker does not have it; the worker may then forget it.
-    pub(super) fn finish(&mut self, worker: u64, task: TaskId) -> Option<(String, Option<WaitingLeader>)> {
+    pub(super) fn finish(&mut self, worker: u64, task: TaskId) -> Option<(Arc<str>, Option<WaitingLeader>)> {
         let Some(held) = self.tasks.get_mut(&task).filter(|held| held.worker == Some(worker)) else {
             // It was revoked meanwhile, or its outcome is known.
             self.send(Some(worker), ToWorker::Recorded(task));
@@ -274,7 +274,7 @@ impl Registry {
             return None;
         }
         held.count(task, &mut self.shares, false);
-        let tenant = held.tenant.clone();
+        let tenant = Arc::clone(&held.tenant);
         Some((tenant, self.free_slot(Some(worker))))
     }
 
@@ -365,7 +365,8 @@ impl Registry {
     pub(super) fn remove_silent(&mut self, lease: Duration) -> Vec<String> {
         let now = Instant::now();
         let silent = self.workers.iter().filter(|(_, worker)| now.duration_since(worker.last_seen) > lease);
-        let gone: Vec<(u64, String)> = silent.map(|(id, worker)| (*id, worker.hello.name.clone())).collect();
+        let gone: Vec<(u64, String)> =
+            silent.map(|(id, worker)| (*id, worker.hello.name.to_string())).collect();
         gone.into_iter()
             .map(|(id, name)| {
                 self.remove(id, true);
@@ -384,7 +385,7 @@ impl Registry {
             let waits = held.orphaned_at.is_some_and(|since| now.duration_since(since) < reconnect);
             if held.worker.is_none() && !waits && !held.finishing && !held.reporting {
                 held.reporting = true;
-                let (shard, tenant) = (id.session.shard(), held.tenant.clone());
+                let (shard, tenant) = (id.session.shard(), Arc::clone(&held.tenant));
                 lost.entry(Loss { shard, tenant, handed_back: held.handed_back }).or_default().push(*id);
             }
         }
@@ -416,7 +417,7 @@ impl Registry {
     /// The connected workers, human-readable.
     pub(super) fn list(&self) -> Vec<Value> {
         let shown = |worker: &Worker| {
-            json!({"name": worker.hello.name, "tenant": worker.hello.tenant, "queues": worker.hello.queues,
+            json!({"name": *worker.hello.name, "tenant": *worker.hello.tenant, "queues": worker.hello.queues,
                 "capacity": worker.hello.capacity, "busy": worker.busy,
                 "silent_ms": u64::try_from(worker.last_seen.elapsed().as_millis()).unwrap_or(u64::MAX)})
         };

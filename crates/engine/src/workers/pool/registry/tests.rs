@@ -11,8 +11,8 @@ const NEVER: Duration = Duration::from_secs(3_600);
 
 fn hello(instance: &str, capacity: u32, tasks: Vec<TaskId>) -> Hello {
     Hello {
-        tenant: "t".to_owned(),
-        name: instance.to_owned(),
+        tenant: "t".into(),
+        name: instance.into(),
         instance: instance.to_owned(),
         queues: vec!["a".to_owned(), "b".to_owned()],
         capacity,
@@ -49,12 +49,12 @@ fn tasks_go_round_robin_and_free_slots_to_waiting_leaders() {
     let Added { worker: first, messages: _kept, .. } = registry.add(hello("first", 1, vec![])).unwrap();
     let _second = registry.add(hello("second", 1, vec![])).unwrap();
     let took = [registry.assign(assignment(1, "a")), registry.assign(assignment(2, "b"))];
-    assert_eq!(took, [Some("first".to_owned()), Some("second".to_owned())]);
+    assert_eq!(took, [Some("first".into()), Some("second".into())]);
     assert_eq!(registry.assign(assignment(3, "a")), None, "no worker has a free slot");
     registry.notify_when_free(NodeId(7), &queue("b"));
     assert!(registry.has(first, task(1)) && !registry.has(first, task(2)));
     let (tenant, freed) = registry.finish(first, task(1)).unwrap();
-    assert_eq!((tenant.as_str(), freed), ("t", Some((NodeId(7), queue("b")))));
+    assert_eq!((&*tenant, freed), ("t", Some((NodeId(7), queue("b")))));
     assert!(registry.finish(first, task(1)).is_none(), "reported once");
     assert_eq!(registry.assign(assignment(3, "a")).as_deref(), Some("first"));
     assert!(registry.remove_task(task(1), ToWorker::Recorded(task(1))).is_none(), "its slot is free");
