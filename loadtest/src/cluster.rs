@@ -24,8 +24,8 @@ use crate::drive::{self, LoadStats};
 /// Three steps, each done by an external worker.
 const TASKS: &str = "name: tasks\nsteps:\n  - {id: a, task: {queue: q, input: input}}\n  \
      - {id: b, task: {queue: q, input: input}}\n  - {id: c, task: {queue: q, input: input}}\n";
-/// A single task.
-const TASK: &str = "name: task\nsteps:\n  - {id: a, task: {queue: q, input: input}}\n";
+/// The queue of all tasks. In place of a workflow, it starts a single task, as the SDKs do.
+pub(crate) const QUEUE: &str = "q";
 /// A single task whose handler has three parts.
 const PARTS: &str = "name: parts\nsteps:\n  - {id: parts, task: {queue: q, input: input}}\n";
 /// One command and one commit, after which the session waits.
@@ -87,7 +87,7 @@ impl BenchCluster {
             let options = sdk::worker::Options {
                 endpoints: vec![url],
                 name: format!("bench-{number}"),
-                queues: vec!["q".into()],
+                queues: vec![QUEUE.into()],
                 capacity: 1024,
                 ca: cluster.ca().map(<[u8]>::to_vec),
                 token: None,
@@ -100,7 +100,7 @@ impl BenchCluster {
             workers.push(stop);
         }
         let loaded = Self { cluster, channels, _workers: workers, temp };
-        for source in [TASKS, TASK, PARTS, ONE_COMMIT, TIMER, VALUE] {
+        for source in [TASKS, PARTS, ONE_COMMIT, TIMER, VALUE] {
             loaded.apply(source).await?;
         }
         Ok(loaded)
@@ -150,8 +150,10 @@ impl BenchCluster {
 
     /// Starts a session, and waits for its end if asked to.
     pub(crate) async fn call(&self, client: usize, workflow: &str, wait: bool) -> anyhow::Result<()> {
+        let (workflow, queue) = if workflow == QUEUE { ("", QUEUE) } else { (workflow, "") };
         let request = api::StartSessionRequest {
             workflow: workflow.into(),
+            queue: queue.into(),
             input_json: INPUT.into(),
             wait_ms: if wait { 20_000 } else { 0 },
             ..Default::default()
@@ -218,7 +220,7 @@ impl BenchCluster {
 
     /// Runs sessions of one task.
     pub(crate) async fn tasks(self: &Arc<Self>, clients: usize, seconds: u64) -> anyhow::Result<LoadStats> {
-        self.drive(clients, seconds, ("task", true)).await
+        self.drive(clients, seconds, (QUEUE, true)).await
     }
 
     /// Runs sessions of one task, which saves the results of three parts.

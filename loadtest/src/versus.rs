@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 use crate::{
     bench,
-    cluster::{BenchCluster, CONFIG},
+    cluster::{BenchCluster, CONFIG, QUEUE},
     line,
 };
 
@@ -52,6 +52,8 @@ pub(crate) struct VersusArgs {
 enum Work {
     /// Sessions of three tasks.
     Sessions,
+    /// Single tasks, started by their queue.
+    Tasks,
     /// Starts that take a single commit.
     Commits,
 }
@@ -91,6 +93,7 @@ pub(crate) async fn run(args: VersusArgs) -> anyhow::Result<bool> {
 async fn compare(args: &VersusArgs, nodes: usize, work: Work) -> anyhow::Result<bool> {
     let (title, call) = match work {
         Work::Sessions => ("sessions of 3 tasks", ("tasks", true)),
+        Work::Tasks => ("single tasks", (QUEUE, true)),
         Work::Commits => ("single commits", ("one", false)),
     };
     let turn = async |loaded: &Arc<BenchCluster>| {

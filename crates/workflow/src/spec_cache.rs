@@ -1,27 +1,47 @@
-//! Cache of what is parsed from definitions: the specifications of steps, and the declarations of workflows.
+//! Cache of what is parsed: the definitions of sources, the specifications of steps, and the declarations of workflows.
 
 use std::{hash::Hash, sync::Arc};
 
 use ids::Digest;
-use machine::Definition;
+use machine::{Definition, Node, NodeKind, Wait};
 use parking_lot::Mutex;
 use quick_cache::{Weighter, unsync};
 
-use crate::{Declared, Spec, declared};
+use crate::{Declared, Errors, Spec, compile, declared, digest};
 
-/// Approximate memory of each of the two caches, in bytes.
+/// Approximate memory of each of the three caches, in bytes.
 const BYTES_MAX: u64 = 64 << 20;
 /// Approximate memory of an entry without its texts and values, in bytes.
 const ENTRY_BYTES: usize = 1 << 10;
 
-/// Parsed specifications and declarations, by definition.
+/// Definitions, and their parsed specifications and declarations.
 #[derive(Debug, Default)]
 pub struct SpecCache {
+    definitions: Parsed<Digest, Definition>,
     specs: Parsed<(Digest, u16), Spec>,
     declared: Parsed<Digest, Declared>,
 }
 
 impl SpecCache {
+    /// Returns the definition of a source, if it is cached.
+    pub fn compiled(&self, source: &str) -> Option<Arc<Definition>> {
+        self.definitions.get(&digest(source))
+    }
+
+    /// Compiles a source, unless its definition is cached.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`compile`]. They are not cached.
+    pub fn compile(&self, file: &str, source: &str) -> Result<Arc<Definition>, Errors> {
+        if let Some(definition) = self.compiled(source) {
+            return Ok(definition);
+        }
+        let definition = compile(file, source)?;
+        let bytes = source.len() + definition.nodes.iter().map(node_bytes).sum::<usize>();
+        Ok(self.definitions.insert(digest(source), definition, bytes))
+    }
+
     /// Returns the specification of a definition's node.
     ///
     /// ```
@@ -52,6 +72,24 @@ impl SpecCache {
             self.declared.insert(definition.hash, declared, bytes)
         })
     }
+}
+
+/// Approximate memory of a node, in bytes. The source does not bound it, because aliases can repeat long texts.
+fn node_bytes(node: &Node) -> usize {
+    let kind = match &node.kind {
+        NodeKind::Task { queue: name } | NodeKind::Wait(Wait::Signal { name, .. }) => name.len(),
+        NodeKind::Fork { branches: blocks } | NodeKind::Agent { tools: blocks, .. } => {
+            blocks.iter().map(|block| size_of_val(block) + block.0.len()).sum()
+        }
+        NodeKind::Branch { cases, .. } => size_of_val(&cases[..]),
+        NodeKind::Work
+        | NodeKind::Map { .. }
+        | NodeKind::Loop { .. }
+        | NodeKind::Wait(_)
+        | NodeKind::Memory => 0,
+    };
+    let edges = size_of_val(&node.after[..]) + size_of_val(&node.next[..]);
+    size_of::<Node>() + node.name.len() + node.spec.len() + kind + edges
 }
 
 /// Approximate memory of a JSON text once it is parsed, in bytes.
@@ -96,13 +134,32 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_source_is_compiled_once() {
+        let (cache, emails) = (SpecCache::default(), crate::task("emails"));
+        assert_eq!(cache.compiled(&emails), None);
+        let first = cache.compile("first.yaml", &emails).unwrap();
+        assert_eq!(*first, compile("second.yaml", &emails).unwrap());
+        assert!(Arc::ptr_eq(&first, &cache.compile("second.yaml", &emails).unwrap()));
+        assert_eq!(cache.compile("first.yaml", &crate::task("reports")).unwrap().name, "reports");
+        assert!(cache.compile("first.yaml", "steps: 1").is_err());
+        assert_eq!(cache.compiled("steps: 1"), None);
+    }
+
+    #[test]
+    fn names_of_branches_count_towards_the_size_of_a_node() {
+        let mut node = compile("w", &crate::task("q")).unwrap().nodes.remove(0);
+        node.kind = NodeKind::Fork { branches: vec![("b".repeat(10_000), 0); 3] };
+        assert!((30_000..31_000).contains(&node_bytes(&node)));
+    }
+
+    #[test]
     fn large_entries_evict_each_other() {
         // Parsed, each list takes more than 700 KB.
         let list = format!("[{}0]", "0,".repeat(9_999));
         let source = format!(
             "name: w\ninputs: {{x: {{type: list, default: {list}}}}}\nsteps: [{{id: a, value: '1'}}]"
         );
-        let (cache, mut definition) = (SpecCache::default(), crate::compile("w", &source).unwrap());
+        let (cache, mut definition) = (SpecCache::default(), compile("w", &source).unwrap());
         let mut returned = Vec::new();
         for number in 0..120 {
             definition.hash = Digest([number; 32]);

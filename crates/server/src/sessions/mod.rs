@@ -1,17 +1,12 @@
 //! Sessions as the APIs see them: start, read, list, steer.
 
-use std::{
-    collections::{BTreeMap, HashSet},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use consensus::{Group, Node, ProposeError, SessionUpdate, Status};
 use engine::{Engine, Running, Services, Workers};
 use evaluator::Evaluator;
-use ids::{Digest, SessionId, ShardId, StepId};
+use ids::{SessionId, ShardId, StepId};
 use machine::{Command, Key, Outcome, QueueLimit, Read, Row, SessionRow};
-use parking_lot::Mutex;
 use proto::peer::{answer, question};
 use providers::{CacheStatus, ProviderStatus, Router};
 use storage::View;
@@ -74,8 +69,6 @@ pub struct Sessions {
     evaluator: Arc<Evaluator>,
     specs: Arc<SpecCache>,
     memory: Arc<::memory::Memory>,
-    /// Digests of sources that have compiled in the evaluator.
-    compiled: Mutex<HashSet<Digest>>,
     /// Whether sessions can survive the loss of any cluster.
     has_geo: bool,
 }
@@ -98,7 +91,6 @@ impl Sessions {
             evaluator: Arc::clone(&services.evaluator),
             specs: Arc::clone(&services.specs),
             memory: Arc::clone(&services.memory),
-            compiled: Mutex::default(),
             has_geo,
         }
     }

@@ -16,9 +16,6 @@ use crate::{
     slos::Slos,
 };
 
-/// Maximum entries in the cache of compiled sources. A full cache is cleared.
-pub(super) const COMPILED_MAX: usize = 4_096;
-
 impl Sessions {
     /// Resolves a name or source to its definition. A replica that lags may return an earlier version of a name:
     /// asking the leader would add a round trip to every start.
@@ -30,7 +27,7 @@ impl Sessions {
         match workflow {
             WorkflowRef::Source(source) => {
                 let definition = Box::pin(self.compile("workflow", source)).await?;
-                Ok((definition.name.clone(), Arc::new(definition)))
+                Ok((definition.name.clone(), definition))
             }
             WorkflowRef::Name(name) => {
                 let group = self.group(ShardId(0))?;
@@ -39,14 +36,14 @@ impl Sessions {
                 }
                 // This replica may lag behind: catch up, then look again.
                 Box::pin(self.read(group)).await?;
-                Ok((name.clone(), named_or_builtin(group, tenant, name)?))
+                Ok((name.clone(), self.named_or_builtin(group, tenant, name)?))
             }
         }
     }
 
     /// Compiles a workflow and publishes it under its name.
     pub(crate) async fn apply_workflow(&self, tenant: &str, source: &str) -> Result<Workflow> {
-        let definition = Arc::new(self.compile("workflow", source).await?);
+        let definition = self.compile("workflow", source).await?;
         let (name, hash) = (definition.name.clone(), definition.hash);
         let group = self.group(ShardId(0))?;
         self.put(group, definition).await?;
@@ -65,28 +62,38 @@ impl Sessions {
 
     /// Compiles a client's source: first in a separate process, under limits. What compiles there is compiled
     /// again here, by the same program and with the same result.
-    async fn compile(&self, file: &str, source: &str) -> Result<Definition> {
-        let digest = workflow::digest(source);
-        if !self.compiled.lock().contains(&digest) {
-            let invalid =
-                |error: &evaluator::Error| ApiError::new(error::INVALID_WORKFLOW, error.to_string());
-            let request = EvalRequest::Compile(file.to_owned());
-            let answer = self.evaluator.evaluate(&request, source.as_bytes(), || ()).await;
-            answer.map_err(|error| match &error {
-                evaluator::Error::Unavailable(_) => ApiError::new(error::UNAVAILABLE, error.to_string()),
-                evaluator::Error::Overloaded => ApiError {
-                    retry_after_ms: Some(1_000),
-                    ..ApiError::new(error::OVERLOADED, error.to_string())
-                },
-                _ => invalid(&error),
-            })?;
-            let mut compiled = self.compiled.lock();
-            if compiled.len() >= COMPILED_MAX {
-                compiled.clear();
-            }
-            compiled.insert(digest);
+    async fn compile(&self, file: &str, source: &str) -> Result<Arc<Definition>> {
+        if let Some(definition) = self.specs.compiled(source) {
+            return Ok(definition);
         }
-        compile(file, source)
+        let invalid = |error: &evaluator::Error| ApiError::new(error::INVALID_WORKFLOW, error.to_string());
+        let request = EvalRequest::Compile(file.to_owned());
+        let answer = self.evaluator.evaluate(&request, source.as_bytes(), || ()).await;
+        answer.map_err(|error| match &error {
+            evaluator::Error::Unavailable(_) => ApiError::new(error::UNAVAILABLE, error.to_string()),
+            evaluator::Error::Overloaded => ApiError {
+                retry_after_ms: Some(1_000),
+                ..ApiError::new(error::OVERLOADED, error.to_string())
+            },
+            _ => invalid(&error),
+        })?;
+        self.compile_here(file, source)
+    }
+
+    fn compile_here(&self, file: &str, source: &str) -> Result<Arc<Definition>> {
+        self.specs
+            .compile(file, source)
+            .map_err(|error| ApiError::new(error::INVALID_WORKFLOW, error.to_string()))
+    }
+
+    fn named_or_builtin(&self, group: &Group, tenant: &str, name: &str) -> Result<Arc<Definition>> {
+        if let Some(definition) = named(group, tenant, name)? {
+            return Ok(definition);
+        }
+        let source = workflow::builtin(name).ok_or_else(|| {
+            ApiError::new(error::UNKNOWN_WORKFLOW, format!("no workflow is named {name:?}"))
+        })?;
+        self.compile_here(name, source)
     }
 
     /// Lists the tenant's workflows and the built-in ones.
@@ -142,7 +149,7 @@ impl Sessions {
     pub(crate) async fn workflow(&self, tenant: &str, name: &str) -> Result<Workflow> {
         let group = self.group(ShardId(0))?;
         self.read(group).await?;
-        let definition = named_or_builtin(group, tenant, name)?;
+        let definition = self.named_or_builtin(group, tenant, name)?;
         let (hash, source) = (Some(definition.hash), Some(definition.source.clone()));
         Ok(Workflow { name: name.into(), definition: hash, source, ..Workflow::default() })
     }
@@ -160,17 +167,4 @@ fn named(group: &Group, tenant: &str, name: &str) -> Result<Option<Arc<Definitio
     };
     view.check()?;
     Ok(definition)
-}
-
-fn named_or_builtin(group: &Group, tenant: &str, name: &str) -> Result<Arc<Definition>> {
-    if let Some(definition) = named(group, tenant, name)? {
-        return Ok(definition);
-    }
-    let source = workflow::builtin(name)
-        .ok_or_else(|| ApiError::new(error::UNKNOWN_WORKFLOW, format!("no workflow is named {name:?}")))?;
-    compile(name, source).map(Arc::new)
-}
-
-fn compile(file: &str, source: &str) -> Result<Definition> {
-    workflow::compile(file, source).map_err(|error| ApiError::new(error::INVALID_WORKFLOW, error.to_string()))
 }
