@@ -5,11 +5,10 @@ use std::sync::{
     atomic::{AtomicBool, Ordering},
 };
 
-use tonic::{Code, service::Routes};
+use tonic::Code;
 
-use super::{HttpRequest, HttpResponse, limit};
+use super::{HttpRequest, HttpResponse, Services};
 use crate::{
-    app::App,
     error,
     http::{self, About, Waited},
     metrics::CallLabels,
@@ -31,16 +30,17 @@ pub(super) struct Call {
 }
 
 /// Runs a call within the rate limits, and measures it.
-pub(super) async fn measure(app: &App, routes: Routes, mut request: HttpRequest) -> HttpResponse {
+pub(super) async fn measure(services: &Services, mut request: HttpRequest) -> HttpResponse {
+    let app = &services.app;
     let called = request.uri().path().trim_start_matches('/').split_once('/');
     let method = called.filter(|(service, method)| [SESSIONS, MEMORY].contains(service) && *method != STREAM);
-    let Some((service, method)) = method else { return limit(app, routes, request).await };
+    let Some((service, method)) = method else { return services.call(request).await };
     let (is_of_sessions, method) = (service == SESSIONS, method.to_owned());
     let call = Arc::new(Call::default());
     request.extensions_mut().insert(Arc::clone(&call));
     let tenant = http::tenant_of(app, request.headers()).unwrap_or_default();
     let (began, started) = (app.sessions.node().clock().wall(), tokio::time::Instant::now());
-    let response = limit(app, routes, request).await;
+    let response = services.call(request).await;
     let took = started.elapsed();
     // A failed call has no body, so its status is in the response head.
     let header = |name: &str| response.headers().get(name).and_then(|value| value.to_str().ok());

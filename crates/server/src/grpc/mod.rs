@@ -4,63 +4,45 @@ mod convert;
 mod measure;
 mod memory;
 mod schedules;
+mod services;
 mod workers;
 
 use std::{
     convert::Infallible,
     io,
-    net::IpAddr,
     pin::Pin,
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
-use axum::http::{Extensions, header::AUTHORIZATION};
 use futures_util::{Stream, stream};
 use ids::{Seq, SessionId, TRACE_LABEL, TraceContext};
 use machine::SessionStatus;
-use proto::api::{
-    self,
-    memory_service_server::MemoryServiceServer,
-    schedule_service_server::ScheduleServiceServer,
-    session_service_server::{SessionService, SessionServiceServer},
-    worker_service_server::WorkerServiceServer,
-};
+use proto::api::{self, session_service_server::SessionService};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tonic::{
-    Code, Request, Response, Status,
-    body::Body,
-    metadata::MetadataMap,
-    server::NamedService,
-    service::Routes,
-    transport::server::{Connected, TcpConnectInfo, TlsConnectInfo},
+    Code, Request, Response, Status, body::Body, metadata::MetadataMap, transport::server::Connected,
 };
-use tonic_health::{ServingStatus, server::HealthReporter};
-use tower::{ServiceExt as _, service_fn};
+use tower::service_fn;
 
 use self::{
     convert::{
         optional, parse_decision, parse_id, parse_json, to_event, to_json, to_limits, to_session, to_text,
     },
     measure::Call,
+    services::Services,
 };
 use crate::{
     accept,
     app::App,
     error::{self, ApiError},
-    http, partner,
+    http,
     sessions::{BeginFields, EVENTS_PAGE_MAX, Filter, Start, WorkflowRef, durability},
 };
 
 /// A silent connection is pinged after the interval, and closed if no answer arrives within the timeout.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// How often the reported health status is updated.
-const HEALTH_INTERVAL: Duration = Duration::from_millis(250);
-
-/// Maximum size of a request to the services that need no token: health and reflection.
-const PUBLIC_MESSAGE_BYTES_MAX: usize = 4 << 10;
 
 /// Maximum time that a start waits for its session to end.
 const WAIT_MS_MAX: u32 = 3_600_000;
@@ -74,91 +56,17 @@ pub(crate) async fn serve<Io: AsyncRead + AsyncWrite + Connected + Unpin + Send 
     incoming: impl Stream<Item = io::Result<Io>>,
     stopped: impl Future<Output = ()>,
 ) -> Result<(), String> {
-    let routes = routes(&app)?;
+    let services = Arc::new(Services::new(&app)?);
     // Not a middleware of axum, which would box every call twice more.
     let service = service_fn(move |request| {
-        let (app, routes) = (Arc::clone(&app), routes.clone());
-        Box::pin(async move { Ok::<_, Infallible>(measure::measure(&app, routes, request).await) })
+        let services = Arc::clone(&services);
+        Box::pin(async move { Ok::<_, Infallible>(measure::measure(&services, request).await) })
     });
     let server = tonic::transport::Server::builder()
         .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
         .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
         .max_concurrent_streams(accept::STREAMS_MAX);
     server.serve_with_incoming_shutdown(service, incoming, stopped).await.map_err(|error| error.to_string())
-}
-
-/// All services: sessions, agent memory, schedules, workers, health, reflection.
-fn routes(app: &Arc<App>) -> Result<Routes, String> {
-    let (reporter, health) = tonic_health::server::health_reporter();
-    tokio::spawn(report_health(Arc::clone(app), reporter));
-    let reflection = tonic_reflection::server::Builder::configure()
-        .register_encoded_file_descriptor_set(api::DESCRIPTORS)
-        .build_v1()
-        .map_err(|error| error.to_string())?;
-    let routes = Routes::new(SessionServiceServer::new(Service { app: Arc::clone(app) }))
-        .add_service(MemoryServiceServer::new(Service { app: Arc::clone(app) }))
-        .add_service(ScheduleServiceServer::new(Service { app: Arc::clone(app) }))
-        .add_service(WorkerServiceServer::new(Service { app: Arc::clone(app) }))
-        .add_service(partner::server(Arc::clone(app)))
-        .add_service(partner::witness(Arc::clone(app)))
-        .add_service(health.max_decoding_message_size(PUBLIC_MESSAGE_BYTES_MAX))
-        .add_service(reflection.max_decoding_message_size(PUBLIC_MESSAGE_BYTES_MAX));
-    Ok(routes.prepare())
-}
-
-/// Checks the token of a tenant's call before its message is buffered. Applies the rate limits of address and tenant,
-/// and reports their state. The services for other clusters check their tokens themselves.
-async fn limit(app: &App, routes: Routes, request: HttpRequest) -> HttpResponse {
-    let (refusal, buckets) = if request.uri().path().starts_with("/orchestra.v1.") {
-        if let Err(refusal) = http::refuse_region(request.headers()) {
-            return Status::from(refusal).into_http();
-        }
-        let token = request.headers().get(AUTHORIZATION).and_then(|value| value.to_str().ok());
-        let tenant = http::tenant(app, token);
-        let buckets = app.limits.take(client_address(request.extensions()), tenant.as_deref().ok());
-        (buckets.refusal().or_else(|| tenant.err()), Some(buckets))
-    } else {
-        (None, None)
-    };
-    let Ok(mut response) = match refusal {
-        Some(refusal) => Ok(Status::from(refusal).into_http()),
-        None => routes.oneshot(request).await,
-    };
-    if let Some(buckets) = buckets {
-        buckets.add_headers(response.headers_mut());
-    }
-    response
-}
-
-fn client_address(connection: &Extensions) -> Option<IpAddr> {
-    let plain = connection.get::<TcpConnectInfo>();
-    let info = plain.or_else(|| connection.get::<TlsConnectInfo<TcpConnectInfo>>().map(|of| of.get_ref()));
-    info.and_then(TcpConnectInfo::remote_addr).map(|address| address.ip())
-}
-
-/// Reports the status of `/health/ready` to the gRPC health service until the node stops.
-async fn report_health(app: Arc<App>, reporter: HealthReporter) {
-    let mut stopping = app.stopping.clone();
-    let mut tick = tokio::time::interval(HEALTH_INTERVAL);
-    loop {
-        tokio::select! {
-            _ = tick.tick() => {}
-            _ = stopping.wait_for(|stopping| *stopping) => return,
-        }
-        let ready = app.sessions.not_ready().is_empty();
-        let status = if ready { ServingStatus::Serving } else { ServingStatus::NotServing };
-        // The empty name stands for the server as a whole.
-        let names = [
-            "",
-            <SessionServiceServer<Service> as NamedService>::NAME,
-            <MemoryServiceServer<Service> as NamedService>::NAME,
-            <ScheduleServiceServer<Service> as NamedService>::NAME,
-            <WorkerServiceServer<Service> as NamedService>::NAME,
-        ];
-        for name in names {
-            reporter.set_service_status(name, status).await;
-        }
-    }
 }
 
 pub(crate) struct Service {
