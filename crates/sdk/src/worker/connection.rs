@@ -1,14 +1,9 @@
 //! Connections of a worker to the cluster, one after the other, and its tasks, which outlive them.
 
-use std::{
-    collections::{HashMap, HashSet},
-    future::Future,
-    panic::AssertUnwindSafe,
-    sync::Arc,
-    time::Duration,
-};
+use std::{future::Future, panic::AssertUnwindSafe, sync::Arc, time::Duration};
 
 use futures_util::FutureExt as _;
+use hashbrown::{HashMap, HashSet};
 use proto::api::{
     FromWorker, Heartbeat, Hello, Leaving, Outcome, Save, Saved, TaskFailure, ToWorker, Welcome, from_worker,
     outcome, to_worker, worker_service_client::WorkerServiceClient,
@@ -161,19 +156,13 @@ where
                 return Ok(End::Closed);
             }
             let outgoing = tokio::select! {
-                received = incoming.message() => match received {
-                    Ok(Some(ToWorker { message: Some(to_worker::Message::Endpoints(all)) })) => {
-                        self.update_endpoints(endpoint, &all.endpoints);
-                        continue;
-                    }
-                    Ok(Some(received)) => match self.handle(received) {
+                first = incoming.message() => {
+                    // Handle all that have arrived together, without polling the other branches for each.
+                    let arrived = std::iter::from_fn(|| incoming.message().now_or_never());
+                    let mut arrived = std::iter::once(first).chain(arrived).take(OUTGOING_LEN);
+                    match arrived.find_map(|received| self.handle(endpoint, received)) {
                         Some(end) => return Ok(end),
                         None => continue,
-                    },
-                    Ok(None) | Err(_) => {
-                        let (endpoint, running) = (endpoint.uri(), self.running.len());
-                        tracing::warn!(%endpoint, running, "connection lost; trying another node");
-                        return Ok(End::Broken);
                     }
                 },
                 Some(first) = self.messages.recv() => {
@@ -214,9 +203,9 @@ where
             HandlerMessage::Progress(progress) => Some(from_worker::Message::Progress(progress)),
             HandlerMessage::Outcome(outcome) => {
                 // Drop the outcome of a revoked task.
-                self.running.remove(&outcome.task)?;
-                self.unsaved.remove(&outcome.task);
-                self.unrecorded.insert(outcome.task.clone(), outcome.clone());
+                let (id, _) = self.running.remove_entry(&outcome.task)?;
+                self.unsaved.remove(&id);
+                self.unrecorded.insert(id, outcome.clone());
                 Some(from_worker::Message::Outcome(outcome))
             }
             HandlerMessage::Save(save, reply) => {
@@ -316,7 +305,13 @@ where
         }
     }
 
-    fn handle(&mut self, received: ToWorker) -> Option<End> {
+    /// Handles what a node has sent. Returns how the connection ends, if it does.
+    fn handle(&mut self, endpoint: &Endpoint, received: tonic::Result<Option<ToWorker>>) -> Option<End> {
+        let Ok(Some(received)) = received else {
+            let (endpoint, running) = (endpoint.uri(), self.running.len());
+            tracing::warn!(%endpoint, running, "connection lost; trying another node");
+            return Some(End::Broken);
+        };
         match received.message? {
             to_worker::Message::Task(task) => self.start(task),
             to_worker::Message::Recorded(id) => {
@@ -336,7 +331,8 @@ where
                 }
             }
             to_worker::Message::Leave(_) => return Some(End::Closed),
-            to_worker::Message::Welcome(_) | to_worker::Message::Endpoints(_) => {}
+            to_worker::Message::Endpoints(all) => self.update_endpoints(endpoint, &all.endpoints),
+            to_worker::Message::Welcome(_) => {}
         }
         None
     }

@@ -1,8 +1,9 @@
 //! Waiting for sessions to end: one listener per shard, however many clients wait.
 
-use std::{collections::HashMap, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use consensus::Group;
+use hashbrown::HashMap;
 use ids::SessionId;
 use machine::{Read as _, SessionStatus};
 use parking_lot::Mutex;
@@ -74,15 +75,20 @@ impl Sessions {
         let status = loop {
             // Register before checking the status, so that no end is missed.
             let end = self.waiters.wait(id);
-            let (status, now) = (status(), Instant::now());
-            if status.is_ended() || now >= deadline {
-                break status;
+            let (before, now) = (status(), Instant::now());
+            if before.is_ended() || now >= deadline {
+                drop(end);
+                self.waiters.forget(id);
+                break before;
             }
             // An error means that `wake_all` dropped the sender: check again either way. An end that arrives in a
             // snapshot wakes nobody.
-            let _ = tokio::time::timeout_at(deadline.min(now + RECHECK_INTERVAL), end).await;
+            if let Ok(Ok(())) = tokio::time::timeout_at(deadline.min(now + RECHECK_INTERVAL), end).await
+                && let Some(ended) = Some(status()).filter(|status| status.is_ended())
+            {
+                break ended;
+            }
         };
-        self.waiters.forget(id);
         match self.until_durable(id).await {
             // Nobody may know yet that it has ended.
             Err(error) if error.code == error::NOT_COPIED => Ok(SessionStatus::Running),
