@@ -3,7 +3,7 @@
 mod memory;
 mod step;
 
-use alloc::{string::String, vec::Vec};
+use alloc::{boxed::Box, string::String, sync::Arc, vec::Vec};
 
 use ids::{Digest, Epoch, Position, ScopeId, Seq, SessionId, StepId, Timestamp};
 
@@ -38,7 +38,7 @@ pub struct ShardRow {
     pub limited_at: Position,
 }
 
-/// A session.
+/// A session. Every command copies it, so large parts are on the heap.
 #[derive(Debug, Clone, PartialEq)]
 pub struct SessionRow {
     /// Owning tenant.
@@ -76,13 +76,13 @@ pub struct SessionRow {
     /// Buffered signals that no step has consumed yet.
     pub buffered_signals: u32,
     /// Why it failed or was canceled.
-    pub error: Option<SessionError>,
+    pub error: Option<Box<SessionError>>,
     /// Searchable labels.
     pub labels: Vec<(String, String)>,
     /// Where a write must be stored before it is acknowledged.
     pub durability: Durability,
     /// Idempotency key of its start request.
-    pub idempotency: Option<Idempotency>,
+    pub idempotency: Option<Arc<Idempotency>>,
     /// When it may begin. It keeps its lock until it ends.
     pub admission: Admission,
 }

@@ -1,6 +1,6 @@
 //! `Cancel`: ends a session.
 
-use alloc::vec::Vec;
+use alloc::{boxed::Box, vec::Vec};
 
 use ids::{SessionId, Timestamp};
 
@@ -31,7 +31,7 @@ impl<T: Tables> Update<'_, T> {
     pub(crate) fn cancel(mut self, reason: &str) {
         self.event(None, EventData::SessionCanceled { reason: reason.into() });
         let failure = Failure::new(FailureClass::Permanent, "canceled", reason);
-        self.row.error = Some(SessionError { step: None, failure });
+        self.row.error = Some(Box::new(SessionError { step: None, failure }));
         self.end(SessionStatus::Canceled);
         self.finish();
     }

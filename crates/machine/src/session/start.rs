@@ -1,6 +1,6 @@
 //! `StartSession`: starts a session.
 
-use alloc::{boxed::Box, vec::Vec};
+use alloc::{boxed::Box, sync::Arc, vec::Vec};
 
 use ids::{Digest, ScopeId, Seq, Timestamp};
 
@@ -73,7 +73,7 @@ pub(crate) fn start<T: Tables>(
         error: None,
         labels: start.labels.clone(),
         durability: start.durability,
-        idempotency: start.idempotency.clone(),
+        idempotency: start.idempotency.clone().map(Arc::new),
         admission: start.admission.clone(),
     };
     if let (Some(key), Some(idempotency)) = (key, &start.idempotency) {

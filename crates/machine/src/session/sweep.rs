@@ -58,7 +58,7 @@ pub(crate) fn sweep<T: Tables>(
         }
     }
     let row = Arc::unwrap_or_clone(row);
-    if let Some(idempotency) = row.idempotency {
+    if let Some(idempotency) = row.idempotency.map(Arc::unwrap_or_clone) {
         tables.delete(&Key::Idempotency(row.tenant.clone(), idempotency.lock_key, idempotency.key));
     }
     tables.delete(&Key::ByTenant(row.tenant, u64::MAX - row.created_at.0, id));

@@ -346,7 +346,7 @@ impl<'a, T: Tables> Update<'a, T> {
 
     pub(crate) fn fail_session(&mut self, step: Option<StepId>, failure: Failure) {
         self.event(step, EventData::SessionFailed { failure: failure.clone() });
-        self.row.error = Some(SessionError { step, failure });
+        self.row.error = Some(Box::new(SessionError { step, failure }));
         self.end(SessionStatus::Failed);
     }
 
