@@ -149,8 +149,10 @@ impl Memory {
             if row.is_some() && is_often_missed(&key) {
                 missed.remove(&key);
             }
+            // Every command writes the row of its session, but only the first can have created it.
             if let Key::Session(id) = key
                 && row.is_some()
+                && buffer.rows.get(&key).is_none_or(|buffered| buffered.row.is_none())
                 && recent.lacks(id)
             {
                 before = StoredRow::Absent;
