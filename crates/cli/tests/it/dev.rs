@@ -1,9 +1,9 @@
 //! `dev` and the `cluster` commands, with several nodes on the ports that `dev` uses.
 
 use std::{
-    io::Read as _,
+    fs::File,
     net::TcpListener,
-    path::Path,
+    path::{Path, PathBuf},
     process::{Child, Command, Stdio},
 };
 
@@ -14,13 +14,39 @@ use testkit::{binary, wait_until};
 use crate::fixture::TIMEOUT;
 
 /// The supervisor process. Its nodes end with it.
-struct Dev(Child);
+struct Dev {
+    process: Child,
+    output: PathBuf,
+}
+
+impl Dev {
+    /// Runs `dev` in a directory, with its data in `data`, and waits for the end of its greeting.
+    async fn start(directory: &Path, args: &[&str]) -> Self {
+        let output = directory.join("output");
+        let process = Command::new(binary().unwrap())
+            .args(["dev", "--data-dir", "data"])
+            .args(args)
+            .current_dir(directory)
+            .stdin(Stdio::null())
+            .stdout(File::create(&output).unwrap())
+            .spawn();
+        let dev = Self { process: process.unwrap(), output };
+        dev.wait_for_output("orchestra sessions describe").await;
+        dev
+    }
+
+    async fn wait_for_output(&self, text: &str) {
+        let output = || std::fs::read_to_string(&self.output).unwrap();
+        let printed = wait_until(text, TIMEOUT, async || output().contains(text).then_some(())).await;
+        assert!(printed.is_ok(), "{text} is not in\n{}", output());
+    }
+}
 
 impl Drop for Dev {
     fn drop(&mut self) {
         // An error means that the process has already exited.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
+        let _ = self.process.kill();
+        let _ = self.process.wait();
     }
 }
 
@@ -30,8 +56,8 @@ fn orchestra(args: &[&str]) -> (bool, String) {
     (output.status.success(), format!("{out}{err}"))
 }
 
-fn pid(data: &Path, node: u16) -> Option<Pid> {
-    let text = std::fs::read_to_string(data.join(format!("region-0/node-{node}/pid"))).ok()?;
+fn pid(directory: &Path, node: u16) -> Option<Pid> {
+    let text = std::fs::read_to_string(directory.join(format!("data/region-0/node-{node}/pid"))).ok()?;
     Pid::from_raw(text.trim().parse().ok()?)
 }
 
@@ -46,13 +72,8 @@ async fn dev_with_three_nodes_survives_a_kill_and_ends_with_its_supervisor() {
         TcpListener::bind(("127.0.0.1", port)).expect("the ports of dev are free");
     }
     let temp = tempfile::tempdir().unwrap();
-    let data = temp.path().to_str().unwrap();
-    let dev = Command::new(binary().unwrap())
-        .args(["dev", "--nodes", "3", "--data-dir", data])
-        .stdin(Stdio::null())
-        .stdout(Stdio::piped())
-        .spawn();
-    let mut dev = Dev(dev.unwrap());
+    let mut dev = Dev::start(temp.path(), &["--nodes", "3"]).await;
+    dev.wait_for_output("SIMULATED").await;
     let replicated = wait_until("three voters of every shard", TIMEOUT, async || {
         let status = status(7300).await?;
         let replicated = |shard: &Value| shard["voters"].as_array().is_some_and(|voters| voters.len() == 3);
@@ -82,6 +103,8 @@ async fn dev_with_three_nodes_survives_a_kill_and_ends_with_its_supervisor() {
 
     // One node dies; the others complete a session.
     kill_process(pid(temp.path(), 0).unwrap(), Signal::KILL).unwrap();
+    dev.wait_for_output("node-0 stopped").await;
+    dev.wait_for_output("stays down").await;
     let workflow = json!({"name": "w", "steps": [{"id": "a", "agent": {"role": "r", "prompt": "p"}}]});
     let http = reqwest::Client::new();
     let started: Value = http
@@ -104,15 +127,11 @@ async fn dev_with_three_nodes_survives_a_kill_and_ends_with_its_supervisor() {
 
     // The supervisor is killed: no node outlives it.
     let left = [pid(temp.path(), 1).unwrap(), pid(temp.path(), 2).unwrap()];
-    dev.0.kill().unwrap();
+    dev.process.kill().unwrap();
     let gone = wait_until("the nodes' end", TIMEOUT, async || {
         left.iter().all(|pid| test_kill_process(*pid).is_err()).then_some(())
     });
     gone.await.unwrap();
-    let mut cli_output = String::new();
-    dev.0.stdout.take().unwrap().read_to_string(&mut cli_output).unwrap();
-    assert!(cli_output.contains("node-0 stopped") && cli_output.contains("stays down"), "{cli_output}");
-    assert!(cli_output.contains("SIMULATED"), "{cli_output}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -122,19 +141,13 @@ async fn dev_prints_addresses_next_steps_and_a_simulation_notice() {
     std::fs::write(&replies, r#"[{"contains": "a riddle", "reply": "an answer of the file"}]"#).unwrap();
     let address = || testkit::free_address().unwrap().to_string();
     let (http, grpc, peer) = (address(), address(), address());
-    let dev = Command::new(binary().unwrap())
-        .args(["dev", "--data-dir", "data", "--replies", "replies.json"])
-        .args(["--http", &http, "--grpc", &grpc, "--peer", &peer])
-        .current_dir(temp.path())
-        .stdin(Stdio::null())
-        .stdout(Stdio::piped())
-        .spawn();
-    let mut dev = Dev(dev.unwrap());
+    let args = ["--replies", "replies.json", "--http", &http, "--grpc", &grpc, "--peer", &peer];
+    let mut dev = Dev::start(temp.path(), &args).await;
     let url = format!("http://{http}");
-    let ready = wait_until("the node", TIMEOUT, async || {
-        reqwest::get(format!("{url}/health/ready")).await.is_ok_and(|of| of.status() == 200).then_some(())
-    });
-    ready.await.unwrap();
+    let next = ["orchestra start ", "orchestra sessions list"];
+    for text in [url.as_str(), &grpc, "data/region-0/node-0", "SIMULATED"].into_iter().chain(next) {
+        dev.wait_for_output(text).await;
+    }
     let step = json!({"id": "a", "agent": {"role": "r", "prompt": "a riddle"}});
     let body = json!({"workflow": {"name": "w", "steps": [step]}});
     let start = reqwest::Client::new().post(format!("{url}/v1/sessions?wait_ms=30000")).json(&body).send();
@@ -144,13 +157,7 @@ async fn dev_prints_addresses_next_steps_and_a_simulation_notice() {
     let session: Value = reqwest::get(session).await.unwrap().json().await.unwrap();
     assert_eq!(session["steps"][0]["simulated"], true, "{session}");
 
-    kill_process(Pid::from_child(&dev.0), Signal::TERM).unwrap();
-    let ended = wait_until("its end", TIMEOUT, async || dev.0.try_wait().unwrap());
+    kill_process(Pid::from_child(&dev.process), Signal::TERM).unwrap();
+    let ended = wait_until("its end", TIMEOUT, async || dev.process.try_wait().unwrap());
     assert!(ended.await.unwrap().success());
-    let mut cli_output = String::new();
-    dev.0.stdout.take().unwrap().read_to_string(&mut cli_output).unwrap();
-    let next = ["orchestra start ", "orchestra sessions list", "orchestra sessions describe"];
-    for text in [url.as_str(), &grpc, "data/region-0/node-0", "SIMULATED"].into_iter().chain(next) {
-        assert!(cli_output.contains(text), "{text} is not in\n{cli_output}");
-    }
 }
