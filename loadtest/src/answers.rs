@@ -20,7 +20,7 @@ use testkit::{Loopback, RedisServer, free_address, wait_until};
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    cluster::{BenchCluster, CONFIG},
+    cluster::{BenchCluster, CONFIG, Call},
     drive,
 };
 
@@ -112,7 +112,7 @@ pub(crate) async fn without_redis(directory: &Path) -> anyhow::Result<(Vec<f64>,
     let call = move |client, _| {
         let (loaded, ended) = (Arc::clone(&loaded), Arc::clone(&counted));
         async move {
-            loaded.call(client, "agent", true).await?;
+            loaded.call(client, Call::Complete("agent")).await?;
             ended.fetch_add(1, Ordering::Relaxed);
             Ok(())
         }

@@ -24,8 +24,8 @@ use crate::drive::{self, LoadStats};
 /// Three steps, each done by an external worker.
 const TASKS: &str = "name: tasks\nsteps:\n  - {id: a, task: {queue: q, input: input}}\n  \
      - {id: b, task: {queue: q, input: input}}\n  - {id: c, task: {queue: q, input: input}}\n";
-/// The queue of all tasks. In place of a workflow, it starts a single task, as the SDKs do.
-pub(crate) const QUEUE: &str = "q";
+/// The queue of all tasks.
+const QUEUE: &str = "q";
 /// A single task whose handler has three parts.
 const PARTS: &str = "name: parts\nsteps:\n  - {id: parts, task: {queue: q, input: input}}\n";
 /// One command and one commit, after which the session waits.
@@ -50,6 +50,17 @@ pub(crate) async fn echo(task: sdk::worker::Task) -> Result<Value, sdk::worker::
         }
     }
     Ok(task.input)
+}
+
+/// What a client asks of the cluster.
+#[derive(Clone, Copy)]
+pub(crate) enum Call {
+    /// Starts a session of the named workflow.
+    Start(&'static str),
+    /// Starts a session of the named workflow, and waits until it completes.
+    Complete(&'static str),
+    /// Starts a single task by its queue, as the SDKs do, and waits until it completes.
+    Task,
 }
 
 /// A cluster under load, with a worker on every node.
@@ -148,9 +159,13 @@ impl BenchCluster {
         Ok(tokio::time::timeout(CALL_TIMEOUT, client.start_session(request)).await??.into_inner())
     }
 
-    /// Starts a session, and waits for its end if asked to.
-    pub(crate) async fn call(&self, client: usize, workflow: &str, wait: bool) -> anyhow::Result<()> {
-        let (workflow, queue) = if workflow == QUEUE { ("", QUEUE) } else { (workflow, "") };
+    /// Makes one call.
+    pub(crate) async fn call(&self, client: usize, call: Call) -> anyhow::Result<()> {
+        let (workflow, queue, wait) = match call {
+            Call::Start(workflow) => (workflow, "", false),
+            Call::Complete(workflow) => (workflow, "", true),
+            Call::Task => ("", QUEUE, true),
+        };
         let request = api::StartSessionRequest {
             workflow: workflow.into(),
             queue: queue.into(),
@@ -167,7 +182,7 @@ impl BenchCluster {
 
     /// Starts this many sessions, which then wait forever.
     pub(crate) async fn fill(self: &Arc<Self>, clients: usize, sessions: u64) -> anyhow::Result<()> {
-        self.repeat(clients, sessions, ("one", false)).await
+        self.repeat(clients, sessions, Call::Start("one")).await
     }
 
     /// Makes this many calls.
@@ -175,7 +190,7 @@ impl BenchCluster {
         self: &Arc<Self>,
         clients: usize,
         sessions: u64,
-        (workflow, wait): (&'static str, bool),
+        call: Call,
     ) -> anyhow::Result<()> {
         let left = Arc::new(AtomicU64::new(sessions));
         let mut tasks = tokio::task::JoinSet::new();
@@ -184,7 +199,7 @@ impl BenchCluster {
             tasks.spawn(async move {
                 let take = |left: u64| left.checked_sub(1);
                 while left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok() {
-                    loaded.call(client, workflow, wait).await?;
+                    loaded.call(client, call).await?;
                 }
                 anyhow::Ok(())
             });
@@ -195,18 +210,13 @@ impl BenchCluster {
         Ok(())
     }
 
-    async fn drive(
-        self: &Arc<Self>,
-        clients: usize,
-        seconds: u64,
-        (workflow, wait): (&'static str, bool),
-    ) -> anyhow::Result<LoadStats> {
+    async fn drive(self: &Arc<Self>, clients: usize, seconds: u64, call: Call) -> anyhow::Result<LoadStats> {
         let loaded = Arc::clone(self);
-        let call = move |client, _| {
+        let send = move |client, _| {
             let loaded = Arc::clone(&loaded);
-            async move { loaded.call(client, workflow, wait).await }
+            async move { loaded.call(client, call).await }
         };
-        drive::closed(clients, seconds, call).await
+        drive::closed(clients, seconds, send).await
     }
 
     /// Runs sessions of three tasks.
@@ -215,22 +225,22 @@ impl BenchCluster {
         clients: usize,
         seconds: u64,
     ) -> anyhow::Result<LoadStats> {
-        self.drive(clients, seconds, ("tasks", true)).await
+        self.drive(clients, seconds, Call::Complete("tasks")).await
     }
 
     /// Runs sessions of one task.
     pub(crate) async fn tasks(self: &Arc<Self>, clients: usize, seconds: u64) -> anyhow::Result<LoadStats> {
-        self.drive(clients, seconds, (QUEUE, true)).await
+        self.drive(clients, seconds, Call::Task).await
     }
 
     /// Runs sessions of one task, which saves the results of three parts.
     pub(crate) async fn parts(self: &Arc<Self>, clients: usize, seconds: u64) -> anyhow::Result<LoadStats> {
-        self.drive(clients, seconds, ("parts", true)).await
+        self.drive(clients, seconds, Call::Complete("parts")).await
     }
 
     /// Starts sessions with a single commit each.
     pub(crate) async fn commits(self: &Arc<Self>, clients: usize, seconds: u64) -> anyhow::Result<LoadStats> {
-        self.drive(clients, seconds, ("one", false)).await
+        self.drive(clients, seconds, Call::Start("one")).await
     }
 }
 
@@ -243,7 +253,7 @@ pub(crate) async fn dispatch_p99(directory: &Path, nodes: usize, share: f64) -> 
     let calls = Arc::clone(&loaded);
     let call = move |number| {
         let loaded = Arc::clone(&calls);
-        async move { loaded.call(number, "tasks", true).await }
+        async move { loaded.call(number, Call::Complete("tasks")).await }
     };
     drive::open(peak * share, 10, call).await?;
     let url = format!("{}/v1/sla?window=1m", loaded.cluster.url(0));

@@ -7,7 +7,7 @@ use testkit::{Loopback, wait_until};
 use tokio::{task::JoinSet, time::Instant};
 
 use crate::{
-    cluster::{BenchCluster, CONFIG, echo},
+    cluster::{BenchCluster, CONFIG, Call, echo},
     edge::{raise_open_file_limit, resident_bytes},
 };
 
@@ -27,7 +27,7 @@ pub(crate) struct IdleSessions {
 pub(crate) async fn sessions(directory: &Path) -> anyhow::Result<IdleSessions> {
     let mut loaded = Arc::new(BenchCluster::start(directory, 1).await?);
     let empty = resident_bytes(loaded.pid()?)?;
-    loaded.repeat(256, SESSIONS.into(), ("timer", false)).await?;
+    loaded.repeat(256, SESSIONS.into(), Call::Start("timer")).await?;
     let bytes_each = (resident_bytes(loaded.pid()?)? - empty) / f64::from(SESSIONS);
     let cluster = &mut Arc::get_mut(&mut loaded).context("the load is still running")?.cluster;
     cluster.kill(0)?;
@@ -35,7 +35,7 @@ pub(crate) async fn sessions(directory: &Path) -> anyhow::Result<IdleSessions> {
     cluster.restart(0).await?;
     // A step runs only once the engine of its shard has looked at all pending ones.
     for client in 0..16 {
-        loaded.call(client, "value", true).await?;
+        loaded.call(client, Call::Complete("value")).await?;
     }
     Ok(IdleSessions { bytes_each, restart_s: began.elapsed().as_secs_f64() })
 }

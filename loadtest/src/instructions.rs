@@ -8,7 +8,7 @@ use std::{path::Path, process::Command, sync::Arc};
 use anyhow::{Context as _, ensure};
 use testkit::{HostSpec, Hosts, Loopback};
 
-use crate::cluster::{BenchCluster, CONFIG};
+use crate::cluster::{BenchCluster, CONFIG, Call};
 
 /// Sessions before counting begins, and while it lasts.
 const WARM_UP_SESSIONS: u64 = 1_000;
@@ -72,9 +72,9 @@ pub(crate) async fn per_step(directory: &Path) -> anyhow::Result<Option<[f64; LA
     let config = format!("{CONFIG}heartbeat_ms = 1000\n");
     let loaded = BenchCluster::start_with(Box::new(Callgrind(out.clone())), directory, 1, &config).await?;
     let (pid, loaded) = (loaded.pid()?, Arc::new(loaded));
-    loaded.repeat(256, WARM_UP_SESSIONS, ("tasks", true)).await?;
+    loaded.repeat(256, WARM_UP_SESSIONS, Call::Complete("tasks")).await?;
     control("--zero", pid).await?;
-    loaded.repeat(256, SESSIONS.into(), ("tasks", true)).await?;
+    loaded.repeat(256, SESSIONS.into(), Call::Complete("tasks")).await?;
     control("--dump", pid).await?;
     let counts = std::fs::read_to_string(format!("{out}.1")).context("read the counts of Callgrind")?;
     Ok(Some(by_layer(&counts).map(|count| count / f64::from(3 * SESSIONS))))

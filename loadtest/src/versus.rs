@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 use crate::{
     bench,
-    cluster::{BenchCluster, CONFIG, QUEUE},
+    cluster::{BenchCluster, CONFIG, Call},
     line,
 };
 
@@ -92,9 +92,9 @@ pub(crate) async fn run(args: VersusArgs) -> anyhow::Result<bool> {
 
 async fn compare(args: &VersusArgs, nodes: usize, work: Work) -> anyhow::Result<bool> {
     let (title, call) = match work {
-        Work::Sessions => ("sessions of 3 tasks", ("tasks", true)),
-        Work::Tasks => ("single tasks", (QUEUE, true)),
-        Work::Commits => ("single commits", ("one", false)),
+        Work::Sessions => ("sessions of 3 tasks", Call::Complete("tasks")),
+        Work::Tasks => ("single tasks", Call::Task),
+        Work::Commits => ("single commits", Call::Start("one")),
     };
     let turn = async |loaded: &Arc<BenchCluster>| {
         let started = Instant::now();
