@@ -2,10 +2,12 @@
 
 use std::{
     io::Write as _,
+    pin::pin,
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicU8, Ordering},
     },
+    task::{Context, Wake},
     time::Duration,
 };
 
@@ -185,25 +187,34 @@ async fn quorum_ages_are_readable_while_raft_is_busy() {
     node.stop().await;
 }
 
+/// Runs a function on the thread that wakes it, which waits meanwhile.
+struct OnWake<F>(F);
+
+impl<F: Fn()> Wake for OnWake<F> {
+    fn wake(self: Arc<Self>) {
+        (self.0)();
+    }
+}
+
 /// A standby that has everything asks for more just as the next entry becomes visible.
 #[tokio::test(flavor = "multi_thread")]
 async fn history_continues_a_copy_while_its_next_entry_is_applied() {
     let temp = tempfile::tempdir().unwrap();
     let (node, group) = start_with_workflow(temp.path()).await;
-    for unique in 0..500u128 {
-        let (copy, owner) = (group.standing().lineage, group.clone());
-        let asked = tokio::task::spawn_blocking(move || {
-            while owner.standing().lineage == copy {
-                std::hint::spin_loop();
-            }
-            owner.history(copy)
-        });
-        let _ = group.propose(start_session(unique)).await;
-        let mut history = asked.await.unwrap().unwrap();
-        assert!(!history.next().await.unwrap().is_empty());
-        let other = machine::Lineage { chain: !copy.chain, ..copy };
-        assert!(matches!(group.history(other), Err(HistoryError::Diverged(_))));
-    }
+    let (copy, owner) = (group.standing().lineage, group.clone());
+    // The state machine wakes watchers after it has made an entry's rows visible, and before it marks it as applied.
+    let (answer, answered) = std::sync::mpsc::sync_channel(1);
+    let ask = OnWake(move || answer.send((owner.standing().lineage, owner.history(copy))).unwrap());
+    let mut updates = group.effects().watch();
+    let mut update = pin!(updates.recv());
+    assert!(update.as_mut().poll(&mut Context::from_waker(&Arc::new(ask).into())).is_pending());
+    group.propose(start_session(0)).await.unwrap();
+
+    let (visible, history) = answered.try_recv().unwrap();
+    assert!(visible.position > copy.position);
+    assert!(!history.unwrap().next().await.unwrap().is_empty());
+    let other = machine::Lineage { chain: !copy.chain, ..copy };
+    assert!(matches!(group.history(other), Err(HistoryError::Diverged(_))));
     drop(group);
     node.stop().await;
 }
