@@ -13,7 +13,7 @@ use ids::{Position, ShardId};
 use machine::{Key, Read as _, Row, ShardRow, Tables as _};
 use openraft::{Membership, impls::leader_id_adv::LeaderId};
 use storage::{CheckpointFile, Directory, Identity, LogDb, LogOptions, RowDigest, StateDb, StateOptions};
-use tokio::sync::oneshot;
+use tokio::{sync::oneshot, time::Instant};
 
 use crate::{
     Member, Node,
@@ -22,6 +22,8 @@ use crate::{
 
 /// The term and the index of the entry that stands for the restored state.
 const RESTORED: u64 = 1;
+/// How long a checkpoint waits for a shard's leader, in heartbeats: enough for several elections.
+const LEADER_HEARTBEATS: u32 = 50;
 /// Options for databases that are read only once.
 pub(crate) const OPTIONS: StateOptions = StateOptions { block_cache_bytes: 32 << 20, cached_rows: 16 };
 
@@ -82,10 +84,17 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// A leader is unavailable, or an I/O operation fails.
+    /// A shard's leader stays unavailable for 50 heartbeats, or an I/O operation fails.
     pub async fn checkpoint(&self, to: &Path) -> Result<Checkpoint, Error> {
         for (shard, group) in self.groups() {
-            group.linearize().await.map_err(|_| Error::NoLeader(*shard))?;
+            // Leadership moves in a healthy cluster too, for example after a node has joined.
+            let deadline = Instant::now() + LEADER_HEARTBEATS * self.heartbeat();
+            while group.linearize().await.is_err() {
+                if Instant::now() >= deadline {
+                    return Err(Error::NoLeader(*shard));
+                }
+                tokio::time::sleep(self.heartbeat()).await;
+            }
         }
         // A restored database keeps its original id, but reuses file names for other contents.
         let cluster = self.identity().cluster;

@@ -2,10 +2,10 @@
 
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
-use consensus::{Group, Leadership, Member, Node, NodeOptions, ProposeError, SystemClock};
+use consensus::{Group, Leadership, Member, Node, NodeOptions, ProposeError, SystemClock, backup};
 use futures_util::future::join_all;
 use ids::{NodeId, RegionId, ShardId};
-use machine::{Command, Outcome};
+use machine::{Command, Outcome, Read as _};
 use storage::Identity;
 use tempfile::TempDir;
 use tokio::{
@@ -179,6 +179,29 @@ async fn voters_that_are_refused_one_after_another_keep_a_healthy_leader() {
         }
         assert_eq!(terms(), before);
     }
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_checkpoint_waits_for_an_election_and_fails_without_a_quorum() {
+    let cluster = Cluster::start(HEARTBEAT).await;
+    until("all nodes follow the first", || cluster.follows_first()).await;
+    let leader = cluster.replica(0);
+    until_writable(leader).await;
+    let acknowledged = leader.view().shard().position;
+
+    cluster.is_cut.send_replace(true);
+    until("the cut takes effect", || leader.quorum_age().is_none_or(|age| age > 2 * HEARTBEAT)).await;
+    let directory = tempfile::tempdir().unwrap();
+    let checkpoint = async |node: usize| {
+        let to = directory.path().join(node.to_string());
+        timeout(TIMEOUT, cluster.nodes[node].checkpoint(&to)).await.expect("a checkpoint gives up in time")
+    };
+    let (minority, majority) = tokio::join!(checkpoint(0), checkpoint(1));
+    assert!(matches!(minority, Err(backup::Error::NoLeader(ShardId(0)))), "{minority:?}");
+    assert!(majority.unwrap().shards[0].position >= acknowledged);
+
+    cluster.is_cut.send_replace(false);
     cluster.stop().await;
 }
 
