@@ -2,7 +2,6 @@
 //! leadership transfers.
 
 use std::{
-    convert::Infallible,
     path::Path,
     sync::{
         Arc,
@@ -40,6 +39,8 @@ pub(crate) const INPUT: &str =
 /// Clients that keep a cluster busy while it loses a leader, and the time between the requests that measure it.
 const FAILOVER_CLIENTS: u16 = 32;
 const FAILOVER_POLL: Duration = Duration::from_millis(25);
+/// Seconds between two polls of the dashboard. Prometheus usually polls less often.
+const POLL_SECONDS: f64 = 5.0;
 /// Timeout of a call.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -210,6 +211,18 @@ impl BenchCluster {
         Ok(())
     }
 
+    /// Makes this many calls. Returns the seconds that they took.
+    pub(crate) async fn turn(
+        self: &Arc<Self>,
+        clients: usize,
+        calls: u64,
+        call: Call,
+    ) -> anyhow::Result<f64> {
+        let started = Instant::now();
+        self.repeat(clients, calls, call).await?;
+        Ok(started.elapsed().as_secs_f64())
+    }
+
     async fn drive(self: &Arc<Self>, clients: usize, seconds: u64, call: Call) -> anyhow::Result<LoadStats> {
         let loaded = Arc::clone(self);
         let send = move |client, _| {
@@ -349,29 +362,39 @@ pub(crate) async fn telemetry(directory: &Path, share: f64) -> anyhow::Result<f6
         logs.path(),
         CONFIG.strip_prefix("[log]\nlevel = \"warn\"\n").context("CONFIG must start with [log]")?,
     );
-    let without = Arc::new(BenchCluster::start(directory, 1).await?).sessions(256, 5).await?.per_second;
+    let without = Arc::new(BenchCluster::start(directory, 1).await?);
     let loaded = Arc::new(BenchCluster::start_with(Box::new(Loopback), directory, 1, &config).await?);
-    let polling = tokio::spawn(poll(loaded.cluster.url(0)));
-    let with = loaded.sessions(256, 5).await?.per_second;
-    anyhow::ensure!(!polling.is_finished(), "a metrics or status request failed: {:?}", polling.await);
-    polling.abort();
+    let turn = async |node: &Arc<BenchCluster>| node.turn(256, 4_000, Call::Complete("tasks")).await;
+    // Not counted: connections and caches are cold.
+    tokio::try_join!(turn(&without), turn(&loaded))?;
+    // Short turns cancel out the drift of the machine's speed. Each node runs for the interval of one poll.
+    let (url, mut is_polled) = (loaded.cluster.url(0), false);
+    let (mut seconds_without, mut seconds_with) = (0.0, 0.0);
+    while seconds_with < POLL_SECONDS {
+        let first = random::any::<bool>();
+        for has_telemetry in [first, !first] {
+            if !has_telemetry {
+                seconds_without += turn(&without).await?;
+            } else if std::mem::replace(&mut is_polled, true) {
+                seconds_with += turn(&loaded).await?;
+            } else {
+                seconds_with += tokio::try_join!(turn(&loaded), poll(&url))?.0;
+            }
+        }
+    }
     collector.abort();
     for (total, what) in received.iter().zip(["spans", "log lines"]) {
         anyhow::ensure!(total.load(Ordering::Relaxed) > 0, "the collector received no {what}");
     }
-    Ok(with / without)
+    Ok(seconds_without / seconds_with)
 }
 
-/// Polls what Prometheus and a dashboard read, every five seconds, until a request fails. Prometheus usually polls
-/// every 15 seconds, the dashboard every five.
-async fn poll(url: String) -> anyhow::Result<Infallible> {
-    let mut tick = tokio::time::interval(Duration::from_secs(5));
-    loop {
-        tick.tick().await;
-        for path in ["/metrics", "/v1/sla", "/v1/cluster"] {
-            reqwest::get(format!("{url}{path}")).await?.error_for_status()?.bytes().await?;
-        }
+/// Reads what Prometheus and a dashboard poll.
+async fn poll(url: &str) -> anyhow::Result<()> {
+    for path in ["/metrics", "/v1/sla", "/v1/cluster"] {
+        reqwest::get(format!("{url}{path}")).await?.error_for_status()?.bytes().await?;
     }
+    Ok(())
 }
 
 /// The longest commit in a shard during each planned leadership transfer, in milliseconds.

@@ -14,13 +14,12 @@ use testkit::Cluster;
 use tokio::{task::JoinSet, time::Instant};
 
 use crate::{
-    cluster::{BenchCluster, CONFIG},
+    cluster::{BenchCluster, CONFIG, Call},
     line,
+    versus::Speedup,
 };
 
 const CLIENTS: usize = 256;
-/// Number of comparisons with new nodes.
-const PAIRS: usize = 5;
 /// The highest term of each shard. Terms only grow through elections and leadership transfers.
 type Terms = BTreeMap<String, u64>;
 
@@ -75,10 +74,6 @@ pub(crate) async fn full_load(directory: &Path, nodes: usize, minutes: u64) -> a
         steps / 1e6
     ));
     let rate_ratio = against_new(&mut loaded, directory, nodes).await?;
-    line(format!(
-        "their rate relative to that of new nodes in their second minute: {rate_ratio:.2} (median of {PAIRS} \
-         alternating pairs)"
-    ));
     Ok(SoakResult { elections, rate_ratio })
 }
 
@@ -90,7 +85,7 @@ fn ends(rates: &[f64]) -> (f64, f64, usize) {
     (average(&rates[..window]), average(&rates[rates.len() - window..]), window)
 }
 
-/// Measures a cluster and a new one in turns. Returns the median ratio of their rates.
+/// Measures a cluster and a new one in turns. Returns the mean ratio of their rates.
 ///
 /// The rates of two minutes that lie an hour apart cannot be compared on a machine whose speed varies.
 async fn against_new(loaded: &mut Arc<BenchCluster>, directory: &Path, nodes: usize) -> anyhow::Result<f64> {
@@ -98,23 +93,26 @@ async fn against_new(loaded: &mut Arc<BenchCluster>, directory: &Path, nodes: us
     let mut new = Arc::new(BenchCluster::start(directory, nodes).await?);
     new.sessions(CLIENTS, 60).await?;
     set_paused(&mut new, true)?;
-    let mut ratios = Vec::new();
-    for pair in 0..PAIRS {
-        let (mut old_rate, mut new_rate) = (0.0, 0.0);
+    // Many short turns cancel out more of the variation. But several nodes elect leaders after every pause and compact
+    // meanwhile, which short turns would leave uncounted.
+    let (pairs, sessions) = if nodes == 1 { (60, 20_000) } else { (6, 100_000) };
+    let (mut old_turns, mut new_turns) = (Vec::new(), Vec::new());
+    for pair in 0..pairs {
         for is_new in [pair % 2 == 0, pair % 2 == 1] {
-            let (cluster, rate) =
-                if is_new { (&mut new, &mut new_rate) } else { (&mut *loaded, &mut old_rate) };
+            let (cluster, turns) =
+                if is_new { (&mut new, &mut new_turns) } else { (&mut *loaded, &mut old_turns) };
             // A paused node does nothing in the background, such as compacting, at the expense of the other cluster.
             set_paused(cluster, false)?;
             cluster.cluster.until_balanced().await?;
-            *rate = cluster.sessions(CLIENTS, 30).await?.per_second;
+            turns.push(cluster.turn(CLIENTS, sessions, Call::Complete("tasks")).await?);
             set_paused(cluster, true)?;
         }
-        line(format!("steps/s: {:.0}, new nodes {:.0}", 3.0 * old_rate, 3.0 * new_rate));
-        ratios.push(old_rate / new_rate);
     }
-    ratios.sort_by(f64::total_cmp);
-    Ok(ratios[PAIRS / 2])
+    let ratio = Speedup::new(&old_turns, &new_turns);
+    line(format!(
+        "their rate relative to that of new nodes: {ratio} ({pairs} turns of {sessions} sessions each)"
+    ));
+    Ok(ratio.mean)
 }
 
 fn set_paused(loaded: &mut Arc<BenchCluster>, paused: bool) -> anyhow::Result<()> {

@@ -12,7 +12,6 @@ use std::{
 use anyhow::Context as _;
 use clap::{Args, ValueEnum, value_parser};
 use testkit::{HostSpec, Hosts, Loopback};
-use tokio::time::Instant;
 
 use crate::{
     bench,
@@ -96,11 +95,8 @@ async fn compare(args: &VersusArgs, nodes: usize, work: Work) -> anyhow::Result<
         Work::Tasks => ("single tasks", Call::Task),
         Work::Commits => ("single commits", Call::Start("one")),
     };
-    let turn = async |loaded: &Arc<BenchCluster>| {
-        let started = Instant::now();
-        loaded.repeat(args.clients.into(), args.calls.into(), call).await?;
-        anyhow::Ok(started.elapsed().as_secs_f64())
-    };
+    let turn =
+        async |loaded: &Arc<BenchCluster>| loaded.turn(args.clients.into(), args.calls.into(), call).await;
     let mut builds = Vec::new();
     for program in [None].into_iter().chain(args.programs.iter().map(Some)) {
         let name = program.map_or_else(|| "this build".to_owned(), |path| path.display().to_string());
@@ -138,10 +134,10 @@ async fn compare(args: &VersusArgs, nodes: usize, work: Work) -> anyhow::Result<
     Ok(all_met)
 }
 
-/// Throughput of one build relative to that of another.
-struct Speedup {
+/// Throughput of one cluster relative to that of another.
+pub(crate) struct Speedup {
     /// Geometric mean over the rounds. An arithmetic one would let noise count as a gain.
-    mean: f64,
+    pub(crate) mean: f64,
     /// Its standard error, if the rounds are independent.
     error: f64,
 }
@@ -149,7 +145,7 @@ struct Speedup {
 impl Speedup {
     /// Compares the durations of turns, round by round.
     #[expect(clippy::cast_precision_loss, reason = "a number of rounds")]
-    fn new(ours: &[f64], theirs: &[f64]) -> Self {
+    pub(crate) fn new(ours: &[f64], theirs: &[f64]) -> Self {
         let logs = ours.iter().zip(theirs).map(|(ours, theirs)| (theirs / ours).ln());
         let count = logs.len() as f64;
         let mean = logs.clone().sum::<f64>() / count;
