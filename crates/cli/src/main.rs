@@ -164,7 +164,11 @@ fn main() -> ExitCode {
             );
         }
     }
-    let runtime = match tokio::runtime::Runtime::new() {
+    let runtime = match cli.command {
+        Command::Dev(_) | Command::Node(_) => server::runtime().build(),
+        _ => tokio::runtime::Runtime::new(),
+    };
+    let runtime = match runtime {
         Ok(runtime) => runtime,
         Err(error) => return fail(&anyhow::Error::new(error).context("cannot start the async runtime")),
     };

@@ -19,6 +19,7 @@ mod node;
 mod permission;
 mod raft;
 pub mod recover;
+pub mod scheduling;
 pub mod standby;
 mod versions;
 

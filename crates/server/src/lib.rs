@@ -34,6 +34,7 @@ mod traces;
 mod vendors;
 
 pub use config::Config;
+pub use consensus::scheduling::runtime;
 pub use error::{ApiError, CODES, Code};
 pub use logs::Logs;
 pub use providers::{Redactor, Secret};

@@ -31,6 +31,7 @@ use crate::{
         quorum::Quorums,
     },
     raft::LogStore,
+    scheduling,
     versions::{self, Releases},
 };
 
@@ -68,11 +69,7 @@ impl Node {
         options.observer.restore(state.node_metadata()?);
         let anchor = disk::read_anchor(&options.path, clock.as_ref());
         let (stop, stopped) = watch::channel(None);
-        let runtime = tokio::runtime::Builder::new_multi_thread()
-            .worker_threads(2)
-            .thread_name("raft")
-            .enable_all()
-            .build()?;
+        let runtime = scheduling::runtime().worker_threads(2).thread_name("raft").build()?;
         let start = Start { count: directory.starts(), nonce: random::any() };
         let me = CallerIdentity { cluster: identity.cluster, node: identity.node, start };
         let links =
