@@ -316,8 +316,8 @@ fn db_options(options: &StateOptions) -> Options {
     // it is. So a few levels are enough, and every level less saves a rewrite of all rows.
     db_options.set_max_bytes_for_level_base(FIRST_LEVEL_BYTES);
     db_options.set_max_bytes_for_level_multiplier(LEVEL_FACTOR);
-    // Below level 0, a small table holds few kinds of rows, all newer than those further down. It can move down
-    // without rewriting the rows of long-ended sessions.
+    // Below level 0, a small table holds few kinds of rows, all newer than those further down. Merging it into the
+    // next level rewrites about one table there, not the rows of long-ended sessions.
     db_options.set_target_file_size_base(TABLE_BYTES);
     // Write tables back as they grow: one large sync at the end would delay the log, which shares the disk.
     db_options.set_bytes_per_sync(1 << 20);
