@@ -17,7 +17,7 @@ use crate::{
 
 /// Timeout for a scrub of all nodes.
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(3_600);
-/// Polling interval while a node catches up.
+/// Polling interval while a node catches up or drains.
 const POLL: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Subcommand)]
@@ -80,12 +80,15 @@ pub(crate) enum Command {
         #[command(flatten)]
         remote: Remote,
     },
-    /// Transfer all leadership away from the node at --url. It leads no shard until it restarts or until this
-    /// command is run with --undo. On SIGTERM, a node does this by itself before it stops.
+    /// Transfer all leadership away from the node at --url, and wait until it leads no shard. It stays drained until
+    /// it restarts or until this command is run with --undo. On SIGTERM, a node drains by itself before it stops.
     Drain {
         /// Let the node lead again.
         #[arg(long)]
         undo: bool,
+        /// Seconds to wait for other nodes to take over. After that the command fails, but the node keeps draining.
+        #[arg(long, default_value_t = 30, conflicts_with = "undo")]
+        timeout: u32,
         #[command(flatten)]
         remote: Remote,
     },
@@ -121,21 +124,48 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::TransferLeader { shard, to, remote } => {
             (remote, "transfer-leader", json!({"shard": shard, "to": to}))
         }
-        Command::Drain { undo, remote } => (remote, "drain", json!({"undo": undo})),
+        Command::Drain { undo: true, remote, .. } => (remote, "drain", json!({"undo": true})),
+        Command::Drain { timeout, remote, .. } => {
+            return drain(&remote, Duration::from_secs(timeout.into())).await;
+        }
         Command::Finalize { remote } => (remote, "finalize", json!({})),
     };
     let client = remote.client()?;
     let request = client.request(Method::POST, &format!("/v1/cluster/{path}"))?.json(&body);
-    let response = client.send(request).await?;
-    match remote.output {
-        Format::Json => print_json(&response),
+    print_fields(&client.send(request).await?, remote.output);
+    Ok(ExitCode::SUCCESS)
+}
+
+fn print_fields(response: &Value, format: Format) {
+    match format {
+        Format::Json => print_json(response),
         Format::Table | Format::Markdown => {
             for (name, value) in response.as_object().into_iter().flatten() {
                 line(format!("{name} {}", text(value)));
             }
         }
     }
-    Ok(ExitCode::SUCCESS)
+}
+
+/// Repeats the request until the node leads no shard: a transfer fails while the other replicas lag or are down.
+async fn drain(remote: &Remote, timeout: Duration) -> anyhow::Result<ExitCode> {
+    let client = remote.client()?;
+    let until = Instant::now() + timeout;
+    loop {
+        let response = client.post("/v1/cluster/drain", &json!({})).await?;
+        if response["leads"] == 0 {
+            print_fields(&response, remote.output);
+            return Ok(ExitCode::SUCCESS);
+        }
+        if Instant::now() > until {
+            bail!(
+                "the node still leads {} of the shards after {timeout:?} and keeps draining; check the other nodes \
+                 with `orchestra cluster status`, or run `orchestra cluster drain --undo`",
+                response["leads"]
+            );
+        }
+        tokio::time::sleep(POLL).await;
+    }
 }
 
 async fn status(remote: &Remote) -> anyhow::Result<ExitCode> {

@@ -5,6 +5,8 @@ use std::{io::IsTerminal as _, net::SocketAddr, path::PathBuf, process::ExitCode
 use anyhow::Context as _;
 use clap::Args;
 use server::{Config, Logs, Redactor, Server, config::LogFormat};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio_util::sync::CancellationToken;
 use tracing_subscriber::{
     EnvFilter, Layer as _, layer::SubscriberExt as _, reload, util::SubscriberInitExt as _,
 };
@@ -97,9 +99,7 @@ pub(crate) async fn node(args: NodeArgs) -> anyhow::Result<ExitCode> {
     if args.until_stdin_closes {
         exit_with_parent();
     }
-    let (server, _log_guard) = start(&mut config, &args.common).await?;
-    tracing::info!(http = %server.http(), grpc = %server.grpc(), "ready");
-    serve(server, &config).await
+    serve(&config, async |server| tracing::info!(http = %server.http(), grpc = %server.grpc(), "ready")).await
 }
 
 /// Ends this process when standard input closes.
@@ -139,19 +139,30 @@ fn read(args: &CommonArgs) -> anyhow::Result<Config> {
     Ok(config)
 }
 
-/// Starts a node. Also returns the guard that flushes queued log lines; drop it after the node has stopped.
-pub(crate) async fn start(config: &mut Config, args: &CommonArgs) -> anyhow::Result<(Server, FlushGuard)> {
+/// Runs a node until it is asked to stop, then stops it cleanly. Calls `announce` once the node is ready.
+pub(crate) async fn serve(config: &Config, announce: impl AsyncFnOnce(&Server)) -> anyhow::Result<ExitCode> {
+    // Before the start: without a handler, a signal kills the process, or is ignored if it is a container's first.
+    let stop = stop_signal()?;
     let redactor = Redactor::default();
-    let (logs, log_guard) = init_logging(&config.log, &redactor)?;
+    let (logs, _log_guard) = init_logging(&config.log, &redactor)?;
     for variable in Config::unknown_variables() {
         tracing::warn!(%variable, "ignoring an unknown environment variable");
     }
-    let server = Server::start(config.clone(), redactor, logs).await?;
+    let Some(server) = Box::pin(Server::start(config.clone(), redactor, logs, &stop)).await? else {
+        tracing::info!("stopped before becoming ready");
+        return Ok(ExitCode::SUCCESS);
+    };
     let pid_file = config.node.data_dir.join("pid");
     std::fs::write(&pid_file, format!("{}\n", std::process::id()))
         .with_context(|| pid_file.display().to_string())?;
-    tracing::debug!(?args, "started");
-    Ok((server, log_guard))
+    announce(&server).await;
+    stop.cancelled().await;
+    tracing::info!("stopping: waiting for running work to finish");
+    server.stop(Duration::from_secs(config.node.drain_seconds)).await;
+    // Fails if the file is already gone.
+    let _ = std::fs::remove_file(pid_file);
+    tracing::info!("stopped");
+    Ok(ExitCode::SUCCESS)
 }
 
 pub(super) fn init_logging(
@@ -184,23 +195,17 @@ pub(super) fn init_logging(
     Ok((Logs::new(&log.level, change), log_guard))
 }
 
-/// Waits until the process is asked to stop.
-pub(super) async fn until_stopped() -> anyhow::Result<()> {
-    let mut terminate = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())?;
-    tokio::select! {
-        _ = terminate.recv() => {}
-        interrupted = tokio::signal::ctrl_c() => interrupted?,
-    }
-    Ok(())
-}
-
-/// Runs the node until it is asked to stop, then stops it cleanly.
-pub(crate) async fn serve(server: Server, config: &Config) -> anyhow::Result<ExitCode> {
-    until_stopped().await?;
-    tracing::info!("stopping: waiting for running work to finish");
-    server.stop(Duration::from_secs(config.node.drain_seconds)).await;
-    // Fails if the file is already gone.
-    let _ = std::fs::remove_file(config.node.data_dir.join("pid"));
-    tracing::info!("stopped");
-    Ok(ExitCode::SUCCESS)
+/// A token that is cancelled by the first SIGTERM or SIGINT from now on.
+pub(super) fn stop_signal() -> std::io::Result<CancellationToken> {
+    let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    let stop = CancellationToken::new();
+    let cancel = stop.clone();
+    tokio::spawn(async move {
+        tokio::select! {
+            _ = terminate.recv() => {}
+            _ = interrupt.recv() => {}
+        }
+        cancel.cancel();
+    });
+    Ok(stop)
 }

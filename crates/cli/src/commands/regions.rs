@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 use serde_json::json;
 use server::{Redactor, RegionRouter, config};
 
-use super::node::{init_logging, until_stopped};
+use super::node::{init_logging, stop_signal};
 use crate::{
     Remote,
     output::{Format, json as print_json, line, table, text},
@@ -32,9 +32,10 @@ pub(crate) async fn router(args: RouterArgs) -> anyhow::Result<ExitCode> {
     }
     let config = config::Router::load(&args.config)?;
     let (_logs, _log_guard) = init_logging(&config.log, &Redactor::default())?;
+    let stop = stop_signal()?;
     let router = RegionRouter::start(config)?;
     tracing::info!(http = %router.address(), "ready");
-    until_stopped().await?;
+    stop.cancelled().await;
     router.stop(STOP_TIMEOUT).await;
     Ok(ExitCode::SUCCESS)
 }

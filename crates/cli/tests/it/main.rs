@@ -34,6 +34,7 @@ mod router;
 mod s3;
 mod schedules;
 mod secrets;
+mod shutdown;
 mod sla;
 mod snapshot;
 mod standby;

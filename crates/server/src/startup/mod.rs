@@ -22,6 +22,7 @@ use redis_tier::Redis;
 use storage::{Directory, Identity};
 use tls::{Incoming, ListenerKind, Tls};
 use tokio::{net::TcpListener, sync::watch, task::JoinHandle};
+use tokio_util::sync::CancellationToken;
 use tonic::transport::server::TcpIncoming;
 
 pub use self::error::StartError;
@@ -63,13 +64,35 @@ pub struct Server {
 impl Server {
     /// Starts a node, and waits until its shards have leaders.
     ///
-    /// `redactor` learns every secret that the node reads.
+    /// `redactor` learns every secret that the node reads. A node may wait for its peers indefinitely; if `cancel` is
+    /// cancelled meanwhile, the node stops gracefully and the result is `None`.
     ///
     /// # Errors
     ///
     /// The configuration, an address, a secret or the data directory is unusable; the error says how to fix it.
-    pub async fn start(config: Config, redactor: Redactor, logs: Logs) -> Result<Self, StartError> {
+    pub async fn start(
+        config: Config,
+        redactor: Redactor,
+        logs: Logs,
+        cancel: &CancellationToken,
+    ) -> Result<Option<Self>, StartError> {
         config.check()?;
+        let drain = Duration::from_secs(config.node.drain_seconds);
+        let Some(server) = Self::launch(config, redactor, logs, cancel).await? else { return Ok(None) };
+        if cancel.run_until_cancelled(until_led(server.app.sessions.node())).await.is_none() {
+            server.stop(drain).await;
+            return Ok(None);
+        }
+        Ok(Some(server))
+    }
+
+    /// Opens the data directory and begins to serve. Returns `None` if cancelled before a new node has a cluster.
+    async fn launch(
+        config: Config,
+        redactor: Redactor,
+        logs: Logs,
+        cancel: &CancellationToken,
+    ) -> Result<Option<Self>, StartError> {
         // Bind first: a port in use must be reported before any data is touched.
         let (http_listener, http) = listen("http", config.node.http)?;
         let (grpc_listener, grpc) = listen("grpc", config.node.grpc)?;
@@ -90,8 +113,8 @@ impl Server {
         let partner = partner.map_err(StartError::Partner)?;
         let partner = partner.map(|partner| Arc::new(Partner::new(partner, losses, Arc::new(SystemClock))));
         let identity =
-            identify(&config, &http_listener, &tokens, (tls.as_ref(), partner.as_deref()), edge_and_gate)
-                .await?;
+            identify(&config, &http_listener, &tokens, (tls.as_ref(), partner.as_deref()), edge_and_gate);
+        let Some(identity) = cancel.run_until_cancelled(identity).await.transpose()? else { return Ok(None) };
         let objectives = config.sla.objectives(config.partner.is_some()).map_err(StartError::Objectives)?;
         let alerts = config.alerts.rules(&objectives).map_err(StartError::Alerts)?;
         let maintenance = config.sla.maintenance().map_err(StartError::Objectives)?;
@@ -165,8 +188,7 @@ impl Server {
         if let Some(partner) = &partner {
             listeners.extend(partner::start(partner, &app));
         }
-        until_led(app.sessions.node()).await;
-        Ok(Self { app, stop, tasks, listeners, vendor, http, grpc })
+        Ok(Some(Self { app, stop, tasks, listeners, vendor, http, grpc }))
     }
 
     /// Address that HTTP listens on.

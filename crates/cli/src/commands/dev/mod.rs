@@ -12,10 +12,11 @@ use std::{
 
 use anyhow::bail;
 use clap::Args;
+use server::{Config, Server};
 
 use self::process::{Process, supervise};
 use super::{
-    node::{CommonArgs, load, serve, start},
+    node::{CommonArgs, load, serve},
     vendors,
 };
 use crate::output::line;
@@ -64,9 +65,13 @@ async fn run_one(args: DevArgs) -> anyhow::Result<ExitCode> {
     let mut config = load(&args.common)?;
     config.node.data_dir = node_directory(&args.data_dir, 0);
     config.node.found = true;
+    serve(&config, async |server| announce(server, &config).await).await
+}
+
+/// Prints the addresses of a single node, and what to try.
+async fn announce(server: &Server, config: &Config) {
     let simulated = config.providers.is_empty();
     let directory = config.node.data_dir.display().to_string();
-    let (server, _log_guard) = start(&mut config, &args.common).await?;
     let url = format!("http://{}", server.http());
     line(format!(
         "orchestra dev is ready\n\n  dashboard and API  {url}\n  gRPC               http://{}\n  data               {directory}",
@@ -83,7 +88,6 @@ async fn run_one(args: DevArgs) -> anyhow::Result<ExitCode> {
     }
     let flag = if server.http().port() == HTTP { String::new() } else { format!(" --url {url}") };
     print_next_steps(&flag);
-    serve(server, &config).await
 }
 
 /// Points out vendors that are available but not configured, because the user may expect them to be used.

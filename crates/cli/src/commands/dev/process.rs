@@ -16,7 +16,7 @@ use tokio::{
     time::Instant,
 };
 
-use crate::output::line;
+use crate::{commands::node::stop_signal, output::line};
 
 /// Timeout for a process to become ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(120);
@@ -102,15 +102,11 @@ impl Process {
 
 /// Watches the processes until interrupted, then stops them.
 pub(super) async fn supervise(processes: &mut [Process], restarts: bool) -> anyhow::Result<ExitCode> {
-    let mut terminate = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())?;
+    let stop = stop_signal()?;
     let mut tick = tokio::time::interval(POLL_INTERVAL);
     loop {
         tokio::select! {
-            _ = terminate.recv() => break,
-            interrupted = tokio::signal::ctrl_c() => {
-                interrupted?;
-                break;
-            }
+            () = stop.cancelled() => break,
             _ = tick.tick() => {}
         }
         for process in processes.iter_mut() {
