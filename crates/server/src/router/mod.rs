@@ -55,7 +55,10 @@ use crate::{
     config::{self, Error as ConfigError},
     error::{self, ApiError},
     http::{BODY_BYTES_MAX, Body, Json, batch, edge},
-    startup::{StartError, listen, serve_http},
+    startup::{
+        StartError,
+        listeners::{listen, serve_http},
+    },
 };
 
 /// How long a request waits for a node that can answer it. A standby takes over within 15 seconds.

@@ -1,31 +1,29 @@
 //! Builds a running node from a configuration, and stops it.
 
 mod error;
+pub(crate) mod listeners;
 
 use std::{
     collections::BTreeMap,
-    io,
     net::{SocketAddr, TcpListener as StdListener},
     sync::Arc,
     time::Duration,
 };
 
-use axum::serve::ListenerExt as _;
 use consensus::{Group, Leadership, Member, Node, NodeOptions, Observer, Permission, SystemClock};
 use engine::{Engine, Guard, Services, Workers, workers::Timeouts};
 use evaluator::{EvalRequest, Evaluator};
-use futures_util::{Stream, future::Either};
 use ids::{RegionId, ShardId, StartNumber};
 use memory::{Memory, SharedVectors};
 use providers::{Redactor, Router, Secret, simulated};
 use redis_tier::Redis;
 use storage::{Directory, Identity};
-use tls::{Incoming, ListenerKind, Tls};
-use tokio::{net::TcpListener, sync::watch, task::JoinHandle};
+use tls::Tls;
+use tokio::{sync::watch, task::JoinHandle};
 use tokio_util::sync::CancellationToken;
-use tonic::transport::server::TcpIncoming;
 
 pub use self::error::StartError;
+use self::listeners::{incoming, into_tokio, listen, listen_quic, serve_grpc, serve_http};
 use crate::{
     Config, Logs,
     accept::{self, Gate},
@@ -34,7 +32,7 @@ use crate::{
     backups::{self, Schedule},
     cache::ModelObserver,
     capacity::Capacity,
-    config, gauges, grpc,
+    config, gauges,
     http::{self, edge::Edge},
     limits::{Limits, WaitLimit},
     metrics::Metrics,
@@ -305,39 +303,6 @@ async fn until_led(node: &Node) {
     }
 }
 
-/// Binds an address. Also returns the actual address, as the system may have chosen the port.
-pub(crate) fn listen(
-    what: &'static str,
-    address: SocketAddr,
-) -> Result<(StdListener, SocketAddr), StartError> {
-    let failed = |source| StartError::Listen { what, address, source };
-    let listener = StdListener::bind(address).map_err(failed)?;
-    listener.set_nonblocking(true).map_err(failed)?;
-    let address = listener.local_addr().map_err(failed)?;
-    Ok((listener, address))
-}
-
-/// Listens for QUIC connections of the partner, and counts their packets.
-fn listen_quic(
-    config: &Config,
-    tls: Option<&Tls>,
-) -> Result<
-    (Option<impl Stream<Item = io::Result<quic::Stream>> + Send + use<>>, Arc<quic::Losses>),
-    StartError,
-> {
-    let losses = Arc::default();
-    let Some((partner, tls)) = config.partner.as_ref().zip(tls) else { return Ok((None, losses)) };
-    let Some(address) = partner.listen else { return Ok((None, losses)) };
-    let congestion = partner.congestion.unwrap_or_default().into();
-    let streams = quic::listen(address, tls.clone(), congestion, Arc::clone(&losses));
-    let failed = |source| StartError::Listen { what: "partner", address, source };
-    streams.map(|(_, streams)| (Some(streams), losses)).map_err(failed)
-}
-
-fn into_tokio(listener: StdListener) -> Result<TcpListener, StartError> {
-    Ok(TcpListener::from_std(listener).map_err(consensus::Error::from)?)
-}
-
 /// Determines the identity of a new node: discovered from the cluster it joins, or as the founder of a new one.
 async fn identify(
     config: &Config,
@@ -398,54 +363,6 @@ async fn identify(
     Ok(found.transpose().map_err(consensus::Error::from)?.unwrap_or(founder))
 }
 
-/// Serves HTTP until the process stops, with TLS if there are certificates.
-pub(crate) fn serve_http(
-    listener: StdListener,
-    tls: Option<Tls>,
-    gate: Arc<Gate>,
-    routes: axum::Router,
-    stopping: watch::Receiver<bool>,
-) -> Result<JoinHandle<()>, StartError> {
-    let listener = into_tokio(listener)?;
-    if let Some(tls) = tls {
-        return Ok(tokio::spawn(accept::serve(incoming(listener, tls)?, gate, routes, stopping)));
-    }
-    // Without `TCP_NODELAY`, each small response would be delayed by 40 ms to fill a packet.
-    let listener = listener.tap_io(|stream| {
-        // A stream that is already closed fails on its first read.
-        let _ = stream.set_nodelay(true);
-    });
-    Ok(tokio::spawn(accept::serve(listener, gate, routes, stopping)))
-}
-
-fn serve_grpc(
-    listener: StdListener,
-    tls: Option<Tls>,
-    app: Arc<App>,
-    mut stopping: watch::Receiver<bool>,
-) -> Result<JoinHandle<()>, StartError> {
-    let (gate, listener) = (Arc::clone(&app.gates[1]), into_tokio(listener)?);
-    let incoming = match tls {
-        None => {
-            let plain = TcpIncoming::from(listener).with_nodelay(Some(true));
-            Either::Left(accept::gated(plain, gate))
-        }
-        Some(tls) => Either::Right(accept::gated(incoming(listener, tls)?.into_stream(), gate)),
-    };
-    Ok(tokio::spawn(async move {
-        let stopped = async move {
-            let _ = stopping.wait_for(|stopping| *stopping).await;
-        };
-        let served = match incoming {
-            Either::Left(incoming) => grpc::serve(app, incoming, stopped).await,
-            Either::Right(incoming) => grpc::serve(app, incoming, stopped).await,
-        };
-        if let Err(error) = served {
-            tracing::error!(%error, "gRPC server failed");
-        }
-    }))
-}
-
 fn load_tls(config: &Config) -> Result<Option<Tls>, StartError> {
     let Some(tls) = config.tls.clone() else { return Ok(None) };
     let (files, allowed) = (tls::Files { cert: tls.cert, key: tls.key, ca: tls.ca }, tls.peers);
@@ -455,10 +372,6 @@ fn load_tls(config: &Config) -> Result<Option<Tls>, StartError> {
         loaded.peers().allow(name);
     }
     Ok(Some(loaded))
-}
-
-fn incoming(listener: TcpListener, tls: Tls) -> Result<Incoming, StartError> {
-    Ok(Incoming::new(listener, tls, ListenerKind::Clients).map_err(consensus::Error::from)?)
 }
 
 fn node_options(

@@ -1,0 +1,106 @@
+//! Binds the ports of a node or a router, and serves them.
+
+use std::{
+    io,
+    net::{SocketAddr, TcpListener as StdListener},
+    sync::Arc,
+};
+
+use axum::serve::ListenerExt as _;
+use futures_util::{Stream, future::Either};
+use tls::{Incoming, ListenerKind, Tls};
+use tokio::{net::TcpListener, sync::watch, task::JoinHandle};
+use tonic::transport::server::TcpIncoming;
+
+use super::StartError;
+use crate::{
+    Config,
+    accept::{self, Gate},
+    app::App,
+    grpc,
+};
+
+/// Binds an address. Also returns the actual address, as the system may have chosen the port.
+pub(crate) fn listen(
+    what: &'static str,
+    address: SocketAddr,
+) -> Result<(StdListener, SocketAddr), StartError> {
+    let failed = |source| StartError::Listen { what, address, source };
+    let listener = StdListener::bind(address).map_err(failed)?;
+    listener.set_nonblocking(true).map_err(failed)?;
+    let address = listener.local_addr().map_err(failed)?;
+    Ok((listener, address))
+}
+
+/// Listens for QUIC connections of the partner, and counts their packets.
+pub(super) fn listen_quic(
+    config: &Config,
+    tls: Option<&Tls>,
+) -> Result<
+    (Option<impl Stream<Item = io::Result<quic::Stream>> + Send + use<>>, Arc<quic::Losses>),
+    StartError,
+> {
+    let losses = Arc::default();
+    let Some((partner, tls)) = config.partner.as_ref().zip(tls) else { return Ok((None, losses)) };
+    let Some(address) = partner.listen else { return Ok((None, losses)) };
+    let congestion = partner.congestion.unwrap_or_default().into();
+    let streams = quic::listen(address, tls.clone(), congestion, Arc::clone(&losses));
+    let failed = |source| StartError::Listen { what: "partner", address, source };
+    streams.map(|(_, streams)| (Some(streams), losses)).map_err(failed)
+}
+
+pub(super) fn into_tokio(listener: StdListener) -> Result<TcpListener, StartError> {
+    Ok(TcpListener::from_std(listener).map_err(consensus::Error::from)?)
+}
+
+pub(super) fn incoming(listener: TcpListener, tls: Tls) -> Result<Incoming, StartError> {
+    Ok(Incoming::new(listener, tls, ListenerKind::Clients).map_err(consensus::Error::from)?)
+}
+
+/// Serves HTTP until the process stops, with TLS if there are certificates.
+pub(crate) fn serve_http(
+    listener: StdListener,
+    tls: Option<Tls>,
+    gate: Arc<Gate>,
+    routes: axum::Router,
+    stopping: watch::Receiver<bool>,
+) -> Result<JoinHandle<()>, StartError> {
+    let listener = into_tokio(listener)?;
+    if let Some(tls) = tls {
+        return Ok(tokio::spawn(accept::serve(incoming(listener, tls)?, gate, routes, stopping)));
+    }
+    // Without `TCP_NODELAY`, each small response would be delayed by 40 ms to fill a packet.
+    let listener = listener.tap_io(|stream| {
+        // A stream that is already closed fails on its first read.
+        let _ = stream.set_nodelay(true);
+    });
+    Ok(tokio::spawn(accept::serve(listener, gate, routes, stopping)))
+}
+
+pub(super) fn serve_grpc(
+    listener: StdListener,
+    tls: Option<Tls>,
+    app: Arc<App>,
+    mut stopping: watch::Receiver<bool>,
+) -> Result<JoinHandle<()>, StartError> {
+    let (gate, listener) = (Arc::clone(&app.gates[1]), into_tokio(listener)?);
+    let incoming = match tls {
+        None => {
+            let plain = TcpIncoming::from(listener).with_nodelay(Some(true));
+            Either::Left(accept::gated(plain, gate))
+        }
+        Some(tls) => Either::Right(accept::gated(incoming(listener, tls)?.into_stream(), gate)),
+    };
+    Ok(tokio::spawn(async move {
+        let stopped = async move {
+            let _ = stopping.wait_for(|stopping| *stopping).await;
+        };
+        let served = match incoming {
+            Either::Left(incoming) => grpc::serve(app, incoming, stopped).await,
+            Either::Right(incoming) => grpc::serve(app, incoming, stopped).await,
+        };
+        if let Err(error) = served {
+            tracing::error!(%error, "gRPC server failed");
+        }
+    }))
+}
