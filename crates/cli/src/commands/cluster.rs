@@ -2,7 +2,7 @@
 
 use std::{path::PathBuf, process::ExitCode, time::Duration};
 
-use anyhow::bail;
+use anyhow::{bail, ensure};
 use clap::{Args, Subcommand};
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -147,25 +147,39 @@ fn print_fields(response: &Value, format: Format) {
     }
 }
 
-/// Repeats the request until the node leads no shard: a transfer fails while the other replicas lag or are down.
+/// Drains a node, and waits until it leads no shard. The node itself retries transfers that fail.
 async fn drain(remote: &Remote, timeout: Duration) -> anyhow::Result<ExitCode> {
     let client = remote.client()?;
     let until = Instant::now() + timeout;
-    loop {
-        let response = client.post("/v1/cluster/drain", &json!({})).await?;
-        if response["leads"] == 0 {
-            print_fields(&response, remote.output);
-            return Ok(ExitCode::SUCCESS);
-        }
-        if Instant::now() > until {
-            bail!(
-                "the node still leads {} of the shards after {timeout:?} and keeps draining; check the other nodes \
-                 with `orchestra cluster status`, or run `orchestra cluster drain --undo`",
-                response["leads"]
-            );
-        }
+    // Only once: another request could reach another node behind a load balancer, or override an `--undo`.
+    let mut drained = client.post("/v1/cluster/drain", &json!({})).await?;
+    while drained["draining"] == true && drained["leads"] != 0 {
+        ensure!(
+            Instant::now() < until,
+            "the node still leads {} of the shards after {timeout:?} and keeps draining; check the other nodes \
+             with `orchestra cluster status`, or run `orchestra cluster drain --undo`",
+            drained["leads"]
+        );
         tokio::time::sleep(POLL).await;
+        let status = client.get("/v1/cluster").await?;
+        // Nodes of release 0.2 do not name themselves in their response to a drain.
+        let node = drained.get("node").unwrap_or_else(|| &status["node"]);
+        ensure!(
+            status["node"] == *node,
+            "node {node} is draining, but node {} has responded since; pass the --url of node {node}, not that \
+             of a load balancer",
+            status["node"]
+        );
+        let shards = status["shards"].as_object().into_iter().flatten();
+        drained["leads"] = shards.filter(|(_, shard)| shard["leader"] == *node).count().into();
+        drained["draining"] = status["draining"].clone();
     }
+    ensure!(
+        drained["draining"] == true,
+        "the node is no longer draining: it restarted, or someone ran --undo"
+    );
+    print_fields(&drained, remote.output);
+    Ok(ExitCode::SUCCESS)
 }
 
 async fn status(remote: &Remote) -> anyhow::Result<ExitCode> {

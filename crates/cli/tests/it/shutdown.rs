@@ -1,16 +1,32 @@
 //! Draining and stopping a node whose peers cannot take over.
 
-use std::process::Output;
+use std::{
+    process::Output,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+};
 
+use axum::{
+    Router,
+    http::{Method, Uri},
+};
 use serde_json::{Value, json};
 use testkit::{Cluster, binary, wait_until};
-use tokio::process::Command;
+use tokio::{net::TcpListener, process::Command};
 
-use crate::fixture::TIMEOUT;
+use crate::fixture::{Fixture, TIMEOUT, any_port};
 
 async fn drain(url: &str, seconds: &str) -> Output {
     let arguments = ["cluster", "drain", "--output", "json", "--url", url, "--timeout", seconds];
     Command::new(binary().unwrap()).args(arguments).output().await.unwrap()
+}
+
+#[track_caller]
+fn assert_fails(output: &Output, reason: &str) {
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.code() == Some(1) && error.contains(reason), "{output:?}");
 }
 
 /// Waits until a node responds, but reports that it is not ready.
@@ -25,10 +41,7 @@ async fn until_not_ready(url: &str) {
 async fn drain_fails_if_no_other_node_takes_over() {
     let temp = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(temp.path(), 1, "[node]\nshards = 2\n").await.unwrap();
-    let output = drain(&cluster.url(0), "0").await;
-    let error = String::from_utf8_lossy(&output.stderr);
-    assert_eq!(output.status.code(), Some(1), "{error}");
-    assert!(error.contains("still leads 2 of the shards") && error.contains("--undo"), "{error}");
+    assert_fails(&drain(&cluster.url(0), "0").await, "still leads 2 of the shards");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -43,7 +56,40 @@ async fn drain_waits_for_another_node_to_take_over() {
     let (output, ()) = tokio::join!(drain(&url, "120"), add);
     assert!(output.status.success(), "{output:?}\n{}", cluster.log_tails());
     let shown: Value = serde_json::from_slice(&output.stdout).unwrap();
-    assert_eq!(shown, json!({"draining": true, "leads": 0}));
+    let node = &cluster.status(0).await.unwrap()["node"];
+    assert_eq!(shown, json!({"node": node, "draining": true, "leads": 0}));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn undo_ends_a_waiting_drain() {
+    let node = Fixture::start("").await;
+    let url = node.node.url();
+    let undo = async {
+        until_not_ready(&url).await;
+        node.post("/v1/cluster/drain", &json!({"undo": true})).await
+    };
+    let (output, _) = tokio::join!(drain(&url, "120"), undo);
+    assert_fails(&output, "is no longer draining");
+    assert_eq!(node.get("/v1/cluster").await.1["draining"], false);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn drain_through_a_load_balancer_affects_one_node() {
+    let nodes = [Fixture::start("").await, Fixture::start("").await];
+    let (urls, requests) = (nodes.each_ref().map(|node| node.node.url()), Arc::new(AtomicUsize::new(0)));
+    let forward = async move |method: Method, path: Uri| {
+        let url = &urls[requests.fetch_add(1, Ordering::Relaxed) % urls.len()];
+        let request = reqwest::Client::new().request(method, format!("{url}{path}")).json(&json!({}));
+        request.send().await.unwrap().bytes().await.unwrap()
+    };
+    let listener = TcpListener::bind(any_port()).await.unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    tokio::spawn(axum::serve(listener, Router::new().fallback(forward)).into_future());
+
+    assert_fails(&drain(&url, "120").await, "load balancer");
+    for (node, is_draining) in nodes.iter().zip([true, false]) {
+        assert_eq!(node.get("/v1/cluster").await.1["draining"], is_draining);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -179,7 +179,7 @@ pub(super) async fn drain(State(app): State<Arc<App>>, _admin: Admin, body: Body
         node.drain().await;
     }
     let leads = node.groups().values().filter(|group| group.leads()).count();
-    Ok(Json(json!({"draining": node.status().draining, "leads": leads})))
+    Ok(Json(json!({"node": node.identity().node.0, "draining": node.status().draining, "leads": leads})))
 }
 
 /// Activates the newest feature level, once every node supports it. Idempotent.
