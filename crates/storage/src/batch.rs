@@ -14,7 +14,7 @@ use crate::{
     Error, RowDigest, StateDb,
     buffer::{Buffered, Rows, SharedMemory, StoredRow},
     keys,
-    rows::{decode, keep_first, merge, scan_db, session_gap},
+    rows::{decode, keep_first, merge, scan_latest, session_gap},
 };
 
 /// Number of rows that a typical command changes.
@@ -118,11 +118,7 @@ impl Read for Batch<'_> {
             return Vec::new();
         }
         let range = from.clone()..to.clone();
-        // Hold the lock for both reads, because creating a view writes the buffer to the database.
-        let (mut buffered, stored) = {
-            let mut memory = self.memory.write();
-            (memory.buffer.copy(&range), scan_db(&self.db.db, &self.prefix, from, to))
-        };
+        let (mut buffered, stored) = scan_latest(self.db, self.shard, &self.memory, &range);
         let mut overlay = self.overlay.borrow_mut();
         buffered.extend(
             overlay.range(&range).into_iter().map(|(key, changed)| (key.clone(), changed.row.clone())),

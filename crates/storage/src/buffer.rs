@@ -15,6 +15,7 @@ use parking_lot::{Mutex, RwLock, RwLockUpgradableReadGuard};
 use crate::{
     Error, RowDigest,
     cache::{RowCache, is_catalog_key, is_hot, session_of},
+    empty_ranges::EmptyRanges,
     keys,
     recent::{Gap, RecentSessions},
     row_map::RowMap,
@@ -48,6 +49,7 @@ pub(crate) struct Memory {
     /// flushed table.
     absent: HashSet<Key>,
     recent: RecentSessions,
+    pub(crate) empty: EmptyRanges,
 }
 
 /// Changed rows by key.
@@ -139,12 +141,13 @@ impl Memory {
             buffer: WriteBuffer::default(),
             absent: HashSet::new(),
             recent: RecentSessions::new(RECENT_MAX),
+            empty: EmptyRanges::default(),
         }
     }
 
     /// Adds the rows of a batch to the buffer, and sets the applied position.
     pub(crate) fn add(&mut self, rows: Rows, applied: Bytes) {
-        let Self { cache, buffer, absent: missed, recent } = self;
+        let Self { cache, buffer, absent: missed, recent, .. } = self;
         for (key, Buffered { row, mut before }) in rows.into_rows() {
             if row.is_some() && is_often_missed(&key) {
                 missed.remove(&key);
@@ -227,6 +230,9 @@ impl Memory {
     /// Empties the buffer after all of its rows were written. Returns it, so that they can be freed without the lock.
     pub(crate) fn finish_write(&mut self, to_cache: Vec<(Key, Option<Row>, u128)>) -> WriteBuffer {
         self.cache.get_mut().insert_written(to_cache);
+        for (key, _) in self.buffer.rows.iter().filter(|(_, buffered)| buffered.row.is_some()) {
+            self.empty.stored(key);
+        }
         // The batch that fills the buffer overshoots its limit.
         let rows = Rows::with_capacity(self.buffer.rows.len().min(ROWS_MAX) * 9 / 8);
         std::mem::replace(&mut self.buffer, WriteBuffer { rows, ..WriteBuffer::default() })
@@ -237,6 +243,7 @@ impl Memory {
         self.cache.get_mut().clear();
         self.absent.clear();
         self.recent = RecentSessions::new(RECENT_MAX);
+        self.empty = EmptyRanges::default();
         self.buffer = WriteBuffer::default();
     }
 }

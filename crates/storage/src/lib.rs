@@ -16,6 +16,7 @@ mod cache;
 mod checkpoint;
 mod digest;
 mod directory;
+mod empty_ranges;
 mod error;
 mod journal;
 mod keys;

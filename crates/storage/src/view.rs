@@ -10,7 +10,7 @@ use crate::{
     Error, StateDb,
     buffer::{SharedMemory, SortedRows},
     keys,
-    rows::{decode, keep_first, merge, scan_db},
+    rows::{decode, keep_first, merge, scan_db, scan_latest},
 };
 
 /// A consistent view of a shard.
@@ -90,7 +90,7 @@ impl Read for View<'_> {
         }
         let unwritten = self.unwritten.range(from.clone()..to.clone());
         let unwritten = unwritten.map(|(key, row)| (key.clone(), row.clone())).collect();
-        merge(unwritten, scan_db(&self.snapshot, &self.prefix, from, to), limit, &self.error)
+        merge(unwritten, scan_db(&self.snapshot, self.prefix, from, to), limit, &self.error)
     }
 }
 
@@ -162,14 +162,8 @@ impl Read for Latest<'_> {
         if from >= to {
             return Vec::new();
         }
-        self.with_prefix(|prefix| {
-            // Hold the lock for both reads, so that no row moves from the buffer to the database in between.
-            let (buffered, stored) = {
-                let mut memory = self.memory.write();
-                (memory.buffer.copy(&(from.clone()..to.clone())), scan_db(&self.db.db, prefix, from, to))
-            };
-            merge(buffered, stored, limit, &self.error)
-        })
+        let (buffered, stored) = scan_latest(self.db, self.shard, &self.memory, &(from.clone()..to.clone()));
+        merge(buffered, stored, limit, &self.error)
     }
 }
 

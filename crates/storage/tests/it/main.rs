@@ -5,6 +5,7 @@
 mod directory;
 mod full_disk;
 mod log;
+mod queues;
 mod random;
 mod state;
 mod write_back;
