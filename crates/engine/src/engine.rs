@@ -249,7 +249,7 @@ impl Runner {
                     None => return,
                 },
                 Some(start) = term.starts.recv() => self.start_work(start.work, Some(start.placement)),
-                () = timers.due() => timers.fire().await,
+                () = timers.tick() => {}
                 () = source.overflowed() => return,
             }
         }
