@@ -145,6 +145,11 @@ impl BenchCluster {
         Ok(())
     }
 
+    /// Sets how long later sessions of three tasks are kept, such as `30s`.
+    pub(crate) async fn set_retention(&self, retention: &str) -> anyhow::Result<()> {
+        self.apply(&format!("{TASKS}retention: {retention:?}\n")).await
+    }
+
     /// Kills the nodes. Returns the directory with their data.
     pub(crate) fn kill(self) -> tempfile::TempDir {
         drop(self.cluster);

@@ -70,6 +70,9 @@ enum Command {
         /// Duration, in minutes.
         #[arg(long, default_value_t = 60)]
         minutes: u64,
+        /// How long ended sessions are kept, such as 30s. After that time, the nodes remove as many as they run.
+        #[arg(long, default_value = "7d")]
+        retention: String,
         /// Directory for data, on a real file system, not one in memory.
         #[arg(long, default_value = ".")]
         directory: std::path::PathBuf,
@@ -131,8 +134,8 @@ async fn run() -> anyhow::Result<ExitCode> {
                 return Ok(ExitCode::FAILURE);
             }
         }
-        Command::Soak { nodes, minutes, directory } => {
-            let result = soak::full_load(&directory, nodes, minutes).await?;
+        Command::Soak { nodes, minutes, retention, directory } => {
+            let result = soak::full_load(&directory, nodes, minutes, &retention).await?;
             if result.elections > 0 || result.rate_ratio < 0.9 {
                 return Ok(ExitCode::FAILURE);
             }

@@ -44,8 +44,14 @@ pub(crate) struct SoakResult {
 }
 
 /// Puts full load on healthy nodes, then compares them with new ones.
-pub(crate) async fn full_load(directory: &Path, nodes: usize, minutes: u64) -> anyhow::Result<SoakResult> {
+pub(crate) async fn full_load(
+    directory: &Path,
+    nodes: usize,
+    minutes: u64,
+    retention: &str,
+) -> anyhow::Result<SoakResult> {
     let mut loaded = Arc::new(BenchCluster::start(directory, nodes).await?);
+    loaded.set_retention(retention).await?;
     // Wait for the initial leadership transfers, which are not elections under load.
     loaded.cluster.until_balanced().await?;
     let before = terms(&loaded.cluster).await?;
@@ -73,7 +79,7 @@ pub(crate) async fn full_load(directory: &Path, nodes: usize, minutes: u64) -> a
          from the second on {early:.0}, and at the end {late:.0}",
         steps / 1e6
     ));
-    let rate_ratio = against_new(&mut loaded, directory, nodes).await?;
+    let rate_ratio = against_new(&mut loaded, directory, nodes, retention).await?;
     Ok(SoakResult { elections, rate_ratio })
 }
 
@@ -88,9 +94,15 @@ fn ends(rates: &[f64]) -> (f64, f64, usize) {
 /// Measures a cluster and a new one in turns. Returns the mean ratio of their rates.
 ///
 /// The rates of two minutes that lie an hour apart cannot be compared on a machine whose speed varies.
-async fn against_new(loaded: &mut Arc<BenchCluster>, directory: &Path, nodes: usize) -> anyhow::Result<f64> {
+async fn against_new(
+    loaded: &mut Arc<BenchCluster>,
+    directory: &Path,
+    nodes: usize,
+    retention: &str,
+) -> anyhow::Result<f64> {
     set_paused(loaded, true)?;
     let mut new = Arc::new(BenchCluster::start(directory, nodes).await?);
+    new.set_retention(retention).await?;
     new.sessions(CLIENTS, 60).await?;
     set_paused(&mut new, true)?;
     // Many short turns cancel out more of the variation. But several nodes elect leaders after every pause and compact

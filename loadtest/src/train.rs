@@ -1,7 +1,7 @@
 //! The load whose profile guides the optimization of a release (`deploy/release.sh`).
 //!
 //! The compiler treats code that did not run as cold. So this covers what production runs, not only what the benchmarks
-//! do: TLS, HTTP, agents, agent memory, telemetry and routers.
+//! do: TLS, HTTP, agents, agent memory, the removal of old sessions, telemetry and routers.
 
 use std::{path::Path, sync::Arc, time::Duration};
 
@@ -59,6 +59,8 @@ pub(crate) async fn run(directory: &Path) -> anyhow::Result<()> {
         loaded.commits(64, SECONDS).await?;
         agents(&loaded).await?;
         memory(&loaded).await?;
+        loaded.set_retention("2s").await?;
+        loaded.sessions(64, SECONDS + 2).await?;
     }
     line("mixed sessions, telemetry, a router");
     load::exercise("mixed", directory, 2 * SECONDS).await?;
