@@ -58,6 +58,8 @@ impl SessionId {
     }
 
     /// The next id in the shard, or this id if it is the last: the end of a range over one session's rows.
+    ///
+    /// No session may have the last id, because that range would be empty.
     #[must_use]
     pub fn successor(&self) -> Self {
         Self { unique: (self.unique + 1).min(UNIQUE_COUNT - 1), ..*self }

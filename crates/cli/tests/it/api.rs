@@ -125,6 +125,16 @@ async fn repeated_start_finds_its_session_after_a_workflow_update() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn only_the_last_id_of_a_shard_is_reserved() {
+    let node = Fixture::start("").await;
+    let start = |id| json!({"workflow": {"name": "w", "steps": [{"id": "a", "value": "1"}]}, "id": id});
+    let (status, refused) = node.post("/v1/sessions", &start("ses_00001_zzzzzzzzzzzzzzzzzzzz")).await;
+    assert!(status.is_client_error() && refused.to_string().contains("is reserved"), "{refused}");
+    let (status, started) = node.post("/v1/sessions", &start("ses_00001_zzzzzzzzzzzzzzzzzzzy")).await;
+    assert_eq!(status, StatusCode::CREATED, "{started}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn sessions_are_cancelled_and_retried() {
     let node = Fixture::start("").await;
     let waits = json!({"name": "w", "steps": [{"id": "a", "wait": {"signal": "never"}}]});

@@ -31,6 +31,10 @@ impl Sessions {
             Some(id) if id.region() != identity.region || id.shard().0 >= identity.shards => {
                 return Err(ApiError::invalid(format!("id: {id} does not belong to a shard of this region")));
             }
+            // The ranges of its rows would be empty, so nothing could list or remove them.
+            Some(id) if id.successor() == id => {
+                return Err(ApiError::invalid(format!("id: {id} is reserved; choose a lower one")));
+            }
             Some(id) => {
                 self.check_lock_shard(tenant, id, start.begin.lock_key())?;
                 id
