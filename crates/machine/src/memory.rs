@@ -371,20 +371,15 @@ impl<'a, T: Tables> Namespace<'a, T> {
     fn sweep(&mut self) -> bool {
         let (id, next) = (self.id, NamespaceId(self.id.0 + 1));
         let ranges = [
-            (Key::Memory(id, String::new()), Key::Memory(next, String::new())),
-            (Key::MemoryChange(id, 0), Key::MemoryChange(next, 0)),
-            (Key::MemoryRequest(id, 0), Key::MemoryRequest(next, 0)),
-            (Key::MemoryUsage(id, 0), Key::MemoryUsage(next, 0)),
+            Key::Memory(id, String::new())..Key::Memory(next, String::new()),
+            Key::MemoryChange(id, 0)..Key::MemoryChange(next, 0),
+            Key::MemoryRequest(id, 0)..Key::MemoryRequest(next, 0),
+            Key::MemoryUsage(id, 0)..Key::MemoryUsage(next, 0),
         ];
-        let mut left = limits::SWEEP_ROWS_PER_COMMAND;
-        for (from, to) in ranges {
-            let rows = self.tables.scan(&from, &to, left);
-            left -= rows.len();
-            rows.iter().for_each(|(key, _)| self.tables.delete(key));
-            if left == 0 {
-                self.set_timer(self.now, MemoryTimerKind::Deleted);
-                return true;
-            }
+        let limit = limits::SWEEP_ROWS_PER_COMMAND;
+        if self.tables.delete_ranges(&ranges, limit) == limit {
+            self.set_timer(self.now, MemoryTimerKind::Deleted);
+            return true;
         }
         // Timers of its records and requests remain. They have no effect once this row is gone.
         self.tables.delete(&Key::Namespace(id));

@@ -1,6 +1,7 @@
 //! Tables: typed keys and rows, backed by RocksDB on a node and by a `BTreeMap` in tests.
 
 use alloc::{boxed::Box, collections::BTreeMap, string::String, sync::Arc, vec::Vec};
+use core::ops::Range;
 
 use ids::{Digest, NamespaceId, Position, ScopeId, Seq, SessionId, StepId, Timestamp};
 
@@ -77,6 +78,36 @@ pub enum Key {
     LockPlace(String, String, Timestamp, SessionId),
     /// The limit of a queue, by tenant and name.
     QueueLimit(String, String),
+}
+
+impl Key {
+    /// The details of a session, in key order: the rows of which it keeps any number until it is removed.
+    #[must_use]
+    pub fn details(session: SessionId) -> [Range<Self>; 6] {
+        let range = |first: fn(SessionId) -> Self| first(session)..first(session.successor());
+        [
+            range(|id| Self::Scope(id, ScopeId(0))),
+            range(|id| Self::Step(id, StepId::default())),
+            range(|id| Self::Item(id, StepId::default(), 0)),
+            range(|id| Self::Event(id, Seq(0))),
+            range(|id| Self::Signal(id, String::new(), Seq(0))),
+            range(|id| Self::SignalId(id, 0)),
+        ]
+    }
+
+    /// The session whose [`Key::details`] contain this key.
+    #[must_use]
+    pub fn detail_of(&self) -> Option<SessionId> {
+        match self {
+            Self::Scope(id, _)
+            | Self::Step(id, _)
+            | Self::Item(id, ..)
+            | Self::Event(id, _)
+            | Self::Signal(id, ..)
+            | Self::SignalId(id, _) => Some(*id),
+            _ => None,
+        }
+    }
 }
 
 /// What a timer of a namespace is for.
@@ -237,6 +268,24 @@ pub trait Tables: Read {
     fn put(&mut self, key: Key, row: Row);
     /// Removes a key.
     fn delete(&mut self, key: &Key);
+    /// Removes the first `limit` rows of these ranges. Returns how many it removed.
+    fn delete_ranges(&mut self, ranges: &[Range<Key>], limit: usize) -> usize {
+        let mut left = limit;
+        for range in ranges {
+            if left == 0 {
+                break;
+            }
+            for (key, _) in self.scan(&range.start, &range.end, left) {
+                self.delete(&key);
+                left -= 1;
+            }
+        }
+        limit - left
+    }
+    /// Removes the first `limit` rows of [`Key::details`]. Returns how many it removed.
+    fn delete_details(&mut self, session: SessionId, limit: usize) -> usize {
+        self.delete_ranges(&Key::details(session), limit)
+    }
     /// Declares that a key about to be put has no row yet, which saves the lookup. If it has one, that may be lost.
     fn expect_none(&mut self, key: &Key) {
         let _ = key;

@@ -6,7 +6,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use ids::ShardId;
+use ids::{SessionId, ShardId};
 use machine::{Key, Read, Row, Tables};
 use parking_lot::RwLockWriteGuard;
 
@@ -14,6 +14,7 @@ use crate::{
     Error, RowDigest, StateDb,
     buffer::{Buffered, Rows, SharedMemory, StoredRow},
     keys,
+    removal::Removal,
     rows::{decode, keep_first, merge, scan_latest, session_gap},
 };
 
@@ -28,6 +29,8 @@ pub struct Batch<'a> {
     memory: SharedMemory,
     /// Changed rows, and keys that are known to have none.
     overlay: RefCell<Rows>,
+    /// Created when the batch first removes a session.
+    removal: Option<Removal<'a>>,
     error: Cell<Option<Error>>,
 }
 
@@ -39,6 +42,7 @@ impl<'a> Batch<'a> {
             shard,
             memory: db.memory(shard),
             overlay: RefCell::default(),
+            removal: None,
             error: Cell::new(None),
         }
     }
@@ -46,6 +50,13 @@ impl<'a> Batch<'a> {
     /// Makes room for the rows of this many more commands.
     pub fn reserve(&mut self, commands: usize) {
         self.overlay.get_mut().reserve(commands * ROWS_PER_COMMAND);
+    }
+
+    fn change(&mut self, key: Key, before: StoredRow, row: Option<Row>) {
+        if let Some(removal) = &mut self.removal {
+            removal.mark_changed(&key);
+        }
+        touch(self.overlay.get_mut(), key, before).row = row;
     }
 
     /// Makes the rows visible, together with the applied position.
@@ -85,7 +96,7 @@ impl Read for Batch<'_> {
             return row;
         }
         // There is no concurrent writer, so the stored row is current.
-        let full = [&self.prefix[..], &keys::encode_key(key)].concat();
+        let full = keys::stored_key(self.prefix, key);
         let hash = |bytes: &[u8]| RowDigest::row(&full[self.prefix.len()..], bytes);
         let read = match self.db.db.get_pinned(&full) {
             Ok(Some(bytes)) => decode(key, &bytes).map(|row| Some((row, hash(&bytes)))),
@@ -130,11 +141,25 @@ impl Read for Batch<'_> {
 impl Tables for Batch<'_> {
     fn put(&mut self, key: Key, row: Row) {
         let before = if is_written_once(&key) { StoredRow::Absent } else { StoredRow::Unknown };
-        touch(self.overlay.get_mut(), key, before).row = Some(row);
+        self.change(key, before, Some(row));
     }
 
     fn delete(&mut self, key: &Key) {
-        touch(self.overlay.get_mut(), key.clone(), StoredRow::Unknown).row = None;
+        self.change(key.clone(), StoredRow::Unknown, None);
+    }
+
+    fn delete_details(&mut self, session: SessionId, limit: usize) -> usize {
+        let overlay = self.overlay.get_mut();
+        let removal = self.removal.get_or_insert_with(|| {
+            Removal::new(&self.db.db, self.prefix, self.memory.read().buffer.keys().chain(overlay.keys()))
+        });
+        let found = removal.take(session, limit).unwrap_or_else(|error| keep_first(&self.error, error));
+        let Some(rows) = found else { return self.delete_ranges(&Key::details(session), limit) };
+        let deleted = rows.len();
+        for (key, hash) in rows {
+            touch(overlay, key, StoredRow::Stored(hash)).row = None;
+        }
+        deleted
     }
 
     fn expect_none(&mut self, key: &Key) {

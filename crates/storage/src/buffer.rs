@@ -204,7 +204,7 @@ impl Memory {
             return Ok(());
         }
         let Gap { mut after, mut before } = stored()?;
-        for (key, _) in self.buffer.rows.iter() {
+        for key in self.buffer.keys() {
             match key {
                 Key::Session(buffered) if *buffered < id => after = after.max(*buffered),
                 Key::Session(buffered) => {
@@ -266,6 +266,10 @@ impl WriteBuffer {
     /// The applied position, including the buffered rows; `None` if everything is written.
     pub(crate) fn applied(&self) -> Option<&Bytes> {
         self.applied.as_ref()
+    }
+
+    pub(crate) fn keys(&self) -> impl Iterator<Item = &Key> {
+        self.rows.keys()
     }
 
     /// All rows, in key order.

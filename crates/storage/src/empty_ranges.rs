@@ -76,7 +76,7 @@ mod tests {
             assert_eq!(db.batch(shard).scan(&timer(0), &timer(10), 1), expected);
 
             // Any scan that reads the place of the tombstone again fails on this.
-            let deleted = [&keys::prefix(shard, 0)[..], &keys::encode_key(&timer(at - 1))].concat();
+            let deleted = keys::stored_key(keys::prefix(shard, 0), &timer(at - 1));
             db.db.put(deleted, "not a row").unwrap();
             assert_eq!(db.latest(shard).scan(&timer(0), &timer(10), 1), expected);
         }

@@ -81,6 +81,14 @@ pub fn encode_key(key: &Key) -> Vec<u8> {
     bytes
 }
 
+/// Encodes a key with the prefix of its shard.
+pub(crate) fn stored_key(prefix: [u8; 6], key: &Key) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(64);
+    bytes.extend_from_slice(&prefix);
+    append_key(&mut bytes, key);
+    bytes
+}
+
 /// Like [`encode_key`], at the end of a buffer.
 pub(crate) fn append_key(out: &mut Vec<u8>, key: &Key) {
     let mut out = Writer(out);

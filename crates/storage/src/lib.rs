@@ -24,6 +24,7 @@ mod log;
 mod node_metadata;
 mod properties;
 mod recent;
+mod removal;
 mod row_map;
 mod rows;
 mod snapshot;

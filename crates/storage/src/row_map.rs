@@ -99,6 +99,10 @@ impl<V> RowMap<V> {
         self.rows.iter()
     }
 
+    pub(crate) fn keys(&self) -> impl Iterator<Item = &Key> {
+        self.rows.keys()
+    }
+
     pub(crate) fn into_rows(self) -> impl Iterator<Item = (Key, V)> {
         self.rows.into_iter()
     }

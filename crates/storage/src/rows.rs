@@ -46,8 +46,7 @@ pub(crate) fn scan_db<'a, S: Iterate>(
     from: &Key,
     to: &Key,
 ) -> impl Iterator<Item = Result<(Key, Row), Error>> + use<'a, S> {
-    let from = [&prefix[..], &keys::encode_key(from)].concat();
-    let to = [&prefix[..], &keys::encode_key(to)].concat();
+    let [from, to] = [from, to].map(|key| keys::stored_key(prefix, key));
     let mut options = ReadOptions::default();
     options.set_iterate_upper_bound(to);
     let (mut rows, mut from) = (source.iterate(options), Some(from));
@@ -59,15 +58,20 @@ pub(crate) fn scan_db<'a, S: Iterate>(
             None => return None,
         }
         match rows.item() {
-            Some((key, value)) => Some(decode_stored(&key[prefix.len()..], value)),
+            Some((key, value)) => Some(decode_stored(key, value)),
             None => rows.status().err().map(|error| Err(error.into())),
         }
     })
 }
 
+/// Decodes a key that begins with the prefix of its shard.
+pub(crate) fn decode_stored_key(bytes: &[u8]) -> Result<Key, Error> {
+    let key = bytes.split_first_chunk::<6>().and_then(|(_, key)| keys::decode_key(key));
+    key.ok_or_else(|| Error::corrupt(format!("state, key {bytes:02x?}"), "invalid key"))
+}
+
 fn decode_stored(key: &[u8], value: &[u8]) -> Result<(Key, Row), Error> {
-    let key = keys::decode_key(key)
-        .ok_or_else(|| Error::corrupt(format!("state, key {key:02x?}"), "invalid key"))?;
+    let key = decode_stored_key(key)?;
     let row = decode(&key, value)?;
     Ok((key, row))
 }
@@ -94,8 +98,8 @@ pub(crate) fn scan_latest<'a>(
 }
 
 /// The gap between stored sessions around an id that is not stored.
-pub(crate) fn session_gap(db: &DB, prefix: &[u8; 6], id: SessionId) -> Result<Gap, Error> {
-    let full = |key| [&prefix[..], &keys::encode_key(&key)].concat();
+pub(crate) fn session_gap(db: &impl Iterate, prefix: &[u8; 6], id: SessionId) -> Result<Gap, Error> {
+    let full = |key| keys::stored_key(*prefix, &key);
     let (first, from) = (SessionId::default(), full(Key::Session(id)));
     // The next tables begin with the tombstones of removed sessions.
     let mut options = ReadOptions::default();
@@ -143,4 +147,59 @@ pub(crate) fn merge(
         }
     }
     found
+}
+
+#[cfg(test)]
+mod tests {
+    use ids::RegionId;
+    use rocksdb::{Options, statistics::Ticker};
+
+    use super::*;
+
+    const PREFIX: [u8; 6] = [0, 3, 0, 0, 0, 1];
+
+    /// A database whose iterators fail instead of stepping over more than a few tombstones.
+    struct NoSkipping(DB);
+
+    impl Iterate for NoSkipping {
+        fn iterate(&self, mut options: ReadOptions) -> DBRawIterator<'_> {
+            options.set_max_skippable_internal_keys(4);
+            self.0.iterate(options)
+        }
+    }
+
+    #[test]
+    fn the_search_for_a_gap_stays_out_of_other_tables() {
+        let temp = tempfile::tempdir().unwrap();
+        let db = NoSkipping(DB::open_default(temp.path()).unwrap());
+        let id = SessionId::new(RegionId(0), ShardId(3), 7);
+        for number in 1..20 {
+            let workflow = Key::Workflow(number.to_string(), String::new());
+            for key in [workflow, Key::Scope(id, ScopeId(number))] {
+                db.0.delete(keys::stored_key(PREFIX, &key)).unwrap();
+            }
+        }
+
+        assert!(session_gap(&db, &PREFIX, id).unwrap().before.is_none());
+    }
+
+    #[test]
+    fn a_scan_does_not_read_beyond_its_limit() {
+        let (temp, mut options) = (tempfile::tempdir().unwrap(), Options::default());
+        options.create_if_missing(true);
+        options.enable_statistics();
+        let db = DB::open(&options, temp.path()).unwrap();
+        let key = |number| Key::SignalId(SessionId::default(), number);
+        for number in 0..5 {
+            db.put(keys::stored_key(PREFIX, &key(number)), proto::record::encode_row(&Row::Present)).unwrap();
+        }
+        let rows = merge(SortedRows::new(), scan_db(&db, PREFIX, &key(0), &key(5)), 3, &Cell::new(None));
+        assert_eq!((rows.len(), options.get_ticker_count(Ticker::NumberDbNext)), (3, 2));
+    }
+
+    #[test]
+    fn the_error_for_an_invalid_key_shows_its_shard() {
+        let error = decode_stored_key(&[&PREFIX[..], &[0xee]].concat()).unwrap_err().to_string();
+        assert!(error.contains("[00, 03, 00, 00, 00, 01, ee]"), "{error}");
+    }
 }

@@ -70,7 +70,7 @@ impl Read for View<'_> {
         if cached.is_some() {
             return cached;
         }
-        let full = [&self.prefix[..], &keys::encode_key(key)].concat();
+        let full = keys::stored_key(self.prefix, key);
         match self.snapshot.get_pinned(&full) {
             Ok(Some(bytes)) => match decode(key, &bytes) {
                 Ok(row) => {
@@ -143,8 +143,7 @@ impl Read for Latest<'_> {
         }
         let version = memory.cache.lock().version();
         drop(memory);
-        let read =
-            self.with_prefix(|prefix| self.db.db.get_pinned([&prefix[..], &keys::encode_key(key)].concat()));
+        let read = self.with_prefix(|prefix| self.db.db.get_pinned(keys::stored_key(*prefix, key)));
         match read {
             Ok(Some(bytes)) => match decode(key, &bytes) {
                 Ok(row) => {

@@ -2,7 +2,7 @@
 
 use std::{fmt::Debug, sync::Arc, time::Duration};
 
-use ids::{NodeId, ShardId, Timestamp};
+use ids::{NodeId, SessionId, ShardId, Timestamp};
 use machine::{Key, Observation, ObservedSession, Read, Row, Tables};
 use parking_lot::Mutex;
 use storage::{Batch, MetadataEntry, StateDb};
@@ -112,6 +112,10 @@ impl Tables for ObservedBatch<'_, '_> {
 
     fn delete(&mut self, key: &Key) {
         self.batch.delete(key);
+    }
+
+    fn delete_details(&mut self, session: SessionId, limit: usize) -> usize {
+        self.batch.delete_details(session, limit)
     }
 
     fn expect_none(&mut self, key: &Key) {

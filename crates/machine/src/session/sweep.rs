@@ -1,8 +1,8 @@
 //! Removes the rows of an ended session, a bounded number at a time: after its retention, or when a client deletes it.
 
-use alloc::{string::String, sync::Arc, vec, vec::Vec};
+use alloc::{sync::Arc, vec::Vec};
 
-use ids::{ScopeId, Seq, SessionId, StepId, Timestamp};
+use ids::{SessionId, Timestamp};
 
 use crate::{
     Effect, Key, Outcome, Refusal, Row, Tables, TimerKind, apply::Result, limits, session::admission::unlock,
@@ -35,27 +35,10 @@ pub(crate) fn sweep<T: Tables>(
 ) -> bool {
     let Some(row) = tables.session(id).filter(|row| row.status.is_ended()) else { return false };
     unlock(tables, now, (id, &row), effects);
-    let next = id.successor();
-    let ranges = vec![
-        (Key::Scope(id, ScopeId(0)), Key::Scope(next, ScopeId(0))),
-        (Key::Step(id, StepId::default()), Key::Step(next, StepId::default())),
-        (Key::Item(id, StepId::default(), 0), Key::Item(next, StepId::default(), 0)),
-        (Key::Event(id, Seq(0)), Key::Event(next, Seq(0))),
-        (Key::Signal(id, String::new(), Seq(0)), Key::Signal(next, String::new(), Seq(0))),
-        (Key::SignalId(id, 0), Key::SignalId(next, 0)),
-    ];
-    let mut left = limits::SWEEP_ROWS_PER_COMMAND;
-    for (from, to) in ranges {
-        let rows = tables.scan(&from, &to, left);
-        left -= rows.len();
-        for (key, _) in rows {
-            tables.delete(&key);
-        }
-        if left == 0 {
-            // The session's own row goes last, because the next sweep needs it.
-            tables.put(Key::Timer(now, id, TimerKind::Retention), Row::Present);
-            return true;
-        }
+    if tables.delete_details(id, limits::SWEEP_ROWS_PER_COMMAND) == limits::SWEEP_ROWS_PER_COMMAND {
+        // The session's own row goes last, because the next sweep needs it.
+        tables.put(Key::Timer(now, id, TimerKind::Retention), Row::Present);
+        return true;
     }
     let row = Arc::unwrap_or_clone(row);
     if let Some(idempotency) = row.idempotency.map(Arc::unwrap_or_clone) {

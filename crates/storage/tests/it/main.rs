@@ -7,5 +7,6 @@ mod full_disk;
 mod log;
 mod queues;
 mod random;
+mod removal;
 mod state;
 mod write_back;
