@@ -1,8 +1,8 @@
 //! Finds the stored rows of sessions that a batch removes.
 //!
 //! A node that is older than its sessions' retention removes as many as it starts. Ordinary scans would open six
-//! iterators for each, sort the write buffer, decode every row, and read it again for the digest. But an expired session
-//! has no buffered rows, and its stored ones are next to those of the others that expire with it.
+//! iterators for each, sort the write buffer, decode every row, and read it again for the digest. But an expired
+//! session has no buffered rows, and its stored ones are next to those of the others that expire with it.
 
 use std::ops::Range;
 
