@@ -18,8 +18,12 @@ pub(crate) fn delete<T: Tables>(
     let row = tables.session(id).ok_or(Refusal::UnknownSession(id))?;
     let ended_at = row.ended_at.filter(|_| row.status.is_ended()).ok_or(Refusal::NotEnded(id))?;
     let definition = tables.definition(row.definition).ok_or(Refusal::UnknownDefinition(row.definition))?;
-    let at = ended_at.plus_millis(definition.retention_ms);
-    tables.delete(&Key::Timer(at, id, TimerKind::Retention));
+    let timer = Key::Timer(ended_at.plus_millis(definition.retention_ms), id, TimerKind::Retention);
+    if tables.get(&timer).is_none() {
+        // Removal has begun, with a timer of its own. If it ended here, that timer would outlive the session.
+        return Ok(Outcome::Done);
+    }
+    tables.delete(&timer);
     if sweep(tables, now, id, effects) {
         effects.push(Effect::Timer { at: now });
     }

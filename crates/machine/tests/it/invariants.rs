@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ids::{NamespaceId, SessionId, StepId};
 use machine::{
     Command, Definition, Effect, EventData, Input, Key, MemoryTables, Outcome, Output, Read as _, Refusal,
-    Row, SessionRow, SessionStatus, StepDetail, StepRow, StepStatus,
+    Row, SessionRow, SessionStatus, StepDetail, StepRow, StepStatus, TimerKind,
 };
 
 /// A command and what it did.
@@ -19,7 +19,7 @@ pub(crate) struct Change<'a> {
 }
 
 /// All invariants.
-pub(crate) const INVARIANTS: [fn(&Change<'_>); 19] = [
+pub(crate) const INVARIANTS: [fn(&Change<'_>); 20] = [
     refused_commands_change_nothing,
     ended_steps_do_not_change,
     outcomes_require_the_current_fencing_token,
@@ -28,6 +28,7 @@ pub(crate) const INVARIANTS: [fn(&Change<'_>); 19] = [
     no_step_starts_beyond_a_session_limit,
     idempotency_key_identifies_one_request,
     ended_sessions_do_not_change,
+    each_ended_session_has_one_retention_timer,
     sessions_count_their_pending_steps,
     referenced_definitions_exist,
     namespaces_match_their_records,
@@ -303,4 +304,17 @@ fn referenced_definitions_exist(change: &Change<'_>) {
             assert_eq!(mark, None, "{} is referenced, but still marked", row.definition);
         }
     }
+}
+
+fn each_ended_session_has_one_retention_timer(change: &Change<'_>) {
+    let (mut ended, mut timers) = (Vec::new(), Vec::new());
+    for (key, row) in change.after.iter() {
+        match (key, row) {
+            (Key::Session(id), Row::Session(row)) if row.status.is_ended() => ended.push(id),
+            (Key::Timer(_, id, TimerKind::Retention), _) => timers.push(id),
+            _ => {}
+        }
+    }
+    timers.sort();
+    assert_eq!(timers, ended);
 }

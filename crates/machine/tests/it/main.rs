@@ -8,6 +8,7 @@ mod golden;
 mod invariants;
 mod properties;
 mod recovery;
+mod removal;
 mod schedules;
 mod script;
 mod tasks;
