@@ -124,3 +124,30 @@ async fn exported_session_continues_in_another_cluster() {
     assert_eq!(status, StatusCode::BAD_REQUEST);
     assert!(refused["detail"].as_str().unwrap().contains("orchestra-history/1"), "{refused}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_import_cannot_postpone_its_removal() {
+    let node = Fixture::start("").await;
+    let workflow = json!({"name": "short", "steps": [{"id": "a", "value": "1"}]});
+    let id = node.start_inline(&workflow, &json!({})).await;
+    node.until(&id, &["completed"]).await;
+    let (_, export) = node.get(&format!("/v1/sessions/{id}/history")).await;
+    let import_hours_ahead = async |hours: u64| {
+        let mut history =
+            decode_history(&STANDARD.decode(export["history"].as_str().unwrap()).unwrap()).unwrap();
+        for event in &mut history.events[1..] {
+            event.at = event.at.plus_millis(hours * 3_600_000);
+        }
+        let history = STANDARD.encode(encode_history(&history));
+        let body = json!({"format": export["format"], "workflow": export["workflow"], "history": history});
+        node.post("/v1/sessions/import", &body).await
+    };
+    let (status, imported) = import_hours_ahead(23).await;
+    assert!(status.is_success(), "{imported}");
+    let (status, refused) = import_hours_ahead(25).await;
+    assert_eq!(status, StatusCode::BAD_REQUEST);
+    assert_eq!(
+        refused["detail"],
+        "history: event 1 is more than a day in the future; check the clocks of both clusters"
+    );
+}

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use consensus::Group;
-use ids::{Seq, SessionId, ShardId, StepId};
+use ids::{Seq, SessionId, ShardId, StepId, Timestamp};
 use machine::{
     Command, Definition, Durability, EventData, History, Key, Outcome, Read as _, Row, hash, limits,
 };
@@ -20,6 +20,8 @@ use crate::error::{self, ApiError};
 
 /// Rows read at a time.
 const PAGE_LEN: usize = 64;
+/// How far the clock of an exporting cluster may be ahead: a day, in milliseconds.
+const CLOCK_LEAD_MS_MAX: u64 = 24 * 3600 * 1000;
 /// Format name of exported histories.
 pub(crate) const FORMAT: &str = "orchestra-history/1";
 
@@ -40,6 +42,7 @@ impl Sessions {
         let bytes = STANDARD.decode(history).map_err(|error| invalid(&format!("not base64: {error}")))?;
         let history = decode_history(&bytes).map_err(|error| invalid(&error.to_string()))?;
         check_values(&history)?;
+        check_times(&history, self.node.clock().wall())?;
         let (_, definition) = self.definition(tenant, &WorkflowRef::Source(workflow.to_owned())).await?;
         let pinned = match history.events.first().map(|event| &event.data) {
             Some(EventData::SessionStarted { definition, .. }) => *definition,
@@ -210,6 +213,18 @@ fn check_values(history: &History) -> Result<()> {
     }
     match history.items.iter().find(|(_, items)| !items.iter().all(is_json)) {
         Some((step, _)) => Err(invalid(&format!("an item of step {step} is not JSON"))),
+        None => Ok(()),
+    }
+}
+
+/// Checks that a session has not ended in the future, which would postpone its removal.
+fn check_times(history: &History, now: Timestamp) -> Result<()> {
+    // Any event can cause the end, and a replay adds the end if the history stops short of it.
+    match history.events.iter().find(|event| event.at > now.plus_millis(CLOCK_LEAD_MS_MAX)) {
+        Some(event) => Err(invalid(&format!(
+            "event {} is more than a day in the future; check the clocks of both clusters",
+            event.seq
+        ))),
         None => Ok(()),
     }
 }
