@@ -128,14 +128,8 @@ impl BenchCluster {
     }
 
     /// Processor time that all nodes have used, in seconds.
-    #[expect(clippy::cast_precision_loss, reason = "counts far below 2^52")]
     pub(crate) fn cpu_seconds(&self) -> anyhow::Result<f64> {
-        let mut ticks = 0;
-        for node in self.cluster.members() {
-            let stat = procfs::process::Process::new(self.pid_of(node)?.try_into()?)?.stat()?;
-            ticks += stat.utime + stat.stime;
-        }
-        Ok(ticks as f64 / procfs::ticks_per_second() as f64)
+        self.cluster.members().into_iter().map(|node| cpu_seconds(self.pid_of(node)?)).sum()
     }
 
     /// Stores a workflow.
@@ -260,6 +254,13 @@ impl BenchCluster {
     pub(crate) async fn commits(self: &Arc<Self>, clients: usize, seconds: u64) -> anyhow::Result<LoadStats> {
         self.drive(clients, seconds, Call::Start("one")).await
     }
+}
+
+/// Processor time that a process has used, in seconds.
+#[expect(clippy::cast_precision_loss, reason = "counts far below 2^52")]
+pub(crate) fn cpu_seconds(pid: u32) -> anyhow::Result<f64> {
+    let stat = procfs::process::Process::new(pid.try_into()?)?.stat()?;
+    Ok((stat.utime + stat.stime) as f64 / procfs::ticks_per_second() as f64)
 }
 
 /// The p99 time from the start of a session to the start of its first task, in milliseconds, as the cluster

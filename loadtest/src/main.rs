@@ -63,12 +63,15 @@ enum Command {
     Versus(versus::VersusArgs),
     /// Runs full load for a long time. Exit code 1 if a shard elected a leader, or if throughput afterwards is below
     /// 90 % of that of new nodes.
+    ///
+    /// Every minute, prints the processor time per step of the nodes and of the load generator. If both rise alike,
+    /// the machine has slowed down. If their ratio rises, the nodes have.
     Soak {
         /// Size of the cluster.
         #[arg(long, default_value_t = 3)]
         nodes: usize,
         /// Duration, in minutes.
-        #[arg(long, default_value_t = 60)]
+        #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..))]
         minutes: u64,
         /// How long ended sessions are kept, such as 30s. After that time, the nodes remove as many as they run.
         #[arg(long, default_value = "7d")]

@@ -2,6 +2,7 @@
 
 use std::{
     collections::BTreeMap,
+    fmt,
     path::Path,
     sync::{Arc, Mutex},
     time::Duration,
@@ -14,7 +15,7 @@ use testkit::Cluster;
 use tokio::{task::JoinSet, time::Instant};
 
 use crate::{
-    cluster::{BenchCluster, CONFIG, Call},
+    cluster::{BenchCluster, CONFIG, Call, cpu_seconds},
     line,
     versus::Speedup,
 };
@@ -43,6 +44,52 @@ pub(crate) struct SoakResult {
     pub(crate) rate_ratio: f64,
 }
 
+/// Throughput under full load, and the processor time that it takes.
+///
+/// The load generator does the same work for every step, however old the nodes are. So it serves as a control: a slower
+/// machine raises both times per step, and a slower node only its own.
+struct Sample {
+    steps_per_second: f64,
+    /// Cores that the nodes keep busy.
+    node_cores: f64,
+    /// Cores that the load generator keeps busy.
+    generator_cores: f64,
+}
+
+impl Sample {
+    /// Runs full load for a minute.
+    async fn measure(loaded: &Arc<BenchCluster>) -> anyhow::Result<Self> {
+        let generator = std::process::id();
+        let (began, nodes_before, generator_before) =
+            (Instant::now(), loaded.cpu_seconds()?, cpu_seconds(generator)?);
+        let steps_per_second = 3.0 * loaded.sessions(CLIENTS, 60).await?.per_second;
+        let seconds = began.elapsed().as_secs_f64();
+        Ok(Self {
+            steps_per_second,
+            node_cores: (loaded.cpu_seconds()? - nodes_before) / seconds,
+            generator_cores: (cpu_seconds(generator)? - generator_before) / seconds,
+        })
+    }
+
+    fn average(samples: &[Self]) -> Self {
+        let average = |of: fn(&Self) -> f64| samples.iter().map(of).sum::<f64>() / samples.len() as f64;
+        Self {
+            steps_per_second: average(|sample| sample.steps_per_second),
+            node_cores: average(|sample| sample.node_cores),
+            generator_cores: average(|sample| sample.generator_cores),
+        }
+    }
+}
+
+impl fmt::Display for Sample {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let rate = self.steps_per_second;
+        let [nodes, generator] = [self.node_cores, self.generator_cores].map(|cores| cores * 1e6 / rate);
+        write!(f, "{rate:.0} steps/s; CPU µs a step: nodes {nodes:.1}, load generator {generator:.1}, ")?;
+        write!(f, "ratio {:.2}", nodes / generator)
+    }
+}
+
 /// Puts full load on healthy nodes, then compares them with new ones.
 pub(crate) async fn full_load(
     directory: &Path,
@@ -55,18 +102,18 @@ pub(crate) async fn full_load(
     // Wait for the initial leadership transfers, which are not elections under load.
     loaded.cluster.until_balanced().await?;
     let before = terms(&loaded.cluster).await?;
-    let mut rates = Vec::new();
+    let mut samples = Vec::new();
     for minute in 1..=minutes {
-        let rate = 3.0 * loaded.sessions(CLIENTS, 60).await?.per_second;
-        rates.push(rate);
+        let sample = Sample::measure(&loaded).await?;
         let now = terms(&loaded.cluster).await?;
         let changes =
             if now == before { String::new() } else { format!("; terms {now:?}, before {before:?}") };
-        line(format!("minute {minute}: {rate:.0} steps/s{changes}"));
+        line(format!("minute {minute}: {sample}{changes}"));
+        samples.push(sample);
     }
     let after = terms(&loaded.cluster).await?;
     let elections = before.iter().map(|(shard, term)| after[shard].abs_diff(*term)).sum();
-    let (early, late, window) = ends(&rates);
+    let rates: Vec<f64> = samples.iter().map(|sample| sample.steps_per_second).collect();
     let (second, last) = (rates.get(1).or_else(|| rates.first()), rates.last());
     let (second, last) = (second.copied().unwrap_or_default(), last.copied().unwrap_or_default());
     let steps = 60.0 * rates.iter().sum::<f64>();
@@ -75,20 +122,21 @@ pub(crate) async fn full_load(
     }
     line(format!(
         "full load on {nodes} nodes: {minutes} min, {CLIENTS} clients, {:.1} million steps, elections {elections}, \
-         replicas identical; {second:.0} steps/s in the second minute and {last:.0} in the last; over {window} min \
-         from the second on {early:.0}, and at the end {late:.0}",
+         replicas identical; {second:.0} steps/s in the second minute and {last:.0} in the last",
         steps / 1e6
     ));
+    for (when, window) in ["from the second on", "at the end"].into_iter().zip(ends(&samples)) {
+        line(format!("{} min {when}: {}", window.len(), Sample::average(window)));
+    }
     let rate_ratio = against_new(&mut loaded, directory, nodes, retention).await?;
     Ok(SoakResult { elections, rate_ratio })
 }
 
-/// The average rates early and late in a run, without its first minute, and over how many minutes each.
-fn ends(rates: &[f64]) -> (f64, f64, usize) {
-    let rates = if rates.len() > 1 { &rates[1..] } else { rates };
-    let window = rates.len().div_ceil(6);
-    let average = |rates: &[f64]| rates.iter().sum::<f64>() / rates.len().max(1) as f64;
-    (average(&rates[..window]), average(&rates[rates.len() - window..]), window)
+/// The first and the last sixth of a run, without its first minute.
+fn ends<T>(minutes: &[T]) -> [&[T]; 2] {
+    let minutes = if minutes.len() > 1 { &minutes[1..] } else { minutes };
+    let window = minutes.len().div_ceil(6);
+    [&minutes[..window], &minutes[minutes.len() - window..]]
 }
 
 /// Measures a cluster and a new one in turns. Returns the mean ratio of their rates.
@@ -332,10 +380,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ends_of_a_run_are_averages_without_its_first_minute() {
-        let hour: Vec<f64> = (0..60).map(f64::from).collect();
-        assert_eq!(ends(&hour), (5.5, 54.5, 10));
-        assert_eq!(ends(&[9.0, 1.0, 3.0]), (1.0, 3.0, 1));
-        assert_eq!(ends(&[9.0]), (9.0, 9.0, 1));
+    fn ends_of_a_run_leave_out_its_first_minute() {
+        let hour: Vec<u32> = (0..60).collect();
+        assert_eq!(ends(&hour), [&hour[1..11], &hour[50..]]);
+        assert_eq!(ends(&[9, 1, 3]), [[1], [3]]);
+        assert_eq!(ends(&[9]), [[9], [9]]);
+    }
+
+    #[test]
+    fn average_times_weigh_steps_not_minutes() {
+        let minute = |steps_per_second| Sample { steps_per_second, node_cores: 1.0, generator_cores: 0.25 };
+        assert_eq!(
+            Sample::average(&[minute(10_000.0), minute(30_000.0)]).to_string(),
+            "20000 steps/s; CPU µs a step: nodes 50.0, load generator 12.5, ratio 4.00"
+        );
     }
 }
