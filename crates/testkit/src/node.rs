@@ -366,5 +366,6 @@ impl Drop for NodeProcess {
         // Fails if the process has already exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
+        crate::skewed_clock::clean_up(self.pid());
     }
 }

@@ -29,3 +29,15 @@ pub fn skewed_clock(offset: &str) -> Option<Vec<(String, String)>> {
     ];
     Some(set.into_iter().map(|(name, value)| (name.to_owned(), value)).collect())
 }
+
+/// Removes the shared memory and the semaphore that the library leaves behind when a process is killed.
+pub(crate) fn clean_up(pid: u32) {
+    // The id may belong to another process by now.
+    if Path::new(&format!("/proc/{pid}")).exists() {
+        return;
+    }
+    for name in ["faketime_shm", "sem.faketime_sem"] {
+        // Most processes run without the library.
+        let _ = std::fs::remove_file(format!("/dev/shm/{name}_{pid}"));
+    }
+}

@@ -247,7 +247,12 @@ async fn timers_fire_when_the_shard_clock_is_ahead_of_the_wall_clock() {
             (session["status"] == "completed").then_some(session)
         });
         let session = ended.await.unwrap_or_else(|error| panic!("{error}\n{}", node.log_tail()));
+        let suffix = format!("_{}", node.pid());
         node.kill().unwrap();
+        for file in std::fs::read_dir("/dev/shm").unwrap() {
+            let name = file.unwrap().file_name().to_string_lossy().into_owned();
+            assert!(!(name.contains("faketime") && name.ends_with(&suffix)), "{name} was left behind");
+        }
         session["created_at"].as_str().unwrap().to_owned()
     };
     // Without peers to compare clocks with, the shard's clock stays ahead after the wall clock is corrected.
