@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use machine::NodeKind;
+use machine::{NodeKind, limits::NAME_BYTES_MAX};
 
 use crate::{
     compile::{Compiler, scope::Scope},
     document::Steps,
     spec,
-    tree::{Read, Reader, Tree},
+    tree::{Kind, Read, Reader, Tree},
 };
 
 /// The steps of each branch, by its name.
@@ -17,6 +17,15 @@ pub(crate) struct Fork(BTreeMap<String, Steps>);
 
 impl Read for Fork {
     fn read(tree: &Tree, reader: Reader<'_>) -> Option<Self> {
+        if let Kind::Map(branches) = &tree.kind {
+            // The path of every step in a branch repeats its name.
+            for (name, _) in branches.iter().filter(|(name, _)| name.value.len() > NAME_BYTES_MAX) {
+                let found = name.value.len();
+                let message =
+                    format!("a branch's name can have at most {NAME_BYTES_MAX} bytes; found {found}");
+                reader.diagnostics.add(name.at, message);
+            }
+        }
         Read::read(tree, reader).map(Self)
     }
 }

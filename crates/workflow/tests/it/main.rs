@@ -209,6 +209,15 @@ fn workflow_sizes_are_limited() {
 }
 
 #[test]
+fn the_length_of_branch_names_is_limited() {
+    let fork = |name: &str| format!("{HEAD}  - id: f\n    fork:\n      {name}: [{{id: s, value: '1'}}]\n");
+    compile("w", &fork("2nd opinion")).unwrap();
+    compile("w", &fork(&"b".repeat(128))).unwrap();
+    let error = errors_of(&fork(&"b".repeat(129)));
+    assert_eq!(error, "w.yaml:5:7: a branch's name can have at most 128 bytes; found 129");
+}
+
+#[test]
 fn invalid_yaml_is_rejected() {
     for source in ["", "name: [", "- 1\n- 2", "\u{0}", "name: w\nname: w\nsteps: []"] {
         errors_of(source);
