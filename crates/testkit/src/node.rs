@@ -4,6 +4,7 @@ use std::{
     ffi::OsString,
     fs::File,
     net::SocketAddr,
+    os::unix::process::CommandExt as _,
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
     sync::atomic::{AtomicU16, Ordering},
@@ -271,6 +272,8 @@ impl NodeProcess {
             .env_remove("__LLVM_PROFILE_RT_INIT_ONCE")
             // The process exits when this pipe closes, so it never outlives this one.
             .stdin(Stdio::piped())
+            // A paused process cannot notice that. It gets SIGHUP and SIGCONT once its group is orphaned (`exit(3)`).
+            .process_group(0)
             .stdout(out.try_clone()?)
             .stderr(out);
         configure(&mut command);

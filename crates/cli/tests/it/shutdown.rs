@@ -1,6 +1,7 @@
-//! Draining and stopping a node whose peers cannot take over.
+//! Draining and stopping a node: when its peers cannot take over, and when its parent dies.
 
 use std::{
+    os::unix::process::ExitStatusExt as _,
     process::Output,
     sync::{
         Arc,
@@ -12,8 +13,9 @@ use axum::{
     Router,
     http::{Method, Uri},
 };
+use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process, setsid, waitpid};
 use serde_json::{Value, json};
-use testkit::{Cluster, binary, wait_until};
+use testkit::{Cluster, NodeProcess, binary, free_address, wait_until};
 use tokio::{net::TcpListener, process::Command};
 
 use crate::fixture::{Fixture, TIMEOUT, any_port};
@@ -109,4 +111,32 @@ async fn sigterm_stops_a_node_that_waits_for_its_peers() {
         assert_eq!(cluster.stop(node).await.unwrap(), Some(0), "{}", cluster.log_tails());
     }
     assert_eq!(cluster.count_in_logs("stopped before becoming ready"), 2, "{}", cluster.log_tails());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_paused_node_ends_with_its_parent() {
+    // The parent is this test, run again in a process of its own.
+    if let Ok(http) = std::env::var("PAUSED_NODE_ADDRESS") {
+        // Like a login: whichever process adopts the node is in another session.
+        setsid().unwrap();
+        let node = NodeProcess::start(".".as_ref(), http.parse().unwrap(), any_port(), "").await.unwrap();
+        std::fs::write("pid", node.pid().to_string()).unwrap();
+        node.pause().unwrap();
+        waitpid(Pid::from_raw(node.pid().cast_signed()), WaitOptions::UNTRACED).unwrap();
+        return kill_process(getpid(), Signal::KILL).unwrap();
+    }
+    let temp = tempfile::tempdir().unwrap();
+    let mut parent = Command::new(std::env::current_exe().unwrap());
+    parent.arg("a_paused_node_ends_with_its_parent").current_dir(temp.path());
+    parent.env("PAUSED_NODE_ADDRESS", free_address().unwrap().to_string());
+    let output = parent.output().await.unwrap();
+    assert_eq!(output.status.signal(), Some(Signal::KILL.as_raw()), "{output:?}");
+
+    let pid = std::fs::read_to_string(temp.path().join("pid")).unwrap().parse().unwrap();
+    // A zombie has no executable either.
+    let has_ended = async || std::fs::read_link(format!("/proc/{pid}/exe")).err();
+    if let Err(error) = wait_until("the node to end", TIMEOUT, has_ended).await {
+        kill_process(Pid::from_raw(pid).unwrap(), Signal::KILL).unwrap();
+        panic!("{error}");
+    }
 }
