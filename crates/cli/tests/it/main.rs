@@ -33,6 +33,7 @@ mod rejoin;
 mod router;
 mod s3;
 mod schedules;
+mod scheduling;
 mod secrets;
 mod shutdown;
 mod sla;
