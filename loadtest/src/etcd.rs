@@ -2,12 +2,12 @@
 
 use std::{
     path::Path,
-    process::{Child, Command, Stdio},
+    process::{Command, Stdio},
     time::Duration,
 };
 
 use anyhow::Context as _;
-use testkit::{free_address, wait_until};
+use testkit::{Daemon, free_address, wait_until};
 use tonic::{
     Request,
     client::Grpc,
@@ -36,19 +36,9 @@ struct PutResponse {}
 
 /// Three running nodes. Dropping it kills them.
 pub(crate) struct Etcd {
-    children: Vec<Child>,
+    nodes: Vec<Daemon>,
     channels: Vec<Channel>,
     temp: tempfile::TempDir,
-}
-
-impl Drop for Etcd {
-    fn drop(&mut self) {
-        for child in &mut self.children {
-            // Fails if the process has already exited.
-            let _ = child.kill();
-            let _ = child.wait();
-        }
-    }
 }
 
 impl Etcd {
@@ -64,22 +54,20 @@ impl Etcd {
         }
         let all: Vec<String> =
             members.iter().map(|(name, _, peer)| format!("{name}=http://{peer}")).collect();
-        let mut etcd = Self { children: Vec::new(), channels: Vec::new(), temp };
+        let mut etcd = Self { nodes: Vec::new(), channels: Vec::new(), temp };
         for (name, client, peer) in &members {
             let (client, peer) = (format!("http://{client}"), format!("http://{peer}"));
-            let child = Command::new("etcd")
+            let mut command = Command::new("etcd");
+            command
                 .args(["--name", name, "--data-dir"])
                 .arg(etcd.temp.path().join(name))
                 .args(["--listen-client-urls", &client, "--advertise-client-urls", &client])
                 .args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer])
                 .args(["--initial-cluster", &all.join(","), "--initial-cluster-state", "new"])
                 .args(["--log-level", "error"])
-                .stdin(Stdio::null())
                 .stdout(Stdio::null())
-                .stderr(Stdio::null())
-                .spawn()
-                .context("start etcd")?;
-            etcd.children.push(child);
+                .stderr(Stdio::null());
+            etcd.nodes.push(Daemon::spawn(&mut command).context("start etcd")?);
         }
         for (_, client, _) in &members {
             let endpoint = Endpoint::from_shared(format!("http://{client}"))?.tcp_nodelay(true);

@@ -4,7 +4,7 @@
 use std::{
     net::SocketAddr,
     path::Path,
-    process::{Child, Command, Stdio},
+    process::{Command, Stdio},
     time::Duration,
 };
 
@@ -13,7 +13,7 @@ use restate_sdk::prelude::{
     Context, ContextSideEffects as _, Endpoint, HandlerError, HttpServer, RunFuture as _, service,
 };
 use serde_json::json;
-use testkit::{free_address, wait_until};
+use testkit::{Daemon, free_address, wait_until};
 use tokio::{net::TcpListener, sync::oneshot};
 
 use crate::{
@@ -42,19 +42,11 @@ impl Bench {
 
 /// A running node. Dropping it kills it.
 pub(crate) struct Restate {
-    child: Child,
+    _node: Daemon,
     http: reqwest::Client,
     url: String,
     _service: oneshot::Sender<()>,
     _temp: tempfile::TempDir,
-}
-
-impl Drop for Restate {
-    fn drop(&mut self) {
-        // Fails if the process has already exited.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
 }
 
 impl Restate {
@@ -62,7 +54,8 @@ impl Restate {
     pub(crate) async fn start(program: &Path, directory: &Path) -> anyhow::Result<Self> {
         let temp = tempfile::tempdir_in(directory)?;
         let [ingress, admin, node]: [SocketAddr; 3] = [free_address()?, free_address()?, free_address()?];
-        let child = Command::new(program)
+        let mut command = Command::new(program);
+        command
             .args(["--no-logo", "--node-name", "bench", "--listen-mode", "tcp", "--base-dir"])
             .arg(temp.path())
             .args(["--bind-address", &node.to_string()])
@@ -70,11 +63,9 @@ impl Restate {
             .env("RESTATE_ADMIN__BIND_ADDRESS", admin.to_string())
             .env("RESTATE_LOG_FILTER", "warn")
             .env("DO_NOT_TRACK", "1")
-            .stdin(Stdio::null())
             .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn()
-            .with_context(|| format!("start {}", program.display()))?;
+            .stderr(Stdio::null());
+        let process = Daemon::spawn(&mut command).with_context(|| format!("start {}", program.display()))?;
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let service = listener.local_addr()?;
         let (stop, stopped) = oneshot::channel::<()>();
@@ -84,7 +75,8 @@ impl Restate {
             let _ = stopped.await;
         }));
         let http = reqwest::Client::builder().timeout(CALL_TIMEOUT).tcp_nodelay(true).build()?;
-        let restate = Self { child, http, url: format!("http://{ingress}"), _service: stop, _temp: temp };
+        let restate =
+            Self { _node: process, http, url: format!("http://{ingress}"), _service: stop, _temp: temp };
         let deployments = format!("http://{admin}/deployments");
         let body = json!({"uri": format!("http://{service}")});
         let registered = wait_until("Restate to register the service", START_TIMEOUT, async || {

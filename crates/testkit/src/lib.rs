@@ -3,6 +3,7 @@
 mod authority;
 pub mod checks;
 mod cluster;
+mod daemon;
 pub mod history;
 mod node;
 pub mod plot;
@@ -13,6 +14,7 @@ mod small_disk;
 
 pub use authority::Authority;
 pub use cluster::{Cluster, HostSpec, Hosts, Loopback, client, copy_directory, positions};
+pub use daemon::Daemon;
 pub use node::{NodeProcess, NodeSpec, binary, free_address, wait_until};
 pub use redis::RedisServer;
 pub use requirements::{not_run, previous_binary};

@@ -5,15 +5,15 @@ use std::{
     net::{SocketAddr, TcpStream},
     os::unix::process::CommandExt as _,
     path::{Path, PathBuf},
-    process::{Child, Command, Stdio},
+    process::Command,
     time::Duration,
 };
 
 use anyhow::{Context as _, ensure};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use tempfile::TempDir;
 
-use crate::{free_address, not_run, requirements::installed, wait_until};
+use crate::{Daemon, free_address, not_run, requirements::installed, wait_until};
 
 /// Debian's name of the server's program, in the package with the tools. It is a server if it is called by that name.
 const PROGRAM: &str = "redis-check-rdb";
@@ -30,7 +30,7 @@ fn with_vectors() -> Option<PathBuf> {
 /// A Redis server. It stores nothing on disk. Dropping it kills the process.
 #[derive(Debug)]
 pub struct RedisServer {
-    child: Child,
+    process: Daemon,
     address: SocketAddr,
     _directory: TempDir,
 }
@@ -130,9 +130,9 @@ impl RedisServer {
         let log = directory.path().join("log");
         let mut command = Command::new(program);
         command.arg0(name).args(arguments).current_dir(directory.path());
-        let child = command.stdin(Stdio::null()).stdout(File::create(&log)?).spawn();
-        let child = child.context("cannot run Redis: install it with deploy/dev/setup.sh testing")?;
-        let server = Self { child, address, _directory: directory };
+        let process = Daemon::spawn(command.stdout(File::create(&log)?));
+        let process = process.context("cannot run Redis: install it with deploy/dev/setup.sh testing")?;
+        let server = Self { process, address, _directory: directory };
         let is_up = async || TcpStream::connect(address).ok();
         let up = wait_until(name, Duration::from_secs(30), is_up).await;
         up.with_context(|| std::fs::read_to_string(log).unwrap_or_default())?;
@@ -164,7 +164,7 @@ impl RedisServer {
     ///
     /// The process has ended.
     pub fn pause(&self) -> anyhow::Result<()> {
-        self.signal(Signal::STOP)
+        Ok(self.process.signal(Signal::STOP)?)
     }
 
     /// Lets the process continue.
@@ -173,18 +173,6 @@ impl RedisServer {
     ///
     /// The process has ended.
     pub fn resume(&self) -> anyhow::Result<()> {
-        self.signal(Signal::CONT)
-    }
-
-    fn signal(&self, signal: Signal) -> anyhow::Result<()> {
-        Ok(kill_process(Pid::from_child(&self.child), signal)?)
-    }
-}
-
-impl Drop for RedisServer {
-    fn drop(&mut self) {
-        // Fails if it has ended already.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        Ok(self.process.signal(Signal::CONT)?)
     }
 }

@@ -4,13 +4,13 @@ use std::{path::PathBuf, process::Command};
 
 use chaos::api::Api;
 use serde_json::{Value, json};
-use testkit::{free_address, wait_until};
+use testkit::{Daemon, free_address, wait_until};
 
 use crate::{fixture::TIMEOUT, sla::WORKFLOW};
 
 /// A Prometheus process of this test, killed on drop.
 pub(crate) struct Prometheus {
-    process: std::process::Child,
+    _process: Daemon,
     directory: PathBuf,
     address: std::net::SocketAddr,
 }
@@ -34,13 +34,13 @@ impl Prometheus {
         );
         std::fs::write(directory.join("prometheus.yml"), config).unwrap();
         let address = free_address().unwrap();
-        let process = Command::new("prometheus")
+        let mut command = Command::new("prometheus");
+        command
             .arg(format!("--config.file={}", directory.join("prometheus.yml").display()))
             .arg(format!("--storage.tsdb.path={}", directory.join("data").display()))
             .arg(format!("--web.listen-address={address}"))
-            .stderr(std::fs::File::create(directory.join("log")).unwrap())
-            .spawn();
-        Some(Self { process: process.unwrap(), directory, address })
+            .stderr(std::fs::File::create(directory.join("log")).unwrap());
+        Some(Self { _process: Daemon::spawn(&mut command).unwrap(), directory, address })
     }
 
     pub(crate) async fn get(&self, path: &str) -> Option<Value> {
@@ -52,14 +52,6 @@ impl Prometheus {
     pub(crate) async fn until<T>(&self, what: &str, condition: impl AsyncFnMut() -> Option<T>) -> T {
         let log = || std::fs::read_to_string(self.directory.join("log")).unwrap_or_default();
         wait_until(what, TIMEOUT, condition).await.unwrap_or_else(|error| panic!("{error}\n{}", log()))
-    }
-}
-
-impl Drop for Prometheus {
-    fn drop(&mut self) {
-        // An error means that the process has already exited.
-        let _ = self.process.kill();
-        let _ = self.process.wait();
     }
 }
 

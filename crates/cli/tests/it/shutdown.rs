@@ -2,7 +2,7 @@
 
 use std::{
     os::unix::process::ExitStatusExt as _,
-    process::Output,
+    process::{Output, Stdio},
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering},
@@ -15,7 +15,7 @@ use axum::{
 };
 use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process, setsid, waitpid};
 use serde_json::{Value, json};
-use testkit::{Cluster, NodeProcess, binary, free_address, wait_until};
+use testkit::{Cluster, Daemon, NodeProcess, binary, free_address, wait_until};
 use tokio::{net::TcpListener, process::Command};
 
 use crate::fixture::{Fixture, TIMEOUT, any_port};
@@ -114,29 +114,39 @@ async fn sigterm_stops_a_node_that_waits_for_its_peers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_paused_node_ends_with_its_parent() {
+async fn paused_processes_end_with_their_parent() {
+    let pid = |id: u32| Pid::from_raw(id.cast_signed()).unwrap();
     // The parent is this test, run again in a process of its own.
     if let Ok(http) = std::env::var("PAUSED_NODE_ADDRESS") {
-        // Like a login: whichever process adopts the node is in another session.
+        // Like a login: whichever process adopts the children is in another session.
         setsid().unwrap();
+        // Like Redis, it ignores SIGHUP.
+        let mut sleep = std::process::Command::new("nohup");
+        let daemon =
+            Daemon::spawn(sleep.args(["sleep", "600"]).stdout(Stdio::null()).stderr(Stdio::null())).unwrap();
         let node = NodeProcess::start(".".as_ref(), http.parse().unwrap(), any_port(), "").await.unwrap();
-        std::fs::write("pid", node.pid().to_string()).unwrap();
-        node.pause().unwrap();
-        waitpid(Pid::from_raw(node.pid().cast_signed()), WaitOptions::UNTRACED).unwrap();
+        let ids = [node.pid(), daemon.pid()];
+        std::fs::write("pids", json!(ids).to_string()).unwrap();
+        for id in ids {
+            kill_process(pid(id), Signal::STOP).unwrap();
+            waitpid(Some(pid(id)), WaitOptions::UNTRACED).unwrap();
+        }
         return kill_process(getpid(), Signal::KILL).unwrap();
     }
     let temp = tempfile::tempdir().unwrap();
     let mut parent = Command::new(std::env::current_exe().unwrap());
-    parent.arg("a_paused_node_ends_with_its_parent").current_dir(temp.path());
+    parent.arg("paused_processes_end_with_their_parent").current_dir(temp.path());
     parent.env("PAUSED_NODE_ADDRESS", free_address().unwrap().to_string());
     let output = parent.output().await.unwrap();
     assert_eq!(output.status.signal(), Some(Signal::KILL.as_raw()), "{output:?}");
 
-    let pid = std::fs::read_to_string(temp.path().join("pid")).unwrap().parse().unwrap();
-    // A zombie has no executable either.
-    let has_ended = async || std::fs::read_link(format!("/proc/{pid}/exe")).err();
-    if let Err(error) = wait_until("the node to end", TIMEOUT, has_ended).await {
-        kill_process(Pid::from_raw(pid).unwrap(), Signal::KILL).unwrap();
-        panic!("{error}");
+    let ids: [u32; 2] = serde_json::from_slice(&std::fs::read(temp.path().join("pids")).unwrap()).unwrap();
+    for (name, id) in ["the node", "the daemon"].into_iter().zip(ids) {
+        // A zombie has no executable either.
+        let has_ended = async || std::fs::read_link(format!("/proc/{id}/exe")).err();
+        if let Err(error) = wait_until(&format!("{name} to end"), TIMEOUT, has_ended).await {
+            kill_process(pid(id), Signal::KILL).unwrap();
+            panic!("{error}");
+        }
     }
 }

@@ -13,7 +13,7 @@ use tonic::{
 };
 use tonic_prost::ProstCodec;
 
-use crate::fixture::TIMEOUT;
+use crate::{fixture::TIMEOUT, workers::WorkerProcess};
 
 const DAY: Duration = Duration::from_secs(86_400);
 
@@ -118,12 +118,9 @@ async fn nodes_and_clients_use_tls_and_untrusted_nodes_are_refused() {
     assert!(!done, "without the authority: {cli_output}");
     let plain = format!("http://{}", first.http);
     assert!(reqwest::get(format!("{plain}/health")).await.is_err(), "plain HTTP is refused");
-    let worker = Command::new(binary().unwrap())
-        .args(["run-worker", "--endpoints", &format!("https://{}", second.grpc), "--ca", ca])
-        .args(["--queue", "q", "--", "cat"])
-        .stdout(std::process::Stdio::null())
-        .spawn();
-    let mut worker = worker.unwrap();
+    let endpoint = format!("https://{}", second.grpc);
+    let worker =
+        WorkerProcess::with_options(&["--endpoints", &endpoint, "--ca", ca, "--queue", "q"], &["cat"]);
     let body = json!({"workflow": "w", "input": {"n": 3}});
     let started = http.post(format!("https://{}/v1/sessions", third.http)).json(&body).send().await.unwrap();
     let started: Value = started.json().await.unwrap();
@@ -133,8 +130,7 @@ async fn nodes_and_clients_use_tls_and_untrusted_nodes_are_refused() {
         (session["status"] == "completed").then_some(session)
     });
     assert_eq!(ended.await.unwrap()["output"], json!({"n": 3}));
-    worker.kill().unwrap();
-    worker.wait().unwrap();
+    drop(worker);
     // A client's address is known behind TLS too. HTTP calls, as above, and gRPC calls share its bucket.
     let tls = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(std::fs::read(&ours.ca).unwrap()));
     let channel = Channel::from_shared(format!("https://{}", third.grpc)).unwrap().tls_config(tls).unwrap();

@@ -2,7 +2,7 @@
 
 use std::{
     net::SocketAddr,
-    process::{Child, Command, Stdio},
+    process::{Command, Stdio},
     time::Duration,
 };
 
@@ -11,9 +11,9 @@ use proto::api::{
     worker_service_client::WorkerServiceClient,
 };
 use reqwest::StatusCode;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use serde_json::{Value, json};
-use testkit::{binary, wait_until};
+use testkit::{Daemon, binary, wait_until};
 use tokio::{
     io::copy_bidirectional,
     net::{TcpListener, TcpStream},
@@ -96,23 +96,17 @@ pub(crate) fn of_type<'a>(events: &'a [Value], kind: &str) -> Vec<&'a Value> {
 }
 
 /// A `run-worker` process, killed on drop.
-pub(crate) struct WorkerProcess(Child);
+pub(crate) struct WorkerProcess(Daemon);
 
 impl WorkerProcess {
     pub(crate) fn start(endpoints: &str, queue: &str, command: &[&str]) -> Self {
         Self::with_options(&["--endpoints", endpoints, "--queue", queue], command)
     }
 
-    fn with_options(options: &[&str], command: &[&str]) -> Self {
-        let child = Command::new(binary().unwrap())
-            .arg("run-worker")
-            .args(options)
-            .arg("--")
-            .args(command)
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .spawn();
-        Self(child.unwrap())
+    pub(crate) fn with_options(options: &[&str], command: &[&str]) -> Self {
+        let mut worker = Command::new(binary().unwrap());
+        worker.arg("run-worker").args(options).arg("--").args(command).stdout(Stdio::null());
+        Self(Daemon::spawn(&mut worker).unwrap())
     }
 
     /// Starts a worker and waits until its command has begun.
@@ -138,15 +132,7 @@ impl WorkerProcess {
     }
 
     fn signal(&self, signal: Signal) {
-        kill_process(Pid::from_child(&self.0), signal).unwrap();
-    }
-}
-
-impl Drop for WorkerProcess {
-    fn drop(&mut self) {
-        // An error means that the process has already exited.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
+        self.0.signal(signal).unwrap();
     }
 }
 
