@@ -25,7 +25,7 @@ export CXX=${CXX:-$PWD/deploy/dev/cxx.sh} CARGO_TARGET_DIR=$copy/target
 cd "$copy"
 for patch in "${patches[@]}"; do
   # Also in crates without `std`.
-  is_on="core::result::Result::is_ok_and({ extern crate std; std::env::var(\"MUTANT\") }, |on| on == \"$(basename "$patch" .patch)\")"
+  is_on="matches!({ extern crate std; std::env::var(\"MUTANT\") }, Ok(on) if on == \"$(basename "$patch" .patch)\")"
   sed "s/MUTANT/$is_on/" "$patch" | patch --quiet --strip=1
 done
 # These take longest to optimize, and the tests do not need them to be fast.
