@@ -4,18 +4,18 @@ use std::{
     fs::File,
     net::TcpListener,
     path::{Path, PathBuf},
-    process::{Child, Command, Stdio},
+    process::Command,
 };
 
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 use serde_json::{Value, json};
-use testkit::{binary, wait_until};
+use testkit::{Daemon, binary, wait_until};
 
 use crate::fixture::TIMEOUT;
 
 /// The supervisor process. Its nodes end with it.
 struct Dev {
-    process: Child,
+    process: Daemon,
     output: PathBuf,
 }
 
@@ -23,13 +23,9 @@ impl Dev {
     /// Runs `dev` in a directory, with its data in `data`, and waits for the end of its greeting.
     async fn start(directory: &Path, args: &[&str]) -> Self {
         let output = directory.join("output");
-        let process = Command::new(binary().unwrap())
-            .args(["dev", "--data-dir", "data"])
-            .args(args)
-            .current_dir(directory)
-            .stdin(Stdio::null())
-            .stdout(File::create(&output).unwrap())
-            .spawn();
+        let mut command = Command::new(binary().unwrap());
+        command.args(["dev", "--data-dir", "data"]).args(args).current_dir(directory);
+        let process = Daemon::spawn(command.stdout(File::create(&output).unwrap()));
         let dev = Self { process: process.unwrap(), output };
         dev.wait_for_output("orchestra sessions describe").await;
         dev
@@ -39,14 +35,6 @@ impl Dev {
         let output = || std::fs::read_to_string(&self.output).unwrap();
         let printed = wait_until(text, TIMEOUT, async || output().contains(text).then_some(())).await;
         assert!(printed.is_ok(), "{text} is not in\n{}", output());
-    }
-}
-
-impl Drop for Dev {
-    fn drop(&mut self) {
-        // An error means that the process has already exited.
-        let _ = self.process.kill();
-        let _ = self.process.wait();
     }
 }
 
@@ -72,7 +60,7 @@ async fn dev_with_three_nodes_survives_a_kill_and_ends_with_its_supervisor() {
         TcpListener::bind(("127.0.0.1", port)).expect("the ports of dev are free");
     }
     let temp = tempfile::tempdir().unwrap();
-    let mut dev = Dev::start(temp.path(), &["--nodes", "3"]).await;
+    let dev = Dev::start(temp.path(), &["--nodes", "3"]).await;
     dev.wait_for_output("SIMULATED").await;
     let replicated = wait_until("three voters of every shard", TIMEOUT, async || {
         let status = status(7300).await?;
@@ -127,7 +115,7 @@ async fn dev_with_three_nodes_survives_a_kill_and_ends_with_its_supervisor() {
 
     // The supervisor is killed: no node outlives it.
     let left = [pid(temp.path(), 1).unwrap(), pid(temp.path(), 2).unwrap()];
-    dev.process.kill().unwrap();
+    dev.process.signal(Signal::KILL).unwrap();
     let gone = wait_until("the nodes' end", TIMEOUT, async || {
         left.iter().all(|pid| test_kill_process(*pid).is_err()).then_some(())
     });
@@ -157,7 +145,7 @@ async fn dev_prints_addresses_next_steps_and_a_simulation_notice() {
     let session: Value = reqwest::get(session).await.unwrap().json().await.unwrap();
     assert_eq!(session["steps"][0]["simulated"], true, "{session}");
 
-    kill_process(Pid::from_child(&dev.process), Signal::TERM).unwrap();
+    dev.process.signal(Signal::TERM).unwrap();
     let ended = wait_until("its end", TIMEOUT, async || dev.process.try_wait().unwrap());
     assert!(ended.await.unwrap().success());
 }
