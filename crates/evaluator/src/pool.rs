@@ -8,7 +8,7 @@ use std::{
     process::Stdio,
     sync::{
         LazyLock,
-        atomic::{AtomicU64, AtomicUsize, Ordering},
+        atomic::{AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -99,7 +99,8 @@ pub enum Error {
 pub struct Evaluator {
     options: Options,
     permits: Semaphore,
-    waiting: AtomicUsize,
+    /// Places in the queue for `permits`.
+    queue: Semaphore,
     idle: Mutex<Vec<Running>>,
     exceeded: AtomicU64,
 }
@@ -110,7 +111,7 @@ impl Evaluator {
     pub fn new(options: Options) -> Self {
         Self {
             permits: Semaphore::new(options.children),
-            waiting: AtomicUsize::new(0),
+            queue: Semaphore::new(WAITING_MAX),
             idle: Mutex::default(),
             exceeded: AtomicU64::new(0),
             options,
@@ -137,12 +138,9 @@ impl Evaluator {
         payload: &[u8],
         hold: impl FnOnce() -> G,
     ) -> Result<EvalResponse, Error> {
-        if self.waiting.fetch_add(1, Ordering::Relaxed) >= WAITING_MAX {
-            self.waiting.fetch_sub(1, Ordering::Relaxed);
-            return Err(Error::Overloaded);
-        }
+        let Ok(place) = self.queue.try_acquire() else { return Err(Error::Overloaded) };
         let permit = self.permits.acquire().await;
-        self.waiting.fetch_sub(1, Ordering::Relaxed);
+        drop(place);
         let _permit = permit.map_err(|closed| Error::Unavailable(io::Error::other(closed)))?;
         let _held = hold();
         let mut frames = frame::encode(request).map_err(Error::Unavailable)?;

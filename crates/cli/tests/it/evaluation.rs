@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use evaluator::{Error, EvalRequest, EvalResponse, Evaluator, Limits, Options};
+use futures_util::FutureExt as _;
 use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
 use testkit::{NodeProcess, binary, free_address, wait_until};
@@ -52,6 +53,19 @@ async fn evaluator_process_beyond_its_limits_is_replaced() {
     let usual = evaluator(64, 1_000);
     let fine = usual.evaluate(&sum("input.size() + 1"), numbers(200_000).to_string().as_bytes(), || ()).await;
     assert_eq!(fine.unwrap(), EvalResponse::Value(json!(200_001)));
+}
+
+#[tokio::test]
+async fn canceled_evaluations_free_their_places_in_the_queue() {
+    let (evaluator, request) = (evaluator(64, 1_000), EvalRequest::Value("1 + 1".into()));
+    let ask = || Box::pin(evaluator.evaluate(&request, b"{}", || ()));
+    // One runs, and the others fill the queue.
+    let mut pending: Vec<_> = (0..=16_384).map(|_| ask()).collect();
+    let wait = async { pending.iter_mut().all(|evaluation| evaluation.now_or_never().is_none()) };
+    assert!(tokio::task::unconstrained(wait).await);
+    assert!(matches!(ask().now_or_never(), Some(Err(Error::Overloaded))));
+    drop(pending);
+    assert_eq!(ask().await.unwrap(), EvalResponse::Value(json!(2)));
 }
 
 #[tokio::test(flavor = "multi_thread")]
