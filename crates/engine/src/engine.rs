@@ -25,7 +25,7 @@ use workflow::SpecCache;
 
 use crate::{
     CachePolicy, Workers, definitions,
-    guard::{Guard, Hold},
+    guard::{Guard, Hold, Inherited},
     timers::Timers,
     work::{self, Context},
     workers::{Placement, Start},
@@ -112,7 +112,7 @@ impl Engine {
         let (draining, drain) = watch::channel(false);
         let sweeper = tokio::spawn(definitions::sweep(group.clone(), services.sweep));
         let (workers, services) = (Arc::clone(&services.workers), services.clone());
-        let context = Context { group, services };
+        let context = Context { group, services, inherited: Inherited::default() };
         let runner = Runner {
             context: Arc::new(context),
             tasks: Arc::clone(&tasks),
@@ -197,6 +197,7 @@ impl Runner {
             }
             self.context.services.workers.matching.stop_leading(self.context.group.shard());
             stop_all(&self.tasks);
+            self.context.inherited.lock().clear();
             if leadership.has_changed().is_err() {
                 return;
             }
@@ -223,6 +224,7 @@ impl Runner {
                 }
             }
         } else {
+            *self.context.inherited.lock() = pending.iter().map(|work| (work.session, work.step)).collect();
             let (external, own): (Vec<Work>, Vec<Work>) = pending.into_iter().partition(|work| work.external);
             self.context.services.workers.matching.register_unclaimed(&self.context.group, &external);
             // Only after `register_unclaimed`, so that a reconnecting worker finds its tasks registered.

@@ -10,7 +10,7 @@ use machine::{Failure, FailureClass};
 use serde_json::Value;
 use workflow::{evaluate, plain};
 
-use crate::guard::Guard;
+use crate::guard::{Guard, Inherited};
 
 /// Maximum size of variables, in bytes, for evaluation in this process. Parsed JSON takes much more memory.
 const PLAIN_BYTES_MAX: usize = 512 * 1024;
@@ -22,6 +22,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 pub(crate) struct Evaluation<'a> {
     pub(crate) evaluator: &'a Arc<Evaluator>,
     pub(crate) guard: &'a Guard,
+    pub(crate) inherited: &'a Inherited,
     pub(crate) session: SessionId,
     pub(crate) step: StepId,
 }
@@ -106,15 +107,14 @@ impl Evaluation<'_> {
     }
 
     async fn evaluate(&self, request: &EvalRequest, payload: &[u8]) -> Result<EvalResponse, Error> {
+        let (session, step) = (self.session, self.step);
+        let is_inherited = self.inherited.lock().contains(&(session, step));
         loop {
-            let hold = || {
-                let held = self.guard.hold(self.session, self.step);
-                crate::faults::abort_if_poisoned(payload);
-                held
-            };
+            let turn = self.guard.turn(is_inherited).await;
+            let hold = || (crate::faults::poison(payload), self.guard.hold(session, step));
             match self.evaluator.evaluate(request, payload, hold).await {
                 Err(error @ (Error::Unavailable(_) | Error::Overloaded)) => {
-                    let (session, step) = (self.session, self.step);
+                    drop(turn);
                     tracing::warn!(%session, %step, %error, "evaluator not available; retrying");
                     tokio::time::sleep(RETRY_PAUSE).await;
                 }

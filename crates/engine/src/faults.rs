@@ -1,16 +1,22 @@
-//! Fault injection for the guard's test: a debug build aborts while it evaluates variables that contain the text
-//! of `ORCHESTRA_TEST_POISON`. A release build ignores it.
+//! Fault injection for the guard's test: a debug build aborts at the end of an evaluation whose variables contain the
+//! text of `ORCHESTRA_TEST_POISON`. A release build ignores it.
 
-#[cfg(debug_assertions)]
-pub(crate) fn abort_if_poisoned(variables: &[u8]) {
-    use std::sync::LazyLock;
-    static POISON: LazyLock<Option<String>> = LazyLock::new(|| std::env::var("ORCHESTRA_TEST_POISON").ok());
-    if let Some(poison) = POISON.as_ref().filter(|poison| !poison.is_empty())
-        && variables.windows(poison.len()).any(|part| part == poison.as_bytes())
-    {
+use std::sync::LazyLock;
+
+/// Aborts the process when it is dropped.
+pub(crate) struct Poison;
+
+impl Drop for Poison {
+    fn drop(&mut self) {
         std::process::abort();
     }
 }
 
-#[cfg(not(debug_assertions))]
-pub(crate) fn abort_if_poisoned(_variables: &[u8]) {}
+pub(crate) fn poison(variables: &[u8]) -> Option<Poison> {
+    static TEXT: LazyLock<String> =
+        LazyLock::new(|| std::env::var("ORCHESTRA_TEST_POISON").unwrap_or_default());
+    if !cfg!(debug_assertions) || TEXT.is_empty() {
+        return None;
+    }
+    variables.windows(TEXT.len()).find(|part| *part == TEXT.as_bytes()).map(|_| Poison)
+}

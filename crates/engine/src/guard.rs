@@ -2,6 +2,10 @@
 //!
 //! A node does not run a step that it was evaluating when it crashed until the cluster knows about the crash. A
 //! step suspected in three crashes fails ([`machine::limits::SUSPICIONS_MAX`]).
+//!
+//! Steps that were pending at a crash start together again at the next leader, and would share every suspicion. So a
+//! leader evaluates the steps it inherits one at a time. It cannot single out the suspects, because a crashed node
+//! may report them only after further crashes.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,7 +18,8 @@ use consensus::Group;
 use ids::{NodeId, SessionId, ShardId, StartNumber, StepId};
 use machine::{Command, Outcome, Read as _, UncleanEnd, limits};
 use storage::{ActiveEvaluation, EvaluationJournal, Suspect};
-use tokio::sync::watch;
+use tokio::sync::{RwLock, watch};
+use tokio_util::either::Either;
 
 /// The first feature level at which shards know `Command::Suspect`.
 const SINCE_MACHINE_VERSION: u32 = 3;
@@ -29,7 +34,12 @@ pub struct Guard {
     /// Suspects that no shard knows about yet.
     suspects: watch::Sender<BTreeSet<Suspect>>,
     quarantined: BTreeSet<SessionId>,
+    /// Held during an evaluation, exclusively for an inherited step.
+    turns: RwLock<()>,
 }
+
+/// The steps of a shard that were pending when this node became its leader.
+pub(crate) type Inherited = parking_lot::Mutex<BTreeSet<(SessionId, StepId)>>;
 
 /// Why a step is held back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -67,7 +77,8 @@ impl Guard {
         for Suspect { start, session, step } in &suspects {
             tracing::warn!(%session, %step, %start, "this node crashed while evaluating a step");
         }
-        Ok(Self { journal, node, suspects: watch::Sender::new(suspects.into_iter().collect()), quarantined })
+        let suspects = watch::Sender::new(suspects.into_iter().collect());
+        Ok(Self { journal, node, suspects, quarantined, turns: RwLock::default() })
     }
 
     /// Reports to every shard which of its steps this node was evaluating when it crashed. Retries until all
@@ -131,6 +142,15 @@ impl Guard {
         }
         // Cannot fail: `self` owns the sender.
         let _ = self.suspects.subscribe().wait_for(|suspects| !is_suspected(suspects, session, step)).await;
+    }
+
+    /// Waits for a step's turn to be evaluated, which lasts as long as the returned value lives.
+    pub(crate) async fn turn(&self, is_inherited: bool) -> impl Sized {
+        if is_inherited {
+            Either::Left(self.turns.write().await)
+        } else {
+            Either::Right(self.turns.read().await)
+        }
     }
 
     /// Records a step as being evaluated for as long as the returned value lives.

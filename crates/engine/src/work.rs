@@ -22,6 +22,7 @@ use workflow::Task;
 use crate::{
     Services,
     evaluation::Evaluation,
+    guard::Inherited,
     steps::Plan,
     values::{self, Values},
     workers::Placement,
@@ -39,6 +40,7 @@ const REDISPATCH_PAUSE: Duration = Duration::from_millis(100);
 pub(crate) struct Context {
     pub(crate) group: Group,
     pub(crate) services: Services,
+    pub(crate) inherited: Inherited,
 }
 
 pub(crate) struct Job {
@@ -188,6 +190,7 @@ impl Job {
         Evaluation {
             evaluator: &self.context.services.evaluator,
             guard: &self.context.services.guard,
+            inherited: &self.context.inherited,
             session,
             step,
         }

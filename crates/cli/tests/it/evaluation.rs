@@ -137,13 +137,16 @@ async fn step_beyond_the_evaluation_limits_fails_without_harming_the_node() {
 #[tokio::test(flavor = "multi_thread")]
 async fn step_that_crashes_its_node_three_times_fails_alone() {
     let poison = || vec![("ORCHESTRA_TEST_POISON".to_owned(), "end-the-node".to_owned())];
-    let fixture = Fixture::with_env("", &poison()).await;
+    let fixture = Fixture::with_env("[evaluation]\ncpu_ms = 30000\nprocesses = 2\n", &poison()).await;
     let workflow = json!({"name": "w", "steps": [
         {"id": "wait", "wait": {"signal": "go"}},
         {"id": "a", "value": "input.text + '!'"},
     ]});
-    let fine = fixture.start_inline(&workflow, &json!({"text": "fine"})).await;
     let poisoned = fixture.start_inline(&workflow, &json!({"text": "end-the-node"})).await;
+    // Slow enough to be unfinished at every crash, if it ran beside the poisoned step.
+    let slow =
+        json!({"name": "slow", "steps": [{"id": "a", "value": "input.all(a, input.all(b, a + b >= 0))"}]});
+    let fine = fixture.start_inline(&slow, &numbers(900)["input"]).await;
     let (http, url) = (reqwest::Client::new(), fixture.node.url());
     let go =
         http.post(format!("{url}/v1/sessions/{poisoned}/signal")).json(&json!({"name": "go"})).send().await;
@@ -181,19 +184,20 @@ async fn step_that_crashes_its_node_three_times_fails_alone() {
     };
     assert_eq!(failed["error"]["code"], "poisoned", "{failed}");
     assert!(failed["error"]["message"].as_str().unwrap().contains("(start "), "{failed}");
-    // The other session continues.
-    let signal = http.post(format!("{}/v1/sessions/{fine}/signal", node.url())).json(&json!({"name": "go"}));
-    assert!(signal.send().await.unwrap().status().is_success());
     let done = wait_until("the other session to end", TIMEOUT, async || {
         let response = http.get(format!("{}/v1/sessions/{fine}", node.url())).send().await.ok()?;
         let session: Value = response.json().await.ok()?;
-        (session["status"] == "completed").then_some(session)
+        (session["status"] == "completed" || session["status"] == "failed").then_some(session)
     });
-    assert_eq!(done.await.unwrap()["output"], "fine!");
-    let events = http.get(format!("{}/v1/sessions/{poisoned}/events", node.url())).send().await.unwrap();
-    let events: Value = events.json().await.unwrap();
-    let suspected = events["events"].as_array().unwrap().iter().filter(|of| of["type"] == "step_suspected");
-    assert_eq!(suspected.count(), 3, "{events}");
+    let done = done.await.unwrap();
+    assert_eq!(done["output"], true, "{done}");
+    for (id, expected) in [(poisoned, 3..=3), (fine, 0..=1)] {
+        let events = http.get(format!("{}/v1/sessions/{id}/events", node.url())).send().await.unwrap();
+        let events: Value = events.json().await.unwrap();
+        let suspected =
+            events["events"].as_array().unwrap().iter().filter(|of| of["type"] == "step_suspected");
+        assert!(expected.contains(&suspected.count()), "{events}");
+    }
     drop(vendor);
 }
 
