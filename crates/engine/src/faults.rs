@@ -3,7 +3,7 @@
 
 use std::sync::LazyLock;
 
-/// Aborts the process when it is dropped.
+/// Aborts the process when it is dropped. Drop it before the step's journal entry, or the crash leaves no suspect.
 pub(crate) struct Poison;
 
 impl Drop for Poison {
