@@ -13,7 +13,7 @@ use std::{
 };
 
 use anyhow::bail;
-use consensus::{Clock, Leadership, Member, Node, NodeOptions, Observer, SystemClock};
+use consensus::{Clock, Leadership, Node, NodeOptions, Observer, SystemClock};
 use engine::{Engine, Guard, Services, Workers, workers::Timeouts};
 use evaluator::Evaluator;
 use ids::{NodeId, RegionId, SessionId, ShardId, StartNumber};
@@ -22,7 +22,6 @@ use providers::{
     BreakerOptions, CacheOptions, CallFuture, Completion, Link, Prices, Provider, ProviderOptions, Redactor,
     Request, Router, RouterOptions, Usage,
 };
-use storage::Identity;
 use tokio::{
     sync::{Mutex, oneshot},
     time::Instant,
@@ -67,29 +66,7 @@ struct Local {
 
 /// Starts a node that is a cluster of its own, and waits until it leads all shards.
 pub(crate) async fn start_node(path: &Path, observer: Arc<dyn Observer>) -> anyhow::Result<Node> {
-    let options = NodeOptions {
-        path: path.to_owned(),
-        identity: Identity {
-            cluster: 1,
-            node: NodeId(1),
-            region: RegionId(0),
-            shards: SHARDS,
-            joined: false,
-        },
-        member: Member::default(),
-        tls: None,
-        join: vec![],
-        heartbeat: Duration::from_millis(100),
-        flush_interval: Duration::from_secs(30),
-        moved: BTreeMap::new(),
-        log_entries_kept: 1_000,
-        log_bytes_kept: None,
-        acts: tokio::sync::watch::channel(consensus::Permission::UNLIMITED).1,
-        intake_bytes_per_second: 1 << 30,
-        free_bytes_min: 0,
-        block_cache_bytes: 64 << 20,
-        observer,
-    };
+    let options = NodeOptions { observer, ..NodeOptions::standalone(path, SHARDS) };
     let node = Node::start(options, TcpListener::bind(("127.0.0.1", 0))?, Arc::new(SystemClock)).await?;
     for group in node.groups().values() {
         let mut leadership = group.leadership();

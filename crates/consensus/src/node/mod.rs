@@ -11,14 +11,14 @@ mod start;
 use std::{
     collections::BTreeMap,
     io,
-    path::PathBuf,
+    path::{Path, PathBuf},
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use ids::ShardId;
+use ids::{NodeId, RegionId, ShardId};
 use storage::{Directory, Identity, LogDb, StateDb};
 use tls::Tls;
 use tokio::{runtime::Runtime, sync::watch};
@@ -79,6 +79,30 @@ pub struct NodeOptions {
     pub acts: watch::Receiver<Permission>,
     /// Collects measurements.
     pub observer: Arc<dyn Observer>,
+}
+
+impl NodeOptions {
+    /// Options for tests and benchmarks: node 1 of cluster 1, without peers, certificates or an observer.
+    #[must_use]
+    pub fn standalone(path: &Path, shards: u16) -> Self {
+        Self {
+            path: path.to_owned(),
+            identity: Identity { cluster: 1, node: NodeId(1), region: RegionId(0), shards, joined: false },
+            member: Member::default(),
+            tls: None,
+            join: Vec::new(),
+            moved: BTreeMap::new(),
+            heartbeat: Duration::from_millis(100),
+            free_bytes_min: 0,
+            flush_interval: Duration::from_secs(30),
+            log_entries_kept: 1_000,
+            log_bytes_kept: None,
+            intake_bytes_per_second: 1 << 30,
+            block_cache_bytes: 64 << 20,
+            acts: watch::channel(Permission::UNLIMITED).1,
+            observer: Arc::new(()),
+        }
+    }
 }
 
 /// Why a node cannot run.
@@ -158,7 +182,7 @@ impl Node {
 
     /// The node's data directory.
     #[must_use]
-    pub fn data_directory(&self) -> &std::path::Path {
+    pub fn data_directory(&self) -> &Path {
         self.directory.path()
     }
 

@@ -11,33 +11,17 @@ use std::{
     time::Duration,
 };
 
-use consensus::{Group, HistoryError, Leadership, Member, Node, NodeOptions, Observer, SystemClock};
+use consensus::{Group, HistoryError, Leadership, Node, NodeOptions, Observer, SystemClock};
 use ids::{Digest, NodeId, RegionId, SessionId, ShardId, Timestamp};
 use machine::{
     Admission, Backoff, Block, Command, Definition, Durability, Node as Step, NodeKind, Outcome, Read as _,
     Retry, SessionLimits, StartSession,
 };
-use storage::{Identity, MetadataEntry};
+use storage::MetadataEntry;
 use tokio::runtime::Handle;
 
 pub(crate) fn options(path: &std::path::Path) -> NodeOptions {
-    NodeOptions {
-        path: path.to_owned(),
-        identity: Identity { cluster: 1, node: NodeId(1), region: RegionId(0), shards: 2, joined: false },
-        member: Member::default(),
-        tls: None,
-        join: vec![],
-        heartbeat: Duration::from_millis(100),
-        flush_interval: Duration::from_secs(30),
-        moved: std::collections::BTreeMap::new(),
-        log_entries_kept: 1_000,
-        log_bytes_kept: None,
-        acts: tokio::sync::watch::channel(consensus::Permission::UNLIMITED).1,
-        intake_bytes_per_second: 1 << 30,
-        free_bytes_min: 0,
-        block_cache_bytes: 1 << 20,
-        observer: Arc::new(()),
-    }
+    NodeOptions::standalone(path, 2)
 }
 
 pub(crate) fn listener() -> std::net::TcpListener {
