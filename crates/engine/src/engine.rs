@@ -206,11 +206,12 @@ impl Runner {
 
     /// Runs the shard's work until the effects channel overflows or closes.
     async fn run_term(&self, term: &mut Term) {
-        let (pending, mut effects) = self.context.group.effects().take(term.number, || self.pending());
-        let Ok(pending) = pending else {
-            tracing::error!(shard = %self.context.group.shard(), "cannot read pending work; retrying");
-            tokio::time::sleep(Duration::from_secs(1)).await;
-            return;
+        let (pending, mut effects) = match self.take_work(term.number) {
+            Ok(taken) => taken,
+            Err(error) => {
+                tracing::error!(shard = %self.context.group.shard(), %error, "cannot read pending work; retrying");
+                return tokio::time::sleep(Duration::from_secs(1)).await;
+            }
         };
         let mut timers = Timers::new(self.context.group.clone());
         if term.adoption.is_some() {
@@ -257,8 +258,9 @@ impl Runner {
         }
     }
 
-    fn pending(&self) -> Result<Vec<Work>, storage::Error> {
-        let view = self.context.group.view();
+    /// The work that is pending now, and the effects of all later entries.
+    fn take_work(&self, term: u64) -> Result<(Vec<Work>, mpsc::Receiver<Effect>), storage::Error> {
+        let (view, effects) = self.context.group.take_effects(term);
         let (mut all, mut after) = (Vec::new(), None);
         loop {
             let (page, next) = pending_effects(&view, after, 4096);
@@ -266,7 +268,7 @@ impl Runner {
             after = next;
             if after.is_none() {
                 view.check()?;
-                return Ok(all);
+                return Ok((all, effects));
             }
         }
     }

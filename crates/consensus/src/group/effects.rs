@@ -59,10 +59,9 @@ impl Effects {
         Self { inner: Arc::new(inner) }
     }
 
-    /// Takes over the effects of a term's entries from now on, and runs `read` on the tables at the same
-    /// moment. Work is either in what `read` sees or comes through the receiver, never both. An earlier
-    /// receiver gets no more effects.
-    pub fn take<R>(&self, term: u64, read: impl FnOnce() -> R) -> (R, mpsc::Receiver<Effect>) {
+    /// Replaces the receiver of the effects, and runs `read` at the same moment. Apply waits meanwhile, and blocks a
+    /// thread of Raft.
+    pub(crate) fn take<R>(&self, term: u64, read: impl FnOnce() -> R) -> (R, mpsc::Receiver<Effect>) {
         let (effects, receiver) = mpsc::channel(QUEUE_LEN);
         let mut consumer = self.inner.consumer.lock();
         self.inner.overflowed.store(false, Ordering::SeqCst);
@@ -70,8 +69,8 @@ impl Effects {
         (read(), receiver)
     }
 
-    /// Waits until effects are dropped because the queue is full. The engine must then call [`Effects::take`]
-    /// again and read the tables.
+    /// Waits until effects are dropped because the queue is full. The engine must then call
+    /// [`Group::take_effects`](crate::Group::take_effects) again.
     pub async fn overflowed(&self) {
         loop {
             let waiting = self.inner.overflow.notified();

@@ -15,7 +15,7 @@ pub(crate) mod start;
 use std::{sync::Arc, time::Duration};
 
 use ids::{NodeId, ShardId, Timestamp};
-use machine::{Command, Outcome};
+use machine::{Command, Effect, Outcome};
 use openraft::async_runtime::watch::WatchReceiver as _;
 use parking_lot::Mutex;
 use proto::peer::request;
@@ -224,6 +224,15 @@ impl Group {
     #[must_use]
     pub fn effects(&self) -> &Effects {
         &self.effects
+    }
+
+    /// Takes over the effects of a term's entries from now on, with a view of that moment. Work is either in the view
+    /// or comes through the receiver, never both. An earlier receiver gets no more effects.
+    ///
+    /// The shard keeps applying entries while the view is read, which takes long if millions of sessions wait.
+    #[must_use]
+    pub fn take_effects(&self, term: u64) -> (View<'_>, mpsc::Receiver<Effect>) {
+        self.effects.take(term, || self.view())
     }
 
     /// Proposes a command through the shard's leader. Returns its outcome once it is applied here. Dropping the

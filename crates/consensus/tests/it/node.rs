@@ -203,6 +203,24 @@ async fn history_continues_a_copy_while_its_next_entry_is_applied() {
     node.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_shard_commits_while_a_new_leader_reads_its_pending_work() {
+    let temp = tempfile::tempdir().unwrap();
+    let (node, group) = start_with_workflow(temp.path()).await;
+    let Leadership::Here { term } = group.current_leadership() else { panic!("not the leader") };
+    group.propose(start_session(0)).await.unwrap();
+    let (view, mut effects) = group.take_effects(term);
+    group.propose(start_session(1)).await.unwrap();
+
+    let (earlier, _) = machine::pending_effects(&view, None, 10);
+    let Ok(machine::Effect::Dispatch(later)) = effects.try_recv() else { panic!("no work was delivered") };
+    assert_eq!(earlier.iter().map(|work| work.session.unique()).collect::<Vec<_>>(), [0]);
+    assert_eq!((later.session.unique(), effects.len()), (1, 0));
+    drop(view);
+    drop(group);
+    node.stop().await;
+}
+
 /// Returns a new entry on every call of `changes`.
 #[derive(Debug, Default)]
 struct CountingObserver {
