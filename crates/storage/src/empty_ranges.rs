@@ -22,6 +22,11 @@ fn queue_of(key: &Key) -> Option<usize> {
     }
 }
 
+/// Whether a key belongs to a queue.
+pub(crate) fn is_queue(key: &Key) -> bool {
+    queue_of(key).is_some()
+}
+
 impl EmptyRanges {
     /// The first key, at or after `from`, that may have a stored row.
     pub(crate) fn skip<'a>(&'a self, from: &'a Key) -> &'a Key {

@@ -9,6 +9,7 @@ use rocksdb::{DB, DBRawIterator, ReadOptions, Snapshot};
 use crate::{
     Error, StateDb,
     buffer::{SharedMemory, SortedRows},
+    empty_ranges::is_queue,
     keys,
     recent::Gap,
 };
@@ -89,10 +90,13 @@ pub(crate) fn scan_latest<'a>(
     let from = memory.empty.skip(&range.start);
     let stored = (*from < range.end).then(|| scan_db(&db.db, prefix, from, &range.end));
     let mut stored = stored.into_iter().flatten().peekable();
-    match stored.peek() {
-        Some(Ok((first, _))) => memory.empty.found_empty(&range.start, first),
-        None => memory.empty.found_empty(&range.start, &range.end),
-        Some(Err(_)) => {}
+    // Other scans find their first row without the lock: apply would wait for the disk, and for any tombstones.
+    if is_queue(&range.start) {
+        match stored.peek() {
+            Some(Ok((first, _))) => memory.empty.found_empty(&range.start, first),
+            None => memory.empty.found_empty(&range.start, &range.end),
+            Some(Err(_)) => {}
+        }
     }
     (memory.buffer.copy(range), stored)
 }
