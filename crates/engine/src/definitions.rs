@@ -2,17 +2,25 @@
 //!
 //! A definition is removed when two sweeps in a row find it unreferenced and nothing referred to it in between.
 
-use std::time::Duration;
+use std::{io, time::Duration};
 
 use consensus::Group;
 use ids::{Digest, Position};
-use machine::{Command, Key, Read as _, limits, unreferenced_definitions};
+use machine::{Command, DefinitionSearch, Key, Read as _, limits};
+use tokio::time::Instant;
 
 /// The first feature level at which shards know `Command::Unreferenced`.
 const SINCE_MACHINE_VERSION: u32 = 3;
+/// Number of rows that a search reads between two pauses.
+const PAGE_ROWS: usize = 1_024;
+/// Longest time that counts for a page. Otherwise, a process that stood still would pause its search for days.
+const PAGE_TIME_MAX: Duration = Duration::from_millis(100);
+/// Share of a core that the searches of all shards may take together. After any change to a workflow, each of them
+/// reads nearly every session.
+const CORE_SHARE: f64 = 0.05;
 
-/// Sweeps the shard at this interval while this node leads it.
-pub(crate) async fn sweep(group: Group, every: Duration) {
+/// Sweeps one of the node's `shards` at this interval while this node leads it.
+pub(crate) async fn sweep(group: Group, every: Duration, shards: usize) {
     let mut ticks = tokio::time::interval(every);
     // The first tick fires at once, but a shard that was just opened has more urgent work.
     ticks.tick().await;
@@ -20,21 +28,16 @@ pub(crate) async fn sweep(group: Group, every: Duration) {
     loop {
         ticks.tick().await;
         if group.is_leader() && group.latest().shard().machine_version >= SINCE_MACHINE_VERSION {
-            sweep_once(&group).await;
+            sweep_once(&group, CORE_SHARE / shards as f64).await;
         }
     }
 }
 
-async fn sweep_once(group: &Group) {
+async fn sweep_once(group: &Group, core_share: f64) {
     let shard = group.shard();
-    // In the worst case this reads every session.
-    let search = {
-        let group = group.clone();
-        tokio::task::spawn_blocking(move || find_unreferenced(&group))
-    };
-    let Found { definitions, removed, at } = match search.await {
-        Ok(Ok(found)) => found,
-        Ok(Err(error)) => return tracing::warn!(%shard, %error, "cannot search for unreferenced definitions"),
+    let Found { definitions, removed, at } = match search(group, core_share).await {
+        Ok(Some(found)) => found,
+        Ok(None) => return,
         Err(error) => return tracing::warn!(%shard, %error, "cannot search for unreferenced definitions"),
     };
     for page in definitions.chunks(limits::UNREFERENCED_PER_COMMAND) {
@@ -57,12 +60,50 @@ struct Found {
     at: Position,
 }
 
-fn find_unreferenced(group: &Group) -> Result<Found, storage::Error> {
-    let view = group.view();
-    let definitions = unreferenced_definitions(&view);
-    let is_marked = |definition: &&Digest| view.get(&Key::Unreferenced(**definition)).is_some();
-    let removed = definitions.iter().filter(is_marked).count();
-    let at = view.shard().position;
-    view.check()?;
-    Ok(Found { definitions, removed, at })
+/// Searches during this share of the time. Returns `None` once this node no longer leads the shard.
+async fn search(group: &Group, core_share: f64) -> io::Result<Option<Found>> {
+    // If this read fails, the position is zero, and the result removes nothing.
+    let mut search = DefinitionSearch::new(&group.latest());
+    while group.is_leader() {
+        let (began, group) = (Instant::now(), group.clone());
+        let page = tokio::task::spawn_blocking(move || (read_page(&group, &mut search), search));
+        let (found, advanced) = page.await?;
+        if let Some(found) = found? {
+            return Ok(Some(found));
+        }
+        search = advanced;
+        tokio::time::sleep_until(began + began.elapsed().min(PAGE_TIME_MAX).div_f64(core_share)).await;
+    }
+    Ok(None)
+}
+
+fn read_page(group: &Group, search: &mut DefinitionSearch) -> Result<Option<Found>, storage::Error> {
+    let tables = group.latest();
+    let found = search.advance(&tables, PAGE_ROWS).map(|(definitions, at)| {
+        let is_marked = |definition: &&Digest| tables.get(&Key::Unreferenced(**definition)).is_some();
+        Found { removed: definitions.iter().filter(is_marked).count(), definitions, at }
+    });
+    tables.check()?;
+    Ok(found)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixture::Fixture;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_search_of_many_sessions_pauses_between_its_pages() {
+        let fixture = Fixture::start().await;
+        let starts = (0..2 * PAGE_ROWS as u128).map(|unique| fixture.start_task(unique));
+        futures_util::future::join_all(starts).await;
+        let unused = fixture.define("unused").await;
+
+        let found = search(fixture.group(), 1.0).await.unwrap().unwrap();
+        assert_eq!(found.definitions, [unused]);
+        // At this share, even a page of a microsecond is followed by a pause of 17 minutes.
+        let paced = tokio::time::timeout(Duration::from_millis(200), search(fixture.group(), 1e-9)).await;
+        assert!(paced.is_err());
+        fixture.stop().await;
+    }
 }

@@ -110,7 +110,7 @@ impl Engine {
     pub fn start(group: Group, services: &Services) -> Self {
         let tasks = Tasks::default();
         let (draining, drain) = watch::channel(false);
-        let sweeper = tokio::spawn(definitions::sweep(group.clone(), services.sweep));
+        let sweeper = tokio::spawn(definitions::sweep(group.clone(), services.sweep, services.groups.len()));
         let (workers, services) = (Arc::clone(&services.workers), services.clone());
         let context = Context { group, services, inherited: Inherited::default() };
         let runner = Runner {

@@ -13,6 +13,8 @@ mod definitions;
 mod engine;
 mod evaluation;
 mod faults;
+#[cfg(test)]
+mod fixture;
 mod guard;
 mod steps;
 mod timers;

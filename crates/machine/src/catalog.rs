@@ -1,6 +1,6 @@
 //! `PutDefinition`, `ApplyWorkflow` and `Unreferenced`.
 
-use alloc::{collections::BTreeSet, string::String, sync::Arc, vec::Vec};
+use alloc::{collections::BTreeSet, sync::Arc, vec::Vec};
 
 use ids::{Digest, Position, ScopeId, SessionId, Timestamp};
 
@@ -73,51 +73,47 @@ pub(crate) fn unreferenced<T: Tables>(tables: &mut T, definitions: &[Digest], at
     Ok(Outcome::Done)
 }
 
-/// Definitions that neither a workflow name nor a session references.
+/// A search for definitions that neither a workflow name nor a session references.
 ///
-/// Scans every session, but stops as soon as each definition is known to be referenced.
-pub fn unreferenced_definitions(tables: &impl Read) -> Vec<Digest> {
-    let mut found = BTreeSet::new();
-    let first = Key::Definition(Digest::default());
-    let names = Key::Workflow(String::new(), String::new());
-    let sessions = Key::Session(SessionId::default());
-    let after = Key::Scope(SessionId::default(), ScopeId::default());
-    visit_rows(tables, first, &names, |key, _| {
-        if let Key::Definition(definition) = key {
-            found.insert(*definition);
-        }
-        true
-    });
-    visit_rows(tables, names, &sessions, |_, row| {
-        if let Row::Workflow(row) = row {
-            found.remove(&row.definition);
-        }
-        !found.is_empty()
-    });
-    visit_rows(tables, sessions, &after, |_, row| {
-        if let Row::Session(row) = row {
-            found.remove(&row.definition);
-        }
-        !found.is_empty()
-    });
-    found.into_iter().collect()
+/// It reads every session, unless each definition turns out to be referenced before that. The tables may change between
+/// its pages: a reference that it misses is newer than the search, and has removed the mark of its definition.
+#[derive(Debug, Clone)]
+pub struct DefinitionSearch {
+    at: Position,
+    unreferenced: BTreeSet<Digest>,
+    /// The first key of the next page.
+    next: Key,
 }
 
-/// Visits the rows from `from` (inclusive) to `to` (exclusive) until `visit` returns `false`.
-fn visit_rows(tables: &impl Read, mut from: Key, to: &Key, mut visit: impl FnMut(&Key, &Row) -> bool) {
-    const PAGE: usize = 1_024;
-    let mut is_first = true;
-    loop {
-        let rows = tables.scan(&from, to, PAGE);
-        // Every page but the first begins with the last row of the previous one.
-        let new = &rows[usize::from(!is_first).min(rows.len())..];
-        if !new.iter().all(|(key, row)| visit(key, row)) {
-            return;
+impl DefinitionSearch {
+    /// Begins a search at the current position of the shard.
+    #[must_use]
+    pub fn new(tables: &impl Read) -> Self {
+        let next = Key::Definition(Digest::default());
+        Self { at: tables.shard().position, unreferenced: BTreeSet::new(), next }
+    }
+
+    /// Reads a page of `rows` rows, at least one. After the last page, returns the fields of
+    /// [`Command::Unreferenced`](crate::Command::Unreferenced).
+    pub fn advance(&mut self, tables: &impl Read, rows: usize) -> Option<(Vec<Digest>, Position)> {
+        // The tables of definitions, workflows and sessions are adjacent, in this order.
+        let end = Key::Scope(SessionId::default(), ScopeId::default());
+        let mut page = tables.scan(&self.next, &end, rows + 1);
+        let next = if page.len() > rows { page.pop() } else { None };
+        for entry in page {
+            match entry {
+                (Key::Definition(definition), _) => self.unreferenced.insert(definition),
+                (_, Row::Workflow(row)) => self.unreferenced.remove(&row.definition),
+                (_, Row::Session(row)) => self.unreferenced.remove(&row.definition),
+                _ => continue,
+            };
         }
-        match rows.last() {
-            Some((last, _)) if rows.len() == PAGE => from = last.clone(),
-            _ => return,
+        match next {
+            Some((key, _)) if matches!(key, Key::Definition(_)) || !self.unreferenced.is_empty() => {
+                self.next = key;
+                None
+            }
+            _ => Some((self.unreferenced.iter().copied().collect(), self.at)),
         }
-        is_first = false;
     }
 }

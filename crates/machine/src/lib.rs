@@ -41,7 +41,7 @@ mod tables;
 pub use alert::{AlertRow, AlertState};
 pub use apply::{apply, pending_effects};
 pub use cache::cache_cleared;
-pub use catalog::unreferenced_definitions;
+pub use catalog::DefinitionSearch;
 pub use command::{
     AlertChange, Approval, CachedAnswer, Call, Command, Decision, History, Idempotency, Input, Pause, Report,
     Resolution, ResolveStep, SavedResult, StartSession, TaskWait, TokenDetails, Usage,

@@ -4,6 +4,7 @@
 
 mod admission;
 mod cost;
+mod definitions;
 mod golden;
 mod invariants;
 mod properties;

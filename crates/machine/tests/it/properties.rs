@@ -10,11 +10,11 @@ use std::{
 
 use ids::{Digest, NodeId, Position, Seq, SessionId, StartNumber, StepId, Timestamp};
 use machine::{
-    Admission, AlertChange, AlertState, Approval, Command, Decision, Definition, Durability, Effect, Failure,
-    FailureClass, Idempotency, Input, Key, MemoryTables, NodeKind, Outcome, Pause, Read as _, Report,
-    Resolution, ResolveStep, Row, SavedResult, Schedule, ScheduleUpdate, SessionLimits, SessionStatus,
-    ShardRow, SlotAction, StartSession, StepStatus, Tables as _, TaskWait, TimerKind, UncleanEnd, Usage,
-    Value, Work, apply, chain, pending_effects, unreferenced_definitions,
+    Admission, AlertChange, AlertState, Approval, Command, Decision, Definition, DefinitionSearch,
+    Durability, Effect, Failure, FailureClass, Idempotency, Input, Key, MemoryTables, NodeKind, Outcome,
+    Pause, Read as _, Report, Resolution, ResolveStep, Row, SavedResult, Schedule, ScheduleUpdate,
+    SessionLimits, SessionStatus, ShardRow, SlotAction, StartSession, StepStatus, Tables as _, TaskWait,
+    TimerKind, UncleanEnd, Usage, Value, Work, apply, chain, pending_effects,
 };
 use proptest::{prelude::*, test_runner::TestRunner};
 
@@ -73,7 +73,7 @@ impl World {
             self.now = self.now.plus_millis(u64::from(*ms));
         }
         if let Op::Scan = op {
-            self.scanned = (unreferenced_definitions(&self.tables), self.tables.shard().position);
+            self.scanned = DefinitionSearch::new(&self.tables).advance(&self.tables, 1_000).unwrap();
         }
         if let Some(command) = self.command(op) {
             self.apply(command);

@@ -6,10 +6,10 @@ use ids::{
     Digest, Dispatch, NodeId, Position, RegionId, Seq, SessionId, ShardId, StartNumber, StepId, Timestamp,
 };
 use machine::{
-    Admission, Approval, Command, Decision, Definition, Durability, Effect, Event, EventData, Failure,
-    FailureClass, Idempotency, IfLocked, Input, Key, Lock, MemoryTables, Outcome, Pause, Priority, Read as _,
-    Report, Resolution, ResolveStep, Row, SavedResult, ScheduleUpdate, SessionLimits, ShardRow, SlotAction,
-    StartSession, Tables as _, TaskWait, UncleanEnd, Usage, Value, apply, unreferenced_definitions,
+    Admission, Approval, Command, Decision, Definition, DefinitionSearch, Durability, Effect, Event,
+    EventData, Failure, FailureClass, Idempotency, IfLocked, Input, Key, Lock, MemoryTables, Outcome, Pause,
+    Priority, Read as _, Report, Resolution, ResolveStep, Row, SavedResult, ScheduleUpdate, SessionLimits,
+    ShardRow, SlotAction, StartSession, Tables as _, TaskWait, UncleanEnd, Usage, Value, apply,
 };
 
 use crate::schedules::{at, schedule};
@@ -44,7 +44,8 @@ impl Script {
             }
             "unreferenced" => {
                 let at = rest[0].strip_prefix("at=").map(|at| Position(at.parse().unwrap())).unwrap();
-                let definitions = unreferenced_definitions(&self.tables);
+                let (definitions, _) =
+                    DefinitionSearch::new(&self.tables).advance(&self.tables, 1_000).unwrap();
                 let found = format!("{} found\n", definitions.len());
                 found + &self.apply(Command::Unreferenced { definitions, at })
             }
@@ -201,7 +202,7 @@ impl Script {
         }
     }
 
-    fn apply(&mut self, command: Command) -> String {
+    pub(crate) fn apply(&mut self, command: Command) -> String {
         let row = self.tables.shard();
         let position = Position(row.position.0 + 1);
         self.tables.put(Key::Shard, Row::Shard(Box::new(ShardRow { position, ..row })));
