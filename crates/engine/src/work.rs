@@ -73,6 +73,10 @@ impl Job {
         let slot = match placement {
             Some(Placement::Adopted(lease)) => {
                 drop(permit);
+                // The step's recall may have come before this job, and then nothing else would end the lease.
+                if matches!(self.read(|_| Ok(())), Ok(None)) && !self.unreadable.load(Ordering::Relaxed) {
+                    return lease.revoke();
+                }
                 return self.await_outcome(lease, started_at, self.timeout_ms()).await;
             }
             Some(Placement::Slot(slot)) => Some(slot),

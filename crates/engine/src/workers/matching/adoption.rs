@@ -140,3 +140,39 @@ impl Matching {
         answer::Body::Done(Empty {})
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use ids::Timestamp;
+    use machine::Command;
+    use tokio::sync::{Semaphore, mpsc};
+
+    use super::*;
+    use crate::{fixture::Fixture, work::Job};
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_task_that_is_canceled_during_its_adoption_frees_its_slot() {
+        let fixture = Fixture::start().await;
+        let (group, matching) = (fixture.group(), &fixture.context.services.workers.matching);
+        let work @ Work { session, step, dispatch, .. } = fixture.start_task(1).await;
+        let (engine, mut starts) = mpsc::unbounded_channel();
+        matching.register_unclaimed(group, &[work]);
+        matching.start_leading(group.shard(), engine);
+        matching.claim([TaskId { session, step, dispatch }].into_iter(), None, group.node(), 1);
+        let used = || -> u32 {
+            let state = matching.state.lock();
+            state.queues.values().flat_map(|queue| queue.nodes.values()).map(|slots| slots.used).sum()
+        };
+        assert_eq!(used(), 1);
+
+        // The engine handles the recall before the start.
+        group.propose(Command::Cancel { session, reason: String::new() }).await.unwrap();
+        matching.recall(session, step);
+        let Start { placement, .. } = starts.try_recv().unwrap();
+        let permit = Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap();
+        let job = Job::new(Arc::clone(&fixture.context), work).run(Timestamp(0), Some(placement), permit);
+        tokio::time::timeout(Duration::from_secs(10), Box::pin(job)).await.expect("the job ends");
+        assert_eq!(used(), 0);
+        fixture.stop().await;
+    }
+}
