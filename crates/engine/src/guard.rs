@@ -38,7 +38,7 @@ pub struct Guard {
     turns: RwLock<()>,
 }
 
-/// The steps of a shard that were pending when this node became its leader.
+/// The steps of a shard that were pending when this node became its leader, and have had no outcome since.
 pub(crate) type Inherited = parking_lot::Mutex<BTreeSet<(SessionId, StepId)>>;
 
 /// Why a step is held back.

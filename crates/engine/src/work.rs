@@ -252,7 +252,11 @@ impl Job {
                     tracing::debug!(session = %self.work.session, step = %self.work.step, ?refusal, "outcome refused");
                     return Some(false);
                 }
-                Ok(_) => return Some(true),
+                Ok(_) => {
+                    // Its further turns and attempts did not run at any earlier leader.
+                    self.context.inherited.lock().remove(&(self.work.session, self.work.step));
+                    return Some(true);
+                }
                 Err(ProposeError::Stopped) => return None,
                 Err(error) => {
                     tracing::debug!(session = %self.work.session, %error, "cannot propose outcome; retrying");
@@ -321,4 +325,23 @@ pub(crate) fn check_len(what: &str, len: usize, limit: usize) -> Result<(), Fail
     }
     let message = format!("{what} is too large: {len}, the limit is {limit}");
     Err(Failure::new(FailureClass::Permanent, "output_too_large", message))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixture::Fixture;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_step_is_inherited_until_its_first_outcome() {
+        let fixture = Fixture::start().await;
+        let (work, inherited) = (fixture.start_task(1).await, &fixture.context.inherited);
+        inherited.lock().insert((work.session, work.step));
+        let job = Job::new(Arc::clone(&fixture.context), work);
+        let failed = job.failed(Failure::new(FailureClass::Transient, "timeout", String::new()));
+
+        assert_eq!(job.propose(Timestamp(0), failed, None).await, Some(true));
+        assert!(inherited.lock().is_empty());
+        fixture.stop().await;
+    }
 }
