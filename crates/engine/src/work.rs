@@ -75,7 +75,11 @@ impl Job {
                 drop(permit);
                 // The step's recall may have come before this job, and then nothing else would end the lease.
                 if matches!(self.read(|_| Ok(())), Ok(None)) && !self.unreadable.load(Ordering::Relaxed) {
-                    return lease.revoke();
+                    // Or its own result has ended the step. A revoked worker forgets that, so it must be durable.
+                    if until_durable(&self.context.group, self.work.session).await {
+                        lease.revoke();
+                    }
+                    return;
                 }
                 return self.await_outcome(lease, started_at, self.timeout_ms()).await;
             }
