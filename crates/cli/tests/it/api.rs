@@ -195,7 +195,8 @@ async fn retry_time_survives_a_node_crash() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn session_with_ten_thousand_steps_completes() {
-    let node = Fixture::start("").await;
+    // An unoptimized build on a slow machine needs more than the default to compile this workflow.
+    let node = Fixture::start("[evaluation]\ncpu_ms = 60000\n").await;
     let steps: String = (0..10_000).map(|step| format!("  - {{id: s{step}, value: '{step}'}}\n")).collect();
     let source = format!("name: long\nsteps:\n{steps}");
     let apply = node.request(Method::POST, "/v1/workflows").body(source);

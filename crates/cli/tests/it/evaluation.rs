@@ -10,6 +10,9 @@ use testkit::{NodeProcess, binary, free_address, wait_until};
 
 use crate::fixture::{Fixture, TIMEOUT};
 
+/// A CPU limit that no test reaches, even in an unoptimized build on a slow machine.
+const AMPLE_CPU_MS: u64 = 60_000;
+
 fn evaluator(memory_mib: u64, cpu_ms: u64) -> Evaluator {
     let limits = Limits { memory: memory_mib << 20, cpu: Duration::from_millis(cpu_ms) };
     Evaluator::new(Options { program: binary().unwrap(), children: 1, limits })
@@ -22,42 +25,36 @@ fn numbers(count: usize) -> Value {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn evaluator_process_beyond_its_limits_is_replaced() {
-    // Small limits, and requests that need slightly more. Without limits, they would be harmless.
-    let small = evaluator(8, 50);
-    let ask = async |question: &EvalRequest, variables: &Value| {
-        small.evaluate(question, variables.to_string().as_bytes(), || ()).await
+    let value = |expression: &str| EvalRequest::Value(expression.to_owned());
+    let ask = async |evaluator: &Evaluator, question: &EvalRequest, variables: &Value| {
+        evaluator.evaluate(question, variables.to_string().as_bytes(), || ()).await
     };
-    let sum = |expression: &str| EvalRequest::Value(expression.to_owned());
-    assert_eq!(ask(&sum("1 + 1"), &json!({})).await.unwrap(), EvalResponse::Value(json!(2)));
-    for (what, question, variables) in [
-        ("memory, for its variables", sum("input.size() + 1"), numbers(200_000)),
-        (
-            "memory, for what it renders",
-            EvalRequest::Render(vec!["{{ input }}{{ input }}{{ input }}".into()]),
-            { json!({"input": vec!["x".repeat(1_000); 1_200]}) },
-        ),
-        ("time", sum("input.all(a, input.all(b, a + b >= 0))"), numbers(900)),
+    let render = EvalRequest::Render(vec!["{{ input }}{{ input }}{{ input }}".into()]);
+    let texts = json!({"input": vec!["x".repeat(1_000); 1_200]});
+    let pairs = value("input.all(a, input.all(b, a + b >= 0))");
+    let memory = "ran out of memory or stack space (limits: 8 MiB of memory, 60000 ms of CPU time)";
+    let time = "used more than 50 ms of CPU time (limits: 64 MiB of memory, 50 ms of CPU time)";
+    // Each request exceeds one small limit. Without limits, they would be harmless.
+    for (small, question, variables, reason) in [
+        (evaluator(8, AMPLE_CPU_MS), value("input.size() + 1"), numbers(200_000), memory),
+        (evaluator(8, AMPLE_CPU_MS), render, texts, memory),
+        (evaluator(64, 50), pairs, numbers(900), time),
     ] {
-        let refused = ask(&question, &variables).await.unwrap_err();
-        assert!(matches!(refused, Error::Exceeded { .. }), "{what}: {refused:?}");
-        assert!(refused.to_string().contains("8 MiB of memory, 50 ms of CPU time"), "{refused}");
+        let refused = ask(&small, &question, &variables).await.unwrap_err();
+        assert_eq!(refused.to_string(), format!("evaluation {reason}"), "{question:?}");
         // The next request gets a new process.
-        assert_eq!(
-            ask(&sum("2 + 1"), &json!({})).await.unwrap(),
-            EvalResponse::Value(json!(3)),
-            "after {what}"
-        );
+        let next = ask(&small, &value("2 + 1"), &json!({})).await;
+        assert_eq!(next.unwrap(), EvalResponse::Value(json!(3)), "after {question:?}");
+        assert_eq!(small.exceeded(), 1);
     }
-    assert_eq!(small.exceeded(), 3);
-    // With a node's default limits, the same request succeeds.
-    let usual = evaluator(64, 1_000);
-    let fine = usual.evaluate(&sum("input.size() + 1"), numbers(200_000).to_string().as_bytes(), || ()).await;
+    // With a node's default memory limit, the first request succeeds.
+    let fine = ask(&evaluator(64, AMPLE_CPU_MS), &value("input.size() + 1"), &numbers(200_000)).await;
     assert_eq!(fine.unwrap(), EvalResponse::Value(json!(200_001)));
 }
 
 #[tokio::test]
 async fn canceled_evaluations_free_their_places_in_the_queue() {
-    let (evaluator, request) = (evaluator(64, 1_000), EvalRequest::Value("1 + 1".into()));
+    let (evaluator, request) = (evaluator(64, AMPLE_CPU_MS), EvalRequest::Value("1 + 1".into()));
     let ask = || Box::pin(evaluator.evaluate(&request, b"{}", || ()));
     // One runs, and the others fill the queue.
     let mut pending: Vec<_> = (0..=16_384).map(|_| ask()).collect();
@@ -70,7 +67,7 @@ async fn canceled_evaluations_free_their_places_in_the_queue() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn evaluator_process_handles_every_kind_of_request() {
-    let evaluator = evaluator(64, 1_000);
+    let evaluator = evaluator(64, AMPLE_CPU_MS);
     let ask = async |question: EvalRequest, payload: &str| {
         evaluator.evaluate(&question, payload.as_bytes(), || ()).await
     };
@@ -96,7 +93,7 @@ async fn evaluator_process_handles_every_kind_of_request() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn largest_workflow_compiles_in_a_used_evaluator_process() {
-    let evaluator = evaluator(32, 1_000);
+    let evaluator = evaluator(32, AMPLE_CPU_MS);
     let step = |number: usize| {
         format!("  - {{id: s{number}, agent: {{role: r, prompt: '{{{{ input.x | upper }}}}'}}}}\n")
     };
