@@ -62,9 +62,14 @@ impl SpecCache {
         Ok(self.specs.insert(key, Spec::parse(json)?, parsed_bytes(json)))
     }
 
-    /// Returns what a definition declares about its sessions.
+    /// Returns what a definition declares about its sessions, if that is cached.
+    pub fn cached_declared(&self, definition: &Definition) -> Option<Arc<Declared>> {
+        self.declared.get(&definition.hash)
+    }
+
+    /// Returns what a definition declares about its sessions. Parses its source, unless the result is cached.
     pub fn declared(&self, definition: &Definition) -> Arc<Declared> {
-        self.declared.get(&definition.hash).unwrap_or_else(|| {
+        self.cached_declared(definition).unwrap_or_else(|| {
             let declared = declared(&definition.source);
             // Not by the source, in which aliases can stand for large values.
             let defaults = declared.inputs.defaults().map(|default| parsed_bytes(&default.to_string()));

@@ -53,7 +53,7 @@ impl Sessions {
                 format!("workflow: its digest is {}, but the session is pinned to {pinned}", definition.hash);
             return Err(ApiError::invalid(detail));
         }
-        let durability = self.specs.declared(&definition).durability;
+        let durability = self.declared(&definition).durability;
         self.start_from_history(tenant, (definition, durability), history, None).await
     }
 

@@ -165,7 +165,7 @@ impl Sessions {
         }
         // What would prevent a start is reported now, and not at the first slot.
         let (definition, start) = self.start_of(tenant, &schedule).await?;
-        let declared = self.specs.declared(&definition);
+        let declared = self.declared(&definition);
         declared.inputs.complete(start.input).map_err(|error| ApiError::invalid(error.to_string()))?;
         self.check_durability(schedule.durability.unwrap_or(declared.durability))?;
         self.capacity.bounded(schedule.limits)?;

@@ -99,7 +99,7 @@ impl Sessions {
         (workflow, definition): (String, &Definition),
         start: &mut Start,
     ) -> Result<StartSession> {
-        let declared = self.specs.declared(definition);
+        let declared = self.declared(definition);
         let input = declared.inputs.complete(std::mem::take(&mut start.input));
         let input = input.map_err(|error| ApiError::invalid(error.to_string()))?;
         // A value always serializes. `to_string` is slower, as it writes through a formatter.

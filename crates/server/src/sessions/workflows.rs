@@ -6,6 +6,8 @@ use consensus::Group;
 use evaluator::EvalRequest;
 use ids::ShardId;
 use machine::{Command, Definition, Key, Read as _, Row};
+use tokio::task::block_in_place;
+use workflow::Declared;
 
 use super::{
     Result, Sessions,
@@ -77,7 +79,14 @@ impl Sessions {
             },
             _ => invalid(&error),
         })?;
-        self.compile_here(file, source)
+        // This takes as long as it took there, up to the CPU limit of an evaluation.
+        block_in_place(|| self.compile_here(file, source))
+    }
+
+    /// Returns what a definition declares about its sessions. The first call parses its whole source.
+    pub(super) fn declared(&self, definition: &Definition) -> Arc<Declared> {
+        let parse = || block_in_place(|| self.specs.declared(definition));
+        self.specs.cached_declared(definition).unwrap_or_else(parse)
     }
 
     fn compile_here(&self, file: &str, source: &str) -> Result<Arc<Definition>> {
