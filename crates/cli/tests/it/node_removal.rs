@@ -40,10 +40,34 @@ async fn nodes_can_be_removed_concurrently() {
         assert!(status.is_success(), "node {number}: {status}, {}", response.text().await.unwrap());
     };
     tokio::join!(remove(3, 0), remove(4, 1));
-    let left = wait_until("three voters of every shard", TIMEOUT, async || {
+    until_voters(&cluster, 3).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn removal_finishes_after_its_client_disconnects() {
+    let temp = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(temp.path(), 3, "[node]\nshards = 3\n").await.unwrap();
+    // The removal waits for this voter.
+    cluster.pause(1).unwrap();
+    let url = format!("{}/v1/cluster/remove", cluster.url(0));
+    let removal = reqwest::Client::new().post(url).json(&json!({"node": "node-2"})).send();
+    let begun = wait_until("the removal to begin", TIMEOUT, async || {
+        (cluster.count_in_logs("removing a node from the cluster") > 0).then_some(())
+    });
+    tokio::select! {
+        response = removal => panic!("{response:?}\n{}", cluster.log_tails()),
+        begun = begun => begun.unwrap(),
+    }
+    cluster.resume(1).unwrap();
+    until_voters(&cluster, 2).await;
+}
+
+/// Waits until every shard has `count` voters.
+async fn until_voters(cluster: &Cluster, count: usize) {
+    let left = wait_until("the remaining voters of every shard", TIMEOUT, async || {
         let status = cluster.status(0).await.ok()?;
         let shards: Vec<_> = status["shards"].as_object()?.values().cloned().collect();
-        let settled = |shard: &Value| shard["voters"].as_array().is_some_and(|voters| voters.len() == 3);
+        let settled = |shard: &Value| shard["voters"].as_array().is_some_and(|voters| voters.len() == count);
         (!shards.is_empty() && shards.iter().all(settled)).then_some(())
     });
     left.await.unwrap_or_else(|error| panic!("{error}\n{}", cluster.log_tails()));

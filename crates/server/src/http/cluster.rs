@@ -134,7 +134,14 @@ struct Remove {
 pub(super) async fn remove(State(app): State<Arc<App>>, _admin: Admin, body: Body) -> Result<Json<Value>> {
     let request: Remove = parse(body)?;
     let node = find(&app, &request.node)?;
-    let changed = app.sessions.node().change_members(&Change::Remove { node }).await;
+    tracing::info!(%node, "removing a node from the cluster");
+    // In a task that outlives a client that disconnects: a shard that is left between the two steps of a change needs
+    // the majorities of both its old and its new voters.
+    let removal = tokio::spawn(async move {
+        let changed = app.sessions.node().change_members(&Change::Remove { node }).await;
+        changed.inspect_err(|error| tracing::warn!(%node, %error, "cannot remove the node"))
+    });
+    let changed = removal.await.map_err(|error| ApiError::new(error::UNAVAILABLE, error.to_string()))?;
     changed.map_err(|error| ApiError::new(error::CONFLICT, error.to_string()))?;
     Ok(Json(json!({"removed": node.0})))
 }
