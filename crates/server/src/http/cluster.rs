@@ -135,8 +135,8 @@ pub(super) async fn remove(State(app): State<Arc<App>>, _admin: Admin, body: Bod
     let request: Remove = parse(body)?;
     let node = find(&app, &request.node)?;
     tracing::info!(%node, "removing a node from the cluster");
-    // In a task that outlives a client that disconnects: a shard that is left between the two steps of a change needs
-    // the majorities of both its old and its new voters.
+    // The removal runs in its own task so that it finishes even if the client disconnects. A shard left in a joint
+    // configuration needs a majority of both its old and its new voters.
     let removal = tokio::spawn(async move {
         let changed = app.sessions.node().change_members(&Change::Remove { node }).await;
         changed.inspect_err(|error| tracing::warn!(%node, %error, "cannot remove the node"))
