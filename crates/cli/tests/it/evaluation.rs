@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use evaluator::{Error, EvalRequest, EvalResponse, Evaluator, Limits, Options};
 use futures_util::FutureExt as _;
+use procfs::process::Process;
 use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
 use testkit::{NodeProcess, binary, free_address, wait_until};
@@ -106,6 +107,50 @@ async fn largest_workflow_compiles_in_a_used_evaluator_process() {
         let rest = evaluator.evaluate(&rest, numbers(20_000).to_string().as_bytes(), || ()).await;
         assert_eq!(rest.unwrap(), EvalResponse::Value(json!(20_000)));
     }
+}
+
+/// Processor time that a node has used, in clock ticks.
+fn cpu_ticks(fixture: &Fixture) -> u64 {
+    let stat = Process::new(fixture.node.pid().try_into().unwrap()).unwrap().stat().unwrap();
+    stat.utime + stat.stime
+}
+
+/// Posts `body`, and returns whether the node kept answering health checks meanwhile: it spent less than a quarter of
+/// the request's processor time between any two. Parsing takes about three quarters, whatever the machine's speed.
+async fn stays_responsive(fixture: &Fixture, path: &str, body: &Value) -> bool {
+    let mut samples = vec![cpu_ticks(fixture)];
+    let health_checks = wait_until("the response", TIMEOUT, async || {
+        assert_eq!(fixture.get("/health/live").await.0, StatusCode::OK);
+        samples.push(cpu_ticks(fixture));
+        None::<()>
+    });
+    tokio::select! {
+        (status, response) = fixture.post(path, body) => assert!(status.is_success(), "{response}"),
+        timeout = health_checks => panic!("{timeout:?}\n{}", fixture.node.log_tail()),
+    }
+    samples.push(cpu_ticks(fixture));
+    let gaps = || samples.windows(2).map(|pair| pair[1] - pair[0]);
+    gaps().max().unwrap() * 4 < gaps().sum()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn parsing_a_workflow_does_not_block_other_requests() {
+    let one_worker = [("TOKIO_WORKER_THREADS".to_owned(), "1".to_owned())];
+    let fixture = Fixture::with_env(&format!("[evaluation]\ncpu_ms = {AMPLE_CPU_MS}\n"), &one_worker).await;
+    let steps: Vec<_> =
+        (0..10_000).map(|n| json!({"id": format!("s{n}"), "wait": {"signal": "go"}})).collect();
+    // A busy machine can delay the health checks too, so there are several attempts. Each needs an uncached workflow.
+    let mut attempt = 0;
+    let responsive =
+        wait_until("health checks to pass during an apply and a first start", TIMEOUT, async || {
+            attempt += 1;
+            let name = format!("w{attempt}");
+            let applied =
+                stays_responsive(&fixture, "/v1/workflows", &json!({"name": name, "steps": steps})).await;
+            let started = stays_responsive(&fixture, "/v1/sessions", &json!({"workflow": name})).await;
+            (applied && started).then_some(())
+        });
+    responsive.await.unwrap_or_else(|error| panic!("{error}\n{}", fixture.node.log_tail()));
 }
 
 #[tokio::test(flavor = "multi_thread")]
