@@ -10,7 +10,11 @@ use testkit::{
     wait_until,
 };
 
-use super::{Fault, Options, load::Load, watch::PollCounters};
+use super::{
+    Fault, Options,
+    load::{DEADLINE, Load},
+    watch::PollCounters,
+};
 use crate::{
     Verdict,
     crash::counts,
@@ -137,7 +141,8 @@ pub(super) async fn judge(
     Ok(verdict)
 }
 
-/// Compares the final state of every node with the responses that clients received.
+/// Compares the final state of every node with the responses that clients received. Reads are retried: on a busy
+/// machine, a node can be unavailable for a moment even after the last fault.
 pub(super) async fn judge_clients(urls: &[String], load: &Load) -> anyhow::Result<Verdict> {
     let operations = load.history.operations();
     let mut violations = load.violations();
@@ -220,8 +225,11 @@ async fn check_register(
 ) -> anyhow::Result<Vec<String>> {
     let (mut violations, mut first) = (Vec::new(), None);
     for url in urls {
-        let Outcome::Ok(values) = load.read(url, register, "").await else {
-            anyhow::bail!("cannot read register {register} from {url}");
+        let values = match load.read(url, register, DEADLINE).await {
+            Outcome::Ok(values) => values,
+            Outcome::Failed(why) | Outcome::Unknown(why) => {
+                anyhow::bail!("cannot read register {register} from {url}: {why}")
+            }
         };
         let first = first.get_or_insert_with(|| values.clone());
         if *first != values {
@@ -241,14 +249,14 @@ async fn check_session(urls: &[String], load: &Load, id: &str) -> anyhow::Result
         load.has_ended(&urls[0], id).await.then_some(())
     })
     .await?;
-    let session = load.get(&urls[0], &format!("/v1/sessions/{id}")).await?;
+    let session = load.get_with_retries(&urls[0], &format!("/v1/sessions/{id}")).await?;
     let mut violations = Vec::new();
     if session["status"] != "completed" {
         violations.push(format!("{id}: {session}"));
     }
     let mut first = None;
     for url in urls {
-        let page = load.get(url, &format!("/v1/sessions/{id}/events?limit=500")).await?;
+        let page = load.get_with_retries(url, &format!("/v1/sessions/{id}/events?limit=500")).await?;
         let events = page["events"].as_array().cloned().unwrap_or_default();
         match &first {
             Some(first) if *first != events => {
@@ -267,7 +275,7 @@ async fn check_session(urls: &[String], load: &Load, id: &str) -> anyhow::Result
     if let Some((from, to)) = load.times() {
         violations.extend(checks::times_are_within(id, &events, &from, &to));
     }
-    let audit = load.get(&urls[0], &format!("/v1/sessions/{id}/audit")).await?;
+    let audit = load.get_with_retries(&urls[0], &format!("/v1/sessions/{id}/audit")).await?;
     if audit["intact"] != true {
         violations.push(format!("{id}: broken hash chain: {audit}"));
     }

@@ -18,7 +18,7 @@ use testkit::{
     history::{Action, History, Outcome},
     wait_until,
 };
-use tokio::task::JoinHandle;
+use tokio::{task::JoinHandle, time::Instant};
 
 use super::{Fault, memory, workflows};
 use crate::{report::Injected, scenario::Scenario};
@@ -271,7 +271,7 @@ impl Load {
                 let value = self.next_value.fetch_add(1, Ordering::Relaxed);
                 (Action::Append(value), self.append(url, &register, value).await)
             } else {
-                (Action::Read, self.read(url, &register, "").await)
+                (Action::Read, self.read(url, &register, Duration::ZERO).await)
             };
             self.history.record(client, &register, action, called, outcome);
             tokio::time::sleep(Duration::from_millis(random.random_range(0..20))).await;
@@ -291,12 +291,13 @@ impl Load {
         }
     }
 
-    /// Reads a register page by page. Registers only grow, so the last page completes a consistent read.
-    pub(super) async fn read(&self, url: &str, register: &str, options: &str) -> Outcome {
+    /// Reads a register page by page. Registers only grow, so the last page completes a consistent read. Each page
+    /// is retried for up to `retry_for` while the node is unavailable.
+    pub(super) async fn read(&self, url: &str, register: &str, retry_for: Duration) -> Outcome {
         let (mut values, mut next) = (Vec::new(), 0u64);
         loop {
-            let path = format!("{url}/v1/sessions/{register}/events?from={next}{options}");
-            let page: Value = match self.http.get(path).send().await {
+            let path = format!("{url}/v1/sessions/{register}/events?from={next}");
+            let page: Value = match send_with_retries(&self.http, &path, retry_for).await {
                 Ok(response) if response.status().is_success() => match response.json().await {
                     Ok(page) => page,
                     Err(error) => return Outcome::Unknown(error.to_string()),
@@ -398,6 +399,28 @@ impl Load {
         let response = self.http.get(format!("{url}{path}")).send().await?;
         Ok(response.error_for_status()?.json().await?)
     }
+
+    /// Like [`Load::get`], but retries for up to [`DEADLINE`] while the node is unavailable.
+    pub(super) async fn get_with_retries(&self, url: &str, path: &str) -> anyhow::Result<Value> {
+        let response = send_with_retries(&self.http, &format!("{url}{path}"), DEADLINE).await?;
+        Ok(response.error_for_status()?.json().await?)
+    }
+}
+
+/// Sends a GET request, and repeats it for up to `retry_for` while the response is 503. Returns the last response.
+async fn send_with_retries(
+    http: &reqwest::Client,
+    url: &str,
+    retry_for: Duration,
+) -> reqwest::Result<reqwest::Response> {
+    let until = Instant::now() + retry_for;
+    loop {
+        let response = http.get(url).send().await?;
+        if response.status() != reqwest::StatusCode::SERVICE_UNAVAILABLE || Instant::now() >= until {
+            return Ok(response);
+        }
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
 }
 
 /// The node chosen for a call. Dropping it ends the call's time in flight.
@@ -428,4 +451,38 @@ fn outcome_of(status: reqwest::StatusCode) -> Option<fn(String) -> Outcome> {
 
 fn outcome_of_error(error: &reqwest::Error) -> Outcome {
     if error.is_connect() { Outcome::Failed(error.to_string()) } else { Outcome::Unknown(error.to_string()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::{
+        io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader},
+        net::TcpListener,
+    };
+
+    use super::*;
+
+    /// The status that `send_with_retries` returns from a server that responds with `statuses`, and then with 200.
+    async fn final_status(statuses: &'static [u16], retry_for: Duration) -> u16 {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}/", listener.local_addr().unwrap());
+        tokio::spawn(async move {
+            for status in statuses.iter().chain(&[200]) {
+                let mut lines = BufReader::new(listener.accept().await.unwrap().0).lines();
+                while !lines.next_line().await.unwrap().unwrap().is_empty() {}
+                let response = format!("HTTP/1.1 {status} \r\nconnection: close\r\n\r\n");
+                lines.get_mut().write_all(response.as_bytes()).await.unwrap();
+            }
+        });
+        let http = testkit::client(None, None).unwrap().build().unwrap();
+        send_with_retries(&http, &url, retry_for).await.unwrap().status().as_u16()
+    }
+
+    #[tokio::test]
+    async fn only_unavailable_nodes_are_retried_and_only_until_the_deadline() {
+        assert_eq!(final_status(&[503, 503], DEADLINE).await, 200);
+        assert_eq!(final_status(&[503], Duration::ZERO).await, 503);
+        assert_eq!(final_status(&[503, 500], DEADLINE).await, 500);
+        assert_eq!(final_status(&[404], DEADLINE).await, 404);
+    }
 }
