@@ -7,7 +7,7 @@ work=$(mktemp -d)
 # Below the ports that the system gives to outgoing connections.
 port=$((20000 + RANDOM % 10000))
 url=http://127.0.0.1:$port
-trap 'kill -9 $(jobs -p) 2>/dev/null || true; wait; rm -rf "$work"' EXIT
+trap '{ kill -9 $(jobs -p) || true; wait; } 2>/dev/null; rm -rf "$work"' EXIT
 
 # Slow down the simulated vendor, so that the kill hits a running session.
 cat >"$work/orchestra.toml" <<TOML
