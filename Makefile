@@ -125,7 +125,7 @@ dr-drill: build ## Destroys a cluster between two backups, restores it with anot
 	$(TARGET)/debug/chaos drill --seed $(SEED)
 
 mutants: setup ## Checks that builds with a deliberate bug are caught: SEED=first.
-	cargo build --locked --workspace --bins --features cli/mutants
+	cargo build --locked --workspace --bin orchestra --features cli/mutants
 	mv $(TARGET)/debug/orchestra $(TARGET)/debug/orchestra-mutants
 	$(BUILD)
 	$(TARGET)/debug/chaos mutants --seed $(SEED)
