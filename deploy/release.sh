@@ -35,7 +35,9 @@ train() {
   rm "$work/$load.profraw"
 }
 
-build "-Cprofile-generate -Cdebuginfo=0" --bin orchestra --bin loadtest
+# Without LTO, which is slow and only runs after the counters are inserted. Turning it off in Cargo's profile instead
+# would change the names of all functions, and the real build would find none of them in the recorded profile.
+build "-Cprofile-generate -Cdebuginfo=0 -Clto=off -Clinker-plugin-lto=no" --bin orchestra --bin loadtest
 inputs=$(cat "$built/orchestra" "$built/loadtest" deploy/release.sh | sha256sum)
 if [ -f "$dist/orchestra" ] && [ "$inputs" = "$(cat "$dist/inputs" 2>/dev/null)" ]; then
   echo "$dist/orchestra is up to date"
