@@ -13,6 +13,7 @@ use std::{
 
 use anyhow::Context as _;
 use clap::Args;
+use procfs::{CpuTime, CurrentSI as _, KernelStats};
 
 use crate::{
     cluster::{BenchCluster, INPUT},
@@ -52,12 +53,27 @@ struct Measured {
     /// Steps or commits per call.
     steps: f64,
     many: Vec<LoadStats>,
+    /// Processor time that went unused during each of `many`.
+    unused: Vec<Unused>,
     one: Vec<LoadStats>,
 }
 
 impl Measured {
     fn new(name: &'static str, replication: &'static str, work: &'static str, steps: f64) -> Self {
-        Self { name, replication, work, steps, many: Vec::new(), one: Vec::new() }
+        Self { name, replication, work, steps, many: Vec::new(), unused: Vec::new(), one: Vec::new() }
+    }
+
+    /// Measures a round: `load` with one client, then with `clients`.
+    async fn round(
+        &mut self,
+        clients: usize,
+        load: impl AsyncFn(usize) -> anyhow::Result<LoadStats>,
+    ) -> anyhow::Result<()> {
+        self.one.push(load(1).await?);
+        let before = KernelStats::current()?.total;
+        self.many.push(load(clients).await?);
+        self.unused.push(Unused::between(&before, &KernelStats::current()?.total));
+        Ok(())
     }
 
     fn rate(&self) -> f64 {
@@ -70,6 +86,28 @@ impl Measured {
 
     fn one_ms(&self, percentile: f64) -> f64 {
         median(self.one.iter().map(|stats| stats.percentile_ms(percentile)))
+    }
+}
+
+/// Percentages of the time of all processors (`proc_stat(5)`). A ratio means little if the systems lost different
+/// shares to other guests of the host.
+struct Unused {
+    /// Includes waiting for the disk.
+    idle: f64,
+    /// Taken by the host of a virtual machine.
+    stolen: f64,
+}
+
+impl Unused {
+    #[expect(clippy::cast_precision_loss, reason = "counts far below 2^52")]
+    fn between(before: &CpuTime, after: &CpuTime) -> Self {
+        let elapsed = |ticks: fn(&CpuTime) -> u64| ticks(after).saturating_sub(ticks(before)) as f64;
+        let busy =
+            elapsed(|of| of.user + of.nice + of.system + of.irq.unwrap_or(0) + of.softirq.unwrap_or(0));
+        let idle = elapsed(|of| of.idle + of.iowait.unwrap_or(0));
+        let stolen = elapsed(|of| of.steal.unwrap_or(0));
+        let percent = (busy + idle + stolen) / 100.0;
+        Self { idle: idle / percent, stolen: stolen / percent }
     }
 }
 
@@ -116,22 +154,20 @@ pub(crate) async fn run(args: PeersArgs) -> anyhow::Result<bool> {
     let mut puts = Measured::new("etcd, three nodes", "3, majority", "1 put", 1.0);
     for turn in 1..=turns {
         line(format!("round {turn} of {turns}"));
-        let loaded = sessions(&mut one, &directory, 1, clients, seconds).await?;
-        code.one.push(loaded.parts(1, seconds).await?);
-        code.many.push(loaded.parts(clients, seconds).await?);
+        let loaded = Arc::new(BenchCluster::start(&directory, 1).await?);
+        one.round(clients, async |clients| loaded.sessions(clients, seconds).await).await?;
+        code.round(clients, async |clients| loaded.parts(clients, seconds).await).await?;
         drop(loaded);
         let running = Restate::start(&restate, &directory).await?;
-        peer.one.push(running.sessions(1, seconds).await?);
-        peer.many.push(running.sessions(clients, seconds).await?);
+        peer.round(clients, async |clients| running.sessions(clients, seconds).await).await?;
         drop(running);
-        let loaded = sessions(&mut three, &directory, 3, clients, seconds).await?;
-        commits.one.push(loaded.commits(1, seconds).await?);
-        commits.many.push(loaded.commits(clients, seconds).await?);
+        let loaded = Arc::new(BenchCluster::start(&directory, 3).await?);
+        three.round(clients, async |clients| loaded.sessions(clients, seconds).await).await?;
+        commits.round(clients, async |clients| loaded.commits(clients, seconds).await).await?;
         drop(loaded);
         let etcd = Etcd::start(&directory).await?;
         let etcd = etcd.context("etcd is not installed (Debian: etcd-server)")?;
-        puts.one.push(etcd.puts(1, seconds, INPUT).await?);
-        puts.many.push(etcd.puts(clients, seconds, INPUT).await?);
+        puts.round(clients, async |clients| etcd.puts(clients, seconds, INPUT).await).await?;
     }
     let verdicts = [
         at_least("steps per second, one node vs. Restate", one.rate() / peer.rate(), 10.0),
@@ -159,20 +195,6 @@ pub(crate) async fn run(args: PeersArgs) -> anyhow::Result<bool> {
     Ok(verdicts.iter().all(|verdict| verdict.met))
 }
 
-/// Runs sessions on a new cluster, which is left running.
-async fn sessions(
-    measured: &mut Measured,
-    directory: &Path,
-    nodes: usize,
-    clients: usize,
-    seconds: u64,
-) -> anyhow::Result<Arc<BenchCluster>> {
-    let loaded = Arc::new(BenchCluster::start(directory, nodes).await?);
-    measured.one.push(loaded.sessions(1, seconds).await?);
-    measured.many.push(loaded.sessions(clients, seconds).await?);
-    Ok(loaded)
-}
-
 fn report(
     all: &[&Measured],
     verdicts: &[Verdict],
@@ -188,12 +210,13 @@ fn report(
     );
     let _ = writeln!(
         text,
-        "| system | replicas | work | {clients} clients | p50, p99 | one client: p50, p99 |\n|---|---|---|---|---|---|"
+        "| system | replicas | work | {clients} clients | p50, p99 | CPU idle, stolen | one client: p50, p99 |\n\
+         |---|---|---|---|---|---|---|"
     );
     for system in all {
         let _ = writeln!(
             text,
-            "| {} | {} | {} | {:.0} {}/s | {:.1}, {:.1} ms | {:.2}, {:.2} ms |",
+            "| {} | {} | {} | {:.0} {}/s | {:.1}, {:.1} ms | {:.0} %, {:.0} % | {:.2}, {:.2} ms |",
             system.name,
             system.replication,
             system.work,
@@ -201,6 +224,8 @@ fn report(
             if system.steps > 1.0 { "steps" } else { "calls" },
             system.many_ms(50.0),
             system.many_ms(99.0),
+            median(system.unused.iter().map(|unused| unused.idle)),
+            median(system.unused.iter().map(|unused| unused.stolen)),
             system.one_ms(50.0),
             system.one_ms(99.0)
         );
@@ -225,7 +250,21 @@ fn replace(path: &Path, text: &str) -> anyhow::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use procfs::FromReadSI as _;
+
     use super::*;
+
+    #[test]
+    fn unused_time_is_a_share_of_all_ticks_in_between() {
+        let total = |ticks: &str| {
+            let stat = format!("cpu {ticks}\nctxt 0\nbtime 0\nprocesses 0\n");
+            KernelStats::from_read(stat.as_bytes(), procfs::current_system_info()).unwrap().total
+        };
+        // User, nice, system, idle, iowait, irq, softirq, steal, and the time of guests, which `user` includes.
+        let (before, after) = (total("9 9 9 9 9 9 9 9 9 9"), total("109 14 39 33 15 11 12 19 59 9"));
+        let Unused { idle, stolen } = Unused::between(&before, &after);
+        assert_eq!(format!("{idle:.1} {stolen:.1}"), "16.7 5.6");
+    }
 
     #[test]
     fn comparison_evaluates_targets_and_replaces_the_old_report() {
