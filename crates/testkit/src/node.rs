@@ -7,7 +7,6 @@ use std::{
     os::unix::process::CommandExt as _,
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
-    sync::atomic::{AtomicU16, Ordering},
     time::Duration,
 };
 
@@ -41,29 +40,6 @@ pub fn binary() -> anyhow::Result<PathBuf> {
     found.context(
         "the orchestra binary is not built: run `cargo build -p cli` first, or set BINARY_UNDER_TEST",
     )
-}
-
-/// Returns a loopback address that was free when checked. Its port is below the ephemeral range, so it stays free
-/// while a node is down.
-///
-/// # Errors
-///
-/// No port is free.
-pub fn free_address() -> anyhow::Result<SocketAddr> {
-    static NEXT: AtomicU16 = AtomicU16::new(0);
-    const PORTS: std::ops::Range<u16> = 10_000..32_000;
-    let span = u32::from(PORTS.end - PORTS.start);
-    // Start at a different port in each process, to avoid collisions.
-    let begin = std::process::id().wrapping_mul(7_919) % span;
-    for _ in 0..span {
-        let offset = (begin + u32::from(NEXT.fetch_add(1, Ordering::Relaxed))) % span;
-        let port = PORTS.start + u16::try_from(offset)?;
-        let address = SocketAddr::from(([127, 0, 0, 1], port));
-        if std::net::TcpListener::bind(address).is_ok() {
-            return Ok(address);
-        }
-    }
-    bail!("no free port in {PORTS:?}")
 }
 
 /// Waits until a condition returns a value, and returns it.
