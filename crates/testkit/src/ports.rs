@@ -21,7 +21,7 @@ const BLOCK_LEN: u16 = 100;
 ///
 /// # Errors
 ///
-/// No port is free.
+/// No port is free. The running processes share 22,000, and each keeps its own until it ends.
 pub fn free_address() -> anyhow::Result<SocketAddr> {
     static RESERVED: Mutex<Reserved> = Mutex::new(Reserved::new());
     RESERVED.lock().free_address()
