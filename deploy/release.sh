@@ -5,12 +5,23 @@
 #    (https://doc.rust-lang.org/rustc/profile-guided-optimization.html).
 # 2. The second guides BOLT, which reorders the linked code, including RocksDB and jemalloc
 #    (https://github.com/llvm/llvm-project/tree/main/bolt). Set LLVM_BOLT to use another `llvm-bolt` than Debian's.
+#
+# On x86-64, the program requires the microarchitecture level in X86_64_LEVEL: v2, v3 (the default) or v4
+# (https://gitlab.com/x86-psABIs/x86-64-ABI). So does the training on this machine.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 host=$(rustc --print host-tuple)
 built=$target/$host/release
 dist=$target/dist
+processor=
+if [[ $host == x86_64-* ]]; then
+  level=${X86_64_LEVEL:-v3}
+  [[ $level == v[234] ]] || { echo "error: X86_64_LEVEL must be v2, v3 or v4, found $level" >&2; exit 1; }
+  # GNU ld records the level, which LLD cannot. On an older processor, glibc then refuses to start the program, instead
+  # of letting it crash at its first unknown instruction.
+  processor="-Ctarget-cpu=x86-64-$level -Clinker-features=-lld -Clink-arg=-Wl,-z,x86-64-$level"
+fi
 rustup component add llvm-tools
 deploy/dev/setup.sh release
 bolt=$(command -v "${LLVM_BOLT:-/usr/lib/llvm-22/bin/llvm-bolt}") \
@@ -19,7 +30,7 @@ export CARGO_PROFILE_RELEASE_LTO=fat
 flags=${RUSTFLAGS:-}
 unset RUSTFLAGS
 for setting in $(deploy/dev/rocksdb.sh "$target"); do export "${setting?}"; done
-flags="${RUSTFLAGS:-} $flags"
+flags="$processor ${RUSTFLAGS:-} $flags"
 
 # With `--target`, the flags do not apply to build scripts and macros.
 build() {
