@@ -33,7 +33,7 @@ pub(crate) async fn router(args: RouterArgs) -> anyhow::Result<ExitCode> {
     let config = config::Router::load(&args.config)?;
     let (_logs, _log_guard) = init_logging(&config.log, &Redactor::default())?;
     let stop = stop_signal()?;
-    let router = RegionRouter::start(config)?;
+    let router = RegionRouter::start(config).await?;
     tracing::info!(http = %router.address(), "ready");
     stop.cancelled().await;
     router.stop(STOP_TIMEOUT).await;

@@ -95,9 +95,9 @@ impl RegionRouter {
     /// # Errors
     ///
     /// The address or a certificate is unusable.
-    pub fn start(config: config::Router) -> Result<Self, StartError> {
+    pub async fn start(config: config::Router) -> Result<Self, StartError> {
         let invalid = |error: String| StartError::Config(ConfigError::Invalid(error));
-        let (listener, address) = listen("listen", config.listen)?;
+        let (listener, address) = listen("listen", config.listen).await?;
         let mut regions = Vec::new();
         for (name, region) in &config.regions {
             regions.push(Arc::new(Region::new(name, region.id(), region.urls().map_err(invalid)?)));

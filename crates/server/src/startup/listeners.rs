@@ -4,12 +4,13 @@ use std::{
     io,
     net::{SocketAddr, TcpListener as StdListener},
     sync::Arc,
+    time::Duration,
 };
 
 use axum::serve::ListenerExt as _;
 use futures_util::{Stream, future::Either};
 use tls::{Incoming, ListenerKind, Tls};
-use tokio::{net::TcpListener, sync::watch, task::JoinHandle};
+use tokio::{net::TcpListener, sync::watch, task::JoinHandle, time::Instant};
 use tonic::transport::server::TcpIncoming;
 
 use super::StartError;
@@ -20,13 +21,26 @@ use crate::{
     grpc,
 };
 
+/// How long a port may stay in use. If a node is killed while it starts a child process, the child holds the node's
+/// ports and the lock of its data directory until it completes `exec`. The node may have been restarted by then.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
+const RETRY_PAUSE: Duration = Duration::from_millis(10);
+
 /// Binds an address. Also returns the actual address, as the system may have chosen the port.
-pub(crate) fn listen(
+pub(crate) async fn listen(
     what: &'static str,
     address: SocketAddr,
 ) -> Result<(StdListener, SocketAddr), StartError> {
     let failed = |source| StartError::Listen { what, address, source };
-    let listener = StdListener::bind(address).map_err(failed)?;
+    let deadline = Instant::now() + RELEASE_TIMEOUT;
+    let listener = loop {
+        match StdListener::bind(address) {
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse && Instant::now() < deadline => {
+                tokio::time::sleep(RETRY_PAUSE).await;
+            }
+            bound => break bound.map_err(failed)?,
+        }
+    };
     listener.set_nonblocking(true).map_err(failed)?;
     let address = listener.local_addr().map_err(failed)?;
     Ok((listener, address))
@@ -103,4 +117,27 @@ pub(super) fn serve_grpc(
             tracing::error!(%error, "gRPC server failed");
         }
     }))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_port_in_use_gets_a_second_to_become_free() {
+        let holder = StdListener::bind("127.0.0.1:0").unwrap();
+        let (address, began) = (holder.local_addr().unwrap(), Instant::now());
+        let error = listen("http", address).await.unwrap_err();
+        assert!(error.to_string().contains("another process listens there"), "{error}");
+        assert_eq!(began.elapsed().as_secs(), 1);
+
+        let mut listening = pin!(listen("http", address));
+        tokio::time::timeout(Duration::from_millis(100), &mut listening).await.unwrap_err();
+        drop(holder);
+        // A process that another test is starting may hold the port a little longer, in real time.
+        tokio::time::resume();
+        assert_eq!(listening.await.unwrap().1, address);
+    }
 }

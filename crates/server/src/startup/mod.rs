@@ -92,10 +92,13 @@ impl Server {
         cancel: &CancellationToken,
     ) -> Result<Option<Self>, StartError> {
         // Bind first: a port in use must be reported before any data is touched.
-        let (http_listener, http) = listen("http", config.node.http)?;
-        let (grpc_listener, grpc) = listen("grpc", config.node.grpc)?;
-        let (peer_listener, peer) = listen("peer", config.node.peer)?;
-        let metrics_listener = config.metrics.listen.map(|address| listen("metrics", address)).transpose()?;
+        let (http_listener, http) = listen("http", config.node.http).await?;
+        let (grpc_listener, grpc) = listen("grpc", config.node.grpc).await?;
+        let (peer_listener, peer) = listen("peer", config.node.peer).await?;
+        let metrics_listener = match config.metrics.listen {
+            Some(address) => Some(listen("metrics", address).await?),
+            None => None,
+        };
         let edge = Edge::new(&config.http, &config.node.advertise);
         let gates = ["http", "grpc"].map(|what| Gate::new(what, config.http.clone()));
         let tokens = read_tokens(&config, &redactor)?;
