@@ -105,6 +105,8 @@ soak: build ## Runs the long tests: 20 seeds of cluster-test, an hour of full lo
 	$(TARGET)/release/loadtest backup --directory $(TARGET)
 
 chaos-suite: build ## Injects every kind of fault into clusters of 3 and 5 nodes, with 20 seeds: SEED=first SECONDS=n (per run).
+	@deploy/dev/setup.sh testing
+	@deploy/dev/redis.sh || echo "NOT RUN: faults of vectors in Redis"
 	$(TARGET)/debug/chaos suite --seeds $(SEED)..$$(($(SEED) + 19)) --nodes 3,5 --seconds $(SECONDS) --out $(TARGET)/chaos --resume
 
 redis-suite: build ## Injects every fault of Redis, with one server, a Sentinel and a cluster, 5 seeds each: SEED=first.
