@@ -41,7 +41,11 @@ pub(crate) const LAYERS: [Layer; 12] = [
     Layer { name: "machine, rows", budget: 20_000.0, prefixes: &["machine::", "storage::", "ids::"] },
     Layer { name: "RocksDB", budget: 28_000.0, prefixes: &["rocksdb", "std::__cxx11", "LZ4"] },
     Layer { name: "encoding", budget: 15_500.0, prefixes: &["proto::", "prost", "serde", "bytes::"] },
-    Layer { name: "hash chains", budget: 25_000.0, prefixes: &["sha2::", "twox_hash::", "crc32c::"] },
+    Layer {
+        name: "hash chains",
+        budget: 25_000.0,
+        prefixes: &["aws_lc", "sha2::", "twox_hash::", "crc32c::"],
+    },
     Layer { name: "allocation", budget: 13_000.0, prefixes: &["_rjem", "do_rallocx", "tcache", "__rustc::"] },
     Layer { name: "copies", budget: 21_000.0, prefixes: &["__mem"] },
     Layer { name: "collections, others", budget: 27_000.0, prefixes: &[""] },

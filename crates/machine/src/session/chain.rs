@@ -5,22 +5,30 @@
 //! their length, options prefixed with a byte 0 or 1. It is independent of how rows are stored, so storage formats
 //! may change while old chains stay valid. It never changes for an existing kind of event.
 
+use alloc::vec::Vec;
+
+use aws_lc_rs::digest::{SHA256, digest};
 use ids::{Digest, StepId, Timestamp};
-use sha2::{Digest as _, Sha256};
 
 use crate::{CachedAnswer, Event, EventData, Failure, FailureClass, Report, TokenDetails, Usage};
+
+/// Room for the encoding of a typical event without its value, in bytes.
+const FIELDS_BYTES: usize = 256;
 
 /// The digest of an event whose predecessor has the digest `before`.
 #[must_use]
 pub fn event_digest(before: Digest, event: &Event) -> Digest {
-    let mut hash = Hash(Sha256::new());
+    let mut hash = Hash(Vec::with_capacity(FIELDS_BYTES + event.data.value().map_or(0, |value| value.len())));
     hash.raw(&before.0);
     hash.number(event.seq.0);
     hash.time(event.at);
     hash.step(event.step);
     hash.text(event.data.kind());
     hash.data(&event.data);
-    Digest(hash.0.finalize().into())
+    // AWS-LC, because `sha2` is slower on processors without instructions for SHA-256.
+    let mut hashed = Digest::default();
+    hashed.0.copy_from_slice(digest(&SHA256, &hash.0).as_ref());
+    hashed
 }
 
 /// Verifies consecutive events against the digest before them and the digest stored with each. Returns the last
@@ -43,11 +51,12 @@ pub fn chain<'a>(
     Ok(before)
 }
 
-struct Hash(Sha256);
+/// The bytes to hash.
+struct Hash(Vec<u8>);
 
 impl Hash {
     fn raw(&mut self, bytes: &[u8]) {
-        self.0.update(bytes);
+        self.0.extend_from_slice(bytes);
     }
 
     fn number(&mut self, number: u64) {
