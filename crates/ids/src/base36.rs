@@ -11,9 +11,11 @@ const _: () = assert!(CHUNK <= 1 << 64, "a chunk fits into 64 bits");
 /// Writes `value`, zero-padded to the length of `out`. The caller ensures that it fits.
 pub(crate) fn encode(mut value: u128, out: &mut [u8]) {
     for chunk in out.rchunks_mut(CHUNK_WIDTH) {
+        // Dividing 128 bits is a library call, which the last chunk does not need.
+        let high = if value < CHUNK { 0 } else { value / CHUNK };
         #[allow(clippy::cast_possible_truncation, reason = "below 36^12")]
-        let mut low = (value % CHUNK) as u64;
-        value /= CHUNK;
+        let mut low = (value - high * CHUNK) as u64;
+        value = high;
         for slot in chunk.iter_mut().rev() {
             *slot = DIGITS[(low % 36) as usize];
             low /= 36;

@@ -26,7 +26,8 @@ use serde_json::{Value, json};
 
 pub(crate) use matching::{Ended, Lease, Matching, OfferResult, Placement, Rank, Slot, Start, resolution};
 pub use pool::{Connection, Hello, Pool, ToWorker};
-pub use task::{Assignment, QueueKey, TaskId, TaskResult, short_text};
+pub(crate) use task::short_text;
+pub use task::{Assignment, QueueKey, TaskId, TaskResult};
 
 use crate::engine::Running;
 

@@ -32,7 +32,7 @@ pub struct TaskId {
 
 impl fmt::Display for TaskId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}/{}", self.session, self.step, self.dispatch.0)
+        f.write_str(&self.text())
     }
 }
 
@@ -52,6 +52,16 @@ impl FromStr for TaskId {
 }
 
 impl TaskId {
+    /// `<session>/<step>/<dispatch>`. Every task needs this twice, and `to_string` is slower.
+    #[must_use]
+    pub fn text(self) -> String {
+        let mut text = short_text(self.session);
+        push_number(&mut text, '/', self.step.scope.0);
+        push_number(&mut text, '.', self.step.node);
+        push_number(&mut text, '/', self.dispatch.0);
+        text
+    }
+
     pub(super) fn message(self) -> peer::TaskId {
         peer::TaskId {
             session: self.session.to_string(),
@@ -70,12 +80,16 @@ impl TaskId {
 }
 
 /// Formats an id with a single allocation, where `to_string` would grow the text three times.
-#[must_use]
-pub fn short_text(id: impl fmt::Display) -> String {
+pub(crate) fn short_text(id: impl fmt::Display) -> String {
     let mut text = String::with_capacity(64);
     // Writing to a string cannot fail.
     let _ = write!(text, "{id}");
     text
+}
+
+fn push_number(text: &mut String, separator: char, number: impl itoa::Integer) {
+    text.push(separator);
+    text.push_str(itoa::Buffer::new().format(number));
 }
 
 /// A task as a worker receives it. Boxed, so that the futures that carry it stay small.
@@ -101,15 +115,30 @@ pub struct Assignment {
     pub renewal: Option<u64>,
 }
 
-impl Assignment {
-    /// Idempotency key for the work's external side effects. It stays the same if the attempt is assigned
-    /// again.
-    #[must_use]
-    pub fn idempotency_key(&self) -> String {
-        let key = short_text(format_args!("{}/{}/{}", self.id.session, self.id.step, self.attempt));
-        match self.renewal {
-            Some(renewal) => format!("{key}/{renewal}"),
-            None => key,
+impl From<Assignment> for api::Task {
+    fn from(of: Assignment) -> Self {
+        let id = of.id.text();
+        // Parts of the id, so that the session is formatted only once.
+        let step = id.rsplit_once('/').unwrap_or_default().0;
+        let session = step.split_once('/').unwrap_or_default().0.to_owned();
+        // Without the dispatch: the key stays the same if the attempt is assigned again.
+        let mut idempotency_key = short_text(step);
+        push_number(&mut idempotency_key, '/', of.attempt);
+        if let Some(renewal) = of.renewal {
+            push_number(&mut idempotency_key, '/', renewal);
+        }
+        Self {
+            id,
+            session,
+            queue: of.queue.queue.clone(),
+            attempt: of.attempt,
+            // Stored values are JSON, and therefore UTF-8.
+            input_json: String::from_utf8(of.input.to_vec()).unwrap_or_default(),
+            idempotency_key,
+            timeout_ms: of.timeout_ms,
+            step: of.path,
+            traceparent: of.traceparent,
+            saved: of.saved,
         }
     }
 }
@@ -164,6 +193,36 @@ impl TaskResult {
             }
             peer::finished::Result::Wait(wait) => Self::Waits(wait),
             peer::finished::Result::Renew(input) => Self::Renews(input),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ids::ScopeId;
+
+    use super::*;
+
+    #[test]
+    fn a_worker_gets_the_id_the_session_and_the_idempotency_key() {
+        const SESSION: &str = "ses_01003_0123456789abcdefghij";
+        let (session, step) = (SESSION.parse().unwrap(), StepId::new(ScopeId(12), 345));
+        let id = TaskId { session, step, dispatch: Dispatch(67) };
+        for (renewal, key) in [(None, "12.345/8"), (Some(90), "12.345/8/90")] {
+            let task = api::Task::from(Assignment {
+                id,
+                queue: Arc::default(),
+                path: String::new(),
+                attempt: 8,
+                input: Bytes::new(),
+                timeout_ms: 0,
+                traceparent: String::new(),
+                saved: Vec::new(),
+                renewal,
+            });
+            assert_eq!(task.id, format!("{SESSION}/12.345/67"));
+            assert_eq!(task.id.parse(), Ok(id));
+            assert_eq!((task.session.as_str(), task.idempotency_key), (SESSION, format!("{SESSION}/{key}")));
         }
     }
 }

@@ -8,7 +8,7 @@ use std::{
 };
 
 use consensus::Group;
-use engine::workers::{Assignment, Connection, Hello, TaskId, TaskResult, ToWorker, short_text};
+use engine::workers::{Connection, Hello, TaskId, TaskResult, ToWorker};
 use futures_util::{Stream, StreamExt as _, stream};
 use machine::limits;
 use proto::api::{
@@ -220,26 +220,10 @@ impl Outgoing {
 
 fn to_message(order: ToWorker) -> Message {
     match order {
-        ToWorker::Task(assignment) => Message::Task(task(*assignment)),
-        ToWorker::Recorded(id) => Message::Recorded(short_text(id)),
+        ToWorker::Task(assignment) => Message::Task((*assignment).into()),
+        ToWorker::Recorded(id) => Message::Recorded(id.text()),
         ToWorker::Saved(saved) => Message::Saved(saved),
-        ToWorker::Revoked(id) => Message::Revoked(id.to_string()),
+        ToWorker::Revoked(id) => Message::Revoked(id.text()),
         ToWorker::Leave => Message::Leave(api::Leave {}),
-    }
-}
-
-fn task(of: Assignment) -> api::Task {
-    api::Task {
-        id: short_text(of.id),
-        session: of.id.session.to_string(),
-        queue: of.queue.queue.clone(),
-        attempt: of.attempt,
-        // Stored values are JSON, and therefore UTF-8.
-        input_json: String::from_utf8(of.input.to_vec()).unwrap_or_default(),
-        idempotency_key: of.idempotency_key(),
-        timeout_ms: of.timeout_ms,
-        step: of.path,
-        traceparent: of.traceparent,
-        saved: of.saved,
     }
 }
