@@ -8,11 +8,11 @@ use std::{
 use bytes::Bytes;
 use ids::{SessionId, ShardId};
 use machine::{Key, Read, Row, Tables};
-use parking_lot::RwLockWriteGuard;
+use parking_lot::{RwLock, RwLockWriteGuard};
 
 use crate::{
     Error, RowDigest, StateDb,
-    buffer::{Buffered, Rows, SharedMemory, StoredRow},
+    buffer::{Buffered, Memory, Rows, StoredRow},
     keys,
     removal::Removal,
     rows::{decode, keep_first, merge, scan_latest, session_gap},
@@ -26,7 +26,7 @@ pub struct Batch<'a> {
     db: &'a StateDb,
     prefix: [u8; 6],
     shard: ShardId,
-    memory: SharedMemory,
+    memory: &'a RwLock<Memory>,
     /// Changed rows, and keys that are known to have none.
     overlay: RefCell<Rows>,
     /// Created when the batch first removes a session.
@@ -129,7 +129,7 @@ impl Read for Batch<'_> {
             return Vec::new();
         }
         let range = from.clone()..to.clone();
-        let (mut buffered, stored) = scan_latest(self.db, self.shard, &self.memory, &range);
+        let (mut buffered, stored) = scan_latest(self.db, self.shard, self.memory, &range);
         let mut overlay = self.overlay.borrow_mut();
         buffered.extend(
             overlay.range(&range).into_iter().map(|(key, changed)| (key.clone(), changed.row.clone())),

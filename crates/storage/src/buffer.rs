@@ -4,13 +4,13 @@
 //! therefore buffered, and only their latest versions are written, in one batch with the applied position. A
 //! crash loses nothing: entries whose rows are missing on disk are applied again from the Raft log.
 
-use std::{collections::BTreeMap, ops::Range, sync::Arc};
+use std::{collections::BTreeMap, ops::Range};
 
 use bytes::Bytes;
 use hashbrown::HashSet;
 use ids::SessionId;
 use machine::{Key, Row};
-use parking_lot::{Mutex, RwLock, RwLockUpgradableReadGuard};
+use parking_lot::{Mutex, RwLockUpgradableReadGuard};
 
 use crate::{
     Error, RowDigest,
@@ -32,9 +32,6 @@ const ABSENT_MAX: usize = 4_096;
 
 /// Maximum number of recent sessions per generation.
 const RECENT_MAX: usize = 8_192;
-
-/// In-memory rows of a shard, shared by its readers and its writer.
-pub(crate) type SharedMemory = Arc<RwLock<Memory>>;
 
 /// A lock that admits readers, but no changes to the buffer. Writing a full buffer takes milliseconds, in which
 /// blocked readers would stall every thread that serves requests.
@@ -78,6 +75,10 @@ pub(crate) struct Buffered {
 pub(crate) struct Written<'a> {
     pub(crate) key: &'a Key,
     pub(crate) buffered: &'a Buffered,
+    /// Where its key is among the encoded keys.
+    pub(crate) place: Range<usize>,
+    /// The start of that encoding, which decides most comparisons.
+    head: u128,
     /// Its digest hash, once it is encoded.
     pub(crate) hash: u128,
 }
@@ -96,6 +97,13 @@ pub(crate) enum StoredRow {
 /// Whether a key without a row is looked up often: every start looks for the mark of its definition.
 fn is_often_missed(key: &Key) -> bool {
     matches!(key, Key::Unreferenced(_))
+}
+
+/// The first 16 bytes as a number, padded with zeros.
+fn head(bytes: &[u8]) -> u128 {
+    let (mut head, len) = ([0; 16], bytes.len().min(16));
+    head[..len].copy_from_slice(&bytes[..len]);
+    u128::from_be_bytes(head)
 }
 
 /// The session that has ended, if this is its row.
@@ -233,9 +241,7 @@ impl Memory {
         for (key, _) in self.buffer.rows.iter().filter(|(_, buffered)| buffered.row.is_some()) {
             self.empty.stored(key);
         }
-        // The batch that fills the buffer overshoots its limit.
-        let rows = Rows::with_capacity(self.buffer.rows.len().min(ROWS_MAX) * 9 / 8);
-        std::mem::replace(&mut self.buffer, WriteBuffer { rows, ..WriteBuffer::default() })
+        std::mem::take(&mut self.buffer)
     }
 
     /// Discards all rows, because the shard's state was replaced.
@@ -259,6 +265,13 @@ impl WriteBuffer {
         });
     }
 
+    /// An empty buffer that reuses the memory of this one, unless it has far more than its rows needed.
+    pub(crate) fn emptied(self) -> Self {
+        let Self { mut rows, .. } = self;
+        rows.clear(3 * rows.len().min(ROWS_MAX));
+        Self { rows, ..Self::default() }
+    }
+
     pub(crate) fn is_full(&self) -> bool {
         self.rows.len() >= ROWS_MAX || self.bytes >= BYTES_MAX
     }
@@ -272,11 +285,19 @@ impl WriteBuffer {
         self.rows.keys()
     }
 
-    /// All rows, in key order.
-    pub(crate) fn to_write(&self) -> Vec<Written<'_>> {
-        let mut rows: Vec<_> =
-            self.rows.iter().map(|(key, buffered)| Written { key, buffered, hash: 0 }).collect();
-        rows.sort_unstable_by_key(|row| row.key);
+    /// All rows, in key order. Their keys are encoded into `encoded`.
+    pub(crate) fn to_write(&self, encoded: &mut Vec<u8>) -> Vec<Written<'_>> {
+        let written = |(key, buffered)| {
+            let start = encoded.len();
+            keys::append_key(encoded, key);
+            let (place, head) = (start..encoded.len(), head(&encoded[start..]));
+            Written { key, buffered, place, head, hash: 0 }
+        };
+        let mut rows: Vec<_> = self.rows.iter().map(written).collect();
+        let bytes = |row: &Written<'_>| &encoded[row.place.clone()];
+        rows.sort_unstable_by(|one, other| {
+            one.head.cmp(&other.head).then_with(|| bytes(one).cmp(bytes(other)))
+        });
         rows
     }
 
@@ -292,5 +313,40 @@ impl WriteBuffer {
     /// Copies all rows.
     pub(crate) fn copy_all(&self) -> SortedRows {
         self.rows.iter().map(|(key, buffered)| (key.clone(), buffered.row.clone())).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ids::{RegionId, Seq, ShardId};
+
+    use super::*;
+
+    fn buffer_of(keys: impl IntoIterator<Item = Key>) -> WriteBuffer {
+        let mut buffer = WriteBuffer::default();
+        keys.into_iter().for_each(|key| buffer.put(key, Some(Row::Present), |_| StoredRow::Absent));
+        buffer
+    }
+
+    fn event(unique: u128, seq: u64) -> Key {
+        Key::Event(SessionId::new(RegionId(0), ShardId(0), unique), Seq(seq))
+    }
+
+    #[test]
+    fn rows_are_written_in_key_order() {
+        let alert = |name: &str| Key::Alert(name.into());
+        let sorted =
+            [Key::Shard, event(1, 2), event(1, 256), event(2, 0), event(1 << 90, 0), alert("ab"), alert("b")];
+        let (buffer, mut encoded) = (buffer_of(sorted.iter().rev().cloned()), Vec::new());
+        let rows = buffer.to_write(&mut encoded);
+        assert_eq!(rows.iter().map(|row| row.key.clone()).collect::<Vec<_>>(), sorted);
+        assert!(rows.iter().all(|row| encoded[row.place.clone()] == keys::encode_key(row.key)));
+    }
+
+    #[test]
+    fn an_emptied_buffer_keeps_room_for_as_many_rows_but_not_for_a_burst() {
+        let room_after = |rows: u64| buffer_of((0..rows).map(|seq| event(1, seq))).emptied().rows.capacity();
+        assert!(room_after(3_500) >= 3_500);
+        assert!(room_after(50_000) < 10_000);
     }
 }

@@ -77,8 +77,7 @@ impl StateDb {
     ///
     /// Buffered rows cannot be written, or the stored digest is unreadable or corrupt.
     pub fn digest(&self, shard: ShardId) -> Result<RowDigest, Error> {
-        let memory = self.memory(shard);
-        let mut memory = memory.upgradable_read();
+        let mut memory = self.memory(shard).upgradable_read();
         self.write_buffer(shard, &mut memory)?;
         self.stored_digest(shard, self.incarnation(shard))
     }

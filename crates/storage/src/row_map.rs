@@ -26,18 +26,25 @@ pub(crate) struct RowMap<V> {
 
 impl<V> Default for RowMap<V> {
     fn default() -> Self {
-        Self::with_capacity(0)
+        Self { rows: IndexMap::default(), sorted: None, ranges_read: 0 }
     }
 }
 
 impl<V> RowMap<V> {
-    pub(crate) fn with_capacity(rows: usize) -> Self {
-        let rows = IndexMap::with_capacity_and_hasher(rows, DefaultHashBuilder::default());
-        Self { rows, sorted: None, ranges_read: 0 }
+    /// Removes all rows, and keeps room for about `room_max` at most.
+    pub(crate) fn clear(&mut self, room_max: usize) {
+        self.rows.clear();
+        self.rows.shrink_to(room_max);
+        (self.sorted, self.ranges_read) = (None, 0);
     }
 
     pub(crate) fn reserve(&mut self, rows: usize) {
         self.rows.reserve(rows);
+    }
+
+    #[cfg(test)]
+    pub(crate) fn capacity(&self) -> usize {
+        self.rows.capacity()
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -147,6 +154,10 @@ mod tests {
                 _ if number == 0 => {
                     let all: BTreeMap<_, _> = std::mem::take(&mut map).into_rows().collect();
                     prop_assert_eq!(all, std::mem::take(&mut expected));
+                }
+                _ if number == 1 => {
+                    map.clear(4);
+                    expected.clear();
                 }
                 _ => prop_assert_eq!(map.get(&key(number)), expected.get(&key(number))),
             }

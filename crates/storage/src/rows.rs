@@ -4,11 +4,12 @@ use std::{cell::Cell, ops::Range};
 
 use ids::{ScopeId, SessionId, ShardId};
 use machine::{Key, Row};
+use parking_lot::RwLock;
 use rocksdb::{DB, DBRawIterator, ReadOptions, Snapshot};
 
 use crate::{
     Error, StateDb,
-    buffer::{SharedMemory, SortedRows},
+    buffer::{Memory, SortedRows},
     empty_ranges::is_queue,
     keys,
     recent::Gap,
@@ -81,7 +82,7 @@ fn decode_stored(key: &[u8], value: &[u8]) -> Result<(Key, Row), Error> {
 pub(crate) fn scan_latest<'a>(
     db: &'a StateDb,
     shard: ShardId,
-    memory: &SharedMemory,
+    memory: &RwLock<Memory>,
     range: &Range<Key>,
 ) -> (SortedRows, impl Iterator<Item = Result<(Key, Row), Error>> + use<'a>) {
     // Under this lock, no row moves from the buffer to the database, and no import replaces the rows.

@@ -7,7 +7,7 @@
 //! `ff 'd' ‖ shard ‖ incarnation` the digest of its rows, and `ff 'n' ‖ key` node metadata
 //! ([`crate::node_metadata`]).
 
-use std::{fmt, path::Path, sync::Arc};
+use std::{fmt, path::Path, sync::OnceLock};
 
 use bytes::Bytes;
 use hashbrown::HashMap;
@@ -20,7 +20,7 @@ use rocksdb::{
 
 use crate::{
     Batch, Error, Latest, RowDigest, View,
-    buffer::{Frozen, Memory, SharedMemory, StoredRow, Written, cache_updates},
+    buffer::{Frozen, Memory, StoredRow, Written, cache_updates},
     digest::digest_key,
     keys,
 };
@@ -56,7 +56,8 @@ pub struct StateDb {
     pub(crate) incarnations: Mutex<HashMap<ShardId, u32>>,
     /// Incarnation of the last import started for each shard.
     pub(crate) last_imports: Mutex<HashMap<ShardId, u32>>,
-    memories: Mutex<HashMap<ShardId, SharedMemory>>,
+    /// A slot for every shard id, so that readers find theirs without a lock.
+    memories: Box<[OnceLock<Box<RwLock<Memory>>>]>,
     options: StateOptions,
 }
 
@@ -98,7 +99,7 @@ impl StateDb {
             db,
             incarnations: Mutex::new(incarnations),
             last_imports: Mutex::default(),
-            memories: Mutex::default(),
+            memories: (0..=u16::MAX).map(|_| OnceLock::new()).collect(),
             options,
         })
     }
@@ -110,12 +111,9 @@ impl StateDb {
     /// In-memory rows of a shard.
     ///
     /// Lock order: this lock first, then `incarnations`.
-    pub(crate) fn memory(&self, shard: ShardId) -> SharedMemory {
-        let mut memories = self.memories.lock();
-        let memory = memories
-            .entry(shard)
-            .or_insert_with(|| Arc::new(RwLock::new(Memory::new(self.options.cached_rows))));
-        Arc::clone(memory)
+    pub(crate) fn memory(&self, shard: ShardId) -> &RwLock<Memory> {
+        let new = || Box::new(RwLock::new(Memory::new(self.options.cached_rows)));
+        self.memories[usize::from(shard.0)].get_or_init(new)
     }
 
     /// The applied position of a shard, as committed with its last batch.
@@ -124,8 +122,7 @@ impl StateDb {
     ///
     /// The read fails.
     pub fn applied(&self, shard: ShardId) -> Result<Option<Bytes>, Error> {
-        let memory = self.memory(shard);
-        let memory = memory.read();
+        let memory = self.memory(shard).read();
         if let Some(applied) = memory.buffer.applied() {
             return Ok(Some(applied.clone()));
         }
@@ -158,16 +155,14 @@ impl StateDb {
     ///
     /// Both are read under the memory lock, so the incarnation cannot be replaced and removed in between.
     pub(crate) fn snapshot(&self, shard: ShardId) -> Result<(Snapshot<'_>, u32), Error> {
-        let memory = self.memory(shard);
-        let mut memory = memory.upgradable_read();
+        let mut memory = self.memory(shard).upgradable_read();
         self.write_buffer(shard, &mut memory)?;
         Ok((self.db.snapshot(), self.incarnation(shard)))
     }
 
     /// A snapshot without the shard's buffered rows, and its current incarnation.
     pub(crate) fn stored_snapshot(&self, shard: ShardId) -> (Snapshot<'_>, u32) {
-        let memory = self.memory(shard);
-        let _memory = memory.upgradable_read();
+        let _memory = self.memory(shard).upgradable_read();
         (self.db.snapshot(), self.incarnation(shard))
     }
 
@@ -181,31 +176,41 @@ impl StateDb {
     }
 
     fn write_out_all(&self) -> Result<(), Error> {
-        let shards: Vec<ShardId> = self.memories.lock().keys().copied().collect();
-        shards.into_iter().try_for_each(|shard| self.write_out(shard))
+        let mut used = (0..=u16::MAX).zip(&self.memories).filter(|(_, memory)| memory.get().is_some());
+        used.try_for_each(|(shard, _)| self.write_out(ShardId(shard)))
     }
 
     /// Writes the buffered rows. If this fails, they stay in the buffer.
     pub(crate) fn write_buffer(&self, shard: ShardId, memory: &mut Frozen<'_>) -> Result<(), Error> {
         let Some(applied) = memory.buffer.applied() else { return Ok(()) };
         memory.cache.lock().begin_write();
-        let mut rows = memory.buffer.to_write();
-        self.write_rows(shard, &mut rows, applied)?;
+        let mut encoded = Vec::new();
+        let mut rows = memory.buffer.to_write(&mut encoded);
+        self.write_rows(shard, &mut rows, &encoded, applied)?;
         let to_cache = cache_updates(&rows);
-        drop(memory.with_upgraded(|memory| memory.finish_write(to_cache)));
+        let written = memory.with_upgraded(|memory| memory.finish_write(to_cache));
+        // Freeing the rows takes too long to block readers. The lock admits no new rows meanwhile.
+        let emptied = written.emptied();
+        memory.with_upgraded(|memory| memory.buffer = emptied);
         Ok(())
     }
 
     /// Writes rows, the digest and the applied position in one batch. Sets the digest hashes of the rows.
-    fn write_rows(&self, shard: ShardId, rows: &mut [Written<'_>], applied: &[u8]) -> Result<(), Error> {
+    fn write_rows(
+        &self,
+        shard: ShardId,
+        rows: &mut [Written<'_>],
+        encoded: &[u8],
+        applied: &[u8],
+    ) -> Result<(), Error> {
         let incarnation = self.incarnation(shard);
         let prefix = keys::prefix(shard, incarnation);
         let mut batch = WriteBatch::with_capacity_bytes(rows.len() * ROW_BYTES);
         let mut digest = self.stored_digest(shard, incarnation)?;
         let (mut full, mut scratch) = (prefix.to_vec(), Vec::new());
-        for Written { key, buffered, hash: written } in rows {
+        for Written { place, buffered, hash: written, .. } in rows {
             full.truncate(prefix.len());
-            keys::append_key(&mut full, key);
+            full.extend_from_slice(&encoded[place.clone()]);
             match buffered.before {
                 StoredRow::Absent => {}
                 StoredRow::Stored(hash) => digest.remove(hash),
@@ -366,7 +371,7 @@ impl Drop for StateDb {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
+    use std::{sync::Arc, time::Duration};
 
     use machine::{Key, Row, Tables as _};
 

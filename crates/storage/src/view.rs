@@ -4,11 +4,12 @@ use std::{cell::Cell, fmt};
 
 use ids::ShardId;
 use machine::{Key, Read, Row};
+use parking_lot::RwLock;
 use rocksdb::Snapshot;
 
 use crate::{
     Error, StateDb,
-    buffer::{SharedMemory, SortedRows},
+    buffer::{Memory, SortedRows},
     keys,
     rows::{decode, keep_first, merge, scan_db, scan_latest},
 };
@@ -17,7 +18,7 @@ use crate::{
 pub struct View<'a> {
     snapshot: Snapshot<'a>,
     prefix: [u8; 6],
-    memory: SharedMemory,
+    memory: &'a RwLock<Memory>,
     /// Version of the cache when the view was created.
     version: u64,
     /// Buffered rows that could not be written to the database when the view was created, for example because
@@ -104,7 +105,7 @@ impl fmt::Debug for View<'_> {
 pub struct Latest<'a> {
     db: &'a StateDb,
     shard: ShardId,
-    memory: SharedMemory,
+    memory: &'a RwLock<Memory>,
     error: Cell<Option<Error>>,
 }
 
@@ -161,7 +162,7 @@ impl Read for Latest<'_> {
         if from >= to {
             return Vec::new();
         }
-        let (buffered, stored) = scan_latest(self.db, self.shard, &self.memory, &(from.clone()..to.clone()));
+        let (buffered, stored) = scan_latest(self.db, self.shard, self.memory, &(from.clone()..to.clone()));
         merge(buffered, stored, limit, &self.error)
     }
 }
