@@ -4,7 +4,7 @@ use std::{
     collections::BTreeMap,
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -17,7 +17,7 @@ use machine::{Effect, Work, pending_effects};
 use parking_lot::Mutex;
 use providers::Router;
 use tokio::{
-    sync::{Semaphore, mpsc, watch},
+    sync::mpsc,
     task::{AbortHandle, JoinHandle},
 };
 use tokio_util::task::AbortOnDropHandle;
@@ -25,14 +25,11 @@ use workflow::SpecCache;
 
 use crate::{
     CachePolicy, Workers, definitions,
-    guard::{Guard, Hold, Inherited},
+    guard::{Guard, Hold},
     timers::Timers,
     work::{self, Context},
     workers::{Placement, Start},
 };
-
-/// Maximum number of tasks per shard at a time. More wait; providers have their own, tighter limits.
-const CONCURRENCY: usize = 512;
 
 /// Work in progress. The tables do not show it, because starting work commits nothing.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -101,7 +98,7 @@ pub struct Engine {
     workers: Arc<Workers>,
     runner: JoinHandle<()>,
     _sweeper: AbortOnDropHandle<()>,
-    draining: watch::Sender<bool>,
+    draining: Arc<AtomicBool>,
 }
 
 impl Engine {
@@ -109,16 +106,14 @@ impl Engine {
     #[must_use]
     pub fn start(group: Group, services: &Services) -> Self {
         let tasks = Tasks::default();
-        let (draining, drain) = watch::channel(false);
+        let draining = Arc::new(AtomicBool::new(false));
         let sweeper = tokio::spawn(definitions::sweep(group.clone(), services.sweep, services.groups.len()));
-        let (workers, services) = (Arc::clone(&services.workers), services.clone());
-        let context = Context { group, services, inherited: Inherited::default() };
+        let workers = Arc::clone(&services.workers);
         let runner = Runner {
-            context: Arc::new(context),
+            context: Arc::new(Context::new(group, services.clone())),
             tasks: Arc::clone(&tasks),
             serial: AtomicU64::new(0),
-            permits: Arc::new(Semaphore::new(CONCURRENCY)),
-            drain,
+            draining: Arc::clone(&draining),
         };
         let runner = tokio::spawn(runner.run());
         Self { tasks, workers, runner, _sweeper: AbortOnDropHandle::new(sweeper), draining }
@@ -149,7 +144,7 @@ impl Engine {
 
     /// Stops starting work. Running tasks continue; what is unfinished when the node stops is re-sent later.
     pub fn drain(&self) {
-        self.draining.send_replace(true);
+        self.draining.store(true, Ordering::SeqCst);
     }
 }
 
@@ -170,8 +165,7 @@ struct Runner {
     context: Arc<Context>,
     tasks: Tasks,
     serial: AtomicU64,
-    permits: Arc<Semaphore>,
-    drain: watch::Receiver<bool>,
+    draining: Arc<AtomicBool>,
 }
 
 impl Runner {
@@ -293,12 +287,12 @@ impl Runner {
     }
 
     fn start_work(&self, work: Work, placement: Option<Placement>) {
-        if *self.drain.borrow() {
+        if self.draining.load(Ordering::SeqCst) {
             return;
         }
         let (key, serial) = ((work.session, work.step), self.serial.fetch_add(1, Ordering::Relaxed));
         let job = work::Job::new(Arc::clone(&self.context), work);
-        let (permits, tasks) = (Arc::clone(&self.permits), Arc::clone(&self.tasks));
+        let tasks = Arc::clone(&self.tasks);
         let hold = self.context.services.guard.hold_on(work.session, work.step);
         if let Some(hold) = hold {
             tracing::warn!(session = %work.session, step = %work.step, ?hold, "holding back a step");
@@ -318,7 +312,7 @@ impl Runner {
             }
             // Work that waits for another region does not occupy a permit.
             job.until_durable().await;
-            let Ok(permit) = permits.acquire_owned().await else { return };
+            let Ok(permit) = job.context.permits.acquire().await else { return };
             let started_at = job.context.services.clock.wall();
             // For the task of a worker, its lease has the time.
             if !work.external

@@ -17,7 +17,7 @@ use providers::{
 };
 use tempfile::TempDir;
 
-use crate::{Guard, Services, Workers, guard::Inherited, work::Context, workers::Timeouts};
+use crate::{Guard, Services, Workers, work::Context, workers::Timeouts};
 
 const SHARD: ShardId = ShardId(0);
 
@@ -51,7 +51,7 @@ impl Fixture {
             groups: Arc::new(node.groups().clone()),
             sweep: Duration::MAX,
         };
-        let context = Arc::new(Context { group, services, inherited: Inherited::default() });
+        let context = Arc::new(Context::new(group, services));
         let mut fixture = Self { context, definition: Digest::default(), node, _temp: temp };
         fixture.definition = fixture.define("task").await;
         fixture

@@ -15,7 +15,7 @@ use machine::{
     Command, Definition, Durability, Failure, FailureClass, Outcome, Pause, Read as _, Refusal, Report,
     Resolution, ResolveStep, SessionRow, StepRow, StepStatus, Work, limits,
 };
-use tokio::sync::OwnedSemaphorePermit;
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tracing::Instrument as _;
 use workflow::Task;
 
@@ -28,6 +28,8 @@ use crate::{
     workers::Placement,
 };
 
+/// Maximum number of jobs per shard at a time. More wait; providers have their own, tighter limits.
+const CONCURRENCY: usize = 512;
 /// Pause before an outcome is proposed again.
 const REPROPOSE_PAUSE: Duration = Duration::from_millis(50);
 /// The first feature level at which a failure may carry a retry delay.
@@ -41,6 +43,14 @@ pub(crate) struct Context {
     pub(crate) group: Group,
     pub(crate) services: Services,
     pub(crate) inherited: Inherited,
+    /// One for each job that may run.
+    pub(crate) permits: Semaphore,
+}
+
+impl Context {
+    pub(crate) fn new(group: Group, services: Services) -> Self {
+        Self { group, services, inherited: Inherited::default(), permits: Semaphore::new(CONCURRENCY) }
+    }
 }
 
 pub(crate) struct Job {
@@ -64,11 +74,11 @@ impl Job {
         Self { context, work, unreadable: AtomicBool::new(false) }
     }
 
-    pub(crate) async fn run(
-        self,
+    pub(crate) async fn run<'a>(
+        &'a self,
         started_at: Timestamp,
         placement: Option<Placement>,
-        mut permit: OwnedSemaphorePermit,
+        mut permit: SemaphorePermit<'a>,
     ) {
         let slot = match placement {
             Some(Placement::Adopted(lease)) => {
@@ -96,10 +106,9 @@ impl Job {
                 break plan;
             }
             // Steps that can be read must not wait for this one.
-            let permits = Arc::clone(permit.semaphore());
             drop(permit);
             tokio::time::sleep(UNREADABLE_PAUSE).await;
-            let Ok(another) = permits.acquire_owned().await else { return };
+            let Ok(another) = self.context.permits.acquire().await else { return };
             permit = another;
         };
         let (resolution, report) = match plan {

@@ -85,7 +85,6 @@ impl Job {
             |code: &str, message: String| self.failed(Failure::new(FailureClass::Transient, code, message));
         match ended {
             Ok(Ended::Finished(delivery)) => {
-                self.context.services.workers.matching.clear_losses(&self.work);
                 let accepted = self.propose(started_at, resolution(&delivery.result), None).await;
                 // Until then, the worker must not forget the result.
                 let is_durable = work::until_durable(&self.context.group, self.work.session).await;

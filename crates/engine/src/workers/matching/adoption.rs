@@ -145,7 +145,7 @@ impl Matching {
 mod tests {
     use ids::Timestamp;
     use machine::Command;
-    use tokio::sync::{Semaphore, mpsc};
+    use tokio::sync::mpsc;
 
     use super::*;
     use crate::{fixture::Fixture, work::Job};
@@ -169,9 +169,10 @@ mod tests {
         group.propose(Command::Cancel { session, reason: String::new() }).await.unwrap();
         matching.recall(session, step);
         let Start { placement, .. } = starts.try_recv().unwrap();
-        let permit = Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap();
-        let job = Job::new(Arc::clone(&fixture.context), work).run(Timestamp(0), Some(placement), permit);
-        tokio::time::timeout(Duration::from_secs(10), Box::pin(job)).await.expect("the job ends");
+        let permit = fixture.context.permits.try_acquire().unwrap();
+        let job = Job::new(Arc::clone(&fixture.context), work);
+        let ran = Box::pin(job.run(Timestamp(0), Some(placement), permit));
+        tokio::time::timeout(Duration::from_secs(10), ran).await.expect("the job ends");
         assert_eq!(used(), 0);
         fixture.stop().await;
     }

@@ -402,9 +402,4 @@ impl Matching {
         }
         too_many
     }
-
-    /// Resets the count of lost workers of a step that has an outcome.
-    pub(crate) fn clear_losses(&self, work: &Work) {
-        self.state.lock().losses.remove(&(work.session, work.step));
-    }
 }

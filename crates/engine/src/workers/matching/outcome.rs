@@ -58,6 +58,7 @@ impl Matching {
         }
         // Without a job, it was reported twice, or lost. The sender repeats this report and learns the outcome.
         let Some(job) = leased.ended.take() else { return Receiver::Unavailable };
+        state.losses.remove(&key);
         if let Some(queue) = release_early(&mut state, key) {
             self.start_queued(state, &queue);
         }
