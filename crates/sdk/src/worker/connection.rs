@@ -338,7 +338,7 @@ where
     }
 
     fn start(&mut self, task: proto::api::Task) {
-        let (id, sender, handler) = (task.id.clone(), self.sender.clone(), Arc::clone(&self.handler));
+        let (id, handler) = (task.id.clone(), Arc::clone(&self.handler));
         let parts = Arc::new(Parts::new(id.clone(), task.saved, self.sender.clone()));
         let task = Box::new(Task {
             id: task.id,
@@ -350,10 +350,8 @@ where
             idempotency_key: task.idempotency_key,
             traceparent: task.traceparent,
             timeout: (task.timeout_ms > 0).then(|| Duration::from_millis(task.timeout_ms)),
-            progress: self.sender.clone(),
             parts: Arc::clone(&parts),
         });
-        let task_id = id.clone();
         let work = tokio::spawn(async move {
             // Boxed, or each future around it would hold copies of the task and of the handler's state.
             let handling = Box::pin(async move { handler(*task).await });
@@ -374,8 +372,8 @@ where
                 }),
             };
             // Fails only if the worker has ended.
-            let outcome = Outcome { task: task_id, result: Some(result) };
-            let _ = sender.send(HandlerMessage::Outcome(outcome)).await;
+            let outcome = Outcome { task: parts.task.clone(), result: Some(result) };
+            let _ = parts.sender.send(HandlerMessage::Outcome(outcome)).await;
         });
         self.running.insert(id, work.abort_handle());
     }

@@ -21,7 +21,7 @@ use std::{future::Future, sync::Arc, time::Duration};
 
 use proto::api::{Outcome, Progress, Save, TaskFailure};
 use serde_json::Value;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::oneshot;
 
 use self::{connection::Worker, parts::Parts};
 
@@ -86,7 +86,6 @@ pub struct Task {
     pub traceparent: String,
     /// Time limit of the attempt; `None` for no limit.
     pub timeout: Option<Duration>,
-    progress: mpsc::Sender<HandlerMessage>,
     parts: Arc<Parts>,
 }
 
@@ -105,7 +104,7 @@ impl Task {
         text.truncate(text.floor_char_boundary(PROGRESS_BYTES_MAX));
         let message = HandlerMessage::Progress(Progress { task: self.id.clone(), text });
         // Best effort: a full queue drops it.
-        let _ = self.progress.try_send(message);
+        let _ = self.parts.sender.try_send(message);
     }
 }
 

@@ -18,11 +18,11 @@ use super::{Failure, HandlerMessage, Task, connection::OUTPUT_BYTES_MAX};
 #[derive(Debug)]
 pub(super) struct Parts {
     /// Id of the task.
-    task: String,
+    pub(super) task: String,
     state: Mutex<State>,
     /// Only one request to save results may be on its way.
     saving: tokio::sync::Mutex<()>,
-    sender: mpsc::Sender<HandlerMessage>,
+    pub(super) sender: mpsc::Sender<HandlerMessage>,
 }
 
 #[derive(Debug, Default)]
