@@ -136,14 +136,15 @@ impl BucketStates {
 
     /// Adds the rate limit headers.
     pub(crate) fn add_headers(&self, headers: &mut HeaderMap) {
+        if self.buckets.is_empty() {
+            return;
+        }
         let list =
             |part: fn(&BucketState) -> String| self.buckets.iter().map(part).collect::<Vec<_>>().join(", ");
         for (name, value) in
             [("ratelimit-policy", list(BucketState::policy)), ("ratelimit", list(BucketState::quota))]
         {
-            if let Ok(value) = value.parse()
-                && !self.buckets.is_empty()
-            {
+            if let Ok(value) = value.parse() {
                 headers.insert(name, value);
             }
         }
