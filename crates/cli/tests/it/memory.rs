@@ -462,6 +462,17 @@ async fn large_namespaces_keep_their_vectors_in_redis_and_survive_its_loss() {
     assert_eq!(search().await, found);
     assert_eq!(until_shared().await, found);
 
+    // A set that was lost while it was extended has no position. A full Redis lets it be removed, but not replaced.
+    redis.run(&["CONFIG", "SET", "maxmemory-policy", "noeviction", "maxmemory", "1"]).unwrap();
+    assert_eq!(redis.run(&["VREM", &set, "position"]).unwrap(), "1");
+    let removed = async || {
+        assert_eq!(search().await, found);
+        (redis.run(&["EXISTS", &set]).unwrap() == "0").then_some(())
+    };
+    wait_until("the set to be removed", TIMEOUT, removed).await.unwrap();
+    redis.run(&["CONFIG", "SET", "maxmemory", "0"]).unwrap();
+    assert_eq!(until_shared().await, found);
+
     search().await;
     let address = redis.address();
     drop(redis);
