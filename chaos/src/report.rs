@@ -59,7 +59,7 @@ pub struct Report {
     pub violations: Vec<String>,
     /// Why the run is inconclusive, if it is: faults without effect, too few operations.
     pub proves_little: Vec<String>,
-    /// Faults of the scenario that this machine does not support.
+    /// Faults of the scenario that this machine does not support, and `RedisVectorSets` if its Redis has none.
     pub not_run: Vec<String>,
     /// Directory with data, logs and history of a failed run.
     pub kept: Option<PathBuf>,

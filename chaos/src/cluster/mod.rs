@@ -137,25 +137,7 @@ async fn run_in_one(options: &Options) -> anyhow::Result<Run> {
         certificates: wants(|kind| kind == Fault::CertificateExpired),
     };
     let mut testbed = Testbed::prepare(needs, options.seed, options.mutant.clone(), temp.path())?;
-    let is_supported = |kind: &Fault| match kind {
-        Fault::ClockJump => testbed.has_clocks(),
-        Fault::OtherRelease => testbed.previous.is_some(),
-        kind if kind.is_of_network() => testbed.network.is_some(),
-        kind if kind.is_of_disk() => testbed.disks.is_some(),
-        _ => true,
-    };
-    let (kinds, not_run): (Vec<Fault>, Vec<Fault>) =
-        options.scenario.faults.iter().copied().partition(is_supported);
-    anyhow::ensure!(
-        not_run.is_empty() || std::env::var_os("CI").is_none(),
-        "CI must support {not_run:?}: this requires root, /dev/net/tun, /dev/fuse, libfaketime and the \
-         previous release"
-    );
-    if !not_run.is_empty() {
-        // Not through a macro such as `eprintln!`: the test runner hides that output of passing tests.
-        let _ = writeln!(std::io::stderr(), "NOT RUN (not supported on this machine): {not_run:?}");
-    }
-    anyhow::ensure!(!kinds.is_empty(), "this machine supports none of the scenario's faults: {not_run:?}");
+    let (kinds, mut not_run) = supported(&options.scenario.faults, &testbed)?;
     let mut options = options.clone();
     options.scenario.faults = kinds;
     let options = &options;
@@ -173,6 +155,7 @@ async fn run_in_one(options: &Options) -> anyhow::Result<Run> {
         let redis = Redis::start(options.scenario.redis, at).await?;
         config.push_str(&format!("[redis]\nurl = \"{}\"\n", redis.url()));
         config.push_str(memory::CONFIG);
+        not_run.extend(redis.not_run());
         testbed.redis = Some(redis);
     }
     let config = testbed.configure(&config);
@@ -200,11 +183,11 @@ async fn run_in_one(options: &Options) -> anyhow::Result<Run> {
         Err(error) => Verdict::from_violation(format!("{error:#}\n{}", cluster.log_tails())),
     };
     if !not_run.is_empty() {
-        verdict.lines.push(format!("NOT RUN (not supported on this machine): {not_run:?}"));
+        verdict.lines.push(format!("NOT RUN (not supported on this machine): {}", not_run.join(", ")));
     }
     let mut report = judge::report(&cluster, &load, options, &poll_counters, &mut verdict);
     report.program = program_digest(options)?;
-    report.not_run = not_run.iter().map(|fault| format!("{fault:?}")).collect();
+    report.not_run = not_run;
     if !verdict.passed() {
         // The disks live in this process's memory: copy their contents before they are unmounted.
         drop(cluster);
@@ -213,6 +196,29 @@ async fn run_in_one(options: &Options) -> anyhow::Result<Run> {
     let verdict = keep_if_failed(verdict, temp);
     report.kept.clone_from(&verdict.kept);
     Ok(Run { verdict, report })
+}
+
+/// The faults that this machine supports, and the names of the others.
+fn supported(faults: &[Fault], testbed: &Testbed) -> anyhow::Result<(Vec<Fault>, Vec<String>)> {
+    let is_supported = |kind: &Fault| match kind {
+        Fault::ClockJump => testbed.has_clocks(),
+        Fault::OtherRelease => testbed.previous.is_some(),
+        kind if kind.is_of_network() => testbed.network.is_some(),
+        kind if kind.is_of_disk() => testbed.disks.is_some(),
+        _ => true,
+    };
+    let (kinds, not_run): (Vec<Fault>, Vec<Fault>) = faults.iter().copied().partition(is_supported);
+    anyhow::ensure!(
+        not_run.is_empty() || std::env::var_os("CI").is_none(),
+        "CI must support {not_run:?}: this requires root, /dev/net/tun, /dev/fuse, libfaketime and the \
+         previous release"
+    );
+    if !not_run.is_empty() {
+        // Not through a macro such as `eprintln!`: the test runner hides that output of passing tests.
+        let _ = writeln!(std::io::stderr(), "NOT RUN (not supported on this machine): {not_run:?}");
+    }
+    anyhow::ensure!(!kinds.is_empty(), "this machine supports none of the scenario's faults: {not_run:?}");
+    Ok((kinds, not_run.iter().map(|fault| format!("{fault:?}")).collect()))
 }
 
 /// The SHA-256 of the nodes' program.

@@ -36,6 +36,7 @@ pub(crate) struct Redis {
     kind: RedisKind,
     servers: Vec<RedisServer>,
     sentinel: Option<RedisServer>,
+    has_vector_sets: bool,
 }
 
 impl Redis {
@@ -49,12 +50,22 @@ impl Redis {
             RedisKind::Cluster => RedisServer::start_cluster(3).await?,
             RedisKind::Server | RedisKind::Sentinel => vec![start_server(address, None).await?],
         };
-        let mut redis = Self { kind, servers, sentinel: None };
+        let mut redis = Self::of(kind, servers)?;
         if kind == RedisKind::Sentinel {
             redis.sentinel = Some(RedisServer::start_sentinel(&redis.servers[0]).await?);
             redis.add_replica(testkit::free_address()?).await?;
         }
         Ok(redis)
+    }
+
+    fn of(kind: RedisKind, servers: Vec<RedisServer>) -> anyhow::Result<Self> {
+        let has_vector_sets = !servers[0].run(&["COMMAND", "INFO", "VADD"])?.is_empty();
+        Ok(Self { kind, servers, sentinel: None, has_vector_sets })
+    }
+
+    /// What a run cannot test with this Redis, for its report.
+    pub(super) fn not_run(&self) -> Option<String> {
+        (!self.has_vector_sets).then(|| "RedisVectorSets".to_owned())
     }
 
     /// For the configuration of the nodes.
@@ -118,12 +129,13 @@ impl Redis {
         };
         wait_until("the nodes to store answers in Redis", STORED_TIMEOUT, is_used).await?;
         // Without vector sets, the nodes keep the vectors themselves.
-        let has_vectors = |server: &&RedisServer| {
-            let prints = |command: &[&str]| server.run(command).is_ok_and(|output| !output.is_empty());
-            prints(&["KEYS", "orchestra:vectors:*"]) || !prints(&["COMMAND", "INFO", "VADD"])
-        };
-        let is_filled = async || self.masters().iter().any(has_vectors).then_some(());
-        wait_until("the nodes to store vectors in Redis", STORED_TIMEOUT, is_filled).await?;
+        if self.has_vector_sets {
+            let has_vectors = |server: &&RedisServer| {
+                server.run(&["KEYS", "orchestra:vectors:*"]).is_ok_and(|keys| !keys.is_empty())
+            };
+            let is_filled = async || self.masters().iter().any(has_vectors).then_some(());
+            wait_until("the nodes to store vectors in Redis", STORED_TIMEOUT, is_filled).await?;
+        }
         match fault {
             Fault::RedisHangs => {
                 let hung = self.masters().into_iter().next().context("Redis has no master")?;
@@ -190,4 +202,20 @@ pub(super) async fn inject(
     let injected = redis.inject(fault, random).await;
     testbed.lock().redis = Some(redis);
     injected
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_redis_without_vector_sets_is_reported() {
+        // Debian 12's has none.
+        let of_system = RedisServer::start_at(testkit::free_address().unwrap(), &[]).await.unwrap();
+        for server in [of_system].into_iter().chain(RedisServer::start_with_vectors().await.unwrap()) {
+            let has_module = server.run(&["MODULE", "LIST"]).unwrap().contains("vectorset");
+            let not_run = Redis::of(RedisKind::Server, vec![server]).unwrap().not_run();
+            assert_eq!(not_run.as_deref(), (!has_module).then_some("RedisVectorSets"));
+        }
+    }
 }
