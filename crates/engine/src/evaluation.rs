@@ -148,3 +148,28 @@ fn choose_plain(conditions: &[String], variables: &Value) -> Option<Option<u16>>
     }
     Some(None)
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use futures_util::FutureExt as _;
+
+    use crate::{fixture::Fixture, work::Job};
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn an_inherited_step_waits_until_it_runs_alone() {
+        let fixture = Fixture::start().await;
+        let (work, context) = (fixture.start_task(1).await, &fixture.context);
+        context.inherited.lock().insert((work.session, work.step));
+        let (job, guard) = (Job::new(Arc::clone(context), work), &context.services.guard);
+        let (other, evaluation) = (guard.turn(false).await, job.evaluation());
+        assert!(guard.turn(false).now_or_never().is_some(), "other steps run together");
+
+        let mut inherited = Box::pin(evaluation.value("1 + 1", b"{}"));
+        assert!(inherited.as_mut().now_or_never().is_none());
+        assert!(guard.turn(false).now_or_never().is_none(), "no further step begins before it");
+        drop((inherited, other));
+        fixture.stop().await;
+    }
+}
