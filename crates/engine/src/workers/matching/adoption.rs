@@ -148,17 +148,47 @@ mod tests {
     use tokio::sync::mpsc;
 
     use super::*;
-    use crate::{fixture::Fixture, work::Job};
+    use crate::{fixture::Fixture, work::Job, workers::Lease};
+
+    /// Starts a task, and lets a worker claim it.
+    async fn adopted_task(fixture: &Fixture, unique: u128) -> (Work, Lease) {
+        let (group, matching) = (fixture.group(), &fixture.context.services.workers.matching);
+        let work @ Work { session, step, dispatch, .. } = fixture.start_task(unique).await;
+        let (engine, mut starts) = mpsc::unbounded_channel();
+        matching.register_unclaimed(group, &[work]);
+        matching.start_leading(group.shard(), engine);
+        matching.claim([TaskId { session, step, dispatch }].into_iter(), None, group.node(), 1);
+        let Placement::Adopted(lease) = starts.try_recv().unwrap().placement else {
+            panic!("the task went to another worker");
+        };
+        (work, lease)
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn lost_workers_do_not_count_against_the_next_attempt() {
+        let fixture = Fixture::start().await;
+        let matching = &fixture.context.services.workers.matching;
+        for (unique, times_out) in [(1, false), (2, true)] {
+            let (work, lease) = adopted_task(&fixture, unique).await;
+            let lose_worker = || matching.record_loss(&work);
+            assert_eq!([lose_worker(), lose_worker()], [false, false]);
+            if times_out {
+                let job = Job::new(Arc::clone(&fixture.context), work);
+                Box::pin(job.await_outcome(lease, Timestamp(0), 1)).await;
+            } else {
+                assert!(matching.waiting_job(lease.id, "test").is_some());
+            }
+            let fails_attempt = [lose_worker(), lose_worker(), lose_worker()];
+            assert_eq!(fails_attempt, [false, false, true], "times out: {times_out}");
+        }
+        fixture.stop().await;
+    }
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_task_that_is_canceled_during_its_adoption_frees_its_slot() {
         let fixture = Fixture::start().await;
         let (group, matching) = (fixture.group(), &fixture.context.services.workers.matching);
-        let work @ Work { session, step, dispatch, .. } = fixture.start_task(1).await;
-        let (engine, mut starts) = mpsc::unbounded_channel();
-        matching.register_unclaimed(group, &[work]);
-        matching.start_leading(group.shard(), engine);
-        matching.claim([TaskId { session, step, dispatch }].into_iter(), None, group.node(), 1);
+        let (work @ Work { session, step, .. }, lease) = adopted_task(&fixture, 1).await;
         let used = || -> u32 {
             let state = matching.state.lock();
             state.queues.values().flat_map(|queue| queue.nodes.values()).map(|slots| slots.used).sum()
@@ -168,10 +198,9 @@ mod tests {
         // The engine handles the recall before the start.
         group.propose(Command::Cancel { session, reason: String::new() }).await.unwrap();
         matching.recall(session, step);
-        let Start { placement, .. } = starts.try_recv().unwrap();
         let permit = fixture.context.permits.try_acquire().unwrap();
         let job = Job::new(Arc::clone(&fixture.context), work);
-        let ran = Box::pin(job.run(Timestamp(0), Some(placement), permit));
+        let ran = Box::pin(job.run(Timestamp(0), Some(Placement::Adopted(lease)), permit));
         tokio::time::timeout(Duration::from_secs(10), ran).await.expect("the job ends");
         assert_eq!(used(), 0);
         fixture.stop().await;

@@ -161,9 +161,11 @@ impl Lease {
         (&mut self.ended).await.unwrap_or(Ended::Lost)
     }
 
-    /// Tells the worker that the task is no longer needed.
+    /// Ends the attempt without a result, and tells the worker that the task is no longer needed.
     pub(crate) fn revoke(&self) {
-        self.matching.revoke((self.id.session, self.id.step), Some(self.id.dispatch));
+        let key = (self.id.session, self.id.step);
+        self.matching.state.lock().losses.remove(&key);
+        self.matching.revoke(key, Some(self.id.dispatch));
     }
 }
 
