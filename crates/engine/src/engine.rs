@@ -11,7 +11,7 @@ use std::{
 
 use consensus::{Clock, Group, Leadership};
 use evaluator::Evaluator;
-use hashbrown::HashMap;
+use hashbrown::{HashMap, HashSet};
 use ids::{Dispatch, SessionId, ShardId, StepId, Timestamp};
 use machine::{Effect, Work, pending_effects};
 use parking_lot::Mutex;
@@ -28,7 +28,7 @@ use crate::{
     guard::{Guard, Hold},
     timers::Timers,
     work::{self, Context},
-    workers::{Placement, Start},
+    workers::{Placement, Start, TaskId},
 };
 
 /// Work in progress. The tables do not show it, because starting work commits nothing.
@@ -209,15 +209,7 @@ impl Runner {
         };
         let mut timers = Timers::new(self.context.group.clone());
         if term.adoption.is_some() {
-            let is_running = |work: &Work| {
-                let tasks = self.tasks.lock();
-                tasks.get(&(work.session, work.step)).is_some_and(|task| task.dispatch == work.dispatch)
-            };
-            for work in pending.into_iter().filter(|work| !is_running(work)) {
-                if !self.context.services.workers.matching.is_tracked(&work) {
-                    self.start_work(work, None);
-                }
-            }
+            self.catch_up(pending, &mut term.starts);
         } else {
             *self.context.inherited.lock() = pending.iter().map(|work| (work.session, work.step)).collect();
             let (external, own): (Vec<Work>, Vec<Work>) = pending.into_iter().partition(|work| work.external);
@@ -232,10 +224,7 @@ impl Runner {
                 return;
             }
             let (workers, group) = (Arc::clone(&self.context.services.workers), self.context.group.clone());
-            let adoption = tokio::spawn(async move {
-                let unclaimed = workers.matching.adopt(group.shard()).await;
-                while !work::redispatch(&group, &unclaimed).await {}
-            });
+            let adoption = tokio::spawn(async move { workers.matching.adopt(&group).await });
             term.adoption = Some(AbortOnDropHandle::new(adoption));
         }
         let source = self.context.group.effects().clone();
@@ -267,22 +256,52 @@ impl Runner {
         }
     }
 
+    /// Makes up for dropped effects: recalls the work that is no longer `pending`, and starts what was missed.
+    fn catch_up(&self, mut pending: Vec<Work>, starts: &mut mpsc::UnboundedReceiver<Start>) {
+        let matching = &self.context.services.workers.matching;
+        let needed: HashSet<_> = pending.iter().map(|work| (work.session, work.step)).collect();
+        let mut known: Vec<_> = self.tasks.lock().keys().copied().collect();
+        known.extend(matching.steps_without_lease(self.context.group.shard()));
+        // A worker must keep its result until the job confirms it.
+        for (session, step) in
+            known.into_iter().filter(|key| !needed.contains(key) && !matching.is_ending(*key))
+        {
+            self.recall(session, step);
+        }
+        let is_running = |work: &Work| {
+            let tasks = self.tasks.lock();
+            tasks.get(&(work.session, work.step)).is_some_and(|task| task.dispatch == work.dispatch)
+        };
+        // Meanwhile, a step may move from its job to a queue and on to `starts`. Looking in that order finds it.
+        pending.retain(|work| !is_running(work) && !matching.is_tracked(work));
+        let starts: Vec<Start> = std::iter::from_fn(|| starts.try_recv().ok()).collect();
+        let placed: HashSet<TaskId> = starts.iter().map(|start| start.work.into()).collect();
+        for Start { work, placement } in starts {
+            self.start_work(work, Some(placement));
+        }
+        for work in pending.into_iter().filter(|&work| !placed.contains(&TaskId::from(work))) {
+            self.start_work(work, None);
+        }
+    }
+
     fn handle(&self, effect: Effect, timers: &mut Timers, effects: &mut mpsc::Receiver<Effect>) {
         let mut next = Some(effect);
         while let Some(effect) = next {
             match effect {
                 Effect::Dispatch(work) => self.start_work(work, None),
-                Effect::Recall { session, step } => {
-                    self.context.services.workers.matching.recall(session, step);
-                    let task = self.tasks.lock().remove(&(session, step));
-                    if let Some(task) = task {
-                        task.abort.abort();
-                    }
-                }
+                Effect::Recall { session, step } => self.recall(session, step),
                 Effect::Timer { at } => timers.set(at),
                 Effect::Appended { .. } => {}
             }
             next = effects.try_recv().ok();
+        }
+    }
+
+    fn recall(&self, session: SessionId, step: StepId) {
+        self.context.services.workers.matching.recall(session, step);
+        let task = self.tasks.lock().remove(&(session, step));
+        if let Some(task) = task {
+            task.abort.abort();
         }
     }
 
@@ -346,4 +365,113 @@ struct Term {
     /// Adopts tasks that workers still hold from an earlier leader. `Some` also means that all other pending work
     /// was re-sent under new dispatches.
     adoption: Option<AbortOnDropHandle<()>>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        fixture::{Fixture, TIMEOUT, until},
+        workers::{Connection, Hello, TaskResult, ToWorker},
+    };
+
+    /// An engine that gets no effects, as after an overflow.
+    fn runner(fixture: &Fixture) -> (Runner, mpsc::UnboundedReceiver<Start>) {
+        let (engine, starts) = mpsc::unbounded_channel();
+        fixture.context.services.workers.matching.start_leading(fixture.group().shard(), engine);
+        let context = Arc::clone(&fixture.context);
+        (Runner { context, tasks: Tasks::default(), serial: 0.into(), draining: Arc::default() }, starts)
+    }
+
+    /// Starts a task while no worker is free.
+    async fn queued_task(fixture: &Fixture, runner: &Runner, unique: u128) -> Work {
+        let work = fixture.start_task(unique).await;
+        runner.start_work(work, None);
+        until("its job to end", || !runner.tasks.lock().contains_key(&(work.session, work.step))).await;
+        work
+    }
+
+    struct Worker(Connection, mpsc::Receiver<ToWorker>);
+
+    impl Worker {
+        fn connect(fixture: &Fixture, capacity: u32) -> Self {
+            let (tenant, name, instance) = ("test".into(), "worker".into(), "instance-1".into());
+            let hello =
+                Hello { tenant, name, instance, queues: vec!["q".into()], capacity, tasks: Vec::new() };
+            let (connection, messages) = fixture.context.services.workers.pool().connect(hello).unwrap();
+            Self(connection, messages)
+        }
+
+        async fn next(&mut self) -> (&'static str, TaskId) {
+            match tokio::time::timeout(TIMEOUT, self.1.recv()).await.expect("a message in time").unwrap() {
+                ToWorker::Task(task) => ("task", task.id),
+                ToWorker::Recorded(id) => ("recorded", id),
+                ToWorker::Revoked(id) => ("revoked", id),
+                other => panic!("unexpected {other:?}"),
+            }
+        }
+
+        /// Connects, and takes the task that is queued.
+        async fn with_task(
+            fixture: &Fixture,
+            runner: &Runner,
+            starts: &mut mpsc::UnboundedReceiver<Start>,
+        ) -> Self {
+            let mut worker = Self::connect(fixture, 1);
+            let Start { work, placement } = starts.recv().await.unwrap();
+            runner.start_work(work, Some(placement));
+            assert_eq!(worker.next().await, ("task", work.into()));
+            worker
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn after_an_overflow_each_pending_task_starts_once() {
+        let fixture = Fixture::start().await;
+        let (runner, mut starts) = runner(&fixture);
+        let (queued, missed) = (queued_task(&fixture, &runner, 1).await, fixture.start_task(2).await);
+        let mut worker = Worker::connect(&fixture, 3);
+        until("the queued task to get a slot", || !starts.is_empty()).await;
+
+        let jobs_before = runner.serial.load(Ordering::Relaxed);
+        runner.catch_up(vec![queued, missed], &mut starts);
+        assert_eq!((runner.serial.load(Ordering::Relaxed) - jobs_before, starts.len()), (2, 0));
+        let mut received = [worker.next().await, worker.next().await];
+        received.sort();
+        assert_eq!(received, [("task", queued.into()), ("task", missed.into())]);
+        stop_all(&runner.tasks);
+        fixture.stop().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn after_an_overflow_canceled_tasks_are_recalled() {
+        let fixture = Fixture::start().await;
+        let (runner, mut starts) = runner(&fixture);
+        let assigned = queued_task(&fixture, &runner, 1).await;
+        let mut worker = Worker::with_task(&fixture, &runner, &mut starts).await;
+        let (needed, queued) =
+            (queued_task(&fixture, &runner, 2).await, queued_task(&fixture, &runner, 3).await);
+        fixture.cancel(assigned).await;
+        fixture.cancel(queued).await;
+
+        runner.catch_up(vec![needed], &mut starts);
+        assert!(!fixture.context.services.workers.matching.is_tracked(&queued));
+        assert_eq!(worker.next().await, ("revoked", assigned.into()));
+        stop_all(&runner.tasks);
+        fixture.stop().await;
+    }
+
+    // On one thread, the job cannot confirm the result before the engine catches up.
+    #[tokio::test]
+    async fn after_an_overflow_a_reported_result_is_not_recalled() {
+        let fixture = Fixture::start().await;
+        let (runner, mut starts) = runner(&fixture);
+        let work = queued_task(&fixture, &runner, 1).await;
+        let mut worker = Worker::with_task(&fixture, &runner, &mut starts).await;
+
+        worker.0.finished(work.into(), TaskResult::Output("1".into()));
+        runner.catch_up(Vec::new(), &mut starts);
+        assert_eq!(worker.next().await, ("recorded", work.into()));
+        fixture.stop().await;
+    }
 }

@@ -10,22 +10,31 @@ use std::{
 use consensus::{Group, Leadership, Node, NodeOptions, SystemClock};
 use evaluator::{Evaluator, Limits};
 use ids::{Attempt, Digest, Dispatch, RegionId, ScopeId, SessionId, ShardId, StartNumber, StepId};
-use machine::{Admission, Command, Definition, Durability, Outcome, SessionLimits, StartSession, Work};
+use machine::{
+    Admission, Command, Definition, Durability, Outcome, Priority, SessionLimits, StartSession, Work,
+};
+use prost::Message as _;
+use proto::peer::{Answer, Question};
 use providers::{
     BreakerOptions, CacheOptions, CallFuture, Link, Prices, Provider, ProviderOptions, Redactor, Request,
     Router, RouterOptions,
 };
 use tempfile::TempDir;
 
-use crate::{Guard, Services, Workers, work::Context, workers::Timeouts};
+use crate::{
+    Guard, Services, Workers,
+    work::Context,
+    workers::{QueueKey, Rank, Timeouts},
+};
 
 const SHARD: ShardId = ShardId(0);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A node with one shard, which it leads.
 pub(crate) struct Fixture {
     pub(crate) context: Arc<Context>,
     /// The definition of the sessions that it starts.
-    definition: Digest,
+    pub(crate) definition: Digest,
     node: Node,
     _temp: TempDir,
 }
@@ -38,11 +47,14 @@ impl Fixture {
         let node = Node::start(options, listener, Arc::new(SystemClock)).await.unwrap();
         let group = node.groups()[&SHARD].clone();
         group.leadership().wait_for(|role| matches!(role, Leadership::Here { .. })).await.unwrap();
-        let workers = Workers::start(node.peers(), [group.clone()], node.clock(), Timeouts::default());
+        // The workers of tests send no heartbeats, and none of them reconnects.
+        let timeouts = Timeouts { lease: Duration::from_hours(1), reconnect: Duration::ZERO };
+        let workers = Arc::new(Workers::start(node.peers(), [group.clone()], node.clock(), timeouts));
+        serve(&node, &workers);
         let services = Services {
             router: Arc::new(router()),
             clock: node.clock(),
-            workers: Arc::new(workers),
+            workers,
             evaluator: Arc::new(Evaluator::new(evaluator::Options::of_this_program(Limits::DEFAULT))),
             guard: Arc::new(Guard::open(temp.path(), group.node(), StartNumber(1), BTreeSet::new()).unwrap()),
             specs: Arc::default(),
@@ -63,7 +75,12 @@ impl Fixture {
 
     /// Stores a workflow of one task.
     pub(crate) async fn define(&self, name: &str) -> Digest {
-        let source = format!("name: {name}\nsteps:\n  - {{id: a, task: {{queue: q, input: input}}}}\n");
+        self.define_step(name, "{id: a, task: {queue: q, input: input}}").await
+    }
+
+    /// Stores a workflow of one step.
+    pub(crate) async fn define_step(&self, name: &str, step: &str) -> Digest {
+        let source = format!("name: {name}\nsteps:\n  - {step}\n");
         let definition: Arc<Definition> = Arc::new(workflow::compile("test", &source).unwrap());
         self.group().propose(Command::PutDefinition(Arc::clone(&definition))).await.unwrap();
         definition.hash
@@ -90,10 +107,37 @@ impl Fixture {
         Work { session, step, attempt: Attempt(1), dispatch: Dispatch(1), external: true }
     }
 
+    /// Cancels the session of a task. Without an engine, nothing recalls the task.
+    pub(crate) async fn cancel(&self, work: Work) {
+        self.group().propose(Command::Cancel { session: work.session, reason: String::new() }).await.unwrap();
+    }
+
     pub(crate) async fn stop(self) {
         drop(self.context);
         self.node.stop().await;
     }
+}
+
+/// The queue of the fixture's tasks, and their rank in it.
+pub(crate) fn queue() -> (Arc<QueueKey>, Rank) {
+    let rank = Rank { priority: Priority::Normal, key: "".into(), weight: 1 };
+    (Arc::new(QueueKey { tenant: "test".into(), queue: "q".into() }), rank)
+}
+
+/// Waits until a condition holds.
+pub(crate) async fn until(what: &str, condition: impl Fn() -> bool) {
+    testkit::wait_until(what, TIMEOUT, async || condition().then_some(())).await.unwrap();
+}
+
+/// Answers the requests that the parts of `workers` send to each other.
+fn serve(node: &Node, workers: &Arc<Workers>) {
+    let workers = Arc::clone(workers);
+    node.set_request_handler(move |request| {
+        let (workers, body) = (Arc::clone(&workers), Question::decode(request).unwrap().body.unwrap());
+        Box::pin(async move {
+            Answer { body: Some(workers.answer(body, |_| Vec::new()).await) }.encode_to_vec().into()
+        })
+    });
 }
 
 /// A vendor that never responds.

@@ -84,7 +84,7 @@ impl Job {
             Some(Placement::Adopted(lease)) => {
                 drop(permit);
                 // The step's recall may have come before this job, and then nothing else would end the lease.
-                if matches!(self.read(|_| Ok(())), Ok(None)) && !self.unreadable.load(Ordering::Relaxed) {
+                if self.is_gone() {
                     // Or its own result has ended the step. A revoked worker forgets that, so it must be durable.
                     if until_durable(&self.context.group, self.work.session).await {
                         lease.revoke();
@@ -113,7 +113,12 @@ impl Job {
         };
         let (resolution, report) = match plan {
             Plan::Gone => return,
-            Plan::Resolved(resolution) => (resolution, None),
+            Plan::Resolved(resolution) => {
+                if self.work.external {
+                    self.context.services.workers.matching.forget(self.work.into());
+                }
+                (resolution, None)
+            }
             Plan::CallModel { agent, request, timeout_ms, trace } => {
                 // On the heap, as only few steps need the space.
                 Box::pin(self.call_model(&agent, *request, timeout_ms)).instrument(self.span(trace)).await
@@ -163,6 +168,11 @@ impl Job {
         let supported = self.context.group.latest().shard().machine_version >= PAUSES_SINCE_MACHINE_VERSION;
         let pause = if supported { pause } else { Pause::default() };
         Resolution::Failed { failure, random: random::within(0..=1000), pause }
+    }
+
+    /// Whether the step certainly no longer needs this work.
+    pub(crate) fn is_gone(&self) -> bool {
+        matches!(self.read(|_| Ok(())), Ok(None)) && !self.unreadable.load(Ordering::Relaxed)
     }
 
     /// Reads the step's rows in one view; `None` if its work is no longer needed, or if `unreadable` is set now.

@@ -53,8 +53,8 @@ impl Job {
             return Ok(None);
         };
         let queue = Arc::new(QueueKey { tenant, queue: queue.clone() });
-        let Work { session, step, attempt, dispatch, .. } = self.work;
-        let id = TaskId { session, step, dispatch };
+        let Work { step, attempt, dispatch, .. } = self.work;
+        let id = TaskId::from(self.work);
         let (timeout_ms, traceparent) = (node.timeout_ms, short_text(trace.of_step(step, dispatch)));
         let (attempt, saved, renewal) = (attempt.0, journal.results, journal.renewal.map(|(seq, _)| seq.0));
         let assignment =
@@ -66,12 +66,19 @@ impl Job {
     pub(crate) async fn assign(&self, slot: Option<Slot>, assignment: Box<Assignment>, rank: Rank) {
         let matching = &self.context.services.workers.matching;
         let slot = slot.or_else(|| matching.reserve_or_enqueue(&assignment.queue, self.work, &rank));
-        let Some(slot) = slot else { return };
+        let Some(slot) = slot else { return self.leave_line_if_recalled() };
         let (started_at, timeout_ms) = (self.context.services.clock.wall(), assignment.timeout_ms);
         match matching.assign(slot, assignment, (self.work, &rank)).await {
             OfferResult::Accepted(lease) => self.await_outcome(lease, started_at, timeout_ms).await,
-            OfferResult::Declined => {}
+            OfferResult::Declined => self.leave_line_if_recalled(),
             OfferResult::Unknown(_lease) => self.redispatch().await,
+        }
+    }
+
+    /// Catches up with a recall that came after the plan was made, but before the step was queued.
+    fn leave_line_if_recalled(&self) {
+        if self.is_gone() {
+            self.context.services.workers.matching.forget(self.work.into());
         }
     }
 
@@ -97,6 +104,7 @@ impl Job {
                 self.propose(started_at, failed("worker_lost", message), None).await;
             }
             Ok(Ended::Lost | Ended::HandedBack) => self.redispatch().await,
+            Ok(Ended::Resolved) => {}
             Err(_) => {
                 lease.revoke();
                 let message = format!("timed out after {timeout_ms} ms");
@@ -115,5 +123,38 @@ impl Job {
         let session = view.session(self.work.session);
         let definition = session.and_then(|session| view.definition(session.definition));
         definition.map_or(0, |definition| definition.nodes[usize::from(self.work.step.node)].timeout_ms)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixture::Fixture;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_task_that_is_canceled_before_it_is_queued_does_not_wait() {
+        let fixture = Fixture::start().await;
+        let (work, matching) = (fixture.start_task(1).await, &fixture.context.services.workers.matching);
+        let job = Job::new(Arc::clone(&fixture.context), work);
+        let Ok(Plan::Assign(assignment, rank)) = job.plan().await else {
+            panic!("the task has no assignment")
+        };
+        fixture.cancel(work).await;
+        matching.recall(work.session, work.step);
+        Box::pin(job.assign(None, assignment, rank)).await;
+        assert!(!matching.is_tracked(&work));
+        fixture.stop().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_task_that_ends_without_a_worker_forgets_its_lost_ones() {
+        let mut fixture = Fixture::start().await;
+        fixture.definition = fixture.define_step("skipped", "{id: a, when: 'false', task: {queue: q}}").await;
+        let (work, matching) = (fixture.start_task(1).await, &fixture.context.services.workers.matching);
+        matching.record_loss(&work);
+        let job = Job::new(Arc::clone(&fixture.context), work);
+        Box::pin(job.run(Timestamp(0), None, fixture.context.permits.try_acquire().unwrap())).await;
+        assert_eq!(matching.steps_without_lease(fixture.group().shard()), []);
+        fixture.stop().await;
     }
 }

@@ -8,6 +8,7 @@ use std::{
 
 use bytes::Bytes;
 use ids::{Dispatch, SessionId, StepId};
+use machine::Work;
 use proto::{api, peer};
 
 /// A queue of a tenant.
@@ -28,6 +29,12 @@ pub struct TaskId {
     pub step: StepId,
     /// The fencing token.
     pub dispatch: Dispatch,
+}
+
+impl From<Work> for TaskId {
+    fn from(Work { session, step, dispatch, .. }: Work) -> Self {
+        Self { session, step, dispatch }
+    }
 }
 
 impl fmt::Display for TaskId {

@@ -9,7 +9,10 @@ use proto::peer::{self, Empty, answer, question};
 use tokio::time::Instant;
 
 use super::{Ended, Key, Matching, Placement, Start, Unclaimed};
-use crate::workers::{QueueKey, TaskId, request};
+use crate::{
+    work,
+    workers::{QueueKey, TaskId, request},
+};
 
 impl Matching {
     /// Registers steps that an earlier leader may have assigned to workers.
@@ -28,17 +31,24 @@ impl Matching {
         let queues: Vec<_> = pending.iter().map(|work| (*work, queue_of(work).unwrap_or_default())).collect();
         let mut state = self.state.lock();
         for (work, queue) in queues {
-            let id = TaskId { session: work.session, step: work.step, dispatch: work.dispatch };
-            if !state.has_lease(id) {
-                state.unclaimed.insert((work.session, work.step), Unclaimed { work, queue });
+            if !state.has_lease(work.into()) {
+                state.unclaimed.insert((work.session, work.step), Unclaimed { work, queue, is_lost: false });
             }
         }
     }
 
+    /// Adopts the tasks of a shard that workers still hold, and re-sends the others under new dispatches.
+    pub(crate) async fn adopt(self: &Arc<Self>, group: &Group) {
+        let lost = self.wait_for_claims(group.shard()).await;
+        while !work::redispatch(group, &lost).await {}
+        self.state.lock().unclaimed.retain(|(session, _), _| session.shard() != group.shard());
+    }
+
     /// Asks every node which tasks of a shard its workers hold, and waits for workers that may still reconnect.
     ///
-    /// Returns the steps that no worker claimed. They must be re-sent under new dispatches.
-    pub(crate) async fn adopt(self: &Arc<Self>, shard: ShardId) -> Vec<Work> {
+    /// Returns the steps that no worker claimed. They stay tracked, so that nothing starts them under their old
+    /// dispatches.
+    async fn wait_for_claims(self: &Arc<Self>, shard: ShardId) -> Vec<Work> {
         let began = Instant::now();
         let of_shard = |(session, _): &Key| session.shard() == shard;
         if !self.state.lock().unclaimed.keys().any(of_shard) {
@@ -54,8 +64,12 @@ impl Matching {
         let longest = futures_util::future::join_all(waits).await.into_iter().max().unwrap_or_default();
         tokio::time::sleep_until(began + longest).await;
         let mut state = self.state.lock();
-        let unclaimed: Vec<Key> = state.unclaimed.keys().filter(|key| of_shard(key)).copied().collect();
-        unclaimed.iter().filter_map(|key| state.unclaimed.remove(key)).map(|task| task.work).collect()
+        let mut lost = Vec::new();
+        for (_, task) in state.unclaimed.iter_mut().filter(|(key, _)| of_shard(key)) {
+            task.is_lost = true;
+            lost.push(task.work);
+        }
+        lost
     }
 
     /// Leases tasks to the node whose workers hold them. Returns the tasks that the workers may keep.
@@ -73,16 +87,17 @@ impl Matching {
             let is_own = |queue: &QueueKey| tenant.is_none_or(|tenant| tenant == queue.tenant);
             if let Some(task) = state.unclaimed.get(&key)
                 && task.work.dispatch == id.dispatch
+                && !task.is_lost
                 && is_own(&task.queue)
                 && let Some(engine) = state.engines.get(&id.session.shard()).cloned()
-                && let Some(Unclaimed { work, queue }) = state.unclaimed.remove(&key)
+                && let Some(Unclaimed { work, queue, .. }) = state.unclaimed.remove(&key)
             {
                 let lease = self.lease(&mut state, id, &queue, node);
                 starts.push((engine, Start { work, placement: Placement::Adopted(lease) }));
                 state.queues.entry(queue).or_default().nodes.entry(node).or_default().used += 1;
             }
             let Some(leased) = state.leased.get_mut(&key) else { continue };
-            if leased.dispatch != id.dispatch || !is_own(&leased.queue) {
+            if leased.dispatch != id.dispatch || leased.is_lost || !is_own(&leased.queue) {
                 continue;
             }
             let (before, queue) = (leased.node, Arc::clone(&leased.queue));
@@ -132,9 +147,8 @@ impl Matching {
         for id in tasks.tasks.iter().filter_map(TaskId::from_message) {
             let leased = state.leased.get_mut(&(id.session, id.step));
             let leased = leased.filter(|task| task.dispatch == id.dispatch && task.node.0 == tasks.node);
-            if let Some(ended) = leased.and_then(|task| task.ended.take()) {
-                // Fails if the job has ended and no longer needs the result.
-                let _ = ended.send(if tasks.handed_back { Ended::HandedBack } else { Ended::Lost });
+            if let Some(leased) = leased {
+                leased.end(if tasks.handed_back { Ended::HandedBack } else { Ended::Lost });
             }
         }
         answer::Body::Done(Empty {})
@@ -143,21 +157,25 @@ impl Matching {
 
 #[cfg(test)]
 mod tests {
-    use ids::Timestamp;
-    use machine::Command;
+    use ids::{Dispatch, Timestamp};
+    use proto::api::TaskWait;
     use tokio::sync::mpsc;
 
     use super::*;
-    use crate::{fixture::Fixture, work::Job, workers::Lease};
+    use crate::{
+        fixture::Fixture,
+        work::Job,
+        workers::{Lease, TaskResult},
+    };
 
     /// Starts a task, and lets a worker claim it.
     async fn adopted_task(fixture: &Fixture, unique: u128) -> (Work, Lease) {
         let (group, matching) = (fixture.group(), &fixture.context.services.workers.matching);
-        let work @ Work { session, step, dispatch, .. } = fixture.start_task(unique).await;
+        let work = fixture.start_task(unique).await;
         let (engine, mut starts) = mpsc::unbounded_channel();
         matching.register_unclaimed(group, &[work]);
         matching.start_leading(group.shard(), engine);
-        matching.claim([TaskId { session, step, dispatch }].into_iter(), None, group.node(), 1);
+        matching.claim([work.into()].into_iter(), None, group.node(), 1);
         let Placement::Adopted(lease) = starts.try_recv().unwrap().placement else {
             panic!("the task went to another worker");
         };
@@ -185,9 +203,60 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_task_that_is_canceled_during_its_adoption_frees_its_slot() {
+    async fn an_unclaimed_task_stays_tracked_until_its_dispatch_is_raised() {
         let fixture = Fixture::start().await;
         let (group, matching) = (fixture.group(), &fixture.context.services.workers.matching);
+        let work = fixture.start_task(1).await;
+        let (engine, _starts) = mpsc::unbounded_channel();
+        matching.register_unclaimed(group, &[work]);
+        matching.start_leading(group.shard(), engine);
+        assert_eq!(matching.wait_for_claims(group.shard()).await, [work]);
+        assert!(matching.is_tracked(&work));
+        assert_eq!(matching.claim([work.into()].into_iter(), None, group.node(), 1), [], "too late");
+
+        matching.adopt(group).await;
+        assert_eq!(group.latest().step(work.session, work.step).unwrap().dispatch, Dispatch(2));
+        assert!(!matching.is_tracked(&work));
+        fixture.stop().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_lost_task_cannot_be_claimed() {
+        let fixture = Fixture::start().await;
+        let (node, matching) = (fixture.group().node(), &fixture.context.services.workers.matching);
+        let (_, lease) = adopted_task(&fixture, 1).await;
+        let claim = || matching.claim([lease.id].into_iter(), None, node, 1);
+        assert_eq!(claim(), [lease.id]);
+        matching.lost(&peer::Tasks { tasks: vec![lease.id.message()], node: node.0, ..Default::default() });
+        assert_eq!(claim(), []);
+        fixture.stop().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_result_that_overtakes_the_adoption_ends_the_lease() {
+        let fixture = Fixture::start().await;
+        let (group, matching) = (fixture.group(), &fixture.context.services.workers.matching);
+        let too_long = TaskWait { name: "n".repeat(999), signal: "s".into(), for_ms: 0 };
+        for (unique, result, dispatch) in
+            [(1, TaskResult::Output("1".into()), 1), (2, TaskResult::Waits(too_long), 2)]
+        {
+            let (work, lease) = adopted_task(&fixture, unique).await;
+            // The result had found no job before the claim.
+            let accepted = Box::pin(matching.finish_without_job(group, lease.id, "test", result)).await;
+            assert_eq!(accepted, Some(dispatch == 1));
+            let job = Job::new(Arc::clone(&fixture.context), work);
+            let waited = Box::pin(job.await_outcome(lease, Timestamp(0), 0));
+            tokio::time::timeout(Duration::from_secs(10), waited).await.expect("the job ends");
+            assert!(!matching.is_tracked(&work));
+            assert_eq!(group.latest().step(work.session, work.step).unwrap().dispatch, Dispatch(dispatch));
+        }
+        fixture.stop().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_task_that_is_canceled_during_its_adoption_frees_its_slot() {
+        let fixture = Fixture::start().await;
+        let matching = &fixture.context.services.workers.matching;
         let (work @ Work { session, step, .. }, lease) = adopted_task(&fixture, 1).await;
         let used = || -> u32 {
             let state = matching.state.lock();
@@ -196,7 +265,7 @@ mod tests {
         assert_eq!(used(), 1);
 
         // The engine handles the recall before the start.
-        group.propose(Command::Cancel { session, reason: String::new() }).await.unwrap();
+        fixture.cancel(work).await;
         matching.recall(session, step);
         let permit = fixture.context.permits.try_acquire().unwrap();
         let job = Job::new(Arc::clone(&fixture.context), work);

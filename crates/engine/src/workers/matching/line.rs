@@ -22,6 +22,8 @@ pub(super) struct Line {
     waiting: HashMap<Arc<str>, Backlog>,
     /// All keys of `waiting`, in the order of their next turns.
     turns: VecDeque<Arc<str>>,
+    /// Number of steps in all backlogs.
+    len: usize,
 }
 
 /// A step in line.
@@ -67,13 +69,13 @@ impl Line {
             self.turns.push_back(Arc::clone(&rank.key));
         }
         backlog.weight = rank.weight;
-        backlog.steps.insert((step.due, step.key), step.dispatch);
+        self.len += usize::from(backlog.steps.insert((step.due, step.key), step.dispatch).is_none());
     }
 
     /// Puts a step that got no worker back in its place. Its fairness key has its turn again.
     pub(super) fn put_back(&mut self, step: Step, rank: &Rank) {
         let backlog = self.waiting.entry(Arc::clone(&rank.key)).or_default();
-        backlog.steps.insert((step.due, step.key), step.dispatch);
+        self.len += usize::from(backlog.steps.insert((step.due, step.key), step.dispatch).is_none());
         backlog.weight = rank.weight;
         backlog.credit = (backlog.credit + 1).min(rank.weight);
         // Its last turn was a moment ago, so it is usually near the end.
@@ -93,6 +95,7 @@ impl Line {
         let Some(key) = self.turns.pop_front() else { return };
         let Some(backlog) = self.waiting.get_mut(&key) else { return };
         backlog.steps.pop_first();
+        self.len -= 1;
         if backlog.credit == 0 {
             backlog.credit = backlog.weight;
         }
@@ -104,6 +107,20 @@ impl Line {
         } else {
             self.turns.push_front(key);
         }
+    }
+
+    /// Removes the steps that `keep` refuses. The others keep their places.
+    pub(super) fn retain(&mut self, keep: impl Fn(Key, Dispatch) -> bool) {
+        self.waiting.retain(|_, backlog| {
+            backlog.steps.retain(|&(_, key), &mut dispatch| keep(key, dispatch));
+            !backlog.steps.is_empty()
+        });
+        self.turns.retain(|key| self.waiting.contains_key(key));
+        self.len = self.waiting.values().map(|backlog| backlog.steps.len()).sum();
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.len
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -197,6 +214,21 @@ mod tests {
             }
             assert_eq!(served, [STEPS; 3], "seed {seed}");
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn removing_steps_keeps_the_order_of_the_others() {
+        let mut line = Line::default();
+        for (number, key) in [(10, "a"), (11, "a"), (12, "a"), (13, "a"), (21, "b"), (30, "c"), (32, "c")] {
+            push(&mut line, number, Priority::Normal, key);
+        }
+        let declined = pop(&mut line).expect("a step");
+        put_back(&mut line, declined, "a");
+        assert_eq!(line.len(), 7);
+        line.retain(|(session, _), _| session.unique() % 2 == 0);
+        assert_eq!(line.len(), 4);
+        assert_eq!(order(&mut line), [10, 30, 12, 32]);
+        assert_eq!((line.len(), line.waiting.len()), (0, 0));
     }
 
     #[tokio::test(start_paused = true)]

@@ -17,7 +17,10 @@ use machine::Work;
 use parking_lot::Mutex;
 use proto::peer::question;
 use tokio::{
-    sync::{mpsc, oneshot},
+    sync::{
+        mpsc::{self, error::SendError},
+        oneshot,
+    },
     time::Instant,
 };
 
@@ -84,6 +87,8 @@ struct Waiting {
 struct Unclaimed {
     work: Work,
     queue: Arc<QueueKey>,
+    /// No worker has claimed it in time, and its dispatch is being raised.
+    is_lost: bool,
 }
 
 struct Leased {
@@ -100,6 +105,18 @@ struct Leased {
     ended: Option<oneshot::Sender<Ended>>,
     /// Its slot has gone to the next task while its outcome is being committed.
     is_released: bool,
+    /// Its dispatch is being raised, so that no worker may claim it any more.
+    is_lost: bool,
+}
+
+impl Leased {
+    /// Tells the job that no result will reach it, unless one has.
+    fn end(&mut self, how: Ended) {
+        let Some(job) = self.ended.take() else { return };
+        self.is_lost = matches!(how, Ended::Lost | Ended::HandedBack);
+        // Fails if the job has ended.
+        let _ = job.send(how);
+    }
 }
 
 /// How a lease ends.
@@ -111,11 +128,13 @@ pub(crate) enum Ended {
     Lost,
     /// Its worker was stopped before it had finished, which is no fault of the task.
     HandedBack,
+    /// Its result was committed without the job, because it arrived before the task was adopted.
+    Resolved,
 }
 
 #[derive(Default)]
 struct Queue {
-    /// Entries that are not in `waiting` under this dispatch are skipped.
+    /// Entries that are not in `waiting` under this dispatch are stale: they are skipped, or pruned.
     entries: Line,
     nodes: BTreeMap<NodeId, NodeSlots>,
     /// Number of leases whose slots are released already.
@@ -163,9 +182,8 @@ impl Lease {
 
     /// Ends the attempt without a result, and tells the worker that the task is no longer needed.
     pub(crate) fn revoke(&self) {
-        let key = (self.id.session, self.id.step);
-        self.matching.state.lock().losses.remove(&key);
-        self.matching.revoke(key, Some(self.id.dispatch));
+        self.matching.forget(self.id);
+        self.matching.revoke((self.id.session, self.id.step), Some(self.id.dispatch));
     }
 }
 
@@ -225,17 +243,19 @@ impl State {
         taken
     }
 
-    fn has_lease(&self, id: TaskId) -> bool {
-        self.leased.get(&(id.session, id.step)).is_some_and(|task| task.dispatch == id.dispatch)
+    /// Removes the stale entries of all queues once they outnumber the others. A queue without free slots never
+    /// skips them.
+    fn prune(&mut self) {
+        let Self { queues, waiting, .. } = self;
+        if queues.values().map(|queue| queue.entries.len()).sum::<usize>() > 2 * waiting.len() {
+            let is_waiting =
+                |key, dispatch| waiting.get(&key).is_some_and(|task| task.work.dispatch == dispatch);
+            queues.values_mut().for_each(|queue| queue.entries.retain(is_waiting));
+        }
     }
 
-    /// Stops tracking a step under this dispatch.
-    fn forget(&mut self, id: TaskId) {
-        let key = (id.session, id.step);
-        if self.waiting.get(&key).is_some_and(|task| task.work.dispatch == id.dispatch) {
-            self.waiting.remove(&key);
-        }
-        self.losses.remove(&key);
+    fn has_lease(&self, id: TaskId) -> bool {
+        self.leased.get(&(id.session, id.step)).is_some_and(|task| task.dispatch == id.dispatch)
     }
 }
 
@@ -280,6 +300,27 @@ impl Matching {
             || state.unclaimed.get(&key).is_some_and(|task| task.work.dispatch == work.dispatch)
     }
 
+    /// The steps of a shard that have state here but may have no job.
+    pub(crate) fn steps_without_lease(&self, shard: ShardId) -> Vec<Key> {
+        let state = self.state.lock();
+        let all = state.waiting.keys().chain(state.unclaimed.keys()).chain(state.losses.keys());
+        all.filter(|(session, _)| session.shard() == shard).copied().collect()
+    }
+
+    /// Whether the job of a step has learned how its lease ended, and is acting on that.
+    pub(crate) fn is_ending(&self, key: Key) -> bool {
+        self.state.lock().leased.get(&key).is_some_and(|task| task.ended.is_none())
+    }
+
+    /// Drops the place in line and the lost workers of an attempt that has ended.
+    pub(crate) fn forget(&self, id: TaskId) {
+        let (mut state, key) = (self.state.lock(), (id.session, id.step));
+        if state.waiting.get(&key).is_some_and(|task| task.work.dispatch == id.dispatch) {
+            state.waiting.remove(&key);
+        }
+        state.losses.remove(&key);
+    }
+
     /// Reserves a slot of a free worker. Without one, the step is queued, and its engine is notified of a
     /// free slot.
     pub(crate) fn reserve_or_enqueue(
@@ -319,6 +360,7 @@ impl Matching {
             lost_at: None,
             ended: Some(sender),
             is_released: false,
+            is_lost: false,
         };
         if let Some(before) = state.leased.insert((id.session, id.step), leased) {
             release_slot(state, &before);
@@ -346,20 +388,19 @@ impl Matching {
 
     /// Starts steps from the front of the queue while there are free slots.
     fn start_queued(self: &Arc<Self>, mut state: parking_lot::MutexGuard<'_, State>, queue: &Arc<QueueKey>) {
-        let taken = state.dequeue(queue, self.peers.me());
-        let starts: Vec<_> = taken
-            .into_iter()
-            .map(|(work, node, due)| (state.engines.get(&work.session.shard()).cloned(), work, node, due))
-            .collect();
-        // Dropping an unused slot returns it, which takes the lock.
-        drop(state);
-        for (engine, work, node, due) in starts {
-            let slot = self.slot(queue, node, due);
-            if let Some(engine) = engine {
-                // Fails if the engine has stopped; the next leader finds the step in its tables.
-                let _ = engine.send(Start { work, placement: Placement::Slot(slot) });
+        let mut unsent = Vec::new();
+        // Sent under the lock, so that a step is always either tracked or in its engine's channel.
+        for (work, node, due) in state.dequeue(queue, self.peers.me()) {
+            let start = Start { work, placement: Placement::Slot(self.slot(queue, node, due)) };
+            // If the engine has stopped, the next leader finds the step in its tables.
+            match state.engines.get(&work.session.shard()) {
+                Some(engine) => unsent.extend(engine.send(start).err().map(|SendError(start)| start)),
+                None => unsent.push(start),
             }
         }
+        // Dropping an unused slot returns it, which takes the lock.
+        drop(state);
+        drop(unsent);
     }
 
     /// Drops a step that is no longer needed, and tells its worker.

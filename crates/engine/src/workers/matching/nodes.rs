@@ -145,13 +145,14 @@ impl Matching {
 }
 
 /// Ends the leases of silent nodes, and of tasks that no worker claimed in time after a restart of their
-/// node.
+/// node. Also prunes the queues.
 pub(crate) async fn expire_leases(matching: Arc<Matching>) {
     let mut tick = tokio::time::interval(CHECK_INTERVAL);
     loop {
         tick.tick().await;
         let now = Instant::now();
         let mut state = matching.state.lock();
+        state.prune();
         let is_silent = |heartbeat: &Heartbeat| now.duration_since(heartbeat.at) > matching.timeouts.lease;
         let silent = state.heartbeats.iter().filter(|(_, heartbeat)| is_silent(heartbeat));
         let gone: Vec<NodeId> = silent.map(|(node, _)| *node).collect();
@@ -163,11 +164,32 @@ pub(crate) async fn expire_leases(matching: Arc<Matching>) {
             }
         }
         for leased in state.leased.values_mut() {
-            let lost = gone.contains(&leased.node) || leased.lost_at.is_some_and(|at| at <= now);
-            if lost && let Some(ended) = leased.ended.take() {
-                // Fails if the job has ended and no longer needs the result.
-                let _ = ended.send(Ended::Lost);
+            if gone.contains(&leased.node) || leased.lost_at.is_some_and(|at| at <= now) {
+                leased.end(Ended::Lost);
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::fixture::{self, Fixture, until};
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_queue_without_workers_drops_recalled_tasks() {
+        let fixture = Fixture::start().await;
+        let (matching, (queue, rank)) = (&fixture.context.services.workers.matching, fixture::queue());
+        for unique in 1..=3 {
+            let work = fixture.start_task(unique).await;
+            assert!(matching.reserve_or_enqueue(&queue, work, &rank).is_none());
+            // The first one stays at the front.
+            if unique > 1 {
+                matching.recall(work.session, work.step);
+            }
+        }
+        until("one task to be left", || matching.state.lock().queues[&queue].entries.len() == 1).await;
+        matching.stop_leading(fixture.group().shard());
+        until("the queue to go", || matching.state.lock().queues.is_empty()).await;
+        fixture.stop().await;
     }
 }

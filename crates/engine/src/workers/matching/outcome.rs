@@ -105,7 +105,7 @@ impl Matching {
     }
 
     /// Handles a result that no job waits for. Its dispatch may still be the current one.
-    async fn finish_without_job(
+    pub(super) async fn finish_without_job(
         &self,
         group: &Group,
         id: TaskId,
@@ -132,12 +132,23 @@ impl Matching {
         let accepted = match group.propose_here(Command::ResolveStep(resolve)).await {
             Ok((Outcome::Refused(Refusal::Stale { .. }), _)) => false,
             Ok((outcome, _)) => {
-                self.state.lock().forget(id);
-                !matches!(outcome, Outcome::Refused(_))
+                self.forget(id);
+                let accepted = !matches!(outcome, Outcome::Refused(_));
+                self.end_adopted(id, if accepted { Ended::Resolved } else { Ended::HandedBack });
+                accepted
             }
             Err(_) => return None,
         };
         work::until_durable(group, id.session).await.then_some(accepted)
+    }
+
+    /// Ends the lease of a task that was adopted while its result was being committed.
+    fn end_adopted(&self, id: TaskId, how: Ended) {
+        let mut state = self.state.lock();
+        let leased = state.leased.get_mut(&(id.session, id.step));
+        if let Some(leased) = leased.filter(|leased| leased.dispatch == id.dispatch) {
+            leased.end(how);
+        }
     }
 }
 

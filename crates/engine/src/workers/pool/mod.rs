@@ -188,8 +188,10 @@ impl Pool {
     async fn report_lost(self: Arc<Self>, Loss { shard, tenant, handed_back }: Loss, tasks: Vec<TaskId>) {
         let body = question::Body::Lost(peer::Tasks { handed_back, ..self.tasks(&tasks, &tenant) });
         let is_known = matches!(request_leader(&self.peers, shard, body).await, Ok(answer::Body::Done(_)));
-        let freed = self.registry.lock().reported(tasks, is_known);
-        self.notify_leaders(freed);
+        let back = self.registry.lock().reported(tasks, is_known);
+        if !back.is_empty() {
+            self.claim_tasks(shard, back, tenant).await;
+        }
     }
 
     /// Has a task's leader save results, across leader changes, and tells the worker.

@@ -392,21 +392,21 @@ impl Registry {
         lost
     }
 
-    /// Ends the report of lost tasks, and removes them if the leader knows. Returns leaders to notify of free
-    /// slots.
-    pub(super) fn reported(&mut self, tasks: Vec<TaskId>, is_known: bool) -> Vec<WaitingLeader> {
-        let mut freed = Vec::new();
+    /// Ends the report of lost tasks, and removes them if the leader knows. Returns those whose workers have
+    /// reconnected meanwhile: only the leader can tell whether it learned of the loss or of the claim last.
+    pub(super) fn reported(&mut self, tasks: Vec<TaskId>, is_known: bool) -> Vec<TaskId> {
+        let mut back = Vec::new();
         for id in tasks {
             let Some(held) = self.tasks.get_mut(&id) else { continue };
             held.reporting = false;
-            if is_known {
+            if held.worker.is_some() || held.finishing {
+                back.push(id);
+            } else if is_known {
                 self.shares.values_mut().for_each(|share| share.give_up(id));
-                // Its worker may have reconnected meanwhile, and then learns that the task is no longer
-                // needed.
-                freed.extend(self.remove_task(id, ToWorker::Revoked(id)));
+                self.remove_task(id, ToWorker::Revoked(id));
             }
         }
-        freed
+        back
     }
 
     /// Number of connected workers.

@@ -102,7 +102,7 @@ fn tasks_of_disconnected_workers_are_not_listed() {
 }
 
 #[test]
-fn tasks_reclaimed_after_being_reported_lost_are_revoked() {
+fn the_leader_decides_about_tasks_that_come_back_while_their_loss_is_reported() {
     let mut registry = Registry::default();
     let before = registry.add(hello("w", 1, vec![])).unwrap();
     registry.assign(assignment(1, "a"));
@@ -110,7 +110,9 @@ fn tasks_reclaimed_after_being_reported_lost_are_revoked() {
     assert_eq!(registry.take_lost(NEVER).len(), 1);
     let mut again = registry.add(hello("w", 1, vec![task(1)])).unwrap();
     registry.notify_when_free(NodeId(3), &queue("a"));
-    assert_eq!(registry.reported(vec![task(1)], true), [(NodeId(3), queue("a"))]);
+    assert_eq!(registry.reported(vec![task(1)], true), [task(1)]);
+    assert!(registry.has(again.worker, task(1)) && again.messages.is_empty());
+    assert_eq!(registry.remove_task(task(1), ToWorker::Revoked(task(1))), Some((NodeId(3), queue("a"))));
     assert!(matches!(again.messages.try_recv(), Ok(ToWorker::Revoked(id)) if id == task(1)));
     assert_eq!(registry.assign(assignment(2, "a")).as_deref(), Some("w"));
     registry.leave();
