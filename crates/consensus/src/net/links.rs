@@ -97,7 +97,9 @@ fn endpoint(address: &str, tls: Option<&Tls>) -> Result<Endpoint, tonic::Status>
     let scheme = if tls.is_some() { "https" } else { "http" };
     let mut endpoint = Endpoint::from_shared(format!("{scheme}://{address}")).map_err(invalid)?;
     if let Some(tls) = tls {
-        endpoint = endpoint.tls_config(tls.current().peer_client_config()).map_err(invalid)?;
+        // The endpoint's timeout does not cover the handshake.
+        let tls = tls.current().peer_client_config().timeout(CONNECT_TIMEOUT);
+        endpoint = endpoint.tls_config(tls).map_err(invalid)?;
     }
     Ok(endpoint
         .connect_timeout(CONNECT_TIMEOUT)

@@ -416,6 +416,8 @@ pub(super) fn endpoint(url: &str, options: &Options) -> Result<Endpoint, Error> 
                 Some(ca) => ClientTlsConfig::new().ca_certificate(Certificate::from_pem(ca)),
                 None => ClientTlsConfig::new().with_native_roots(),
             };
+            // The endpoint's timeout does not cover the handshake, and a frozen node still accepts connections.
+            let tls = tls.timeout(CONNECT_TIMEOUT);
             endpoint = endpoint.tls_config(tls).map_err(|error| Error::Certificate(error.to_string()))?;
         }
         // `host:port` is a valid URL too, with the scheme `host`.

@@ -283,3 +283,12 @@ async fn floats_reach_the_handler_exactly() {
     let from_worker::Message::Outcome(outcome) = connection.next().await else { panic!("no outcome") };
     assert_eq!(outcome.result, Some(outcome::Result::OutputJson(input_json)));
 }
+
+#[tokio::test]
+async fn connecting_to_a_node_that_never_answers_times_out() {
+    let silent = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
+    let url = format!("https://{}", silent.local_addr().unwrap());
+    let endpoint = endpoint(&url, &options(&url)).unwrap();
+    let refused = timeout(LIMIT, endpoint.connect()).await.expect("a timeout of its own").unwrap_err();
+    assert!(format!("{refused:?}").contains("HandshakeTimeout"), "{refused:?}");
+}

@@ -157,8 +157,8 @@ impl Partner {
             let endpoint = endpoint(name, url)?;
             match endpoint.uri().scheme_str() {
                 Some("https") => {
-                    let endpoint =
-                        endpoint.tls_config(authorities.clone()).map_err(|error| failed(&error))?;
+                    let tls = authorities.clone().timeout(CONNECT_TIMEOUT);
+                    let endpoint = endpoint.tls_config(tls).map_err(|error| failed(&error))?;
                     Ok(Route { endpoint, quic: None })
                 }
                 Some("quic") => Ok(Route { endpoint, quic: Some(quic()?) }),

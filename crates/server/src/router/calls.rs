@@ -33,7 +33,7 @@ impl Calls {
             }
             None => ClientTlsConfig::new().with_native_roots(),
         };
-        Ok(Self { tls, channels: Mutex::default() })
+        Ok(Self { tls: tls.timeout(super::CONNECT_TIMEOUT), channels: Mutex::default() })
     }
 
     /// The connection for short calls. A long one gets its own, because a node allows only a few hundred at a time on
