@@ -321,4 +321,17 @@ impl EventData {
             _ => None,
         }
     }
+
+    /// Like [`EventData::value`].
+    pub fn value_mut(&mut self) -> Option<&mut Value> {
+        match self {
+            Self::SessionStarted { input, .. } | Self::TaskRenewed { input } => Some(input),
+            Self::StepCompleted { output, .. } => output.as_mut(),
+            Self::ToolsCalled { answer, .. } => Some(answer),
+            Self::ResultSaved { saved, .. } => saved.result.as_mut().ok(),
+            Self::SignalReceived { payload, .. } => Some(payload),
+            Self::ApprovalDecided { value, .. } => value.as_mut(),
+            _ => None,
+        }
+    }
 }

@@ -3,6 +3,9 @@
 //! A view reads rows as of its creation. Each cached row therefore records the version since which it is valid,
 //! and a view ignores rows that are newer than itself.
 
+use std::sync::Arc;
+
+use bytes::Bytes;
 use hashbrown::HashMap;
 use ids::SessionId;
 use machine::{EventData, Key, Row};
@@ -103,7 +106,7 @@ impl RowCache {
             match row {
                 Some(row) if is_small(&row) => {
                     let since = self.version;
-                    self.insert(key, Cached { row, hash, since });
+                    self.insert(key, Cached { row: detached(row), hash, since });
                 }
                 _ => {
                     let removed = self.young.remove(&key);
@@ -168,9 +171,36 @@ fn is_small(row: &Row) -> bool {
     }
 }
 
+/// Copies the value of an event. It is a slice of its log entry, and would keep all of that in memory.
+fn detached(mut row: Row) -> Row {
+    if let Row::Event(event, _) = &mut row
+        && event.data.value().is_some()
+        && let Some(value) = Arc::make_mut(event).data.value_mut()
+    {
+        *value = Bytes::copy_from_slice(value);
+    }
+    row
+}
+
 #[cfg(test)]
 mod tests {
+    use ids::{Digest, Seq, Timestamp};
+    use machine::Event;
+
     use super::*;
+
+    #[test]
+    fn a_cached_event_does_not_keep_its_log_entry() {
+        let (entry, key) = (Bytes::from(vec![b'1'; 1 << 20]), Key::Event(SessionId::default(), Seq(1)));
+        let row = || {
+            let data = EventData::TaskRenewed { input: entry.slice(..3) };
+            Row::Event(Arc::new(Event { seq: Seq(1), at: Timestamp(0), step: None, data }), Digest::default())
+        };
+        let mut cache = RowCache::new(8);
+        cache.insert_written([(key.clone(), Some(row()), 0)]);
+        assert!(entry.is_unique());
+        assert_eq!(cache.get(&key), Some(row()));
+    }
 
     #[test]
     fn a_row_that_was_missed_before_a_write_is_not_cached_during_it() {
