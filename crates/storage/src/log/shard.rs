@@ -142,7 +142,7 @@ impl ShardLog {
             }
             let first = self.tail.lock().entries.front().map(|(first, _)| *first);
             let end = first.map_or(range.end, |first| first.clamp(at + 1, range.end));
-            let older = self.read_db(&(at..end), bytes_max - bytes)?;
+            let (older, after) = self.read_db(&(at..end), bytes_max - bytes)?;
             if older.is_empty() {
                 // Nothing on disk in this range: continue with the tail, if it starts later.
                 match first {
@@ -151,7 +151,7 @@ impl ShardLog {
                 }
                 continue;
             }
-            at += older.len() as u64;
+            at = after;
             bytes = bytes.saturating_add(older.iter().map(Bytes::len).sum()).min(bytes_max);
             entries.extend(older);
         }
@@ -173,7 +173,8 @@ impl ShardLog {
         Some(entries)
     }
 
-    fn read_db(&self, range: &Range<u64>, bytes_max: usize) -> Result<Vec<Bytes>, Error> {
+    /// Entries on disk, and the index after them. They begin later than the range if its start is purged.
+    fn read_db(&self, range: &Range<u64>, bytes_max: usize) -> Result<(Vec<Bytes>, u64), Error> {
         let db = self.inner.db.read();
         let db = db.as_ref().ok_or_else(|| Error::corrupt("log", "the database is closed"))?;
         let (from, to) = (entry_key(self.shard, range.start), entry_key(self.shard, range.end));
@@ -187,14 +188,14 @@ impl ShardLog {
                 let place = format!("log of shard {}, entry {}", self.shard, next.unwrap_or_default());
                 return Err(Error::corrupt(place, "entry is missing"));
             }
-            next = index.map(|index| index + 1);
             if bytes > bytes_max {
                 break;
             }
+            next = index.map(|index| index + 1);
             bytes += value.len();
             entries.push(Bytes::from(value));
         }
-        Ok(entries)
+        Ok((entries, next.unwrap_or(range.end)))
     }
 
     /// The first or last entry on disk.
@@ -229,7 +230,7 @@ impl ShardLog {
         self.tail.lock().durable = last;
         let mut at = first;
         while at <= last {
-            let entries = self.read_db(&(at..last + 1), 8 << 20)?;
+            let (entries, _) = self.read_db(&(at..last + 1), 8 << 20)?;
             if entries.is_empty() {
                 return Err(Error::corrupt(
                     format!("log of shard {}, entry {at}", self.shard),

@@ -67,6 +67,7 @@ fn truncated_and_purged_entries_are_removed() {
     let db = LogDb::open(temp.path(), options()).unwrap();
     let log = db.shard(ShardId(0)).unwrap();
     assert_eq!(read(&log, 11..43).len(), 32);
+    assert_eq!(read(&log, 5..43), read(&log, 11..43), "purged entries are left out");
     assert_eq!(log.state().unwrap().last, Some(entry(42).1));
 }
 
