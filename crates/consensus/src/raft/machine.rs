@@ -191,8 +191,16 @@ impl StateMachine {
 
     /// Records that everything up to `applied`, captured before a flush, is on disk.
     pub(crate) fn flushed(&self, applied: Applied) {
-        *self.flushed.lock() = applied.clone();
-        *self.captured.lock() = Some(applied);
+        *self.captured.lock() = Some(self.advance_flushed(applied));
+    }
+
+    /// Returns how far the state is on disk. A snapshot that was installed during the flush is beyond `applied`.
+    fn advance_flushed(&self, applied: Applied) -> Applied {
+        let mut flushed = self.flushed.lock();
+        if applied.id >= flushed.id {
+            *flushed = applied;
+        }
+        flushed.clone()
     }
 
     pub(crate) fn failing(&self) -> Option<String> {
@@ -493,7 +501,30 @@ impl RaftSnapshotBuilder<Types> for StateMachine {
             }
             tokio::time::sleep(RETRY_PAUSE).await;
         }
-        *self.flushed.lock() = applied.clone();
-        Ok(self.snapshot(applied))
+        Ok(self.snapshot(self.advance_flushed(applied)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
+
+    use proto::record::raft;
+    use storage::StateOptions;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_flush_that_began_before_a_snapshot_does_not_hide_it() {
+        let temp = tempfile::tempdir().unwrap();
+        let options = StateOptions { block_cache_bytes: 1 << 20, cached_rows: 64 };
+        let db = Arc::new(StateDb::open(temp.path(), options).unwrap());
+        let mut machine = StateMachine::open(db, ShardId(0)).unwrap();
+        let id = |index| Some(records::to_log_id(raft::LogId { term: 1, node: 1, index }));
+        for index in [90, 10] {
+            machine.flushed(Applied { id: id(index), membership: Arc::default() });
+        }
+        assert_eq!(machine.get_current_snapshot().await.unwrap().unwrap().meta.last_log_id, id(90));
+        assert_eq!(machine.build_snapshot().await.unwrap().meta.last_log_id, id(90));
     }
 }
