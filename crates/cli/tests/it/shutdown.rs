@@ -1,4 +1,4 @@
-//! Draining and stopping a node: when its peers cannot take over, and when its parent dies.
+//! Draining and stopping a node: when its peers cannot take over, when requests wait, and when its parent dies.
 
 use std::{
     os::unix::process::ExitStatusExt as _,
@@ -13,10 +13,13 @@ use axum::{
     Router,
     http::{Method, Uri},
 };
+use proto::api::{StreamEventsRequest, session_service_client::SessionServiceClient};
 use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process, setsid, waitpid};
 use serde_json::{Value, json};
 use testkit::{Cluster, Daemon, NodeProcess, binary, free_address, wait_until};
 use tokio::{net::TcpListener, process::Command};
+use tokio_stream::StreamExt as _;
+use tonic::Code;
 
 use crate::fixture::{Fixture, TIMEOUT, any_port};
 
@@ -111,6 +114,28 @@ async fn sigterm_stops_a_node_that_waits_for_its_peers() {
         assert_eq!(cluster.stop(node).await.unwrap(), Some(0), "{}", cluster.log_tails());
     }
     assert_eq!(cluster.count_in_logs("stopped before becoming ready"), 2, "{}", cluster.log_tails());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_stops_answers_the_requests_that_wait() {
+    let node = Fixture::start("").await;
+    let workflow = json!({"name": "gate", "steps": [{"id": "go", "wait": {"signal": "go"}}]});
+    let start =
+        node.request(Method::POST, "/v1/sessions?wait_ms=3600000").json(&json!({"workflow": workflow}));
+    let start = tokio::spawn(start.send());
+    let id = wait_until("the session to start", TIMEOUT, async || {
+        node.get("/v1/sessions").await.1["sessions"][0]["id"].as_str().map(str::to_owned)
+    });
+    let id = id.await.unwrap();
+    let mut client = SessionServiceClient::connect(format!("http://{}", node.grpc)).await.unwrap();
+    let follow = StreamEventsRequest { id: id.clone(), from_seq: 0, follow: true };
+    let events = client.stream_events(follow).await.unwrap().into_inner();
+
+    assert_eq!(node.node.stop(TIMEOUT).await.unwrap(), Some(0));
+    let started: Value = start.await.unwrap().unwrap().json().await.unwrap();
+    assert_eq!((&started["id"], &started["status"]), (&json!(id), &json!("waiting")));
+    let end = events.filter_map(Result::err).next().await.expect("an error, as the session has not ended");
+    assert!(end.code() == Code::Unavailable && end.message().contains("stopping"), "{end}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

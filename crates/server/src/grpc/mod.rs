@@ -179,7 +179,7 @@ impl SessionService for Service {
         }
         let (mut status, mut output_json, mut output_url) = (started.status, String::new(), String::new());
         if wait > Duration::ZERO {
-            status = self.app.sessions.wait_ended(started.id, wait).await?;
+            status = self.app.sessions.wait_ended(started.id, wait, &self.app.stopping).await?;
             if status == SessionStatus::Completed {
                 match self.app.sessions.output(started.id)? {
                     Ok(output) => output_json = output,
@@ -270,8 +270,13 @@ impl SessionService for Service {
                     if let Some(event) = ready.pop() {
                         return Some((Ok(event), (app, tenant, next, ready, done, updates, permit)));
                     }
-                    if done || *app.stopping.borrow() {
+                    if done {
                         return None;
+                    }
+                    if *app.stopping.borrow() {
+                        let error =
+                            ApiError::new(error::UNAVAILABLE, "the node is stopping; ask another one");
+                        return Some((Err(error.into()), (app, tenant, next, ready, true, updates, permit)));
                     }
                     match app.sessions.events(&tenant, id, next, EVENTS_PAGE_MAX, false).await {
                         // No other region has them yet.
@@ -287,8 +292,7 @@ impl SessionService for Service {
                         }
                     }
                     if ready.is_empty() && !done {
-                        // Woken by an update of any session of the shard, or by the timeout: check for events.
-                        let _ = tokio::time::timeout(Duration::from_secs(5), updates.recv()).await;
+                        updates.wait(next, app.stopping.clone()).await;
                     }
                 }
             },

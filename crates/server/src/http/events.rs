@@ -11,20 +11,17 @@ use futures_util::{Stream, StreamExt as _, stream};
 use ids::{Seq, SessionId};
 use serde::Deserialize;
 use serde_json::json;
-use tokio::sync::broadcast;
 
 use super::{Json, Tenant, UNBUFFERED, accepts, consistency::is_stale, sessions::parse_id};
 use crate::{
     app::App,
     error::{self, ApiError},
     limits::WaitPermit,
-    sessions::{EVENTS_PAGE_MAX, Event},
+    sessions::{EVENTS_PAGE_MAX, Event, Updates},
 };
 
 /// Keep-alive interval of an idle stream.
 const KEEP_ALIVE: Duration = Duration::from_secs(15);
-/// How long a stream waits for updates before it checks for events anyway.
-const UPDATE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Number of hexadecimal digits of the hash in the id of an event.
 const HASH_DIGITS: usize = 8;
 
@@ -76,7 +73,8 @@ pub(super) async fn events(
         return Ok(StatusCode::NO_CONTENT.into_response());
     }
     let keep_alive = sse::KeepAlive::new().interval(KEEP_ALIVE);
-    let events = stream::iter(reset).chain(follow(app, tenant, id, Seq(from), permit));
+    let updates = app.sessions.watch(id)?;
+    let events = stream::iter(reset).chain(follow(app, tenant, id, Seq(from), updates, permit));
     let stream = Sse::new(events).keep_alive(keep_alive);
     Ok((UNBUFFERED, stream).into_response())
 }
@@ -111,7 +109,7 @@ struct Follow {
     tenant: String,
     id: SessionId,
     next: Seq,
-    updates: Option<broadcast::Receiver<consensus::SessionUpdate>>,
+    updates: Updates,
     ready: Vec<sse::Event>,
     ended: bool,
     _permit: WaitPermit,
@@ -123,9 +121,9 @@ fn follow(
     tenant: String,
     id: SessionId,
     next: Seq,
+    updates: Updates,
     permit: WaitPermit,
 ) -> impl Stream<Item = Result<sse::Event, Infallible>> {
-    let updates = app.sessions.watch(id).ok();
     let state = Follow { app, tenant, id, next, updates, ready: Vec::new(), ended: false, _permit: permit };
     stream::unfold(state, |mut state| async move {
         loop {
@@ -140,7 +138,7 @@ fn follow(
                 match sessions.events(&state.tenant, state.id, state.next, EVENTS_PAGE_MAX, false).await {
                     // No other region has them yet.
                     Err(error) if error.code == error::NOT_COPIED => {
-                        state.wait().await;
+                        state.updates.wait(state.next, state.app.stopping.clone()).await;
                         continue;
                     }
                     page => page.ok()?,
@@ -156,32 +154,8 @@ fn follow(
                 })
                 .collect();
             if state.ready.is_empty() && !state.ended {
-                state.wait().await;
+                state.updates.wait(state.next, state.app.stopping.clone()).await;
             }
         }
     })
-}
-
-impl Follow {
-    /// Returns when there may be more events.
-    async fn wait(&mut self) {
-        let Some(updates) = &mut self.updates else { return tokio::time::sleep(UPDATE_TIMEOUT).await };
-        let mut stopping = self.app.stopping.clone();
-        let (id, next) = (self.id, self.next);
-        let more = async {
-            loop {
-                match updates.recv().await {
-                    Ok(watch) if watch.session == id && watch.next > next => return,
-                    Ok(_) => {}
-                    // Updates were missed: check for events.
-                    Err(_) => return,
-                }
-            }
-        };
-        tokio::select! {
-            () = more => {}
-            () = tokio::time::sleep(UPDATE_TIMEOUT) => {}
-            _ = stopping.wait_for(|stopping| *stopping) => {}
-        }
-    }
 }

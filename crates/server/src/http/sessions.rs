@@ -147,7 +147,7 @@ pub(super) async fn start(
     let mut body = json!({"id": started.id.to_string(), "position": started.position});
     if query.wait_ms > 0 {
         let wait = Duration::from_millis(query.wait_ms.min(WAIT_MS_MAX));
-        status = app.sessions.wait_ended(started.id, wait).await?;
+        status = app.sessions.wait_ended(started.id, wait, &app.stopping).await?;
         if status == SessionStatus::Completed {
             let parse = |text: String| text.parse().map_err(|_| output::path(started.id));
             match app.sessions.output(started.id)?.and_then(parse) {

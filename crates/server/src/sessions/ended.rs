@@ -9,13 +9,13 @@ use machine::{Read as _, SessionStatus};
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use tokio::{
-    sync::{broadcast::error::RecvError, oneshot},
+    sync::{broadcast::error::RecvError, oneshot, watch},
     task::JoinHandle,
     time::Instant,
 };
 
 use super::{Result, Sessions};
-use crate::error;
+use crate::error::{self, ApiError};
 
 /// How often the status of a session is checked in addition to updates.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -40,21 +40,32 @@ impl Waiters {
         self.waiting.lock().clear();
     }
 
-    fn wait(&self, session: SessionId) -> oneshot::Receiver<()> {
-        let (sender, receiver) = oneshot::channel();
-        let mut waiting = self.waiting.lock();
-        let of_session = waiting.entry(session).or_default();
-        of_session.retain(|waiter| !waiter.is_closed());
-        of_session.push(sender);
-        receiver
+    fn wait(&self, session: SessionId) -> Waiter<'_> {
+        let (sender, end) = oneshot::channel();
+        self.waiting.lock().entry(session).or_default().push(sender);
+        Waiter { waiters: self, session, end }
     }
+}
 
-    fn forget(&self, session: SessionId) {
-        let mut waiting = self.waiting.lock();
-        if let Some(of_session) = waiting.get_mut(&session) {
+/// A request's entry in [`Waiters`]. Dropping it removes the entry.
+struct Waiter<'a> {
+    waiters: &'a Waiters,
+    session: SessionId,
+    end: oneshot::Receiver<()>,
+}
+
+impl Drop for Waiter<'_> {
+    fn drop(&mut self) {
+        // Waking it has removed the entry.
+        if self.end.is_terminated() {
+            return;
+        }
+        self.end.close();
+        let mut waiting = self.waiters.waiting.lock();
+        if let Some(of_session) = waiting.get_mut(&self.session) {
             of_session.retain(|waiter| !waiter.is_closed());
             if of_session.is_empty() {
-                waiting.remove(&session);
+                waiting.remove(&self.session);
             }
         }
     }
@@ -67,26 +78,41 @@ impl Sessions {
         groups.map(|group| tokio::spawn(listen(group, Arc::clone(&self.waiters), ended.clone()))).collect()
     }
 
-    /// Waits for a session to end, at most for `timeout`, and returns its status. The session must exist.
-    pub(crate) async fn wait_ended(&self, id: SessionId, timeout: Duration) -> Result<SessionStatus> {
+    /// Waits for a session that has started to end, and returns its status. The wait ends early after `timeout`, or if
+    /// the node is stopping.
+    pub(crate) async fn wait_ended(
+        &self,
+        id: SessionId,
+        timeout: Duration,
+        stopping: &watch::Receiver<bool>,
+    ) -> Result<SessionStatus> {
         let group = self.group_of(id)?;
-        let status = || group.latest().session(id).map_or(SessionStatus::Running, |row| row.status);
+        let status = || {
+            let view = group.latest();
+            let row = view.session(id);
+            view.check()?;
+            match row {
+                Some(row) => Ok(row.status),
+                // This replica has stopped, perhaps before it applied the start.
+                None if group.leadership().has_changed().is_err() => Ok(SessionStatus::Running),
+                // A short retention can remove it right after its end.
+                None => Err(ApiError::not_found(format!("session {id} any more"))),
+            }
+        };
         let deadline = Instant::now() + timeout;
         let status = loop {
             // Register before checking the status, so that no end is missed.
-            let end = self.waiters.wait(id);
-            let (before, now) = (status(), Instant::now());
+            let mut waiter = self.waiters.wait(id);
+            let (before, now) = (status()?, Instant::now());
             if before.is_ended() || now >= deadline {
-                drop(end);
-                self.waiters.forget(id);
                 break before;
             }
-            // An error means that `wake_all` dropped the sender: check again either way. An end that arrives in a
+            // Whatever ends this, check again: `wake_all` may have dropped the sender, and an end that arrives in a
             // snapshot wakes nobody.
-            if let Ok(Ok(())) = tokio::time::timeout_at(deadline.min(now + RECHECK_INTERVAL), end).await
-                && let Some(ended) = Some(status()).filter(|status| status.is_ended())
-            {
-                break ended;
+            let _ = tokio::time::timeout_at(deadline.min(now + RECHECK_INTERVAL), &mut waiter.end).await;
+            let after = status()?;
+            if after.is_ended() || *stopping.borrow() {
+                break after;
             }
         };
         match self.until_durable(id).await {
@@ -110,5 +136,20 @@ fn listen(group: &Group, waiters: Arc<Waiters>, ended: Counter) -> impl Future<O
                 Err(RecvError::Closed) => return,
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn requests_that_give_up_leave_no_entry() {
+        let (waiters, session) = (Waiters::default(), SessionId::default());
+        let (first, second) = (waiters.wait(session), waiters.wait(session));
+        drop(first);
+        assert_eq!(waiters.waiting.lock()[&session].len(), 1);
+        drop(second);
+        assert!(waiters.waiting.lock().is_empty());
     }
 }

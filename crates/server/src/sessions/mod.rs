@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use consensus::{Group, Node, ProposeError, SessionUpdate, Status};
+use consensus::{Group, Node, ProposeError, Status};
 use engine::{Engine, Running, Services, Workers};
 use evaluator::Evaluator;
 use ids::{SessionId, ShardId, StepId};
@@ -10,7 +10,6 @@ use machine::{Command, Key, Outcome, QueueLimit, Read, Row, SessionRow};
 use proto::peer::{answer, question};
 use providers::{CacheStatus, ProviderStatus, Router};
 use storage::View;
-use tokio::sync::broadcast;
 use workflow::SpecCache;
 
 use crate::{
@@ -41,6 +40,7 @@ mod show;
 mod start;
 mod steer;
 mod types;
+mod updates;
 mod workflows;
 
 pub(crate) use admission::{Begin, BeginFields};
@@ -55,6 +55,7 @@ pub(crate) use schedules::{LastSlot, ScheduleInfo, SchedulePage};
 pub(crate) use start::{budget, durability, whole_number};
 pub(crate) use steer::ONCE_SINCE_MACHINE_VERSION;
 pub(crate) use types::{Event, Start, Started, Summary, Workflow, WorkflowRef};
+pub(crate) use updates::Updates;
 
 type Result<T> = std::result::Result<T, ApiError>;
 
@@ -353,11 +354,6 @@ impl Sessions {
         found.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
         let last = found.get(limit).and_then(|_| found.get(limit - 1)).map(|(name, _)| name.clone());
         Ok((found.into_iter().take(limit).map(|(_, of)| of).collect(), last))
-    }
-
-    /// Subscribes to updates of a session's shard.
-    pub(crate) fn watch(&self, id: SessionId) -> Result<broadcast::Receiver<SessionUpdate>> {
-        Ok(self.group_of(id)?.effects().watch())
     }
 }
 
