@@ -235,14 +235,19 @@ fn files_are_of_a_size_that_can_be_read() {
     }
 }
 
-/// `make mutants` applies them.
+/// `make mutants` applies them all to one copy of the source.
 #[test]
 fn deliberate_bugs_are_patches_of_the_current_code() {
     let mut patches = Vec::new();
     files(&root().join("chaos/mutants"), "patch", &mut patches);
     assert!(!patches.is_empty());
+    // As one file, because Git would check separate ones without regard to each other.
+    patches.sort();
+    let all = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&all, patches.iter().map(|patch| fs::read_to_string(patch).unwrap()).collect::<String>())
+        .unwrap();
     let checked =
-        Command::new("git").args(["apply", "--check"]).args(patches).current_dir(root()).output().unwrap();
+        Command::new("git").args(["apply", "--check"]).arg(all.path()).current_dir(root()).output().unwrap();
     assert!(checked.status.success(), "{}", String::from_utf8_lossy(&checked.stderr));
 }
 
