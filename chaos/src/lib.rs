@@ -28,8 +28,11 @@ pub mod vendor;
 
 use std::path::PathBuf;
 
+/// Number of violations that a verdict prints before its last one.
+const VIOLATIONS_SHOWN: usize = 20;
+
 /// The result of a run.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Verdict {
     /// Statistics of the run, one per line.
     pub lines: Vec<String>,
@@ -40,9 +43,9 @@ pub struct Verdict {
 }
 
 impl Verdict {
-    /// A verdict with a single violation and no statistics.
-    pub(crate) fn from_violation(violation: String) -> Self {
-        Self { lines: Vec::new(), violations: vec![violation], kept: None }
+    /// Adds the error of a check, if any, after the violations found so far.
+    pub(crate) fn record_error(&mut self, checked: anyhow::Result<()>) {
+        self.violations.extend(checked.err().map(|error| format!("{error:#}")));
     }
 
     /// Whether the run found no violation.
@@ -57,12 +60,32 @@ impl std::fmt::Display for Verdict {
         for line in &self.lines {
             writeln!(f, "{line}")?;
         }
-        for violation in self.violations.iter().take(20) {
-            writeln!(f, "VIOLATION: {violation}")?;
+        // Errors come last, and must not be hidden by many violations.
+        let hidden = VIOLATIONS_SHOWN..self.violations.len().saturating_sub(1);
+        for (at, violation) in self.violations.iter().enumerate() {
+            if !hidden.contains(&at) {
+                writeln!(f, "VIOLATION: {violation}")?;
+            } else if at == hidden.start {
+                writeln!(f, "({} more)", hidden.len())?;
+            }
         }
         if let Some(kept) = &self.kept {
             writeln!(f, "data and logs: {}", kept.display())?;
         }
         write!(f, "{}", if self.passed() { "PASSED" } else { "FAILED" })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn many_violations_do_not_hide_an_error() {
+        let mut verdict =
+            Verdict { violations: (1..=30).map(|n| n.to_string()).collect(), ..Verdict::default() };
+        verdict.record_error(Err(anyhow::anyhow!("timed out")));
+        let end = "VIOLATION: 20\n(10 more)\nVIOLATION: timed out\nFAILED";
+        assert!(verdict.to_string().ends_with(end), "{verdict}");
     }
 }

@@ -81,13 +81,13 @@ mod tests {
 
     #[test]
     fn directory_is_kept_only_after_a_violation() {
-        let verdict = Verdict { lines: Vec::new(), violations: Vec::new(), kept: None };
+        let verdict = Verdict::default();
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().to_owned();
         assert!(keep_if_failed(verdict, directory).kept.is_none());
         assert!(!path.exists());
         let directory = tempfile::tempdir().unwrap();
-        let verdict = Verdict::from_violation("a session is lost".into());
+        let verdict = Verdict { violations: vec!["a session is lost".into()], ..Verdict::default() };
         let kept = keep_if_failed(verdict, directory).kept.unwrap();
         assert!(fs::read_to_string(kept.join(VERDICT_FILE)).unwrap().contains("a session is lost"));
         fs::remove_dir_all(kept).unwrap();

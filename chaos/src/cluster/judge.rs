@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::atomic::Ordering, time::Duration};
 
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use futures_util::{StreamExt as _, stream};
 use providers::simulated;
 use testkit::{
     Cluster, checks,
@@ -107,16 +107,40 @@ pub(super) fn report(
     }
 }
 
+/// Judges a run. `fired` counts its faults, or is the error that ended it early. An error is reported after the
+/// violations: it may look like overload, while they prove a bug.
 pub(super) async fn judge(
     cluster: &Cluster,
     load: &Load,
     vendor: &simulated::Server,
     options: &Options,
+    fired: anyhow::Result<BTreeMap<Fault, usize>>,
+) -> Verdict {
+    let (urls, mut verdict) = (cluster.urls(), Verdict::default());
+    let readable = judge_history(&urls, load, &mut verdict).await;
+    let judged = async {
+        let fired = fired?;
+        readable?;
+        judge_sessions(&urls, load, &mut verdict).await;
+        judge_replicas(&urls[0], load, &mut verdict).await;
+        judge_faults(load, vendor, options, &fired, &mut verdict).await
+    };
+    if let Err(error) = judged.await {
+        verdict.violations.push(format!("{error:#}\n{}", cluster.log_tails()));
+    }
+    let line = |fault: Injected| format!("  {:.1} s to {:.1} s: {}", fault.from_s, fault.to_s, fault.fault);
+    verdict.lines.extend(load.injected().into_iter().map(line));
+    verdict
+}
+
+/// Checks that every fault was injected, and that clients did not notice planned ones.
+async fn judge_faults(
+    load: &Load,
+    vendor: &simulated::Server,
+    options: &Options,
     fired: &BTreeMap<Fault, usize>,
-) -> anyhow::Result<Verdict> {
-    let urls = cluster.urls();
-    let mut verdict = judge_clients(&urls, load).await?;
-    judge_replicas(&urls[0], load, &mut verdict).await;
+    verdict: &mut Verdict,
+) -> anyhow::Result<()> {
     let kinds = &options.scenario.faults;
     for kind in kinds {
         if options.faults >= kinds.len() && !fired.contains_key(kind) {
@@ -136,18 +160,39 @@ pub(super) async fn judge(
     let summary = format!("seed {}, {} nodes, faults: {}", options.seed, options.nodes, faults.join(", "));
     verdict.lines.insert(0, summary);
     verdict.lines.push(format!("workers aborted {aborted}, vendor calls {}", counts(vendor).await?.calls));
-    let line = |fault: Injected| format!("  {:.1} s to {:.1} s: {}", fault.from_s, fault.to_s, fault.fault);
-    verdict.lines.extend(load.injected().into_iter().map(line));
-    Ok(verdict)
+    Ok(())
 }
 
-/// Compares the final state of every node with the responses that clients received. Reads are retried: on a busy
-/// machine, a node can be unavailable for a moment even after the last fault.
-pub(super) async fn judge_clients(urls: &[String], load: &Load) -> anyhow::Result<Verdict> {
+/// Checks what clients saw during the run, and compares it with the registers of every node. Returns an error if a node
+/// does not respond; the verdict has all violations that can be shown without that node.
+pub(super) async fn judge_history(urls: &[String], load: &Load, verdict: &mut Verdict) -> anyhow::Result<()> {
     let operations = load.history.operations();
-    let mut violations = load.violations();
-    let registers = load.registers.iter().map(|register| check_register(urls, load, register, &operations));
-    violations.extend(stream::iter(registers).buffer_unordered(CHECKS_AT_ONCE).try_concat().await?);
+    let checks = load.registers.iter().map(|register| check_register(urls, load, register, &operations));
+    let (violations, readable): (Vec<_>, Vec<_>) =
+        stream::iter(checks).buffer_unordered(CHECKS_AT_ONCE).unzip().await;
+    verdict.violations.extend(violations.into_iter().flatten().chain(load.violations()));
+    let count =
+        |is_kind: fn(&Outcome) -> bool| operations.iter().filter(|call| is_kind(&call.outcome)).count();
+    let slowest = operations.iter().map(|call| call.returned - call.called).max().unwrap_or_default();
+    verdict.lines.push(format!(
+        "operations {} ({} ok, {} failed, {} unknown), the slowest took {slowest:?}",
+        operations.len(),
+        count(|outcome| matches!(outcome, Outcome::Ok(_))),
+        count(|outcome| matches!(outcome, Outcome::Failed(_))),
+        count(|outcome| matches!(outcome, Outcome::Unknown(_))),
+    ));
+    verdict.lines.extend(most_frequent_errors(&operations));
+    readable.into_iter().collect::<anyhow::Result<()>>()?;
+    let registers = load.registers.len();
+    verdict
+        .lines
+        .push(format!("registers {registers}, checked for linearizability and equality between nodes"));
+    Ok(())
+}
+
+/// Checks every acknowledged session on every node. Needs a healthy cluster, or each session waits for its timeout.
+pub(super) async fn judge_sessions(urls: &[String], load: &Load, verdict: &mut Verdict) {
+    let Verdict { lines, violations, .. } = verdict;
     let acknowledged = load.acknowledged();
     let (mut finished, mut from_cache) = (0, 0);
     let checks =
@@ -163,28 +208,14 @@ pub(super) async fn judge_clients(urls: &[String], load: &Load) -> anyhow::Resul
             Err(error) => violations.push(format!("{id} ({key}): {error:#}")),
         }
     }
-    let count =
-        |is_kind: fn(&Outcome) -> bool| operations.iter().filter(|call| is_kind(&call.outcome)).count();
-    let ok = count(|outcome| matches!(outcome, Outcome::Ok(_)));
+    let ok = load.history.operations().iter().filter(|call| matches!(call.outcome, Outcome::Ok(_))).count();
     if ok < 100 || acknowledged.is_empty() {
         violations.push(format!("the load had no effect: {ok} operations, {} sessions", acknowledged.len()));
     }
     if load.with_redis && from_cache == 0 {
         violations.push("no answer came from the cache".to_owned());
     }
-    let slowest = operations.iter().map(|call| call.returned - call.called).max().unwrap_or_default();
-    let mut lines = vec![
-        format!(
-            "operations {} ({ok} ok, {} failed, {} unknown), the slowest took {slowest:?}",
-            operations.len(),
-            count(|outcome| matches!(outcome, Outcome::Failed(_))),
-            count(|outcome| matches!(outcome, Outcome::Unknown(_))),
-        ),
-        format!("registers {}, checked for linearizability and equality between nodes", load.registers.len()),
-        format!("sessions acknowledged {}, finished {finished}", acknowledged.len()),
-    ];
-    lines.extend(most_frequent_errors(&operations));
-    Ok(Verdict { lines, violations, kept: None })
+    lines.push(format!("sessions acknowledged {}, finished {finished}", acknowledged.len()));
 }
 
 /// Compares the replicas of a cluster row by row.
@@ -217,29 +248,50 @@ fn most_frequent_errors(operations: &[Operation]) -> Vec<String> {
     counts.iter().take(REASONS).map(line).collect()
 }
 
+/// Returns the violations of a register, and an error if a node does not respond. Reads are retried: on a busy machine,
+/// a node can be unavailable for a moment even after the last fault.
 async fn check_register(
     urls: &[String],
     load: &Load,
     register: &str,
     operations: &[Operation],
-) -> anyhow::Result<Vec<String>> {
-    let (mut violations, mut first) = (Vec::new(), None);
+) -> (Vec<String>, anyhow::Result<()>) {
+    let (mut violations, mut first, mut readable) = (Vec::new(), None, Ok(()));
     for url in urls {
-        let values = match load.read(url, register, DEADLINE).await {
-            Outcome::Ok(values) => values,
-            Outcome::Failed(why) | Outcome::Unknown(why) => {
-                anyhow::bail!("cannot read register {register} from {url}: {why}")
+        match load.read(url, register, DEADLINE).await {
+            Outcome::Ok(values) => {
+                let first = first.get_or_insert_with(|| values.clone());
+                if *first != values {
+                    violations.push(format!("{register}: {url} returned {values:?}, another node {first:?}"));
+                }
             }
-        };
-        let first = first.get_or_insert_with(|| values.clone());
-        if *first != values {
-            violations.push(format!("{register}: {url} returned {values:?}, another node {first:?}"));
+            Outcome::Failed(why) | Outcome::Unknown(why) => {
+                readable = Err(anyhow::anyhow!("cannot read register {register} from {url}: {why}"));
+            }
         }
     }
     let is_of_register = |call: &&Operation| call.on == register && !matches!(call.action, Action::Start(_));
     let calls: Vec<Operation> = operations.iter().filter(is_of_register).cloned().collect();
-    violations.extend(appends_are_linearizable(register, &calls, &first.unwrap_or_default()));
-    Ok(violations)
+    violations.extend(match first {
+        Some(values) => appends_are_linearizable(register, &calls, &values),
+        None => check_against_longest_read(register, calls),
+    });
+    (violations, readable)
+}
+
+/// Checks a register whose final values are unknown. The longest read of a client stands in for them, so appends that
+/// may have followed it are left out.
+fn check_against_longest_read(register: &str, mut calls: Vec<Operation>) -> Vec<String> {
+    let reads = calls.iter().filter_map(|call| match (&call.action, &call.outcome) {
+        (Action::Read, Outcome::Ok(values)) => Some((values.len(), call.called, values.clone())),
+        _ => None,
+    });
+    let Some((_, read_at, values)) = reads.max() else { return Vec::new() };
+    calls.retain(|call| match call.action {
+        Action::Append(value) => values.contains(&value) || call.returned < read_at,
+        _ => true,
+    });
+    appends_are_linearizable(register, &calls, &values)
 }
 
 /// Checks that an acknowledged session has completed exactly once and is identical on every node. Also returns whether
@@ -290,4 +342,72 @@ async fn check_session(urls: &[String], load: &Load, id: &str) -> anyhow::Result
     }
     let mut steps = session["steps"].as_array().into_iter().flatten();
     Ok((violations, steps.any(|step| step["from_cache"] == true)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{cluster::load::Target, crash::node_config, scenario::Scenario};
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_run_that_ends_with_an_error_still_reports_its_violations() {
+        let (temp, address) = (tempfile::tempdir().unwrap(), testkit::free_address().unwrap());
+        let vendor = simulated::serve(address, simulated::Options::default(), Vec::new()).await.unwrap();
+        let config = node_config(&[vendor.base_url()], 5_000);
+        let mut cluster = Cluster::start(temp.path(), 3, &config).await.unwrap();
+        let load = Load::start(Target::of(&cluster), 1).await.unwrap();
+        let scenario = Scenario::of("none", Vec::new());
+        let options = Options { scenario, seed: 1, nodes: 3, faults: 0, seconds: 0, mutant: None };
+        let register = &load.registers[0];
+        let record =
+            |action| load.history.record(0, register, action, load.history.now(), Outcome::Ok(Vec::new()));
+        // No node has received this append.
+        record(Action::Append(7));
+        load.record_violation("two leaders".to_owned());
+        let expect = async |cluster: &Cluster, fired, error: &str| {
+            let verdict = judge(cluster, &load, &vendor, &options, fired).await;
+            let [lost, seen, last] = &verdict.violations[..] else { panic!("{verdict}") };
+            assert_eq!(*lost, format!("{register}: 7 was acknowledged, but is missing"));
+            assert_eq!(seen, "two leaders");
+            assert!(last.starts_with(error), "{verdict}");
+        };
+        expect(&cluster, Err(anyhow::anyhow!("a fault timed out")), "a fault timed out").await;
+
+        let members = cluster.members();
+        cluster.kill(members[0]).unwrap();
+        expect(&cluster, Ok(BTreeMap::new()), "cannot read register").await;
+
+        record(Action::Read);
+        cluster.kill(members[1]).unwrap();
+        cluster.kill(members[2]).unwrap();
+        expect(&cluster, Ok(BTreeMap::new()), "cannot read register").await;
+    }
+
+    #[test]
+    fn without_final_values_only_appends_before_the_longest_read_can_be_missing() {
+        let call = |action, values: &[u64], seconds: [u64; 2]| {
+            let [called, returned] = seconds.map(Duration::from_secs);
+            Operation {
+                client: 0,
+                on: "r".into(),
+                action,
+                called,
+                returned,
+                outcome: Outcome::Ok(values.to_vec()),
+            }
+        };
+        let append = |value, seconds| call(Action::Append(value), &[], seconds);
+        let read = |values, seconds| call(Action::Read, values, seconds);
+        for (case, calls, violations) in [
+            ("never read", vec![append(1, [0, 1])], 0),
+            ("appended later", vec![read(&[], [0, 1]), append(1, [2, 3])], 0),
+            ("concurrent", vec![read(&[2], [1, 4]), append(1, [0, 2]), append(2, [0, 5])], 0),
+            ("a slow read", vec![read(&[1], [0, 9]), read(&[], [1, 2]), append(1, [3, 4])], 0),
+            ("lost", vec![read(&[], [4, 5]), append(1, [2, 3]), read(&[], [0, 1])], 1),
+            ("lost after a read", vec![append(1, [0, 1]), read(&[1], [2, 3]), read(&[], [4, 5])], 1),
+        ] {
+            let found = check_against_longest_read("r", calls);
+            assert_eq!(found.len(), violations, "{case}: {found:?}");
+        }
+    }
 }

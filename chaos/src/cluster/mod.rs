@@ -176,12 +176,7 @@ async fn run_in_one(options: &Options) -> anyhow::Result<Run> {
     }
     polling.await?;
     load.history.write(&temp.path().join("history.jsonl"))?;
-    let mut verdict = match injected {
-        Ok(fired) => judge::judge(&cluster, &load, &vendor, options, &fired)
-            .await
-            .unwrap_or_else(|error| Verdict::from_violation(format!("{error:#}\n{}", cluster.log_tails()))),
-        Err(error) => Verdict::from_violation(format!("{error:#}\n{}", cluster.log_tails())),
-    };
+    let mut verdict = judge::judge(&cluster, &load, &vendor, options, injected).await;
     if !not_run.is_empty() {
         verdict.lines.push(format!("NOT RUN (not supported on this machine): {}", not_run.join(", ")));
     }
@@ -251,7 +246,7 @@ pub struct Check {
 ///
 /// # Errors
 ///
-/// The cluster does not respond at the beginning or at the end, so there is no verdict.
+/// The cluster does not respond at the beginning, or a node does not at the end and no violation was found.
 pub async fn check(check: &Check) -> anyhow::Result<Run> {
     anyhow::ensure!(!check.endpoints.is_empty(), "at least one endpoint is required");
     let urls: Vec<String> = check.endpoints.iter().map(|url| url.trim_end_matches('/').to_owned()).collect();
@@ -275,11 +270,20 @@ pub async fn check(check: &Check) -> anyhow::Result<Run> {
         client.await?;
     }
     polling.await?;
-    let mut verdict = judge::judge_clients(&urls, &load).await?;
-    judge::judge_replicas(&urls[0], &load, &mut verdict).await;
+    let mut verdict = Verdict::default();
+    let judged = async {
+        judge::judge_history(&urls, &load, &mut verdict).await?;
+        judge::judge_sessions(&urls, &load, &mut verdict).await;
+        judge::judge_replicas(&urls[0], &load, &mut verdict).await;
+        load.clean_up().await
+    };
+    match judged.await {
+        // The caller may have stopped that node on purpose.
+        Err(error) if verdict.passed() => return Err(error),
+        judged => verdict.record_error(judged),
+    }
     let leaders_moved = poll_counters.leader_changes.load(Ordering::Relaxed);
     verdict.lines.push(format!("leader changes {leaders_moved}"));
-    load.clean_up().await?;
     let operations = load.history.operations();
     let Check { endpoints, seed, seconds, .. } = check;
     let report = Report {

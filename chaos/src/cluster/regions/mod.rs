@@ -166,25 +166,23 @@ async fn with_registers(
     for client in clients {
         client.await?;
     }
-    let judged = async {
+    let settled = async {
         survived?;
-        world.until_equal().await?;
-        let mut verdict = judge::judge_clients(&world.urls(), &load).await?;
+        world.until_equal().await
+    };
+    let (settled, urls, mut verdict) = (settled.await, world.urls(), Verdict::default());
+    let readable = judge::judge_history(&urls, &load, &mut verdict).await;
+    let judged = async {
+        settled?;
+        readable?;
+        judge::judge_sessions(&urls, &load, &mut verdict).await;
         outside.judge(world, &load, &mut verdict).await?;
         streams.judge(world, &mut verdict).await?;
-        Ok(verdict)
-    };
-    Ok(Seen { operations: load.history.operations(), verdict: conclude(world, judged.await).await })
-}
-
-/// Adds what differs between replicas. A failed check is a violation.
-async fn conclude(world: &World, judged: anyhow::Result<Verdict>) -> Verdict {
-    let judged = async {
-        let mut verdict = judged?;
-        verdict.violations.extend(world.verify().await.err().map(|error| format!("{error:#}")));
-        anyhow::Ok(verdict)
-    };
-    judged.await.unwrap_or_else(|error| Verdict::from_violation(format!("{error:#}")))
+        world.verify().await
+    }
+    .await;
+    verdict.record_error(judged);
+    Ok(Seen { operations: load.history.operations(), verdict })
 }
 
 /// Two regions: what is missing in the end is listed.
@@ -199,12 +197,16 @@ async fn with_orphans(
     let history = clients.history();
     let survived = inject(world, options, &history, injected).await;
     let sessions = clients.stop().await?;
+    let mut verdict = Verdict::default();
     let judged = async {
         survived?;
         world.until_equal().await?;
-        check_sessions(world, &apis, &sessions, options.seed).await
-    };
-    Ok(Seen { operations: history.operations(), verdict: conclude(world, judged.await).await })
+        check_sessions(world, &apis, &sessions, options.seed, &mut verdict).await?;
+        world.verify().await
+    }
+    .await;
+    verdict.record_error(judged);
+    Ok(Seen { operations: history.operations(), verdict })
 }
 
 /// Checks that every acknowledged session is there, or listed as orphaned.
@@ -213,12 +215,16 @@ async fn check_sessions(
     apis: &[Api],
     sessions: &Sessions,
     seed: u64,
-) -> anyhow::Result<Verdict> {
+    verdict: &mut Verdict,
+) -> anyhow::Result<()> {
+    let Verdict { lines, violations, .. } = verdict;
     let read = sessions.iter().enumerate().map(|(number, (key, session))| async move {
         (key, session, find(&apis[number % apis.len()], key, session).await)
     });
-    let read: Vec<_> = stream::iter(read).buffer_unordered(READS_AT_ONCE).collect().await;
-    let (mut violations, mut survivors, mut lost) = (Vec::new(), Vec::new(), 0);
+    let mut read: Vec<_> = stream::iter(read).buffer_unordered(READS_AT_ONCE).collect().await;
+    // The first error ends the check, so all responses go before it.
+    read.sort_by_key(|(_, _, found)| found.is_err());
+    let (mut survivors, mut lost) = (Vec::new(), 0);
     for (key, session, found) in read {
         match found? {
             Some(Ok(())) => survivors.push((key, session)),
@@ -231,12 +237,12 @@ async fn check_sessions(
     let api = apis.iter().choose(&mut random).context("there are no routers")?;
     let unchanged = survivors.into_iter().filter(|(_, session)| !world.orphans.contains(&session.id));
     violations.extend(check_survivors(api, unchanged, &mut random).await?);
-    let lines = vec![format!(
+    lines.push(format!(
         "sessions acknowledged {}, lost with a region {lost}, listed by replaced owners {}",
         sessions.len(),
         world.orphans.len()
-    )];
-    Ok(Verdict { lines, violations, kept: None })
+    ));
+    Ok(())
 }
 
 /// Injects faults one after another: first every kind in order, then random ones.
