@@ -413,3 +413,22 @@ fn to_propose_error(problem: Problem) -> ProposeError {
 pub(crate) async fn connect(address: &str, tls: Option<&Tls>) -> Result<Client, tonic::Status> {
     connect_to(endpoint(address, tls)?).await
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn the_handshake_with_a_frozen_peer_times_out() {
+        let temp = tempfile::tempdir().unwrap();
+        let tls::DevCertificates { ca, cert, key } =
+            tls::dev_certificates(temp.path(), &["127.0.0.1".to_owned()], Duration::from_secs(3_600))
+                .unwrap();
+        let tls = Tls::load(tls::Files { cert, key, ca }).unwrap();
+        let frozen = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let endpoint = endpoint(&frozen.local_addr().unwrap().to_string(), Some(&tls)).unwrap();
+        let connected = tokio::time::timeout(20 * CONNECT_TIMEOUT, connect_to(endpoint)).await;
+        let error = connected.expect("a timeout of its own").unwrap_err();
+        assert!(error.message().contains("handshake timeout"), "{error}");
+    }
+}

@@ -242,4 +242,14 @@ mod tests {
         assert_eq!(check(anywhere, true, false), Ok(()));
         assert_eq!(check("congestion = \"cubic\"", true, false), refused("partner.congestion"));
     }
+
+    #[tokio::test]
+    async fn the_handshake_with_a_frozen_partner_times_out() {
+        let frozen = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let config = format!("urls = [\"https://{}\"]", frozen.local_addr().unwrap());
+        let routes = toml::from_str::<Partner>(&config).unwrap().connect(&Redactor::default()).unwrap();
+        let connected = tokio::time::timeout(4 * CONNECT_TIMEOUT, routes.nodes[0].endpoint.connect()).await;
+        let error = connected.expect("a timeout of its own").unwrap_err();
+        assert!(format!("{error:?}").contains("HandshakeTimeout"), "{error:?}");
+    }
 }

@@ -368,4 +368,18 @@ mod tests {
         region.update(1, standby(1, None));
         assert!(region.nearer_standbys().is_empty(), "its history has diverged");
     }
+
+    #[tokio::test]
+    async fn the_handshake_with_a_frozen_node_times_out() {
+        let frozen = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let region = Region::new("eu", RegionId(1), vec![Url::parse("https://127.0.0.1/").unwrap()]);
+        region.update(0, Node { grpc_port: frozen.local_addr().unwrap().port(), ..Node::default() });
+        let calls = crate::router::calls::Calls::new(None).unwrap();
+        let call = calls.send(&region, 0, axum::http::Request::default(), false);
+        let error = tokio::time::timeout(Duration::from_secs(20), call)
+            .await
+            .expect("a timeout of its own")
+            .unwrap_err();
+        assert!(error.contains("handshake timeout"), "{error}");
+    }
 }
