@@ -28,8 +28,19 @@ pub mod vendor;
 
 use std::path::PathBuf;
 
-/// Number of violations that a verdict prints before its last one.
+/// Number of violations that a verdict or a page shows before the last one.
 const VIOLATIONS_SHOWN: usize = 20;
+
+/// The first `shown` violations and the last one, with a count of those in between. The error that ended a run comes
+/// last, and many violations must not hide it.
+fn abridge(mut violations: Vec<String>, shown: usize) -> Vec<String> {
+    let hidden = shown..violations.len().saturating_sub(1);
+    if !hidden.is_empty() {
+        let count = format!("({} more)", hidden.len());
+        violations.splice(hidden, [count]);
+    }
+    violations
+}
 
 /// The result of a run.
 #[derive(Debug, Default)]
@@ -60,14 +71,9 @@ impl std::fmt::Display for Verdict {
         for line in &self.lines {
             writeln!(f, "{line}")?;
         }
-        // Errors come last, and must not be hidden by many violations.
-        let hidden = VIOLATIONS_SHOWN..self.violations.len().saturating_sub(1);
-        for (at, violation) in self.violations.iter().enumerate() {
-            if !hidden.contains(&at) {
-                writeln!(f, "VIOLATION: {violation}")?;
-            } else if at == hidden.start {
-                writeln!(f, "({} more)", hidden.len())?;
-            }
+        let violations = self.violations.iter().map(|violation| format!("VIOLATION: {violation}"));
+        for line in abridge(violations.collect(), VIOLATIONS_SHOWN) {
+            writeln!(f, "{line}")?;
         }
         if let Some(kept) = &self.kept {
             writeln!(f, "data and logs: {}", kept.display())?;
@@ -79,6 +85,7 @@ impl std::fmt::Display for Verdict {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::report::Report;
 
     #[test]
     fn many_violations_do_not_hide_an_error() {
@@ -87,5 +94,12 @@ mod tests {
         verdict.record_error(Err(anyhow::anyhow!("timed out")));
         let end = "VIOLATION: 20\n(10 more)\nVIOLATION: timed out\nFAILED";
         assert!(verdict.to_string().ends_with(end), "{verdict}");
+
+        let proves_little = vec!["no leadership change".to_owned()];
+        let report = Report { violations: verdict.violations, proves_little, ..Report::default() };
+        assert_eq!(report.problems(2), ["1", "2", "(28 more)", "timed out", "no leadership change"]);
+        assert_eq!(report.problems(30)[..31], report.violations);
+        let page = report::page(&[report]);
+        assert!(page.contains("- 20\n- (10 more)\n- timed out\n- no leadership change\n"), "{page}");
     }
 }

@@ -425,7 +425,7 @@ fn summary(report: &Report) -> String {
         report.leaders_moved,
         if report.passed { "passed" } else { "FAILED" }
     );
-    for violation in report.all_violations().take(3) {
+    for violation in report.problems(3) {
         summary.push_str(&format!("\n    {}", violation.lines().next().unwrap_or_default()));
     }
     if !report.passed {

@@ -83,8 +83,7 @@ pub async fn run(
             result.violation = report.violations.first().cloned().unwrap_or_default();
             options.mutant = None;
             let correct = cluster::run(&options).await?.report;
-            result.correct_build_failed =
-                (!correct.passed).then(|| correct.all_violations().cloned().collect::<Vec<_>>().join("; "));
+            result.correct_build_failed = (!correct.passed).then(|| correct.problems(3).join("; "));
             break;
         }
         on_result(&result);

@@ -12,6 +12,8 @@ use testkit::{
     plot::{Chart, Line, Picture, Span},
 };
 
+use crate::{VIOLATIONS_SHOWN, abridge};
+
 /// An injected fault with its time span.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Injected {
@@ -115,9 +117,10 @@ pub(crate) fn share_during(operations: &[Operation], faults: &[Injected]) -> f64
 }
 
 impl Report {
-    /// All violations, including the reasons why the run is inconclusive.
-    pub fn all_violations(&self) -> impl Iterator<Item = &String> {
-        self.violations.iter().chain(&self.proves_little)
+    /// Why the run failed: its first `shown` violations, the last one, and the reasons why it is inconclusive.
+    #[must_use]
+    pub fn problems(&self, shown: usize) -> Vec<String> {
+        [abridge(self.violations.clone(), shown), self.proves_little.clone()].concat()
     }
 
     /// File name of the report, without extension.
@@ -198,7 +201,7 @@ pub fn page(reports: &[Report]) -> String {
     }
     for report in reports.iter().filter(|report| !report.passed) {
         let _ = writeln!(page, "\n## {}\n", report.stem());
-        for violation in report.all_violations().take(20) {
+        for violation in report.problems(VIOLATIONS_SHOWN) {
             let _ = writeln!(page, "- {violation}");
         }
         let _ = writeln!(page, "\nRepeat with: `{}`", report.again);

@@ -117,11 +117,8 @@ pub(super) async fn judge(
     fired: anyhow::Result<BTreeMap<Fault, usize>>,
 ) -> Verdict {
     let (urls, mut verdict) = (cluster.urls(), Verdict::default());
-    let readable = judge_history(&urls, load, &mut verdict).await;
     let judged = async {
-        let fired = fired?;
-        readable?;
-        judge_sessions(&urls, load, &mut verdict).await;
+        let fired = judge_clients(&urls, load, fired, &mut verdict).await?;
         judge_replicas(&urls[0], load, &mut verdict).await;
         judge_faults(load, vendor, options, &fired, &mut verdict).await
     };
@@ -163,9 +160,24 @@ async fn judge_faults(
     Ok(())
 }
 
+/// Checks the history of the clients, even if the run has `ended` with an error. Checks their sessions only if it has
+/// not, and all nodes respond: each session would wait for its timeout. Passes on `ended`, or the error of a node.
+pub(super) async fn judge_clients<T>(
+    urls: &[String],
+    load: &Load,
+    ended: anyhow::Result<T>,
+    verdict: &mut Verdict,
+) -> anyhow::Result<T> {
+    let readable = judge_history(urls, load, verdict).await;
+    let ended = ended?;
+    readable?;
+    judge_sessions(urls, load, verdict).await;
+    Ok(ended)
+}
+
 /// Checks what clients saw during the run, and compares it with the registers of every node. Returns an error if a node
 /// does not respond; the verdict has all violations that can be shown without that node.
-pub(super) async fn judge_history(urls: &[String], load: &Load, verdict: &mut Verdict) -> anyhow::Result<()> {
+async fn judge_history(urls: &[String], load: &Load, verdict: &mut Verdict) -> anyhow::Result<()> {
     let operations = load.history.operations();
     let checks = load.registers.iter().map(|register| check_register(urls, load, register, &operations));
     let (violations, readable): (Vec<_>, Vec<_>) =
@@ -190,8 +202,8 @@ pub(super) async fn judge_history(urls: &[String], load: &Load, verdict: &mut Ve
     Ok(())
 }
 
-/// Checks every acknowledged session on every node. Needs a healthy cluster, or each session waits for its timeout.
-pub(super) async fn judge_sessions(urls: &[String], load: &Load, verdict: &mut Verdict) {
+/// Checks every acknowledged session on every node.
+async fn judge_sessions(urls: &[String], load: &Load, verdict: &mut Verdict) {
     let Verdict { lines, violations, .. } = verdict;
     let acknowledged = load.acknowledged();
     let (mut finished, mut from_cache) = (0, 0);

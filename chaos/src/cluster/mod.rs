@@ -272,8 +272,7 @@ pub async fn check(check: &Check) -> anyhow::Result<Run> {
     polling.await?;
     let mut verdict = Verdict::default();
     let judged = async {
-        judge::judge_history(&urls, &load, &mut verdict).await?;
-        judge::judge_sessions(&urls, &load, &mut verdict).await;
+        judge::judge_clients(&urls, &load, Ok(()), &mut verdict).await?;
         judge::judge_replicas(&urls[0], &load, &mut verdict).await;
         load.clean_up().await
     };

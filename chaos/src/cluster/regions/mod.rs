@@ -72,6 +72,8 @@ const SECOND_FAILURE: Duration = Duration::from_secs(3);
 struct Seen {
     operations: Vec<Operation>,
     verdict: Verdict,
+    /// The error that ended the run or its checks early, if any.
+    judged: anyhow::Result<()>,
 }
 
 /// Runs a scenario with regions.
@@ -88,7 +90,7 @@ pub(super) async fn run(options: &Options) -> anyhow::Result<Run> {
         return Ok(Run { verdict, report: Report { not_run, ..Report::default() } });
     };
     let (mut injected, began) = (Vec::new(), Instant::now());
-    let Seen { operations, mut verdict } = if scenario.regions > 2 {
+    let Seen { operations, mut verdict, judged } = if scenario.regions > 2 {
         with_registers(&mut world, options, &mut injected).await?
     } else {
         with_orphans(&mut world, options, &mut injected).await?
@@ -98,6 +100,7 @@ pub(super) async fn run(options: &Options) -> anyhow::Result<Run> {
     if during_faults == 0.0 {
         verdict.violations.push("no operation overlapped with a fault".to_owned());
     }
+    verdict.record_error(judged);
     let (seed, transport) = (options.seed, if world.ca.is_some() { "QUIC" } else { "TCP" });
     let summary =
         format!("seed {seed}, {} regions over {transport}, {} faults", scenario.regions, injected.len());
@@ -170,19 +173,15 @@ async fn with_registers(
         survived?;
         world.until_equal().await
     };
-    let (settled, urls, mut verdict) = (settled.await, world.urls(), Verdict::default());
-    let readable = judge::judge_history(&urls, &load, &mut verdict).await;
+    let mut verdict = Verdict::default();
     let judged = async {
-        settled?;
-        readable?;
-        judge::judge_sessions(&urls, &load, &mut verdict).await;
+        judge::judge_clients(&world.urls(), &load, settled.await, &mut verdict).await?;
         outside.judge(world, &load, &mut verdict).await?;
         streams.judge(world, &mut verdict).await?;
         world.verify().await
     }
     .await;
-    verdict.record_error(judged);
-    Ok(Seen { operations: load.history.operations(), verdict })
+    Ok(Seen { operations: load.history.operations(), verdict, judged })
 }
 
 /// Two regions: what is missing in the end is listed.
@@ -205,8 +204,7 @@ async fn with_orphans(
         world.verify().await
     }
     .await;
-    verdict.record_error(judged);
-    Ok(Seen { operations: history.operations(), verdict })
+    Ok(Seen { operations: history.operations(), verdict, judged })
 }
 
 /// Checks that every acknowledged session is there, or listed as orphaned.
