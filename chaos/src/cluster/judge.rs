@@ -268,15 +268,10 @@ async fn check_register(
     register: &str,
     operations: &[Operation],
 ) -> (Vec<String>, anyhow::Result<()>) {
-    let (mut violations, mut first, mut readable) = (Vec::new(), None, Ok(()));
+    let (mut reads, mut readable) = (Vec::new(), Ok(()));
     for url in urls {
         match load.read(url, register, DEADLINE).await {
-            Outcome::Ok(values) => {
-                let first = first.get_or_insert_with(|| values.clone());
-                if *first != values {
-                    violations.push(format!("{register}: {url} returned {values:?}, another node {first:?}"));
-                }
-            }
+            Outcome::Ok(values) => reads.push((url.as_str(), values)),
             Outcome::Failed(why) | Outcome::Unknown(why) => {
                 readable = Err(anyhow::anyhow!("cannot read register {register} from {url}: {why}"));
             }
@@ -284,11 +279,29 @@ async fn check_register(
     }
     let is_of_register = |call: &&Operation| call.on == register && !matches!(call.action, Action::Start(_));
     let calls: Vec<Operation> = operations.iter().filter(is_of_register).cloned().collect();
-    violations.extend(match first {
-        Some(values) => appends_are_linearizable(register, &calls, &values),
+    let mut violations = compare_final_reads(register, &calls, &reads);
+    violations.extend(match reads.first() {
+        Some((_, values)) => appends_are_linearizable(register, &calls, values),
         None => check_against_longest_read(register, calls),
     });
     (violations, readable)
+}
+
+/// Checks that nodes agree on a register. They were read one after another, and an append with an unknown result may
+/// take effect in between, but only once.
+fn compare_final_reads(register: &str, calls: &[Operation], reads: &[(&str, Vec<u64>)]) -> Vec<String> {
+    let unknown = calls.iter().filter(|call| matches!(call.outcome, Outcome::Unknown(_)));
+    let is_unknown = |value| unknown.clone().any(|call| call.action == Action::Append(value));
+    let mut violations = Vec::new();
+    for [(url, before), (next_url, after)] in reads.array_windows() {
+        let is_late_append = |at: usize| is_unknown(after[at]) && !after[..at].contains(&after[at]);
+        if !after.starts_with(before) || !(before.len()..after.len()).all(is_late_append) {
+            violations.push(format!(
+                "{register}: nodes disagree: {url} returned {before:?}, then {next_url} {after:?}"
+            ));
+        }
+    }
+    violations
 }
 
 /// Checks a register whose final values are unknown. The longest read of a client stands in for them, so appends that
@@ -395,21 +408,38 @@ mod tests {
         expect(&cluster, Ok(BTreeMap::new()), "cannot read register").await;
     }
 
+    fn call(action: Action, outcome: Outcome, seconds: [u64; 2]) -> Operation {
+        let [called, returned] = seconds.map(Duration::from_secs);
+        Operation { client: 0, on: "r".into(), action, called, returned, outcome }
+    }
+
+    #[test]
+    fn only_appends_with_an_unknown_result_may_appear_between_final_reads() {
+        let outcomes = [
+            (1, Outcome::Ok(Vec::new())),
+            (2, Outcome::Unknown("timed out".into())),
+            (3, Outcome::Failed("refused".into())),
+        ];
+        let calls = outcomes.map(|(value, outcome)| call(Action::Append(value), outcome, [0, 1]));
+        for (case, reads, violations) in [
+            ("equal", [vec![1], vec![1], vec![1]], 0),
+            ("late", [vec![1], vec![1, 2], vec![1, 2]], 0),
+            ("late, then lost", [vec![1], vec![1, 2], vec![1]], 1),
+            ("late, and twice", [vec![1], vec![1], vec![1, 2, 2]], 1),
+            ("inserted", [vec![1], vec![1], vec![2, 1]], 1),
+            ("acknowledged", [vec![], vec![1], vec![1]], 1),
+            ("failed", [vec![1], vec![1], vec![1, 3]], 1),
+            ("never appended", [vec![1], vec![1], vec![1, 4]], 1),
+        ] {
+            let found = compare_final_reads("r", &calls, &reads.map(|values| ("node", values)));
+            assert_eq!(found.len(), violations, "{case}: {found:?}");
+        }
+    }
+
     #[test]
     fn without_final_values_only_appends_before_the_longest_read_can_be_missing() {
-        let call = |action, values: &[u64], seconds: [u64; 2]| {
-            let [called, returned] = seconds.map(Duration::from_secs);
-            Operation {
-                client: 0,
-                on: "r".into(),
-                action,
-                called,
-                returned,
-                outcome: Outcome::Ok(values.to_vec()),
-            }
-        };
-        let append = |value, seconds| call(Action::Append(value), &[], seconds);
-        let read = |values, seconds| call(Action::Read, values, seconds);
+        let append = |value, seconds| call(Action::Append(value), Outcome::Ok(Vec::new()), seconds);
+        let read = |values: &[u64], seconds| call(Action::Read, Outcome::Ok(values.to_vec()), seconds);
         for (case, calls, violations) in [
             ("never read", vec![append(1, [0, 1])], 0),
             ("appended later", vec![read(&[], [0, 1]), append(1, [2, 3])], 0),
