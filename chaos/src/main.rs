@@ -109,6 +109,8 @@ enum Command {
         out: Option<PathBuf>,
     },
     /// Checks that builds with a deliberate bug are caught, and that the correct build passes the same run.
+    ///
+    /// Only a symptom of the bug counts, such as a lost write. After any other failure, the next seed is tried.
     Mutants {
         /// The build with the feature `mutants`; by default `orchestra-mutants` next to this program.
         #[arg(long)]
@@ -299,9 +301,7 @@ async fn run(command: Command) -> anyhow::Result<ExitCode> {
             let program = program.map_or_else(default, anyhow::Ok)?;
             let on_result = |result: &MutantResult| print(&mutant_summary(result));
             let results = mutants::run(program, seed, tries, &only, on_result).await?;
-            let is_good =
-                |result: &MutantResult| result.caught_by.is_some() && result.correct_build_failed.is_none();
-            let passed = !results.is_empty() && results.iter().all(is_good);
+            let passed = results.iter().all(MutantResult::passed);
             return Ok(if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE });
         }
         Command::Cluster { seed, nodes, faults, kinds, regions } => {
@@ -444,15 +444,20 @@ fn summary(report: &Report) -> String {
 }
 
 fn mutant_summary(result: &MutantResult) -> String {
-    let outcome = match result.caught_by {
-        Some((seed, seconds)) => format!("caught with seed {seed} in {seconds:.0} s"),
-        None => "NOT CAUGHT".into(),
+    let outcome = match &result.catch {
+        Some(mutants::Catch { seconds, symptom, control }) => format!(
+            "caught with seed {} in {seconds:.0} s; the correct build {} the same run\n    {symptom}",
+            control.seed,
+            if control.passed { "passes" } else { "FAILS" }
+        ),
+        None => "NOT CAUGHT".to_owned(),
     };
-    let violation = result.violation.lines().next().unwrap_or_default();
-    let correct_build = match (&result.caught_by, &result.correct_build_failed) {
-        (None, _) => String::new(),
-        (Some(_), None) => "; the correct build passes the same run".into(),
-        (Some(_), Some(why)) => format!("; the correct build FAILS the same run: {why}"),
-    };
-    format!("{:<22} {outcome}{correct_build}\n    {violation}", result.mutant)
+    let mut text = format!("{:<22} {outcome}", result.mutant);
+    for miss in result.misses.iter().filter(|miss| !miss.passed) {
+        text.push_str(&format!("\n  no symptom of this bug: {}", summary(miss)));
+    }
+    if let Some(catch) = result.catch.as_ref().filter(|catch| !catch.control.passed) {
+        text.push_str(&format!("\n  the correct build: {}", summary(&catch.control)));
+    }
+    text
 }

@@ -70,7 +70,13 @@ impl Options {
     /// The command that repeats the run.
     #[must_use]
     pub fn repro_command(&self) -> String {
-        let Self { scenario, seed, nodes, faults, seconds, .. } = self;
+        let Self { scenario, seed, nodes, faults, seconds, mutant } = self;
+        if let Some(Mutant { program, name }) = mutant {
+            return format!(
+                "chaos mutants --program {} --only {name} --seed {seed} --tries 1",
+                program.display()
+            );
+        }
         let own_faults = scenario.faults.len() - usize::from(scenario.other_release.is_some());
         if Scenario::load(&scenario.name).is_ok_and(|built_in| built_in.faults.len() == own_faults) {
             let other =
