@@ -35,7 +35,7 @@ const VIOLATIONS_SHOWN: usize = 20;
 /// last, and many violations must not hide it.
 fn abridge(mut violations: Vec<String>, shown: usize) -> Vec<String> {
     let hidden = shown..violations.len().saturating_sub(1);
-    if !hidden.is_empty() {
+    if hidden.len() > 1 {
         let count = format!("({} more)", hidden.len());
         violations.splice(hidden, [count]);
     }

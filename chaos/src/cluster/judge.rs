@@ -80,7 +80,8 @@ pub(super) fn report(
         100.0 * during_faults
     ));
     let violations = verdict.violations.clone();
-    verdict.violations.extend(proves_little.iter().cloned());
+    // In front, so that an error stays last.
+    verdict.violations.splice(..0, proves_little.iter().cloned());
     if !verdict.passed() {
         verdict.lines.push(format!("repeat with: {}", options.repro_command()));
     }
@@ -160,8 +161,8 @@ async fn judge_faults(
     Ok(())
 }
 
-/// Checks the history of the clients, even if the run has `ended` with an error. Checks their sessions only if it has
-/// not, and all nodes respond: each session would wait for its timeout. Passes on `ended`, or the error of a node.
+/// Checks the history of the clients, even if the run has `ended` with an error. Skips their sessions after an error
+/// or if a node does not respond, because each would wait for its timeout. Returns `ended`, or the error of that node.
 pub(super) async fn judge_clients<T>(
     urls: &[String],
     load: &Load,
@@ -269,9 +270,9 @@ async fn check_register(
     operations: &[Operation],
 ) -> (Vec<String>, anyhow::Result<()>) {
     let (mut reads, mut readable) = (Vec::new(), Ok(()));
-    for url in urls {
-        match load.read(url, register, DEADLINE).await {
-            Outcome::Ok(values) => reads.push((url.as_str(), values)),
+    for (url, outcome) in read_final(urls, |url| load.read(url, register, DEADLINE)).await {
+        match outcome {
+            Outcome::Ok(values) => reads.push((url, values)),
             Outcome::Failed(why) | Outcome::Unknown(why) => {
                 readable = Err(anyhow::anyhow!("cannot read register {register} from {url}: {why}"));
             }
@@ -280,11 +281,31 @@ async fn check_register(
     let is_of_register = |call: &&Operation| call.on == register && !matches!(call.action, Action::Start(_));
     let calls: Vec<Operation> = operations.iter().filter(is_of_register).cloned().collect();
     let mut violations = compare_final_reads(register, &calls, &reads);
+    // The clients have stopped, so even the first read must have all that they saw.
     violations.extend(match reads.first() {
         Some((_, values)) => appends_are_linearizable(register, &calls, values),
         None => check_against_longest_read(register, calls),
     });
     (violations, readable)
+}
+
+/// Reads a register from one node after another. If their values differ, reads them all again, which tells a late
+/// append from a lasting difference.
+async fn read_final<'a, F: Future<Output = Outcome>>(
+    urls: &'a [String],
+    read: impl Fn(&'a str) -> F,
+) -> Vec<(&'a str, Outcome)> {
+    let mut reads = Vec::new();
+    for _ in 0..2 {
+        for url in urls {
+            reads.push((url.as_str(), read(url).await));
+        }
+        let mut values = reads.iter().map(|(_, read)| read).filter(|read| matches!(read, Outcome::Ok(_)));
+        if values.next().is_none_or(|first| values.all(|other| other == first)) {
+            break;
+        }
+    }
+    reads
 }
 
 /// Checks that nodes agree on a register. They were read one after another, and an append with an unknown result may
@@ -390,11 +411,14 @@ mod tests {
         record(Action::Append(7));
         load.record_violation("two leaders".to_owned());
         let expect = async |cluster: &Cluster, fired, error: &str| {
-            let verdict = judge(cluster, &load, &vendor, &options, fired).await;
+            let mut verdict = judge(cluster, &load, &vendor, &options, fired).await;
             let [lost, seen, last] = &verdict.violations[..] else { panic!("{verdict}") };
             assert_eq!(*lost, format!("{register}: 7 was acknowledged, but is missing"));
             assert_eq!(seen, "two leaders");
             assert!(last.starts_with(error), "{verdict}");
+            let report = report(cluster, &load, &options, &PollCounters::default(), &mut verdict);
+            assert!(!report.proves_little.is_empty());
+            assert_eq!(verdict.violations.last(), report.violations.last());
         };
         expect(&cluster, Err(anyhow::anyhow!("a fault timed out")), "a fault timed out").await;
 
@@ -411,6 +435,20 @@ mod tests {
     fn call(action: Action, outcome: Outcome, seconds: [u64; 2]) -> Operation {
         let [called, returned] = seconds.map(Duration::from_secs);
         Operation { client: 0, on: "r".into(), action, called, returned, outcome }
+    }
+
+    #[tokio::test]
+    async fn nodes_are_read_again_only_if_their_values_differ() {
+        let urls = ["a", "b"].map(String::from);
+        for (of_b, order) in [
+            (Outcome::Ok(vec![1]), "ab"),
+            (Outcome::Unknown("timed out".into()), "ab"),
+            (Outcome::Ok(vec![1, 2]), "abab"),
+        ] {
+            let read = |url| std::future::ready(if url == "a" { Outcome::Ok(vec![1]) } else { of_b.clone() });
+            let reads = read_final(&urls, read).await;
+            assert_eq!(reads.iter().map(|(url, _)| *url).collect::<String>(), order, "{of_b:?}");
+        }
     }
 
     #[test]
