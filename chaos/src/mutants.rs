@@ -12,10 +12,10 @@ use crate::{
     scenario::Scenario,
 };
 
-/// Parts of the messages that prove a bug. Any other failure, such as a timeout, may be due to a busy machine.
+/// Parts of the messages that prove a bug. A failed run alone does not: it may have timed out on a busy machine.
 type Symptoms = &'static [&'static str];
 
-const LOST_WRITE: Symptoms = &["was acknowledged, but is missing", "not a prefix of"];
+const LOST_WRITE: Symptoms = &["was acknowledged, but is missing", "not a prefix of", "nodes disagree"];
 const STALE_READ: Symptoms = &["was called, but follows it"];
 const STALE_RESULT: Symptoms = &["output of dispatch"];
 /// The error of openraft when a node restarts.
@@ -109,7 +109,8 @@ pub async fn run(
                 std::fs::remove_dir_all(kept).with_context(|| format!("cannot remove {}", kept.display()))?;
             }
             options.mutant = None;
-            let control = cluster::run(&options).await?.report;
+            // No other command has exactly this scenario.
+            let control = Report { again: report.again, ..cluster::run(&options).await?.report };
             result.catch = Some(Catch { seconds: report.seconds, symptom: symptom.to_owned(), control });
             break;
         }
@@ -129,7 +130,11 @@ fn find_symptom(violations: &[String], symptoms: Symptoms) -> Option<&str> {
 mod tests {
     use std::time::Duration;
 
-    use testkit::history::{Action, Operation, Outcome, appends_are_linearizable};
+    use serde_json::json;
+    use testkit::{
+        checks,
+        history::{Action, Operation, Outcome, appends_are_linearizable},
+    };
 
     use super::*;
 
@@ -140,10 +145,14 @@ mod tests {
             let (at, outcome) = (Duration::from_secs(second), Outcome::Ok(Vec::new()));
             Operation { client: 0, on: "r".into(), action, called: at, returned: at, outcome }
         });
+        let read = Operation { outcome: Outcome::Ok(vec![7]), ..calls[1].clone() };
+        let late = json!({"type": "step_completed", "step": "a", "data": {"output": "s/a/1", "dispatch": 2}});
         let exited = |log: &str| vec![format!("the node exited with exit status: 1:\n{log}")];
         for (violations, expected) in [
             (appends_are_linearizable("r", &calls, &[]), Some(LOST_WRITE)),
             (appends_are_linearizable("r", &calls, &[7]), Some(STALE_READ)),
+            (appends_are_linearizable("r", &[read], &[]), Some(LOST_WRITE)),
+            (checks::outputs_match_their_dispatch("s", &[late]), Some(STALE_RESULT)),
             (exited("error: shard 0: Cannot re-apply logs"), Some(LOG_GAP)),
             (exited("error: address already in use"), None),
             (vec!["cannot read register r: 503 Service Unavailable".to_owned()], None),
