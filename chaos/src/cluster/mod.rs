@@ -13,6 +13,7 @@ mod memory;
 mod network;
 mod redis;
 mod regions;
+mod registers;
 mod releases;
 mod watch;
 mod workers;
