@@ -10,11 +10,10 @@ use std::{
     time::Duration,
 };
 
-use anyhow::Context as _;
 use providers::simulated::{self, Counts};
 use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
 use serde_json::json;
-use testkit::{NodeProcess, checks, free_address, wait_until};
+use testkit::{NodeProcess, WithLogs as _, checks, free_address, wait_until};
 
 use crate::{
     Verdict,
@@ -112,7 +111,7 @@ pub async fn run(options: &Options) -> anyhow::Result<Verdict> {
         client.await?;
     }
     let verdict = judge(&api, &load, &vendor, options).await;
-    let verdict = verdict.with_context(|| node.log_tail())?;
+    let verdict = verdict.with_logs(|| node.log_tail())?;
     Ok(keep_if_failed(verdict, temp))
 }
 

@@ -3,10 +3,9 @@
 
 use std::time::Duration;
 
-use anyhow::Context as _;
 use providers::simulated;
 use serde_json::json;
-use testkit::{NodeProcess, checks, free_address, wait_until};
+use testkit::{NodeProcess, WithLogs as _, checks, free_address, wait_until};
 
 use crate::{
     Verdict,
@@ -62,7 +61,7 @@ pub async fn run(seed: u64) -> anyhow::Result<Verdict> {
         (status != "running" && status != "waiting").then_some(status)
     })
     .await
-    .with_context(|| node.log_tail())?;
+    .with_logs(|| node.log_tail())?;
 
     let events = api.events(&id).await?;
     let errors = checks::call_errors(&events);

@@ -14,6 +14,8 @@ use anyhow::{Context as _, bail};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::Instant;
 
+use crate::WithLogs as _;
+
 /// Timeout for a node's start.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time that an instrumented node gets to write its profile.
@@ -325,10 +327,7 @@ impl NodeProcess {
         self.signal(Signal::TERM)?;
         let child = &mut self.child;
         let ended = wait_until("the node to exit", timeout, async || child.try_wait().ok().flatten()).await;
-        match ended {
-            Ok(status) => Ok(status.code()),
-            Err(error) => Err(error.context(self.log_tail())),
-        }
+        Ok(ended.with_logs(|| self.log_tail())?.code())
     }
 }
 

@@ -13,7 +13,7 @@ use anyhow::{Context as _, ensure};
 use rustix::process::Signal;
 use tempfile::TempDir;
 
-use crate::{Daemon, free_address, not_run, requirements::installed, wait_until};
+use crate::{Daemon, WithLogs as _, free_address, not_run, requirements::installed, wait_until};
 
 /// Debian's name of the server's program, in the package with the tools. It is a server if it is called by that name.
 const PROGRAM: &str = "redis-check-rdb";
@@ -135,7 +135,7 @@ impl RedisServer {
         let server = Self { process, address, _directory: directory };
         let is_up = async || TcpStream::connect(address).ok();
         let up = wait_until(name, Duration::from_secs(30), is_up).await;
-        up.with_context(|| std::fs::read_to_string(log).unwrap_or_default())?;
+        up.with_logs(|| std::fs::read_to_string(log).unwrap_or_default())?;
         Ok(server)
     }
 

@@ -2,10 +2,9 @@
 
 use std::{fmt, time::Duration};
 
-use anyhow::Context as _;
 use futures_util::future::try_join_all;
 use serde_json::{Value, json};
-use testkit::wait_until;
+use testkit::{WithLogs as _, wait_until};
 use tokio::time::Instant;
 
 use super::{
@@ -77,7 +76,7 @@ pub async fn measure(seed: u64) -> anyhow::Result<Option<Measured>> {
     let without_standby = killed.elapsed();
     let ended =
         try_join_all((0..SESSIONS).map(|number| start(&world, (other(number), lost), number, 20_000)));
-    let ended = ended.await.with_context(|| world.log_tails())?;
+    let ended = ended.await.with_logs(|| world.log_tails())?;
     for (number, (started, ended)) in sessions.iter().zip(&ended).enumerate() {
         anyhow::ensure!(
             ended["id"] == started["id"] && ended["output"] == number,

@@ -12,7 +12,7 @@ use anyhow::Context as _;
 use futures_util::future::{join_all, try_join, try_join_all};
 use reqwest::Client;
 use serde_json::{Value, json};
-use testkit::{Cluster, NodeProcess, client, copy_directory, wait_until};
+use testkit::{Cluster, NodeProcess, WithLogs as _, client, copy_directory, wait_until};
 use tokio::time::Instant;
 
 use super::{
@@ -132,7 +132,7 @@ impl World {
                 world.urls().into_iter().map(|url| world.http.get(format!("{url}/v1/regions")).send());
             join_all(answers).await.iter().all(Result::is_ok).then_some(())
         });
-        answered.await.with_context(|| {
+        answered.await.with_logs(|| {
             let logs = world.routers.iter().filter_map(|of| of.process.as_ref());
             logs.map(NodeProcess::log_tail).collect::<Vec<_>>().join("\n\n")
         })?;

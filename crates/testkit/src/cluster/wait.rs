@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
-use anyhow::Context as _;
 use serde_json::Value;
 
 use super::{Cluster, TIMEOUT};
-use crate::wait_until;
+use crate::{WithLogs as _, wait_until};
 
 /// Timeout for a healthy shard to have a leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
@@ -38,7 +37,7 @@ impl Cluster {
             }
             Some(())
         });
-        healthy.await.with_context(|| self.log_tails())
+        healthy.await.with_logs(|| self.log_tails())
     }
 
     /// Waits until a shard has a leader that is a running member, and returns it. Even a cluster without faults has
@@ -50,7 +49,7 @@ impl Cluster {
     pub async fn until_leader(&self, shard: u16) -> anyhow::Result<usize> {
         let (running, what) = (self.running(), format!("a leader of shard {shard}"));
         let leader = async || self.leader(shard).await.filter(|leader| running.contains(leader));
-        wait_until(&what, LEADER_TIMEOUT, leader).await.with_context(|| self.log_tails())
+        wait_until(&what, LEADER_TIMEOUT, leader).await.with_logs(|| self.log_tails())
     }
 
     /// Waits until a node reports its peers' clocks to be `ms` ahead of its own, within one second.
@@ -63,7 +62,7 @@ impl Cluster {
             let offset = self.status(number).await.ok()?["clock_offset_ms"].as_i64()?;
             (offset.abs_diff(ms) < 1_000).then_some(())
         });
-        reported.await.with_context(|| self.log_tails())
+        reported.await.with_logs(|| self.log_tails())
     }
 
     /// Waits until every shard is led by its preferred node: shard *n* by voter *n* modulo the voter count, by id.
@@ -82,7 +81,7 @@ impl Cluster {
             };
             status["shards"].as_object()?.iter().map(is_preferred).collect::<Option<()>>()
         });
-        balanced.await.with_context(|| self.log_tails())
+        balanced.await.with_logs(|| self.log_tails())
     }
 
     /// Waits until a node accepts writes again.
@@ -94,6 +93,6 @@ impl Cluster {
         let writable = wait_until("the node to accept writes", TIMEOUT, async || {
             self.status(number).await.ok()?["writes_stopped"].is_null().then_some(())
         });
-        writable.await.with_context(|| self.log_tails())
+        writable.await.with_logs(|| self.log_tails())
     }
 }
