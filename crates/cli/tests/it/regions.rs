@@ -95,6 +95,21 @@ async fn no_acknowledged_session_is_lost_with_any_of_three_clusters() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_new_standby_does_not_wait_for_the_silent_nodes_of_another() {
+    let temp = tempfile::tempdir().unwrap();
+    let all: [SocketAddr; 3] = addresses(3).try_into().unwrap();
+    let (_witness, witness) = start_witness(temp.path(), 1).await;
+    let owner = start(temp.path(), &witness, &all, 0).await;
+    // So many that waiting for each of them takes longer than a node may take to start.
+    let silent = [(); 20].map(|()| std::net::TcpListener::bind(any_port()).unwrap());
+    let others: Vec<_> = silent.iter().map(|node| node.local_addr().unwrap()).chain([all[0]]).collect();
+    let config = format!("{}clusters = 3\n{witness}[node]\nstandby = true\n", partner(&others));
+    let (hosts, directory) = (Known(vec![all[1]]), temp.path().join("standby"));
+    let standby = Cluster::start_on(Box::new(hosts), &directory, 1, &config).await.unwrap();
+    until_equal(&owner, &standby).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_forced_takeover_gets_what_only_the_third_cluster_has() {
     let temp = tempfile::tempdir().unwrap();
     let (_witness, mut clusters) = start_all(temp.path(), WORK).await;

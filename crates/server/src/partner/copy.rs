@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use consensus::{Member, Throttle, new_node_id, standby};
+use futures_util::future::join_all;
 use ids::{RegionId, ShardId};
 use proto::peer::{CopyRequest, DescribeRequest};
 use storage::Identity;
 use tokio::time::Instant;
 use tonic::{Response, Status};
 
-use super::{Client, Partner, is_silence};
+use super::{Client, DESCRIBE_TIMEOUT, Partner, is_silence};
 use crate::config;
 
 /// How long a node of the partner may take to begin a copy.
@@ -41,7 +42,8 @@ pub(crate) async fn copy(partner: &Partner, config: &config::Node) -> Result<Ide
         let request = partner.request(DescribeRequest { prepare: true, ..DescribeRequest::default() });
         async move { node.describe(request).await }
     };
-    let described = call_owner(partner, describe).await?;
+    let nodes = responsive_first(partner).await;
+    let described = call_owner(partner, &nodes, describe).await?;
     let shards = u16::try_from(described.shards.len()).ok().filter(|shards| *shards > 0);
     let region = u16::try_from(described.region).map(RegionId).ok();
     let malformed = || Status::data_loss("its description is malformed");
@@ -60,20 +62,34 @@ pub(crate) async fn copy(partner: &Partner, config: &config::Node) -> Result<Ide
             let request = partner.request(CopyRequest { shard: shard.0.into() });
             async move { node.copy(request).await }
         };
-        call_owner(partner, copy).await
+        call_owner(partner, &nodes, copy).await
     };
     standby::create(&config.data_dir, identity.clone(), member, &intake, copy).await?;
     Ok(identity)
 }
 
-/// Calls all nodes until one of the owner answers.
+/// All nodes in their configured order, except that those that fail a probe come last. A silent one before the owner
+/// would cost a timeout for every shard. Nodes are silent in a lost region, and while they are being copied too.
+async fn responsive_first(partner: &Partner) -> Vec<usize> {
+    let probe = |mut node: Client| {
+        let request = partner.request(DescribeRequest::default());
+        async move { node.describe(request).await }
+    };
+    let mut nodes: Vec<usize> = (0..partner.nodes.len()).collect();
+    let probes = join_all(nodes.iter().map(|node| partner.call([*node], DESCRIBE_TIMEOUT, probe))).await;
+    nodes.sort_by_key(|node| probes[*node].is_err());
+    nodes
+}
+
+/// Calls these nodes in turn until one of the owner answers.
 async fn call_owner<T, F: Future<Output = Result<Response<T>, Status>>>(
     partner: &Partner,
+    nodes: &[usize],
     call: impl Fn(Client) -> F,
 ) -> Result<T, Status> {
     let until = Instant::now() + OWNER_TIMEOUT;
     loop {
-        match partner.call(0..partner.nodes.len(), PREPARE_TIMEOUT, &call).await {
+        match partner.call(nodes.to_vec(), PREPARE_TIMEOUT, &call).await {
             Err(status) if is_silence(&status) && Instant::now() < until => {
                 tracing::warn!(reason = status.message(), "cannot copy the partner yet; retrying");
                 tokio::time::sleep(RETRY_PAUSE).await;
