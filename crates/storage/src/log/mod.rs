@@ -3,7 +3,7 @@
 //! Keys: `01 ‖ shard u16 ‖ tag u8` for Raft metadata, `02 ‖ shard u16 ‖ index u64` for entries. There is a single
 //! column family, because an idle one would prevent old write-ahead logs from being deleted.
 //!
-//! Once a majority has synced an entry, `consensus/src/raft/machine.rs` applies it.
+//! Once a majority has synced an entry, `consensus/src/raft/machine/mod.rs` applies it.
 
 mod shard;
 mod tail;

@@ -97,7 +97,7 @@ const SIX_FILES: [&str; 6] = [
     "server/src/sessions/start.rs",
     "consensus/src/group/batcher.rs",
     "storage/src/log/mod.rs",
-    "consensus/src/raft/machine.rs",
+    "consensus/src/raft/machine/mod.rs",
     "machine/src/apply.rs",
     "engine/src/work.rs",
 ];

@@ -2,6 +2,8 @@
 //!
 //! What a command does to the rows is decided in `machine/src/apply.rs`.
 
+mod snapshot;
+
 use std::{
     io,
     sync::{
@@ -15,14 +17,16 @@ use ::machine::{Command, Read as _};
 use futures_util::{Stream, StreamExt as _};
 use ids::{Epoch, Position, ShardId};
 use openraft::{
-    OptionalSend, RaftSnapshotBuilder,
-    storage::{ApplyResponder, EntryResponder, RaftStateMachine, Snapshot},
+    OptionalSend,
+    storage::{ApplyResponder, EntryResponder, RaftStateMachine},
 };
 use parking_lot::Mutex;
 use proto::record;
-use storage::{Exported, Import, RowDigest, StateDb};
+use storage::{RowDigest, StateDb};
 use tokio::sync::watch;
 
+use self::snapshot::{Snapshot, SnapshotMeta};
+pub(crate) use self::snapshot::{SnapshotSource, copy};
 use super::{
     LogId, Reply, StoredMembership, Types,
     apply::{Decoded, Payload, apply_entry},
@@ -40,8 +44,6 @@ use crate::{
 const BATCH_ENTRIES: usize = 64;
 /// Pause between write attempts while the disk is full.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-
-type SnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<Types>;
 
 /// How far a shard has applied its log, and the membership at that point.
 #[derive(Debug, Clone, Default)]
@@ -79,20 +81,6 @@ pub struct StateMachine {
     broken: Arc<Mutex<Option<String>>>,
     /// Whether it stopped because its rows differ from the majority's.
     diverged: Arc<AtomicBool>,
-}
-
-/// A snapshot.
-#[derive(Debug)]
-pub enum SnapshotSource {
-    /// A reference to the live state, whose rows are read when a peer needs them.
-    Live {
-        /// The database.
-        db: Arc<StateDb>,
-        /// The shard.
-        shard: ShardId,
-    },
-    /// Rows received from a peer, staged next to the current state.
-    Staged(Box<Import>),
 }
 
 impl StateMachine {
@@ -187,20 +175,6 @@ impl StateMachine {
     /// The index of the first entry that is not applied.
     pub(crate) fn next(&self) -> watch::Receiver<u64> {
         self.next.subscribe()
-    }
-
-    /// Records that everything up to `applied`, captured before a flush, is on disk.
-    pub(crate) fn flushed(&self, applied: Applied) {
-        *self.captured.lock() = Some(self.advance_flushed(applied));
-    }
-
-    /// Returns how far the state is on disk. A snapshot that was installed during the flush is beyond `applied`.
-    fn advance_flushed(&self, applied: Applied) -> Applied {
-        let mut flushed = self.flushed.lock();
-        if applied.id >= flushed.id {
-            *flushed = applied;
-        }
-        flushed.clone()
     }
 
     pub(crate) fn failing(&self) -> Option<String> {
@@ -326,33 +300,6 @@ impl StateMachine {
         Ok(replies)
     }
 
-    /// Installs a received snapshot. Waits while the disk is full: after an error, Raft would shut the shard down.
-    async fn install(&self, mut import: Import) -> io::Result<()> {
-        loop {
-            // This flushes twice, so it must not run on a thread that handles heartbeats.
-            let attempt = tokio::task::spawn_blocking(move || {
-                let installed = import.install();
-                (import, installed)
-            });
-            let (returned, installed) = attempt.await.map_err(io::Error::other)?;
-            import = returned;
-            match installed {
-                Ok(()) => break,
-                Err(error) if error.is_no_space() => {
-                    if self.failing.lock().replace(error.to_string()).is_none() {
-                        tracing::error!(shard = %self.shard, %error, "cannot install snapshot; retrying");
-                    }
-                    tokio::time::sleep(RETRY_PAUSE).await;
-                }
-                Err(error) => return Err(error.into()),
-            }
-        }
-        if self.failing.lock().take().is_some() {
-            tracing::info!(shard = %self.shard, "finished installing snapshot after a retry");
-        }
-        Ok(())
-    }
-
     /// Retries a failed write while the disk is full. Nothing is lost meanwhile, and the amount of unwritten
     /// rows in memory is bounded.
     fn retry_until_written(&self, mut result: Result<(), storage::Error>) -> io::Result<()> {
@@ -376,26 +323,6 @@ impl StateMachine {
 
 fn next_index(applied: &Applied) -> u64 {
     applied.id.map_or(0, |id| id.index() + 1)
-}
-
-/// Copies a shard from one database to another, where it is staged next to the current state.
-pub(crate) fn copy(
-    from: &StateDb,
-    shard: ShardId,
-    to: &Arc<StateDb>,
-    as_shard: ShardId,
-) -> Result<Import, storage::Error> {
-    let mut import = None;
-    from.export(shard, |part| {
-        match (part, &mut import) {
-            (Exported::Applied(applied), slot) => *slot = Some(to.import(as_shard, applied)?),
-            (Exported::Rows(rows), Some(import)) => import.put(rows)?,
-            (Exported::Rows(_), None) => {}
-        }
-        Ok::<_, storage::Error>(())
-    })?;
-    let empty = || storage::Error::Corrupt { place: format!("shard {shard}"), reason: "it is empty".into() };
-    import.ok_or_else(empty)
 }
 
 impl RaftStateMachine<Types> for StateMachine {
@@ -446,85 +373,11 @@ impl RaftStateMachine<Types> for StateMachine {
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotSource) -> io::Result<()> {
-        let import = match snapshot {
-            SnapshotSource::Staged(import) => *import,
-            SnapshotSource::Live { db, shard } if Arc::ptr_eq(&db, &self.db) && shard == self.shard => {
-                return Ok(());
-            }
-            SnapshotSource::Live { db, shard } => copy(&db, shard, &self.db, self.shard)?,
-        };
-        self.install(import).await?;
-        let applied = Applied { id: meta.last_log_id, membership: Arc::new(meta.last_membership.clone()) };
-        *self.flushed.lock() = applied.clone();
-        *self.captured.lock() = None;
-        self.update_ownership();
-        self.set_applied(applied);
-        let in_effect = self.db.latest(self.shard).shard().machine_version;
-        versions::check(in_effect).map_err(|error| self.stop_permanently(error.to_string()))
+        self.replace_state(meta, snapshot).await
     }
 
-    async fn get_current_snapshot(
-        &mut self,
-    ) -> io::Result<Option<openraft::type_config::alias::SnapshotOf<Types, SnapshotSource>>> {
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
         let flushed = self.flushed.lock().clone();
         Ok(flushed.id.is_some().then(|| self.snapshot(flushed)))
-    }
-}
-
-impl StateMachine {
-    fn snapshot(&self, applied: Applied) -> openraft::type_config::alias::SnapshotOf<Types, SnapshotSource> {
-        Snapshot {
-            meta: SnapshotMeta {
-                last_log_id: applied.id,
-                last_membership: Arc::unwrap_or_clone(applied.membership),
-            },
-            snapshot: SnapshotSource::Live { db: Arc::clone(&self.db), shard: self.shard },
-        }
-    }
-}
-
-impl RaftSnapshotBuilder<Types> for StateMachine {
-    type SnapshotData = SnapshotSource;
-
-    async fn build_snapshot(
-        &mut self,
-    ) -> io::Result<openraft::type_config::alias::SnapshotOf<Types, SnapshotSource>> {
-        let captured = self.captured.lock().take();
-        if let Some(captured) = captured {
-            return Ok(self.snapshot(captured));
-        }
-        let applied = self.applied();
-        // After an error, Raft would shut the shard down.
-        while let Err(error) = self.db.flush() {
-            if !error.is_no_space() {
-                return Err(error.into());
-            }
-            tokio::time::sleep(RETRY_PAUSE).await;
-        }
-        Ok(self.snapshot(self.advance_flushed(applied)))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
-
-    use proto::record::raft;
-    use storage::StateOptions;
-
-    use super::*;
-
-    #[tokio::test]
-    async fn a_flush_that_began_before_a_snapshot_does_not_hide_it() {
-        let temp = tempfile::tempdir().unwrap();
-        let options = StateOptions { block_cache_bytes: 1 << 20, cached_rows: 64 };
-        let db = Arc::new(StateDb::open(temp.path(), options).unwrap());
-        let mut machine = StateMachine::open(db, ShardId(0)).unwrap();
-        let id = |index| Some(records::to_log_id(raft::LogId { term: 1, node: 1, index }));
-        for index in [90, 10] {
-            machine.flushed(Applied { id: id(index), membership: Arc::default() });
-        }
-        assert_eq!(machine.get_current_snapshot().await.unwrap().unwrap().meta.last_log_id, id(90));
-        assert_eq!(machine.build_snapshot().await.unwrap().meta.last_log_id, id(90));
     }
 }
