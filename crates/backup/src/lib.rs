@@ -191,7 +191,8 @@ async fn write(
     Err(Error::Damaged { path, reason: "another process deletes it repeatedly".into() })
 }
 
-/// Deletes all but the newest `keep` backups, at least one, and returns the ids of those deleted.
+/// Deletes all but the newest `keep` backups of a cluster, at least one, and returns the ids of those deleted.
+/// Backups of other clusters stay: a restored cluster inherits the configuration, and thus the store, of its original.
 ///
 /// Files that no backup needs any more are deleted as well. While a backup is being written they are left for the
 /// next call, because it may rely on them.
@@ -199,8 +200,9 @@ async fn write(
 /// # Errors
 ///
 /// A store operation fails.
-pub async fn keep_newest(store: &Store, keep: usize) -> Result<Vec<String>, Error> {
-    let manifests = store.manifests().await?;
+pub async fn keep_newest(store: &Store, cluster: &str, keep: usize) -> Result<Vec<String>, Error> {
+    let mut manifests = store.manifests().await?;
+    manifests.retain(|manifest| manifest.cluster == cluster);
     let (old, _) = manifests.split_at(manifests.len().saturating_sub(keep.max(1)));
     if old.is_empty() {
         return Ok(Vec::new());
@@ -238,6 +240,8 @@ mod tests {
 
     use super::*;
 
+    const CLUSTER: &str = "original";
+
     struct Parts;
 
     impl Source for Parts {
@@ -258,7 +262,7 @@ mod tests {
             name: &str,
         ) -> Result<impl Stream<Item = Result<Bytes, String>> + Send + Unpin, String> {
             if name == "own" {
-                keep_newest(self.0, 1).await.map_err(|error| error.to_string())?;
+                keep_newest(self.0, CLUSTER, 1).await.map_err(|error| error.to_string())?;
             }
             Parts.open(name).await
         }
@@ -277,7 +281,7 @@ mod tests {
             id: id.to_owned(),
             created_at: String::new(),
             version: String::new(),
-            cluster: String::new(),
+            cluster: CLUSTER.to_owned(),
             region: 0,
             database: "d".to_owned(),
             shards: Vec::new(),
@@ -306,19 +310,19 @@ mod tests {
         let ids: Vec<String> = store.manifests().await.unwrap().into_iter().map(|of| of.id).collect();
         assert_eq!(ids, ["2", "3"]);
         // Once no backup is being written, files that none needs are deleted.
-        assert_eq!(keep_newest(&store, 1).await.unwrap(), ["2"]);
+        assert_eq!(keep_newest(&store, CLUSTER, 1).await.unwrap(), ["2"]);
         assert_eq!(paths(&store).await, ["backups/3/own", "files/d/a.sst"]);
         // An unfinished backup blocks the deletion of files for a day.
         store.begin("4").await.unwrap();
         let fifth = manifest("5", &[("c.sst", true)]);
         create(&store, &Parts, fifth, &pace).await.unwrap();
-        assert_eq!(keep_newest(&store, 1).await.unwrap(), ["3"]);
+        assert_eq!(keep_newest(&store, CLUSTER, 1).await.unwrap(), ["3"]);
         assert_eq!(paths(&store).await, ["backups/3/own", "files/d/a.sst", "files/d/c.sst"]);
         let marker = File::options().write(true).open(temp.path().join("backups/4/begun")).unwrap();
         let begun = marker.metadata().unwrap().modified().unwrap();
         marker.set_modified(begun - Duration::from_hours(25)).unwrap();
         create(&store, &Parts, manifest("6", &[("d.sst", true)]), &pace).await.unwrap();
-        assert_eq!(keep_newest(&store, 1).await.unwrap(), ["5"]);
+        assert_eq!(keep_newest(&store, CLUSTER, 1).await.unwrap(), ["5"]);
         assert_eq!(paths(&store).await, ["files/d/d.sst"]);
     }
 
@@ -344,6 +348,33 @@ mod tests {
         let (_, written) = create(&store, &DeletesSharedFile(&store), second, &pace).await.unwrap();
         assert_eq!((written.shared_files, written.new_files), (0, 2));
         assert_eq!(paths(&store).await, ["backups/2/own", "files/d/a.sst"]);
+    }
+
+    #[tokio::test]
+    async fn clusters_that_share_a_store_keep_their_own_backups() {
+        let temp = tempfile::tempdir().unwrap();
+        let store = Store::open(temp.path().to_str().unwrap()).unwrap();
+        for (id, cluster) in [("1", CLUSTER), ("2", "drill"), ("3", "drill")] {
+            let manifest = Manifest { cluster: cluster.to_owned(), ..manifest(id, &[("own", false)]) };
+            create(&store, &Parts, manifest, &Throttle::new(1 << 30)).await.unwrap();
+        }
+        assert_eq!(keep_newest(&store, "drill", 1).await.unwrap(), ["2"]);
+        assert_eq!(paths(&store).await, ["backups/1/own", "backups/3/own"]);
+        assert_eq!(store.newest(Some(CLUSTER)).await.unwrap().unwrap().id, "1");
+        assert_eq!(store.newest(None).await.unwrap().unwrap().id, "3");
+    }
+
+    #[tokio::test]
+    async fn a_download_fails_if_its_last_write_does() {
+        let temp = tempfile::tempdir().unwrap();
+        let store = Store::open(temp.path().to_str().unwrap()).unwrap();
+        let (small, pace) = (manifest("1", &[("a.sst", true)]), Throttle::new(1 << 30));
+        let (created, _) = create(&store, &Parts, small, &pace).await.unwrap();
+        let target = tempfile::tempdir().unwrap();
+        let Some(disk) = testkit::SmallDisk::mount(target.path(), 1) else { return };
+        disk.fill().unwrap();
+        let error = store.fetch(&created.files[0], &target.path().join("a.sst")).await.unwrap_err();
+        assert!(error.to_string().contains("No space left"), "{error}");
     }
 
     #[tokio::test]
@@ -380,7 +411,7 @@ mod tests {
         leave("b.sst#123", 25);
         leave("c.sst#123", 23);
         create(&store, &Parts, manifest("2", &[("a.sst", true)]), &pace).await.unwrap();
-        keep_newest(&store, 1).await.unwrap();
+        keep_newest(&store, CLUSTER, 1).await.unwrap();
         let files = std::fs::read_dir(temp.path().join("files/d")).unwrap();
         let mut files: Vec<_> = files.map(|of| of.unwrap().file_name().into_string().unwrap()).collect();
         files.sort();

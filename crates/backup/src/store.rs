@@ -127,12 +127,12 @@ impl Store {
         serde_json::from_value(value).map_err(|error| Error::Damaged { path, reason: error.to_string() })
     }
 
-    /// Manifest of the newest complete backup, if any.
+    /// Manifest of the newest complete backup of a cluster, or of any cluster with `None`.
     ///
     /// # Errors
     ///
     /// A store operation fails, or the manifest cannot be read.
-    pub async fn newest(&self) -> Result<Option<Manifest>, Error> {
+    pub async fn newest(&self, cluster: Option<&str>) -> Result<Option<Manifest>, Error> {
         let listed = self.inner.list_with_delimiter(Some(&Key::from("backups"))).await?;
         let mut ids: Vec<String> =
             listed.common_prefixes.iter().filter_map(|of| of.filename().map(str::to_owned)).collect();
@@ -141,6 +141,7 @@ impl Store {
             match self.manifest(&id).await {
                 // An unfinished backup.
                 Err(Error::NoBackup(_)) => {}
+                Ok(manifest) if cluster.is_some_and(|cluster| cluster != manifest.cluster) => {}
                 found => return found.map(Some),
             }
         }
@@ -155,7 +156,7 @@ impl Store {
     pub async fn choose(&self, id: Option<&str>) -> Result<Manifest, Error> {
         match id {
             Some(id) => self.manifest(id).await,
-            None => self.newest().await?.ok_or_else(|| Error::NoBackup("at all".into())),
+            None => self.newest(None).await?.ok_or_else(|| Error::NoBackup("at all".into())),
         }
     }
 
@@ -288,6 +289,8 @@ impl Store {
             self.transferred.fetch_add(part.len() as u64, Ordering::Relaxed);
             target.write_all(&part).await.map_err(Error::io(to.display()))?;
         }
+        // Only this reports a failure of the last write; `sync_all` does not (findings/tokio-sync-all.sh).
+        target.flush().await.map_err(Error::io(to.display()))?;
         target.sync_all().await.map_err(Error::io(to.display()))?;
         let found = hex(&sha256.finalize());
         if found != file.sha256 {

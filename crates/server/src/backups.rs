@@ -62,7 +62,7 @@ pub(crate) async fn checkpoint(node: &Node, config: &serde_json::Value) -> Resul
         id,
         created_at: now.to_string(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
-        cluster: format!("{:032x}", identity.cluster),
+        cluster: cluster_id(node),
         region: identity.region.0,
         database: made.database,
         shards: made.shards.into_iter().map(shard).collect(),
@@ -154,7 +154,7 @@ pub(crate) async fn run(app: Arc<App>, config: config::Backup, every: Duration) 
 
 async fn back_up_if_due(app: &App, config: &config::Backup, every: Duration) -> Result<(), ::backup::Error> {
     let (store, node, schedule) = (Store::open(&config.to)?, app.sessions.node(), &app.backups);
-    let newest = store.newest().await?;
+    let newest = store.newest(Some(&cluster_id(node))).await?;
     let started = newest.as_ref().and_then(|manifest| Some((manifest.id.clone(), time_of(&manifest.id)?)));
     let is_due = started.as_ref().is_none_or(|(_, at)| age(*at, node.clock().wall()) >= every);
     schedule.set_newest(started);
@@ -174,12 +174,17 @@ async fn back_up_if_due(app: &App, config: &config::Backup, every: Duration) -> 
         new_bytes = written.new_bytes,
         "created backup"
     );
-    for id in ::backup::keep_newest(&store, config.keep).await? {
+    for id in ::backup::keep_newest(&store, &manifest.cluster, config.keep).await? {
         tracing::info!(id, "deleted old backup");
     }
     schedule.set_newest(time_of(&manifest.id).map(|at| (manifest.id, at)));
     schedule.overdue.store(false, Ordering::Relaxed);
     Ok(())
+}
+
+/// The id of the cluster, as manifests have it.
+fn cluster_id(node: &Node) -> String {
+    format!("{:032x}", node.identity().cluster)
 }
 
 fn remove(checkpoint: &Path) {

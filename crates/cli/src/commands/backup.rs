@@ -26,7 +26,7 @@ pub(crate) enum Command {
         /// A directory, or s3://bucket/prefix with credentials in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
         #[arg(long)]
         to: String,
-        /// Keep this many of the newest backups and delete the others.
+        /// Keep this many of this cluster's newest backups and delete its older ones.
         #[arg(long)]
         keep: Option<usize>,
         /// Maximum rate in MiB per second, to leave disk and network capacity for clients.
@@ -150,7 +150,7 @@ async fn create(to: &str, keep: Option<usize>, pace: &Throttle, remote: &Remote)
     let (manifest, written) = created?;
     ended.context("cannot release the node's checkpoint")?;
     let deleted = match keep {
-        Some(keep) => ::backup::keep_newest(&store, keep).await?,
+        Some(keep) => ::backup::keep_newest(&store, &manifest.cluster, keep).await?,
         None => Vec::new(),
     };
     match remote.output {
