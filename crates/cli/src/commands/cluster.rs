@@ -116,7 +116,7 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Add { remote } => return add(&remote).await,
         Command::Verify { scrub, remote } => return verify(scrub, &remote).await,
         Command::Replace { node, with, timeout, remote } => {
-            wait_for_voter(&remote, &with, Duration::from_secs(timeout)).await?;
+            wait_for_replacement(&remote, &node, &with, Duration::from_secs(timeout)).await?;
             (remote, "remove", json!({"node": node}))
         }
         Command::Init { remote } => return init(&remote).await,
@@ -323,14 +323,25 @@ async fn add(remote: &Remote) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Waits until a node is a voter of every shard.
-async fn wait_for_voter(remote: &Remote, node: &str, timeout: Duration) -> anyhow::Result<()> {
+/// Waits until `node`, which replaces `old`, is a voter of every shard. Both are names or ids.
+async fn wait_for_replacement(
+    remote: &Remote,
+    old: &str,
+    node: &str,
+    timeout: Duration,
+) -> anyhow::Result<()> {
     let client = remote.client()?;
     let until = Instant::now() + timeout;
     loop {
         let status = client.get("/v1/cluster").await?;
-        let named = |of: &&Value| of["name"] == node || text(&of["id"]) == node;
-        let id = status["nodes"].as_array().into_iter().flatten().find(named).map(|of| of["id"].clone());
+        let id_of = |node: &str| {
+            let named = |of: &&Value| of["name"] == node || text(&of["id"]) == node;
+            status["nodes"].as_array().into_iter().flatten().find(named).map(|of| of["id"].clone())
+        };
+        let id = id_of(node);
+        if id.is_some() && id == id_of(old) {
+            bail!("{node} cannot replace itself: give the new node another name; no node was removed");
+        }
         let votes = |shard: &Value| {
             let mut voters = shard["voters"].as_array().into_iter().flatten();
             voters.any(|voter| Some(voter) == id.as_ref())

@@ -88,6 +88,8 @@ async fn node_that_is_down_can_be_replaced() {
     // No node is removed before its replacement has joined.
     let (done, cli_output) = replace("node-2", "node-3", "1");
     assert!(!done && cli_output.contains("node-3"), "{cli_output}");
+    let (done, cli_output) = replace("node-2", "node-2", "1");
+    assert!(!done && cli_output.contains("cannot replace itself"), "{cli_output}");
     let added = cluster.add().await.unwrap();
     let (done, cli_output) = replace("node-9", &format!("node-{added}"), "60");
     assert!(!done && cli_output.contains("node-9"), "{cli_output}");
