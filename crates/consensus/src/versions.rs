@@ -99,6 +99,9 @@ pub(crate) async fn activate_newest(groups: BTreeMap<ShardId, Group>) {
 /// Why a newer feature level was not finalized.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FinalizeError {
+    /// This node may not know all members yet, so it cannot check their releases. Nothing changed.
+    #[error("this node is still joining its cluster: ask another one")]
+    Joining,
     /// Nodes run an older release. Nothing changed.
     #[error(
         "an older release runs on {}: upgrade or remove {}",
@@ -155,8 +158,12 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// A node does not support that level or does not respond, or a shard could not be updated.
+    /// This node is still joining, a node does not support that level or does not respond, or a shard could not be
+    /// updated.
     pub async fn finalize(&self) -> Result<u32, FinalizeError> {
+        if self.status().joining {
+            return Err(FinalizeError::Joining);
+        }
         let (me, links) = (self.identity().node, self.links());
         let members = self.groups().values().flat_map(|group| group.members().into_keys());
         let others: std::collections::BTreeSet<NodeId> = members.filter(|node| *node != me).collect();
