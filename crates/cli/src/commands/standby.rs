@@ -100,9 +100,9 @@ async fn status(remote: &Remote) -> anyhow::Result<ExitCode> {
             text(&cluster["last_contact_ms"])
         ));
     }
-    for (what, problem) in [("another cluster", partner), ("the witness", &partner["witness"])] {
+    for (what, problem) in [("reach another cluster", partner), ("use the witness", &partner["witness"])] {
         if let Some(reason) = problem["unreachable"].as_str() {
-            line(format!("{what} does not answer: {reason}"));
+            line(format!("cannot {what}: {reason}"));
         }
     }
     let columns = [

@@ -15,7 +15,10 @@ use testkit::{Cluster, wait_until};
 
 use crate::{
     fixture::{TIMEOUT, any_port},
-    standby::{Known, WORK, addresses, check_sessions, partner, promote, start_witness, status, until_equal},
+    standby::{
+        Known, WORK, addresses, check_sessions, partner, promote, recover, start_witness, status,
+        until_equal, until_role,
+    },
 };
 
 async fn start(directory: &Path, settings: &str, all: &[SocketAddr; 3], number: usize) -> Cluster {
@@ -128,6 +131,32 @@ async fn a_forced_takeover_gets_what_only_the_third_cluster_has() {
     assert_eq!(code, 200, "{promoted}");
     assert_eq!(until_owned(&clusters).await, 1);
     check_sessions(&clusters[1], &[id]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn standbys_from_before_a_restore_confirm_nothing() {
+    let temp = tempfile::tempdir().unwrap();
+    let (witness, mut clusters) = start_all(temp.path(), WORK).await;
+    let restored = temp.path().join("restored");
+    clusters[0].kill(0).unwrap();
+    let backup = temp.path().join("backup");
+    testkit::copy_directory(&temp.path().join("0/node-0/data"), &backup).unwrap();
+    clusters[0].restart(0).await.unwrap();
+    let owner = until_owned(&clusters).await;
+    for n in 0..60 {
+        start_session(&clusters[owner], n).await.unwrap();
+    }
+    // Without their witness, the old standbys stay in the epoch of the backup.
+    drop(witness);
+    clusters[0].kill(0).unwrap();
+
+    recover(&backup, &restored.join("0"));
+    let all = [0, 1, 2].map(|n| clusters[n].grpc_url(0).trim_start_matches("http://").parse().unwrap());
+    let (_witness, settings) = start_witness(&restored, 1).await;
+    let restored = start(&restored, &settings, &all, 0).await;
+    until_role(&restored, "owner").await;
+    let started = start_session(&restored, 60).await;
+    assert_eq!(started, Err((StatusCode::SERVICE_UNAVAILABLE, json!("geo_pending"))));
 }
 
 #[tokio::test(flavor = "multi_thread")]

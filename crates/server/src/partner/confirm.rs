@@ -9,7 +9,7 @@ use proto::peer::ProgressRequest;
 use tokio::sync::watch;
 use tonic::Status;
 
-use super::{Partner, lineage};
+use super::{Partner, lineage, within};
 
 /// How long the standbys go on to tell after the last call has waited for them.
 const IDLE_MAX: Duration = Duration::from_secs(60);
@@ -59,13 +59,17 @@ async fn record(
     let mut node = partner.nodes[number].clone();
     let request = partner.request(ProgressRequest { shard: group.shard().0.into() });
     let silent = |_| Status::deadline_exceeded("it does not answer");
-    let mut progress =
-        tokio::time::timeout(SILENCE_MAX, node.progress(request)).await.map_err(silent)??.into_inner();
+    let mut progress = within(SILENCE_MAX, node.progress(request)).await?;
     loop {
         let message = tokio::time::timeout(SILENCE_MAX, progress.message()).await.map_err(silent)??;
         let copy = message.ok_or_else(|| Status::unavailable("the stream has ended"))?;
         if !partner.check_clock(number, copy.clock, None) {
             return Err(Status::unavailable("the lease is older than the first comparison of the clocks"));
+        }
+        // A shard gets its owner before its first standby. So this copy predates a restore, and has other entries at
+        // the same positions.
+        if group.standing().owner == 0 {
+            return Err(Status::failed_precondition("it is not a standby of this cluster"));
         }
         group.record_copy(cluster, lineage(copy.position, copy.epoch, copy.begin), Timestamp(copy.now));
     }

@@ -23,7 +23,9 @@ use tonic::{
     transport::{Channel, Endpoint},
 };
 
-use super::{DESCRIBE_TIMEOUT, Partner, epoch, is_silence, lineage, promote, serve::admit, to_cluster};
+use super::{
+    DESCRIBE_TIMEOUT, Partner, epoch, is_silence, lineage, promote, serve::admit, to_cluster, within,
+};
 use crate::app::App;
 
 /// How long consent lasts. The clusters and their witness must agree on it.
@@ -41,6 +43,9 @@ const SETS_MAX: usize = 1_024;
 /// First feature level at which a cluster can be a witness.
 const SINCE_MACHINE_VERSION: u32 = 3;
 const POLL: Duration = Duration::from_millis(50);
+
+const NAME_TAKEN: &str =
+    "it knows another owner under this name. A new or restored cluster needs a new partner.name";
 
 /// What this node knows of the consent of the witness.
 pub(super) struct Consent {
@@ -86,17 +91,16 @@ impl Partner {
             .iter()
             .map(|node| {
                 let (mut node, request) = (node.clone(), self.request(message.clone()));
-                async move {
-                    let answer = tokio::time::timeout(DESCRIBE_TIMEOUT, node.consent(request)).await;
-                    answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("it does not answer")))
-                }
+                async move { within(DESCRIBE_TIMEOUT, node.consent(request)).await }
             })
             .collect();
         let mut problem: Option<Status> = None;
         while let Some(answer) = answers.next().await {
-            match answer.map(Response::into_inner) {
+            match answer {
                 Ok(answer) => {
-                    self.known.lock().set_witness(None);
+                    // Other refusals are part of a takeover, but this one lasts.
+                    let is_stranger = answer.epoch.is_none() && names_no_owner(app);
+                    self.known.lock().set_witness(is_stranger.then(|| NAME_TAKEN.to_owned()));
                     let epoch = answer.epoch.map(Epoch)?;
                     if !is_for_others {
                         let mut lease = consent.lease.lock();
@@ -297,6 +301,12 @@ impl Partner {
             () = self.describe(request, heard) => *sender.borrow(),
         }
     }
+}
+
+/// Whether this cluster has had no standby since it was founded or restored.
+fn names_no_owner(app: &App) -> bool {
+    let node = app.sessions.node();
+    node.groups().values().all(|group| group.standing().owner == 0) && !node.status().joining
 }
 
 /// Whether this cluster has everything of a shard that another one has.

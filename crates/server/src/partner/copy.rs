@@ -1,16 +1,17 @@
 //! The first copy of the partner's shards, with which a standby begins.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use consensus::{Member, Throttle, new_node_id, standby};
 use futures_util::future::join_all;
 use ids::{RegionId, ShardId};
-use proto::peer::{CopyRequest, DescribeRequest};
+use parking_lot::Mutex;
+use proto::peer::{CopyRequest, DescribeRequest, DescribeResponse};
 use storage::Identity;
 use tokio::time::Instant;
 use tonic::{Response, Status};
 
-use super::{Client, DESCRIBE_TIMEOUT, Partner, is_silence};
+use super::{Client, DESCRIBE_TIMEOUT, Partner, is_silence, summarize, to_cluster, within};
 use crate::config;
 
 /// How long a node of the partner may take to begin a copy.
@@ -42,8 +43,8 @@ pub(crate) async fn copy(partner: &Partner, config: &config::Node) -> Result<Ide
         let request = partner.request(DescribeRequest { prepare: true, ..DescribeRequest::default() });
         async move { node.describe(request).await }
     };
-    let nodes = responsive_first(partner).await;
-    let described = call_owner(partner, &nodes, describe).await?;
+    let owner = Owner { partner, nodes: Mutex::default() };
+    let described = owner.call(describe).await?;
     let shards = u16::try_from(described.shards.len()).ok().filter(|shards| *shards > 0);
     let region = u16::try_from(described.region).map(RegionId).ok();
     let malformed = || Status::data_loss("its description is malformed");
@@ -62,39 +63,132 @@ pub(crate) async fn copy(partner: &Partner, config: &config::Node) -> Result<Ide
             let request = partner.request(CopyRequest { shard: shard.0.into() });
             async move { node.copy(request).await }
         };
-        call_owner(partner, &nodes, copy).await
+        owner.call(copy).await
     };
     standby::create(&config.data_dir, identity.clone(), member, &intake, copy).await?;
     Ok(identity)
 }
 
-/// All nodes in their configured order, except that those that fail a probe come last. A silent one before the owner
-/// would cost a timeout for every shard. Nodes are silent in a lost region, and while they are being copied too.
-async fn responsive_first(partner: &Partner) -> Vec<usize> {
-    let probe = |mut node: Client| {
-        let request = partner.request(DescribeRequest::default());
-        async move { node.describe(request).await }
-    };
-    let mut nodes: Vec<usize> = (0..partner.nodes.len()).collect();
-    let probes = join_all(nodes.iter().map(|node| partner.call([*node], DESCRIBE_TIMEOUT, probe))).await;
-    nodes.sort_by_key(|node| probes[*node].is_err());
-    nodes
+/// The cluster to copy.
+struct Owner<'a> {
+    partner: &'a Partner,
+    /// Its nodes. They are kept while calls succeed, because finding them waits for every silent node.
+    nodes: Mutex<Option<Vec<usize>>>,
 }
 
-/// Calls these nodes in turn until one of the owner answers.
-async fn call_owner<T, F: Future<Output = Result<Response<T>, Status>>>(
-    partner: &Partner,
-    nodes: &[usize],
-    call: impl Fn(Client) -> F,
-) -> Result<T, Status> {
-    let until = Instant::now() + OWNER_TIMEOUT;
-    loop {
-        match partner.call(nodes.to_vec(), PREPARE_TIMEOUT, &call).await {
-            Err(status) if is_silence(&status) && Instant::now() < until => {
-                tracing::warn!(reason = status.message(), "cannot copy the partner yet; retrying");
-                tokio::time::sleep(RETRY_PAUSE).await;
+impl Owner<'_> {
+    /// Repeats a call until a node of the owner answers, or [`OWNER_TIMEOUT`] has passed.
+    async fn call<T, F: Future<Output = Result<Response<T>, Status>>>(
+        &self,
+        call: impl Fn(Client) -> F,
+    ) -> Result<T, Status> {
+        let until = Instant::now() + OWNER_TIMEOUT;
+        loop {
+            let found = self.nodes.lock().take();
+            let attempt = async {
+                let nodes = match found {
+                    Some(nodes) => nodes,
+                    None => self.find().await?,
+                };
+                let answer = self.partner.call(nodes.clone(), PREPARE_TIMEOUT, &call).await?;
+                *self.nodes.lock() = Some(nodes);
+                Ok(answer)
+            };
+            match attempt.await {
+                Err(status) if is_silence(&status) && Instant::now() < until => {
+                    tracing::warn!(reason = status.message(), "cannot copy the partner yet; retrying");
+                    tokio::time::sleep(RETRY_PAUSE).await;
+                }
+                answer => return answer,
             }
-            answer => return answer,
         }
+    }
+
+    /// Asks all nodes at once. Unlike [`Partner::describe`], this records nothing: after a long copy, the age of the
+    /// answers would look like the silence of a lost owner.
+    async fn find(&self) -> Result<Vec<usize>, Status> {
+        let answers = self.partner.nodes.iter().map(|node| {
+            let (mut node, request) = (node.clone(), self.partner.request(DescribeRequest::default()));
+            async move { within(DESCRIBE_TIMEOUT, node.describe(request)).await }
+        });
+        latest_owner(join_all(answers).await)
+    }
+}
+
+/// The nodes whose cluster owns all shards in the latest epoch, given the answer of each node.
+fn latest_owner(answers: Vec<Result<DescribeResponse, Status>>) -> Result<Vec<usize>, Status> {
+    let epoch = |described: &DescribeResponse| described.shards.iter().map(|shard| shard.epoch).max();
+    let epochs = answers.iter().map(|answer| answer.as_ref().ok().and_then(epoch));
+    // Messages count the URLs from 1.
+    let (latest, informant) = epochs.zip(1..).max().unwrap_or_default();
+    let (mut nodes, mut clusters, mut failures) = (Vec::new(), BTreeSet::new(), Vec::new());
+    for (node, answer) in answers.into_iter().enumerate() {
+        match answer {
+            Err(status) => failures.push(status),
+            Ok(described) if !claims_all_shards(&described) => {
+                failures.push(Status::unavailable("a listed cluster is a standby itself"));
+            }
+            Ok(described) if epoch(&described) < latest => failures.push(Status::unavailable(format!(
+                "a listed owner was replaced, according to URL {informant} of partner.urls (stop the cluster \
+                 there if it predates a restore)"
+            ))),
+            Ok(described) => {
+                nodes.push(node);
+                clusters.insert(described.cluster);
+            }
+        }
+    }
+    match clusters.len() {
+        0 => Err(summarize(&failures)),
+        1 => Ok(nodes),
+        _ => Err(Status::unavailable("partner.urls lists several owners: stop all but the one to copy")),
+    }
+}
+
+fn claims_all_shards(described: &DescribeResponse) -> bool {
+    // Shards name no owner until they get their first standby.
+    let mut owners = described.shards.iter().map(|shard| &shard.owner);
+    owners.all(|owner| *owner == described.cluster || matches!(to_cluster(owner), Ok(0)))
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
+
+    use proto::peer::describe_response::Shard;
+    use tonic::Code;
+
+    use super::*;
+
+    fn described(cluster: u128, owner: u128, epoch: u64) -> DescribeResponse {
+        let [cluster, owner] = [cluster, owner].map(|id| id.to_be_bytes().to_vec().into());
+        let shards = vec![Shard { epoch, owner, ..Shard::default() }];
+        DescribeResponse { cluster, shards, ..DescribeResponse::default() }
+    }
+
+    #[test]
+    fn a_replaced_owner_is_not_copied_while_its_successor_is_silent() {
+        let silent = || Err(Status::deadline_exceeded("it does not answer"));
+        let answers = vec![Ok(described(1, 1, 1)), silent(), silent(), Ok(described(3, 2, 2))];
+        let status = latest_owner(answers).unwrap_err();
+        let reasons = "a listed owner was replaced, according to URL 4 of partner.urls (stop the cluster there \
+                       if it predates a restore); it does not answer; a listed cluster is a standby itself";
+        assert_eq!((status.code(), status.message()), (Code::Unavailable, reasons));
+    }
+
+    #[test]
+    fn two_owners_in_one_epoch_are_not_mixed() {
+        let (original, restored) = (|| Ok(described(1, 1, 4)), Ok(described(2, 0, 4)));
+        assert_eq!(latest_owner(vec![original(), original()]).unwrap(), [0, 1]);
+        let status = latest_owner(vec![original(), restored]).unwrap_err();
+        assert!(status.message().contains("several owners"), "{status}");
+    }
+
+    #[test]
+    fn a_refusal_ends_the_copy_only_if_no_owner_answers() {
+        let refusal = || Err(Status::unauthenticated("unknown token"));
+        assert_eq!(latest_owner(vec![refusal(), Ok(described(1, 0, 0))]).unwrap(), [1]);
+        let status = latest_owner(vec![Ok(described(2, 1, 1)), refusal()]).unwrap_err();
+        assert_eq!(status.code(), Code::Unauthenticated);
     }
 }

@@ -1,6 +1,6 @@
 //! Follows the owner, shard by shard, on the node that leads the shard.
 
-use std::{convert::Infallible, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, convert::Infallible, sync::Arc, time::Duration};
 
 use consensus::{Group, Leadership, Standing};
 use futures_util::{StreamExt as _, stream::FuturesOrdered};
@@ -9,7 +9,7 @@ use machine::Lineage;
 use proto::peer::FollowRequest;
 use tonic::{Code, Status};
 
-use super::{COPY_AGAIN, Partner, compare};
+use super::{COPY_AGAIN, Partner, compare, within};
 
 /// Maximum number of entries that are proposed but not applied. The rest waits at the partner.
 const IN_FLIGHT_MAX: usize = 64;
@@ -27,7 +27,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Runs until the shard stops.
 pub(super) async fn run(partner: Arc<Partner>, group: Group) {
     let mut leadership = group.leadership();
-    let mut follower = Follower { partner: &partner, group: &group, attempts: 0, gone: 0 };
+    let mut follower = Follower { partner: &partner, group: &group, attempts: 0, purged: BTreeSet::new() };
     loop {
         let role = *leadership.borrow_and_update();
         let work = async {
@@ -60,10 +60,10 @@ pub(super) async fn run(partner: Arc<Partner>, group: Group) {
 struct Follower<'a> {
     partner: &'a Partner,
     group: &'a Group,
-    /// Counts attempts, each of which asks another node of the owner.
+    /// Counts attempts, so that the nodes of the owner take turns.
     attempts: usize,
-    /// How many nodes in a row no longer had the entries.
-    gone: usize,
+    /// The nodes that no longer had the entries, since the last attempt that ended in another way.
+    purged: BTreeSet<usize>,
 }
 
 impl Follower<'_> {
@@ -73,15 +73,22 @@ impl Follower<'_> {
     async fn follow(&mut self) -> Duration {
         let (partner, group, shard) = (self.partner, self.group, self.group.shard());
         let Some(source) = partner.known.lock().source(shard) else { return RETRY_PAUSE };
-        let Err(status) = self.apply_entries(source).await;
+        let Some(node) = partner.known.lock().node_for(source, self.attempts) else { return RETRY_PAUSE };
+        let Err(status) = self.apply_entries(source, node).await;
         self.attempts = self.attempts.wrapping_add(1);
-        self.gone = if status.code() == Code::OutOfRange { self.gone + 1 } else { 0 };
+        if status.code() == Code::OutOfRange {
+            self.purged.insert(node);
+        } else {
+            self.purged.clear();
+        }
         let (nodes, is_owner) = {
             let known = partner.known.lock();
-            (known.nodes_of(source).len(), known.is_owner(source, shard))
+            (known.recent_nodes_of(source), known.is_owner(source, shard))
         };
+        // A node that was skipped because it is silent may still have the entries.
+        let is_purged = nodes.iter().all(|node| self.purged.contains(node));
         // Another standby may have lost its way itself.
-        let is_lost = is_owner && (status.code() == Code::DataLoss || self.gone >= nodes);
+        let is_lost = is_owner && (status.code() == Code::DataLoss || is_purged);
         if !is_lost {
             tracing::debug!(%shard, reason = status.message(), "lost the shard's owner; retrying");
             return RETRY_PAUSE;
@@ -100,15 +107,13 @@ impl Follower<'_> {
         STUCK_PAUSE
     }
 
-    async fn apply_entries(&self, source: u128) -> Result<Infallible, Status> {
+    async fn apply_entries(&self, source: u128, node: usize) -> Result<Infallible, Status> {
         let (partner, group) = (self.partner, self.group);
-        let unknown = || Status::unavailable("the owner has no known nodes");
-        let mut node = partner.follow_client(source, self.attempts).ok_or_else(unknown)?;
+        let mut node = partner.follow_client(node);
         let request = partner.request(last_entry(group));
         let silent = || Status::deadline_exceeded("the owner does not answer");
-        let answer =
-            tokio::time::timeout(SILENCE_MAX, node.follow(request)).await.map_err(|_| silent())??;
-        let (mut entries, mut in_flight, mut quiet) = (answer.into_inner(), FuturesOrdered::new(), 0);
+        let mut entries = within(SILENCE_MAX, node.follow(request)).await?;
+        let (mut in_flight, mut quiet) = (FuturesOrdered::new(), 0);
         let silence = tokio::time::sleep(SILENCE_MAX);
         tokio::pin!(silence);
         loop {

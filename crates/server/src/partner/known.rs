@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use ids::ShardId;
+use ids::{Epoch, ShardId};
 use machine::Lineage;
 use proto::peer::{DescribeResponse, describe_response::Shard};
 use serde_json::{Value, json};
@@ -13,6 +13,8 @@ use super::{is_silence, to_cluster};
 
 /// How long an answer counts as news.
 const NEWS_MAX: Duration = Duration::from_secs(4);
+/// A node that is silent for this long while others of its cluster answer has probably been removed.
+const ABSENCE_MAX: Duration = Duration::from_secs(300);
 
 pub(super) struct Known {
     nodes: Vec<Node>,
@@ -20,7 +22,7 @@ pub(super) struct Known {
     clusters: BTreeMap<u128, Cluster>,
     /// Why one of the clusters does not answer, if so.
     unreachable: Option<String>,
-    /// Why the witness does not answer, if so.
+    /// Why the witness cannot be used, if so.
     witness: Option<String>,
     /// Why shards that this node leads cannot follow their owner.
     stuck: BTreeMap<ShardId, String>,
@@ -32,6 +34,7 @@ struct Node {
     /// Its cluster, once it has answered.
     cluster: Option<u128>,
     needs_consent: bool,
+    heard_at: Option<Instant>,
     failure: Option<Status>,
 }
 
@@ -66,9 +69,10 @@ impl Known {
             Ok(described) => described,
             Err(status) => return node.failure = Some(status),
         };
-        *node = Node { cluster: Some(id), needs_consent: described.needs_consent, failure: None };
+        let heard_at = Some(Instant::now());
+        *node = Node { cluster: Some(id), needs_consent: described.needs_consent, heard_at, failure: None };
         let cluster = self.clusters.entry(id).or_default();
-        cluster.heard_at = Some(Instant::now());
+        cluster.heard_at = heard_at;
         for shard in described.shards {
             let Ok(id) = u16::try_from(shard.shard).map(ShardId) else { continue };
             let known = cluster.shards.entry(id).or_default();
@@ -106,6 +110,28 @@ impl Known {
     /// The nodes of a cluster, by number.
     pub(super) fn nodes_of(&self, cluster: u128) -> Vec<usize> {
         (0..self.nodes.len()).filter(|number| self.nodes[*number].cluster == Some(cluster)).collect()
+    }
+
+    /// The nodes of a cluster, without those that have probably been removed.
+    pub(super) fn recent_nodes_of(&self, cluster: u128) -> Vec<usize> {
+        let mut nodes = self.nodes_of(cluster);
+        let latest = nodes.iter().filter_map(|number| self.nodes[*number].heard_at).max();
+        nodes.retain(|number| self.nodes[*number].heard_at.map(|at| at + ABSENCE_MAX) >= latest);
+        nodes
+    }
+
+    /// Moves the nodes whose last call has failed to the end, because each of them may cost a timeout.
+    pub(super) fn responsive_first(&self, mut nodes: Vec<usize>) -> Vec<usize> {
+        nodes.sort_by_key(|number| self.nodes[*number].failure.is_some());
+        nodes
+    }
+
+    /// The node of a cluster to use for an attempt. The responsive nodes take turns.
+    pub(super) fn node_for(&self, cluster: u128, attempt: usize) -> Option<usize> {
+        let mut nodes = self.nodes_of(cluster);
+        let turn = attempt.checked_rem(nodes.len())?;
+        nodes.rotate_left(turn);
+        self.responsive_first(nodes).first().copied()
     }
 
     /// The cluster that a node belongs to.
@@ -147,6 +173,14 @@ impl Known {
         self.shard_of(cluster, shard).is_some_and(|(copy, _)| rank(cluster, copy).1)
     }
 
+    /// The answering clusters that claim to own a shard in an epoch.
+    pub(super) fn owners_in(&self, shard: ShardId, epoch: Epoch) -> impl Iterator<Item = u128> {
+        self.clusters.iter().filter_map(move |(id, cluster)| {
+            let copy = cluster.shards.get(&shard)?;
+            (cluster.is_news() && copy.epoch == epoch.0 && rank(*id, copy).1).then_some(*id)
+        })
+    }
+
     /// A cluster's copy of a shard, and how long ago the cluster last answered.
     pub(super) fn shard_of(&self, cluster: u128, shard: ShardId) -> Option<(&Shard, Duration)> {
         let cluster = self.clusters.get(&cluster)?;
@@ -175,11 +209,11 @@ impl Known {
         copies.max_by_key(|(id, copy)| rank(*id, copy)).map(|(id, _)| id)
     }
 
-    /// Records why the witness does not answer, or that it does.
+    /// Records why the witness cannot be used, or that it can.
     pub(super) fn set_witness(&mut self, problem: Option<String>) {
         if self.witness != problem {
             match &problem {
-                Some(reason) => tracing::warn!(reason, "no answer from the witness; retrying"),
+                Some(reason) => tracing::warn!(reason, "cannot use the witness; retrying"),
                 None => tracing::info!("the witness answers again"),
             }
             self.witness = problem;
@@ -214,6 +248,21 @@ impl Known {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_silent_node_is_skipped_at_once_but_counts_for_five_minutes() {
+        let (mut known, answer) = (Known::new(3), || Ok((7, DescribeResponse::default())));
+        (0..3).for_each(|node| known.update(node, answer()));
+        known.update(1, Err(Status::deadline_exceeded("it does not answer")));
+        assert_eq!([0, 1, 2, 3].map(|attempt| known.node_for(7, attempt)), [0, 2, 2, 0].map(Some));
+
+        for (seconds, expected) in [(299, vec![0, 1, 2]), (2, vec![0, 2])] {
+            tokio::time::advance(Duration::from_secs(seconds)).await;
+            known.update(0, answer());
+            known.update(2, answer());
+            assert_eq!(known.recent_nodes_of(7), expected);
+        }
+    }
 
     #[test]
     fn copy_of_a_replaced_owner_is_not_taken_for_the_owners() {

@@ -132,15 +132,13 @@ impl Partner {
         self.clusters > 2 && self.consent.is_some()
     }
 
-    /// A client of one of the nodes of a cluster, for the entries of a shard.
-    fn follow_client(&self, cluster: u128, attempt: usize) -> Option<Client> {
-        let nodes = self.known.lock().nodes_of(cluster);
-        let number = *nodes.get(attempt % nodes.len().max(1))?;
-        Some(match &self.routes[number] {
+    /// A client of a node, for the entries of a shard.
+    fn follow_client(&self, number: usize) -> Client {
+        match &self.routes[number] {
             // With connections of their own, shards do not wait for each other's lost packets.
             route if route.quic.is_some() => route.client(),
             _ => self.nodes[number].clone(),
-        })
+        }
     }
 
     fn request<T>(&self, message: T) -> Request<T> {
@@ -151,30 +149,25 @@ impl Partner {
         request
     }
 
-    /// Calls nodes one after the other until one answers. If none does, the error has the reasons of all.
+    /// Calls nodes in turn, the responsive ones first, until one answers. If none does, the error has all reasons.
     async fn call<T, F: Future<Output = Result<tonic::Response<T>, Status>>>(
         &self,
-        nodes: impl IntoIterator<Item = usize>,
+        nodes: Vec<usize>,
         timeout: Duration,
         call: impl Fn(Client) -> F,
     ) -> Result<T, Status> {
-        let mut reasons = Vec::new();
+        let nodes = self.known.lock().responsive_first(nodes);
+        let mut failures = Vec::new();
         for node in nodes {
-            let reason = match tokio::time::timeout(timeout, call(self.nodes[node].clone())).await {
-                Ok(Ok(response)) => return Ok(response.into_inner()),
-                Ok(Err(status)) if !is_silence(&status) => return Err(status),
-                Ok(Err(status)) => status.message().to_owned(),
-                Err(_) => "it does not answer".to_owned(),
-            };
-            if !reasons.contains(&reason) {
-                reasons.push(reason);
+            match within(timeout, call(self.nodes[node].clone())).await {
+                Err(status) if is_silence(&status) => {
+                    self.known.lock().update(node, Err(status.clone()));
+                    failures.push(status);
+                }
+                answer => return answer,
             }
         }
-        Err(Status::unavailable(if reasons.is_empty() {
-            "it has no known nodes".into()
-        } else {
-            reasons.join("; ")
-        }))
+        Err(summarize(&failures))
     }
 
     /// Asks all nodes how far their clusters have got, and records the answers. Calls `heard` with each of them as soon
@@ -184,14 +177,10 @@ impl Partner {
         let answers = self.nodes.iter().enumerate().map(|(number, node)| {
             let request = self.request(message.clone());
             let mut node = node.clone();
-            async move {
-                let answer = tokio::time::timeout(DESCRIBE_TIMEOUT, node.describe(request)).await;
-                (number, answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("it does not answer"))))
-            }
+            async move { (number, within(DESCRIBE_TIMEOUT, node.describe(request)).await) }
         });
         let mut answers: FuturesUnordered<_> = answers.collect();
         while let Some((number, answer)) = answers.next().await {
-            let answer = answer.map(tonic::Response::into_inner);
             let described = answer.and_then(|described| Ok((to_cluster(&described.cluster)?, described)));
             if let Ok((_, described)) = &described {
                 self.check_clock(number, described.clock, Some(sent));
@@ -297,6 +286,13 @@ impl Partner {
         stuck.or_else(|| self.has_parted(group).then(parted))
     }
 
+    /// Reports another owner of a shard that `cluster` owns. Neither yields if both were forced into the same epoch.
+    fn rivalry(&self, group: &Group, cluster: u128) -> Option<String> {
+        let epoch = group.standing().lineage.epoch;
+        let rival = self.known.lock().owners_in(group.shard(), epoch).find(|owner| *owner != cluster)?;
+        Some(format!("cluster {rival:032x} owns it too. Stop one of the two, and make it a new standby"))
+    }
+
     /// How far a shard of a standby is behind its owner.
     pub(crate) fn lag(&self, group: &Group) -> Option<Lag> {
         let (owner, here) = (self.newest(group.shard())?, group.standing());
@@ -334,7 +330,7 @@ pub(crate) fn epoch(app: &App) -> Epoch {
 pub(crate) fn role(app: &App) -> &'static str {
     let groups = app.sessions.node().groups();
     let owned = groups.values().filter(|group| group.is_owned()).count();
-    let acts = groups.values().all(Group::may_act);
+    let acts = groups.values().all(Group::may_act) && !app.sessions.node().status().joining;
     match owned {
         0 => "standby",
         owned if owned == groups.len() && acts => "owner",
@@ -343,9 +339,9 @@ pub(crate) fn role(app: &App) -> &'static str {
 }
 
 /// How much a standby has, to compare it with others: the sum of its shards' positions. `None` if this cluster owns a
-/// shard, or has a history of its own.
+/// shard, or has a history of its own, or if this node is still joining it.
 pub(crate) fn copied(app: &App) -> Option<u64> {
-    let partner = app.partner.as_ref()?;
+    let partner = app.partner.as_ref().filter(|_| !app.sessions.node().status().joining)?;
     let groups = app.sessions.node().groups().values();
     let positions = groups.map(|group| {
         let is_copy = !group.is_owned() && !partner.has_parted(group);
@@ -386,9 +382,36 @@ fn shard_status(app: &App, group: &Group) -> Value {
     let Lineage { position, epoch, .. } = group.standing().lineage;
     let partner = app.partner.as_ref().filter(|_| !group.is_owned());
     let lag = partner.and_then(|partner| partner.lag(group));
+    let problem = app.partner.as_ref().and_then(|partner| match group.is_owned() {
+        true => partner.rivalry(group, app.sessions.node().identity().cluster),
+        false => partner.problem(group),
+    });
     json!({"shard": group.shard().0, "owned": group.is_owned(), "epoch": epoch.0, "position": position.0,
         "behind": lag.map(|lag| lag.entries), "behind_bytes": lag.and_then(|lag| lag.bytes),
-        "behind_ms": lag.map(|lag| lag.ms), "problem": partner.and_then(|partner| partner.problem(group))})
+        "behind_ms": lag.map(|lag| lag.ms), "problem": problem})
+}
+
+/// Waits for the answer to a call, for a limited time.
+async fn within<T>(
+    timeout: Duration,
+    call: impl Future<Output = Result<tonic::Response<T>, Status>>,
+) -> Result<T, Status> {
+    let answer = tokio::time::timeout(timeout, call).await;
+    Ok(answer.map_err(|_| Status::deadline_exceeded("it does not answer"))??.into_inner())
+}
+
+/// One error for the failures of several nodes: the first refusal, or else all distinct reasons.
+fn summarize(failures: &[Status]) -> Status {
+    let mut reasons = Vec::new();
+    for status in failures {
+        if !is_silence(status) {
+            return status.clone();
+        }
+        if !reasons.contains(&status.message()) {
+            reasons.push(status.message());
+        }
+    }
+    Status::unavailable(if reasons.is_empty() { "it has no known nodes".into() } else { reasons.join("; ") })
 }
 
 /// Whether nobody has answered. A refusal, such as of the token, is an answer.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use consensus::{Group, Permission};
+use consensus::{Group, Permission, Standing};
 use futures_util::future::join_all;
 use ids::Epoch;
 use proto::peer::{DescribeRequest, HandOverRequest};
@@ -32,6 +32,13 @@ const POLL: Duration = Duration::from_millis(20);
 
 /// Takes the shards over from their owner; with `force`, even if that does not answer.
 pub(crate) async fn promote(app: &App, force: bool) -> Result<Value, ApiError> {
+    // Its replicas may be empty, and would then pass for those of an owner.
+    if app.sessions.node().status().joining {
+        return Err(ApiError::new(
+            error::UNAVAILABLE,
+            "this node is still joining its cluster: ask another one",
+        ));
+    }
     if force && app.partner.as_ref().is_some_and(|partner| partner.has_geo()) {
         // Only the third cluster may have what was acknowledged last. A takeover through the witness gets that first,
         // and takes no longer: either way the old owner's lease has to expire.
@@ -66,7 +73,7 @@ async fn take(app: &App, force: bool) -> Result<Value, ApiError> {
     if force {
         // Later than any that the witness may have given to another cluster meanwhile.
         let has_witness = app.partner.as_ref().is_some_and(|partner| partner.consent.is_some());
-        let epoch = Epoch(epoch(app).0 + if has_witness { FORCED_EPOCHS } else { 1 });
+        let epoch = Epoch(latest_epoch(app).0 + if has_witness { FORCED_EPOCHS } else { 1 });
         begin_all(&all, node.identity().cluster, epoch).await?;
         // The owner need not be asked any more whether this cluster may act.
         if let Some(partner) = app.partner.as_ref().filter(|partner| partner.consent.is_none()) {
@@ -145,10 +152,11 @@ pub(super) async fn begin_all(groups: &[&Group], owner: u128, epoch: Epoch) -> R
 
 async fn begin(group: &Group, owner: u128, epoch: Epoch) -> Result<(), ApiError> {
     let until = Instant::now() + BEGIN_TIMEOUT;
+    let has_begun = |now: Standing| now.owner == owner && now.lineage.epoch >= epoch;
     loop {
         match group.begin_epoch(owner, epoch).await {
             Ok(()) => return Ok(()),
-            Err(_) if group.is_owned() && group.standing().lineage.epoch >= epoch => return Ok(()),
+            Err(_) if has_begun(group.standing()) => return Ok(()),
             Err(error) if Instant::now() >= until => return Err(error.into()),
             // Entries of the old owner may still be on their way into the log.
             Err(_) => tokio::time::sleep(POLL).await,

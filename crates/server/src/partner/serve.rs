@@ -92,6 +92,21 @@ impl Service {
             .map_err(|error| Status::unavailable(error.to_string()))
     }
 
+    /// Records this cluster as the owner of shards that name none. Every cluster with a copy of those would own them.
+    async fn name_owner(&self) -> Result<(), Status> {
+        let node = self.app.sessions.node();
+        let (mut unnamed, mut epoch) = (Vec::new(), Epoch(0));
+        for group in node.groups().values() {
+            let Standing { owner, lineage, .. } = group.standing();
+            if owner == 0 {
+                unnamed.push(group);
+            }
+            // Restored shards keep their epoch. After an interruption, the rest join the epoch of those already named.
+            epoch = epoch.max(Epoch(lineage.epoch.0 + u64::from(owner == 0)));
+        }
+        Ok(begin_all(&unnamed, node.identity().cluster, epoch).await?)
+    }
+
     /// Refuses what only the owner can answer.
     fn check_owner(&self) -> Result<(), Status> {
         let owns = self.app.sessions.node().groups().values().all(Group::is_owned);
@@ -113,9 +128,7 @@ impl PartnerService for Service {
             for group in node.groups().values() {
                 self.app.sessions.check_level(group, SINCE_MACHINE_VERSION, "a standby needs").await?;
             }
-            let unnamed: Vec<_> =
-                node.groups().values().filter(|group| group.standing().owner == 0).collect();
-            begin_all(&unnamed, identity.cluster, Epoch(1)).await?;
+            self.name_owner().await?;
         }
         if request.get_ref().current {
             self.catch_up().await?;
@@ -151,6 +164,9 @@ impl PartnerService for Service {
         let group = self.group(request.get_ref().shard)?;
         // So that the copy names its owner.
         group.linearize().await.map_err(|error| Status::unavailable(error.to_string()))?;
+        if group.standing().owner == 0 {
+            return Err(Status::failed_precondition("the shard names no owner yet: start the standby again"));
+        }
         let parts = stream::unfold(group.export(), |mut parts| async move {
             let part = parts.recv().await?;
             Some((Ok(part), parts))

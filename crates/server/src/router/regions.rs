@@ -125,9 +125,11 @@ impl Region {
     pub(super) fn owner_in(&self, location: &str) -> Option<usize> {
         let nodes = self.nodes.borrow();
         let is_replaced = |node: &Node| node.epoch.is_some() && node.epoch < latest_epoch(&nodes);
-        nodes.iter().position(|node| {
+        let candidates = nodes.iter().enumerate().filter(|(_, node)| {
             node.location.as_deref() == Some(location) && !node.is_standby && !is_replaced(node)
-        })
+        });
+        // A node without an epoch may still be joining.
+        candidates.min_by_key(|(_, node)| node.epoch.is_none()).map(|(number, _)| number)
     }
 
     /// The region in which a node runs, if it says so.
@@ -352,6 +354,16 @@ mod tests {
         assert_eq!(region.acting(), None);
         region.update(0, owner(3));
         assert_eq!(region.acting(), Some(0));
+    }
+
+    #[test]
+    fn a_node_that_is_the_owner_precedes_one_that_is_changing() {
+        let (region, node) =
+            (region(), |epoch| Node { location: Some("us".into()), epoch, ..Node::default() });
+        region.update(0, node(None));
+        assert_eq!(region.owner_in("us"), Some(0));
+        region.update(1, node(Some(2)));
+        assert_eq!(region.owner_in("us"), Some(1));
     }
 
     #[test]

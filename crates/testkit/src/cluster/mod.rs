@@ -130,12 +130,20 @@ impl Cluster {
     ///
     /// The node does not start.
     pub async fn add_with_env(&mut self, env: &[(String, String)]) -> anyhow::Result<usize> {
-        let join: Vec<String> =
-            self.members().into_iter().map(|number| self.nodes[number].spec.peer.to_string()).collect();
-        let number = self.new_slot(&join)?;
+        let number = self.add_stopped()?;
         self.nodes[number].spec.env.extend_from_slice(env);
         self.start_slot(number).await?;
         Ok(number)
+    }
+
+    /// Creates a node that joins the cluster once it is started. Returns its number.
+    ///
+    /// # Errors
+    ///
+    /// It gets no directory or no addresses.
+    pub fn add_stopped(&mut self) -> anyhow::Result<usize> {
+        let join: Vec<String> = self.members().into_iter().map(|number| self.peer(number)).collect();
+        self.new_slot(&join)
     }
 
     /// Creates a node from a copy of a stopped node's data, without starting it. Returns its number.
@@ -436,7 +444,7 @@ impl Cluster {
 ///
 /// Copying fails.
 pub fn copy_directory(from: &Path, to: &Path) -> std::io::Result<()> {
-    std::fs::create_dir(to)?;
+    std::fs::create_dir_all(to)?;
     for entry in std::fs::read_dir(from)? {
         let entry = entry?;
         let target = to.join(entry.file_name());
