@@ -22,6 +22,16 @@ fn backup(cluster: &Cluster, store: &Path, more: &[&str]) -> Value {
     serde_json::from_str(&cli_output).unwrap()
 }
 
+/// Checks that a restored cluster deletes only its own backups. Then removes the others, as an operator would.
+fn check_retention(cluster: &Cluster, store: &Path, of_original: &[Value]) {
+    let own = backup(cluster, store, &["--keep", "1"]);
+    assert_eq!(own["deleted"], json!([]));
+    for id in of_original {
+        std::fs::remove_dir_all(store.join("backups").join(id.as_str().unwrap())).unwrap();
+    }
+    assert_eq!(backup(cluster, store, &["--keep", "1"])["deleted"], json!([own["id"]]));
+}
+
 /// Checks that a damaged table is detected, a missing one copied again, and a forged manifest refused.
 fn check_damage_detection(cluster: &Cluster, store: &Path) {
     let table = std::fs::read_dir(store.join("files"))
@@ -166,9 +176,7 @@ async fn lost_cluster_is_restored_from_backup_with_another_node_count() {
     let verified = api.post("/v1/cluster/verify", &json!({"scrub": true})).await.unwrap();
     assert_eq!(verified["equal"], true, "{verified}");
 
-    // Old backups are deleted, with the files that no other backup needs. The rest is intact; damage is found.
-    let third = backup(&cluster, &store, &["--keep", "1"]);
-    assert_eq!(third["deleted"], json!(ids));
+    check_retention(&cluster, &store, &ids);
     let (code, cli_output) = orchestra(&["backup", "verify", "--from", store.to_str().unwrap()]);
     assert_eq!(code, 0, "{cli_output}");
     check_damage_detection(&cluster, &store);
