@@ -22,6 +22,7 @@ mod http_semantics;
 mod logs;
 mod memory;
 mod node_removal;
+mod ownership;
 mod parts;
 mod placement;
 mod prometheus;

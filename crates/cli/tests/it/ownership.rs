@@ -1,0 +1,174 @@
+//! Which cluster is the owner after restores, forced takeovers and hand-overs that meet a fault.
+
+use std::{net::SocketAddr, path::Path};
+
+use chaos::api::Api;
+use serde_json::{Value, json};
+use testkit::{Cluster, free_address, wait_until};
+
+use crate::{
+    fixture::TIMEOUT,
+    standby::{
+        Known, Pair, WORK, addresses, check_sessions, partner, promote, recover, start_sessions,
+        start_witness, status, until_equal, until_problem, until_role,
+    },
+};
+
+/// Starts a standby of one node, which the nodes in `others` do not know.
+async fn start_unlisted(directory: &Path, address: SocketAddr, others: &[SocketAddr]) -> Cluster {
+    let config = format!("{}[node]\nstandby = true\n", partner(others));
+    Cluster::start_on(Box::new(Known(vec![address])), directory, 1, &config).await.unwrap()
+}
+
+/// Starts an owner that knows no other cluster, and some sessions in it.
+async fn start_alone(directory: &Path, nodes: &[SocketAddr]) -> (Cluster, Vec<String>) {
+    let hosts = Box::new(Known(nodes.to_vec()));
+    let owner = Cluster::start_on(hosts, directory, nodes.len(), "[node]\nshards = 3\n").await.unwrap();
+    Api::new(&owner.url(0)).unwrap().apply(WORK).await.unwrap();
+    let sessions = start_sessions(&owner, 0..10).await;
+    (owner, sessions)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_standby_does_not_copy_an_owner_that_is_unaware_of_its_replacement() {
+    let (temp, all) = (tempfile::tempdir().unwrap(), addresses(3));
+    let (replaced, sessions) = start_alone(&temp.path().join("a"), &all[..1]).await;
+    let owner = start_unlisted(&temp.path().join("b"), all[1], &all[..1]).await;
+    assert_eq!(promote(&owner, true).await.0, 200);
+    start_sessions(&replaced, 10..30).await;
+
+    let standby = start_unlisted(&temp.path().join("c"), all[2], &all[..2]).await;
+    let (code, promoted) = promote(&standby, false).await;
+    assert_eq!(code, 200, "{promoted}\n{}", standby.log_tails());
+    check_sessions(&standby, &sessions).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_hand_over_does_not_wait_for_the_silent_nodes_of_the_owner() {
+    let (temp, nodes) = (tempfile::tempdir().unwrap(), addresses(3));
+    let (mut owner, sessions) = start_alone(&temp.path().join("a"), &nodes).await;
+    // Listed so often that waiting for it each time exceeds the timeout, in the call as well as in following the log.
+    let listed = [vec![nodes[0]; 30], nodes].concat();
+    let standby = start_unlisted(&temp.path().join("b"), free_address().unwrap(), &listed).await;
+    let sessions = [sessions, start_sessions(&owner, 10..20).await].concat();
+    until_equal(&owner, &standby).await;
+
+    owner.pause(0).unwrap();
+    let promoted = tokio::time::timeout(TIMEOUT, promote(&standby, false)).await;
+    assert!(matches!(promoted, Ok((200, _))), "{promoted:?}\n{}", standby.log_tails());
+    check_sessions(&standby, &sessions).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_standby_of_a_recovered_cluster_is_not_a_second_owner() {
+    let temp = tempfile::tempdir().unwrap();
+    let (_witness, witness) = start_witness(temp.path(), 1).await;
+    let mut directory = temp.path().join("original");
+    let sessions = Pair::start_with(&directory, (1, 1), &witness).await.sessions;
+    // The witness remembers the lost owner under the old name.
+    for (name, settings) in [("alone", String::new()), ("witnessed", witness + "name = 'recovered'\n")] {
+        let data = directory.join("a/node-0/data");
+        directory = temp.path().join(name);
+        recover(&data, &directory.join("a"));
+
+        let pair = Pair::start_with(&directory, (1, 1), &settings).await;
+        assert_eq!(pair.sessions, sessions, "{name}");
+        assert_eq!(status(&pair.standby).await["role"], "standby", "{name}");
+        let (code, promoted) = promote(&pair.standby, false).await;
+        assert_eq!(code, 200, "{name}: {promoted}");
+        until_role(&pair.owner, "standby").await;
+        until_role(&pair.standby, "owner").await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_cluster_reports_that_its_name_at_the_witness_is_taken() {
+    let temp = tempfile::tempdir().unwrap();
+    let (_witness, witness) = start_witness(temp.path(), 1).await;
+    let pair = Pair::start_with(temp.path(), (1, 1), &witness).await;
+    let config = partner(&addresses(1)) + &witness;
+    let stranger = Cluster::start(&temp.path().join("c"), 1, &config).await.unwrap();
+    let advice = async |cluster| status(cluster).await["partner"]["witness"].to_string().find("partner.name");
+    wait_until("the advice", TIMEOUT, async || advice(&stranger).await).await.unwrap();
+    assert_eq!((advice(&pair.owner).await, advice(&pair.standby).await), (None, None));
+}
+
+/// Starts two standbys and kills their owner. The second one knows the first, and has entries that the first lacks.
+async fn unequal_survivors(directory: &Path) -> (Cluster, Cluster) {
+    let all = addresses(3);
+    let (mut owner, _) = start_alone(&directory.join("a"), &all[..1]).await;
+    let mut behind = start_unlisted(&directory.join("b"), all[1], &all[..1]).await;
+    let ahead = start_unlisted(&directory.join("c"), all[2], &all[..2]).await;
+    behind.kill(0).unwrap();
+    start_sessions(&owner, 10..60).await;
+    until_equal(&owner, &ahead).await;
+    owner.kill(0).unwrap();
+    behind.restart(0).await.unwrap();
+    (behind, ahead)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_forced_takeover_outranks_one_that_it_could_not_follow() {
+    let temp = tempfile::tempdir().unwrap();
+    let (behind, ahead) = unequal_survivors(temp.path()).await;
+    assert_eq!(promote(&behind, true).await.0, 200);
+    until_problem(&ahead, "copy the other one again").await;
+    assert_eq!(promote(&ahead, true).await.0, 200);
+    let epoch = async |cluster| status(cluster).await["shards"][0]["epoch"].clone();
+    assert_eq!([epoch(&behind).await, epoch(&ahead).await], [2, 3]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn two_clusters_that_were_forced_into_one_epoch_are_reported() {
+    let temp = tempfile::tempdir().unwrap();
+    let (behind, ahead) = unequal_survivors(temp.path()).await;
+    assert_eq!(promote(&ahead, true).await.0, 200);
+    assert_eq!(status(&ahead).await["shards"][0]["problem"], Value::Null);
+    assert_eq!(promote(&behind, true).await.0, 200);
+    let rival = status(&behind).await["cluster"].as_str().unwrap().to_owned();
+    until_problem(&ahead, &format!("cluster {rival} owns it too")).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_owner_that_cannot_write_does_not_claim_to_have_handed_over() {
+    let temp = tempfile::tempdir().unwrap();
+    let Pair { mut owner, standby, .. } = Pair::start(temp.path(), 1, 1).await;
+    owner.kill(0).unwrap();
+    owner.set_config(0, "[node]\ndisk_free_min_mib = 1_000_000_000\n");
+    owner.spawn(0).unwrap();
+    let is_full = async || {
+        let health = reqwest::get(format!("{}/health/ready", owner.url(0))).await.ok()?;
+        health.text().await.ok()?.find("free")
+    };
+    wait_until("writes to stop", TIMEOUT, is_full).await.unwrap();
+
+    let (code, problem) = promote(&standby, false).await;
+    assert!(code == 409 && problem["detail"].as_str().unwrap().contains("free"), "{code} {problem}");
+    assert_eq!(owner.count_in_logs("handed all shards over"), 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_joining_node_does_not_act_on_its_empty_replicas() {
+    let (temp, all) = (tempfile::tempdir().unwrap(), addresses(3));
+    let (owner, _) = start_alone(&temp.path().join("a"), &all[..1]).await;
+    // So much that joining takes half a minute.
+    let (api, input) = (Api::new(&owner.url(0)).unwrap(), json!("x".repeat(200_000)));
+    for n in 0..150 {
+        api.start("w", &format!("large-{n}"), &input).await.unwrap();
+    }
+    let (hosts, config) = (Known(all[1..].to_vec()), partner(&all[..1]) + "[node]\nstandby = true\n");
+    let mut standby = Cluster::start_on(Box::new(hosts), &temp.path().join("b"), 1, &config).await.unwrap();
+    let joining = standby.add_stopped().unwrap();
+    standby.set_config(joining, &(config + "intake_mib_per_second = 1\n"));
+    standby.spawn(joining).unwrap();
+
+    let api = Api::new(&standby.url(joining)).unwrap();
+    let status = wait_until("its status", TIMEOUT, async || api.get("/v1/standby").await.ok()).await.unwrap();
+    assert_ne!(status["role"], "owner");
+    for (path, body) in [("/v1/cluster/finalize", json!({})), ("/v1/standby/promote", json!({"force": true}))]
+    {
+        let response = reqwest::Client::new().post(api.url(path)).json(&body).send().await.unwrap();
+        let problem = response.text().await.unwrap();
+        assert!(problem.contains("still joining"), "{path}: {problem}");
+    }
+}
