@@ -59,8 +59,7 @@ pub(super) async fn measure(services: &Services, mut request: HttpRequest) -> Ht
     {
         let ended = app.sessions.node().clock().wall();
         let status = ("rpc.grpc.status_code", code as i64);
-        let name = format_args!("{SESSIONS}/{method}");
-        traces.requested(name, (session, given), (began, ended), (status, failed));
+        traces.requested(&[SESSIONS, "/", &method], (session, given), (began, ended), (status, failed));
     }
     // Clients may send any method name: an unknown one must not become a label.
     let method = if call.reached.load(Ordering::Relaxed) { method } else { "none".to_owned() };

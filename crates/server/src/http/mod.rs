@@ -258,7 +258,7 @@ async fn measure(State(app): State<Arc<App>>, request: Request, next: Next) -> R
     {
         let ended = app.sessions.node().clock().wall();
         let outcome = (("http.response.status_code", i64::from(status)), status >= 500);
-        traces.requested(format_args!("{method} {route}"), (session, given), (began, ended), outcome);
+        traces.requested(&[method, " ", &route], (session, given), (began, ended), outcome);
     }
     let method = method.to_owned();
     app.metrics.requests.get_or_create(&RequestLabels { route, method, status }).inc();

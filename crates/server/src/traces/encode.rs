@@ -4,30 +4,29 @@
 //! (<https://github.com/open-telemetry/opentelemetry-proto>). The generated types would need a dozen allocations per
 //! span, and four passes over them.
 
-use std::{fmt, io::Write as _};
+use std::io::Write as _;
 
+use bytes::BufMut as _;
 use opentelemetry::InstrumentationScope;
 use opentelemetry_proto::tonic::trace::v1::{SpanFlags, status::StatusCode};
 use opentelemetry_sdk::Resource;
-use prost::encoding::{WireType, encode_key, encode_varint, fixed32, fixed64, int32, int64};
+use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, int32, int64};
 
 use super::{Attribute, Span, Value};
 
 /// Sampled, with a parent that may be in another process.
 const FLAGS: u32 = 1 | SpanFlags::ContextHasIsRemoteMask as u32 | SpanFlags::ContextIsRemoteMask as u32;
+/// Size of the fields that have the same size in every span.
+const FIXED_BYTES: usize = 54;
 
 /// Appends a span as an element of `ScopeSpans.spans`.
 pub(super) fn span(out: &mut Vec<u8>, span: &Span<'_>) {
     message(out, 2, |out| {
-        bytes(out, 1, &span.context.trace.to_be_bytes());
-        bytes(out, 2, &span.context.span.to_be_bytes());
+        out.extend_from_slice(&fixed_fields(span));
         if span.parent != 0 {
             bytes(out, 4, &span.parent.to_be_bytes());
         }
-        text(out, 5, span.name);
-        int32::encode(6, &span.kind.into(), out);
-        fixed64::encode(7, &span.from.0.saturating_mul(1_000), out);
-        fixed64::encode(8, &span.to.max(span.from).0.saturating_mul(1_000), out);
+        message(out, 5, |out| span.name.iter().for_each(|part| out.extend_from_slice(part.as_bytes())));
         for pair in span.attributes {
             attribute(out, 9, *pair);
         }
@@ -37,67 +36,98 @@ pub(super) fn span(out: &mut Vec<u8>, span: &Span<'_>) {
                 int32::encode(3, &StatusCode::Error.into(), out);
             });
         }
-        fixed32::encode(16, &FLAGS, out);
     });
 }
 
-/// An `ExportTraceServiceRequest` with the output of [`span`].
-pub(super) fn request(resource: &Resource, scope: &InstrumentationScope, spans: &[u8]) -> Vec<u8> {
-    let mut request = Vec::with_capacity(spans.len() + 1_024);
-    message(&mut request, 1, |out| {
-        message(out, 1, |out| {
-            for (key, value) in resource {
-                attribute(out, 1, (key.as_str(), Value::Text(&value.as_str())));
-            }
-        });
-        message(out, 2, |out| {
-            message(out, 1, |out| {
-                bytes(out, 1, scope.name().as_bytes());
-                bytes(out, 2, scope.version().unwrap_or_default().as_bytes());
-            });
-            out.extend_from_slice(spans);
-        });
+/// Ids, kind, times and flags. In an array they take a few stores, while a vector checks its capacity for each part.
+fn fixed_fields(span: &Span<'_>) -> [u8; FIXED_BYTES] {
+    let mut fields = [0; FIXED_BYTES];
+    let mut out = &mut fields[..];
+    out.put_slice(&[tag(1, WireType::LengthDelimited), 16]);
+    out.put_u128(span.context.trace);
+    out.put_slice(&[tag(2, WireType::LengthDelimited), 8]);
+    out.put_u64(span.context.span);
+    out.put_slice(&[tag(6, WireType::Varint), span.kind as u8]);
+    out.put_u8(tag(7, WireType::SixtyFourBit));
+    out.put_u64_le(span.from.0.saturating_mul(1_000));
+    out.put_u8(tag(8, WireType::SixtyFourBit));
+    out.put_u64_le(span.to.max(span.from).0.saturating_mul(1_000));
+    encode_key(16, WireType::ThirtyTwoBit, &mut out);
+    out.put_u32_le(FLAGS);
+    fields
+}
+
+/// The start of an `ExportTraceServiceRequest`. It ends with `spans_len` bytes from [`span`], which need not be copied.
+pub(super) fn request_head(resource: &Resource, scope: &InstrumentationScope, spans_len: usize) -> Vec<u8> {
+    let enclose = |mut out: Vec<u8>, field, head: &[u8]| {
+        header(&mut out, field, head.len() + spans_len);
+        out.extend_from_slice(head);
+        out
+    };
+    let (mut resource_spans, mut scope_spans) = (Vec::new(), Vec::new());
+    message(&mut resource_spans, 1, |out| {
+        for (key, value) in resource {
+            attribute(out, 1, (key.as_str(), Value::Text(&value.as_str())));
+        }
     });
-    request
+    message(&mut scope_spans, 1, |out| {
+        bytes(out, 1, scope.name().as_bytes());
+        bytes(out, 2, scope.version().unwrap_or_default().as_bytes());
+    });
+    enclose(Vec::new(), 1, &enclose(resource_spans, 2, &scope_spans))
 }
 
 /// Appends a `KeyValue`.
-fn attribute(out: &mut Vec<u8>, field: u32, (key, value): Attribute<'_>) {
+fn attribute(out: &mut Vec<u8>, field: u8, (key, value): Attribute<'_>) {
     message(out, field, |out| {
         bytes(out, 1, key.as_bytes());
         message(out, 2, |out| match value {
             Value::Text(value) => bytes(out, 1, value.as_bytes()),
-            Value::Id(id) => text(out, 1, format_args!("{id}")),
+            // Writing to a vector cannot fail.
+            Value::Id(id) => message(out, 1, |out| drop(write!(out, "{id}"))),
             Value::Number(number) => int64::encode(3, &number, out),
         });
     });
 }
 
-fn text(out: &mut Vec<u8>, field: u32, text: fmt::Arguments<'_>) {
-    // Writing to a vector cannot fail.
-    message(out, field, |out| drop(out.write_fmt(text)));
-}
-
-fn bytes(out: &mut Vec<u8>, field: u32, bytes: &[u8]) {
-    encode_key(field, WireType::LengthDelimited, out);
-    encode_varint(bytes.len() as u64, out);
+#[inline]
+fn bytes(out: &mut Vec<u8>, field: u8, bytes: &[u8]) {
+    header(out, field, bytes.len());
     out.extend_from_slice(bytes);
 }
 
-/// Appends a nested message. Its length precedes it and usually takes one byte; a longer one shifts the contents.
-fn message(out: &mut Vec<u8>, field: u32, write: impl FnOnce(&mut Vec<u8>)) {
-    encode_key(field, WireType::LengthDelimited, out);
-    let at = out.len();
-    out.push(0);
+/// Appends a field whose length is not known yet. That usually takes one byte; a longer one shifts the contents.
+fn message(out: &mut Vec<u8>, field: u8, write: impl FnOnce(&mut Vec<u8>)) {
+    header(out, field, 0);
+    let start = out.len();
     write(out);
-    let len = out.len() - at - 1;
+    let (end, len) = (out.len(), (out.len() - start) as u64);
     if let Ok(short @ ..0x80) = u8::try_from(len) {
-        out[at] = short;
+        out[start - 1] = short;
         return;
     }
-    let mut varint = [0; 10];
-    encode_varint(len as u64, &mut &mut varint[..]);
-    out.splice(at..=at, varint.into_iter().take(prost::length_delimiter_len(len)));
+    let shift = encoded_len_varint(len) - 1;
+    out.resize(end + shift, 0);
+    out.copy_within(start..end, start + shift);
+    encode_varint(len, &mut &mut out[start - 1..]);
+}
+
+/// Appends the tag and the length of a field.
+#[inline]
+fn header(out: &mut Vec<u8>, field: u8, len: usize) {
+    let tag = tag(field, WireType::LengthDelimited);
+    if let Ok(short @ ..0x80) = u8::try_from(len) {
+        out.extend_from_slice(&[tag, short]);
+    } else {
+        out.push(tag);
+        encode_varint(len as u64, out);
+    }
+}
+
+/// The one-byte tag of fields 1 to 15 (<https://protobuf.dev/programming-guides/encoding/#structure>).
+const fn tag(field: u8, wire_type: WireType) -> u8 {
+    debug_assert!(field < 16);
+    field << 3 | wire_type as u8
 }
 
 #[cfg(test)]
@@ -170,7 +200,7 @@ mod tests {
             sampled: true,
         };
         let ours = Span {
-            name: format_args!("{}", data.name),
+            name: &data.name.split_inclusive(' ').collect::<Vec<_>>(),
             kind: data.span_kind.clone().into(),
             context,
             parent: u64::from_be_bytes(data.parent_span_id.to_bytes()),
@@ -196,7 +226,8 @@ mod tests {
             // Unlike the SDK, the encoder never lets a span end before it begins.
             span.end_time = span.end_time.max(span.start_time);
         }
-        let mut ours = ExportTraceServiceRequest::decode(&*request(&resource, &scope(), &encoded)).unwrap();
+        let request = [request_head(&resource, &scope(), encoded.len()), encoded].concat();
+        let mut ours = ExportTraceServiceRequest::decode(&*request).unwrap();
         // A missing status means the same as an empty one.
         for span in &mut ours.resource_spans[0].scope_spans[0].spans {
             span.status.get_or_insert_default();

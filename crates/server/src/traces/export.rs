@@ -1,9 +1,10 @@
 //! Sends batches of spans to the receiver, by OTLP over HTTP
 //! (<https://opentelemetry.io/docs/specs/otlp/#otlphttp>).
 
-use std::time::Duration;
+use std::{convert::Infallible, time::Duration};
 
 use bytes::Bytes;
+use futures_util::stream;
 use opentelemetry::{InstrumentationScope, KeyValue};
 use opentelemetry_proto::tonic::collector::trace::v1::{
     ExportTracePartialSuccess, ExportTraceServiceResponse,
@@ -12,7 +13,11 @@ use opentelemetry_sdk::Resource;
 use prometheus_client::metrics::counter::Counter;
 use prost::Message as _;
 use providers::{Redactor, retry_after};
-use reqwest::{Client, Response, header::CONTENT_TYPE, redirect};
+use reqwest::{
+    Body, Client, Response,
+    header::{CONTENT_LENGTH, CONTENT_TYPE},
+    redirect,
+};
 use tokio::time::Instant;
 
 use super::{
@@ -88,8 +93,9 @@ impl Exporter {
         })
     }
 
-    async fn send_with_retries(&self, spans: &[u8]) -> Result<Response, Failure> {
-        let request = Bytes::from(encode::request(&self.resource, &self.scope, spans));
+    async fn send_with_retries(&self, spans: Vec<u8>) -> Result<Response, Failure> {
+        let request =
+            [encode::request_head(&self.resource, &self.scope, spans.len()), spans].map(Bytes::from);
         let began = Instant::now();
         let left = || self.timeout.saturating_sub(began.elapsed());
         for retry in 0..RETRIES_MAX {
@@ -102,8 +108,14 @@ impl Exporter {
         self.send(request, left()).await
     }
 
-    async fn send(&self, request: Bytes, timeout: Duration) -> Result<Response, Failure> {
-        let request = self.http.post(&self.url).header(CONTENT_TYPE, "application/x-protobuf").body(request);
+    async fn send(&self, parts: [Bytes; 2], timeout: Duration) -> Result<Response, Failure> {
+        let request = self
+            .http
+            .post(&self.url)
+            .header(CONTENT_TYPE, "application/x-protobuf")
+            // Without it, the body would be sent in chunks, which not every receiver accepts.
+            .header(CONTENT_LENGTH, parts.iter().map(Bytes::len).sum::<usize>())
+            .body(Body::wrap_stream(stream::iter(parts.map(Ok::<_, Infallible>))));
         let response = request.timeout(timeout).send().await.map_err(|error| {
             // The URL may contain a key.
             let error = error.without_url();
@@ -138,7 +150,7 @@ impl Exporter {
 impl Export for Exporter {
     /// Logs when exports begin to fail and when they succeed again, not every batch.
     async fn export(&mut self, batch: Batch) {
-        match self.send_with_retries(&batch.bytes).await {
+        match self.send_with_retries(batch.bytes).await {
             Ok(response) => {
                 if self.failed_spans > 0 {
                     let failed_spans = std::mem::take(&mut self.failed_spans);
@@ -176,7 +188,7 @@ mod tests {
     use std::{collections::VecDeque, sync::Arc};
 
     use axum::{
-        http::{StatusCode, header::RETRY_AFTER},
+        http::{HeaderMap, StatusCode, header::RETRY_AFTER},
         response::IntoResponse as _,
     };
     use parking_lot::Mutex;
@@ -199,10 +211,14 @@ mod tests {
         // Left over unless the exporter sends a request too many.
         responses.lock().push_back(StatusCode::OK.into_response());
         let left = Arc::clone(&responses);
-        let respond = async move |_: Bytes| responses.lock().pop_front().unwrap();
+        let respond = async move |headers: HeaderMap, body: Bytes| {
+            assert_eq!(headers[CONTENT_LENGTH], body.len().to_string());
+            assert!(body.ends_with(b"spans"));
+            responses.lock().pop_front().unwrap()
+        };
         let routes = axum::Router::new().route("/v1/traces", axum::routing::post(respond));
         tokio::spawn(async move { axum::serve(listener, routes).await });
-        exporter.export(Batch { bytes: Vec::new(), spans: 10 }).await;
+        exporter.export(Batch { bytes: b"spans".into(), spans: 10 }).await;
         assert_eq!(left.lock().len(), 1);
         exporter.dropped.get()
     }

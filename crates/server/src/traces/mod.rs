@@ -118,7 +118,7 @@ impl Traces {
     /// Exports the span of an answered request about a session, with its status and whether the node failed.
     pub(crate) fn requested(
         &self,
-        name: fmt::Arguments<'_>,
+        name: &[&str],
         (session, given): (SessionId, Option<TraceContext>),
         (from, to): (Timestamp, Timestamp),
         ((attribute, status), failed): ((&'static str, i64), bool),
@@ -188,7 +188,7 @@ impl Traces {
                 self.queue.push(&Span::within(
                     root,
                     parent.child(DISPATCH, &[]),
-                    format_args!("dispatch"),
+                    &["dispatch"],
                     (dispatched_at, started_at),
                 ));
             }
@@ -215,8 +215,8 @@ impl Traces {
         }
         let committed = Timestamp(replica.applying.load(Ordering::Relaxed)).max(event.at);
         let stages = [
-            (format_args!("quorum"), QUORUM, (event.at, committed)),
-            (format_args!("apply"), APPLY, (committed, started.clock.wall())),
+            (&["quorum"], QUORUM, (event.at, committed)),
+            (&["apply"], APPLY, (committed, started.clock.wall())),
         ];
         let attributes = &[("orchestra.event", Value::Text(event.data.kind()))];
         for (name, kind, time) in stages {
@@ -239,7 +239,7 @@ impl Traces {
         let workflow = &session.row.workflow;
         let [operation, workflow_name] = gen_ai::session_attributes(workflow);
         self.queue.push(&Span {
-            name: format_args!("{} {workflow}", gen_ai::INVOKE_WORKFLOW),
+            name: &[gen_ai::INVOKE_WORKFLOW, " ", workflow],
             kind: SpanKind::Internal,
             context: root,
             parent: given.map_or(0, |given| given.span),
@@ -267,11 +267,12 @@ impl Traces {
     ) {
         let Some(node) = session.definition.nodes.get(usize::from(step.node)) else { return };
         let queue = if let NodeKind::Task { queue } = &node.kind { Some(queue.as_str()) } else { None };
+        let mut number = itoa::Buffer::new();
         let name = match (self.names, queue) {
-            (config::SpanNames::Orchestra, Some(_)) => format_args!("task {}", node.name),
-            (config::SpanNames::Orchestra, None) => format_args!("step {}", node.name),
-            (config::SpanNames::Oao, Some(_)) => format_args!("oao.tool.{}", node.name),
-            (config::SpanNames::Oao, None) => format_args!("oao.step.{}", step.node),
+            (config::SpanNames::Orchestra, Some(_)) => ["task ", &node.name],
+            (config::SpanNames::Orchestra, None) => ["step ", &node.name],
+            (config::SpanNames::Oao, Some(_)) => ["oao.tool.", &node.name],
+            (config::SpanNames::Oao, None) => ["oao.step.", number.format(step.node)],
         };
         let of_task = [
             ("orchestra.step", Value::Id(&step)),
@@ -283,7 +284,7 @@ impl Traces {
         self.queue.push(&Span {
             attributes: if queue.is_some() { &of_task } else { of_step },
             failed: failure.map(|failure| failure.code.as_str()),
-            ..Span::within(parent, context, name, (from, to))
+            ..Span::within(parent, context, &name, (from, to))
         });
         if let Some(report) = report.filter(|report| !report.calls.is_empty()) {
             let role = self.role((session.definition.hash, step.node), node);
@@ -296,7 +297,7 @@ impl Traces {
         for (number, call) in (0..).zip(&report.calls) {
             let to = from.plus_millis(call.latency_ms);
             self.queue.push(&Span {
-                name: format_args!("{} {}", gen_ai::CHAT, call.model),
+                name: &[gen_ai::CHAT, " ", &call.model],
                 kind: SpanKind::Client,
                 context: step.child(CALL, &[number]),
                 parent: step.span,

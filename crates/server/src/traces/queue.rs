@@ -119,7 +119,7 @@ mod tests {
     fn push(queue: &Queue, spans: usize) {
         let context = TraceContext { trace: 1, span: 1, sampled: true };
         let name = "x".repeat(BATCH_BYTES / 2);
-        let name = format_args!("{name}");
+        let name = &[name.as_str()];
         let span = Span::within(context, context, name, (Timestamp(0), Timestamp(1)));
         (0..spans).for_each(|_| queue.push(&span));
     }

@@ -8,7 +8,8 @@ use opentelemetry_proto::tonic::trace::v1::span::SpanKind;
 /// A span to export.
 #[derive(Clone, Copy)]
 pub(super) struct Span<'a> {
-    pub(super) name: fmt::Arguments<'a>,
+    /// The parts of the name, which the encoder concatenates.
+    pub(super) name: &'a [&'a str],
     pub(super) kind: SpanKind,
     pub(super) context: TraceContext,
     /// Span id of the parent; 0 for none.
@@ -37,7 +38,7 @@ impl<'a> Span<'a> {
     pub(super) fn within(
         parent: TraceContext,
         context: TraceContext,
-        name: fmt::Arguments<'a>,
+        name: &'a [&'a str],
         (from, to): (Timestamp, Timestamp),
     ) -> Self {
         let (kind, parent) = (SpanKind::Internal, parent.span);
