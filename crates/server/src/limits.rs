@@ -5,9 +5,19 @@
 //! state in `RateLimit-Policy` and `RateLimit` (draft-ietf-httpapi-ratelimit-headers-10), gRPC in metadata of the
 //! same names.
 
-use std::{collections::HashMap, hash::Hash, net::IpAddr, num::NonZeroU32, sync::Arc, time::Duration};
+use std::{
+    collections::HashMap,
+    hash::Hash,
+    net::IpAddr,
+    num::NonZeroU32,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
 
-use axum::http::HeaderMap;
+use axum::http::{HeaderMap, HeaderName};
 use governor::{
     Quota, RateLimiter,
     clock::{Clock as _, DefaultClock},
@@ -21,9 +31,11 @@ use crate::{
     error::{self, ApiError},
 };
 
+const POLICY: HeaderName = HeaderName::from_static("ratelimit-policy");
+const QUOTA: HeaderName = HeaderName::from_static("ratelimit");
 const MINUTE: Duration = Duration::from_secs(60);
-/// Number of keys beyond which full buckets are evicted.
-const KEYS_MAX: usize = 10_000;
+/// Minimum number of requests between two evictions of full buckets.
+const EVICTION_REQUESTS_MIN: usize = 10_000;
 
 /// Limits how many requests per tenant wait for events. Each occupies a stream and memory for as long as the
 /// client likes.
@@ -91,6 +103,8 @@ struct Limit<K: Hash + Eq + Clone> {
     name: &'static str,
     per_minute: NonZeroU32,
     buckets: Buckets<K>,
+    /// Number of requests until the next eviction.
+    until_eviction: AtomicUsize,
 }
 
 /// State of one bucket.
@@ -103,14 +117,16 @@ pub(crate) struct BucketState {
     wait: Duration,
 }
 
+/// The parameters of a bucket in a header.
+type Parameters = [(&'static str, u64); 2];
+
 impl BucketState {
-    fn policy(&self) -> String {
-        format!("\"{}\";q={};w={}", self.name, self.per_minute, MINUTE.as_secs())
+    fn policy(&self) -> Parameters {
+        [("q", self.per_minute.into()), ("w", MINUTE.as_secs())]
     }
 
-    fn quota(&self) -> String {
-        let seconds = self.wait.as_secs() + u64::from(self.wait.subsec_nanos() > 0);
-        format!("\"{}\";r={};t={seconds}", self.name, self.left)
+    fn quota(&self) -> Parameters {
+        [("r", self.left.into()), ("t", self.wait.as_secs() + u64::from(self.wait.subsec_nanos() > 0))]
     }
 
     fn refusal(&self) -> ApiError {
@@ -139,15 +155,25 @@ impl BucketStates {
         if self.buckets.is_empty() {
             return;
         }
-        let list =
-            |part: fn(&BucketState) -> String| self.buckets.iter().map(part).collect::<Vec<_>>().join(", ");
-        for (name, value) in
-            [("ratelimit-policy", list(BucketState::policy)), ("ratelimit", list(BucketState::quota))]
+        for (name, list) in [(POLICY, self.list(BucketState::policy)), (QUOTA, self.list(BucketState::quota))]
         {
-            if let Ok(value) = value.parse() {
+            if let Ok(value) = list.try_into() {
                 headers.insert(name, value);
             }
         }
+    }
+
+    /// A structured-field list (RFC 9651), such as `"address";r=9;t=6, "tenant";r=99;t=1`.
+    fn list(&self, parameters: fn(&BucketState) -> Parameters) -> String {
+        let mut list = String::with_capacity(64);
+        for bucket in &self.buckets {
+            let separator = if list.is_empty() { "" } else { ", " };
+            list.extend([separator, "\"", bucket.name, "\""]);
+            for (key, value) in parameters(bucket) {
+                list.extend([";", key, "=", itoa::Buffer::new().format(value)]);
+            }
+        }
+        list
     }
 }
 
@@ -184,13 +210,22 @@ impl<K: Hash + Eq + Clone> Limit<K> {
     fn new(name: &'static str, per_minute: Option<NonZeroU32>) -> Option<Self> {
         let per_minute = per_minute?;
         let buckets = RateLimiter::keyed(Quota::per_minute(per_minute)).with_middleware();
-        Some(Self { name, per_minute, buckets })
+        Some(Self { name, per_minute, buckets, until_eviction: AtomicUsize::new(EVICTION_REQUESTS_MIN) })
+    }
+
+    /// Counts a request, and now and then evicts the full buckets. That visits every bucket, so the next eviction
+    /// waits for as many requests as buckets remain, and the mean cost of a request is constant.
+    fn evict_if_due(&self) {
+        // Requests during an eviction wrap the counter, and so start no second one.
+        if self.until_eviction.fetch_sub(1, Ordering::Relaxed) == 1 {
+            self.buckets.retain_recent();
+            self.buckets.shrink_to_fit();
+            self.until_eviction.store(self.buckets.len().max(EVICTION_REQUESTS_MIN), Ordering::Relaxed);
+        }
     }
 
     fn take(&self, key: &K) -> Result<BucketState, BucketState> {
-        if self.buckets.len() > KEYS_MAX {
-            self.buckets.retain_recent();
-        }
+        self.evict_if_due();
         let state =
             |left: u32, wait| BucketState { name: self.name, per_minute: self.per_minute.get(), left, wait };
         match self.buckets.check_key(key) {
@@ -256,6 +291,28 @@ mod tests {
         let after = limits.take(other, Some("a"));
         assert!(after.refusal().is_none());
         assert_eq!(after.buckets[1].left, 1, "the refused request took none");
+    }
+
+    #[test]
+    fn evictions_get_rarer_as_more_buckets_are_in_use() {
+        let limit = Limit::new("address", NonZeroU32::new(1)).unwrap();
+        let evicts = |key: &u32| {
+            let before = limit.until_eviction.load(Ordering::Relaxed);
+            limit.take(key).unwrap();
+            limit.until_eviction.load(Ordering::Relaxed) >= before
+        };
+        assert_eq!((1..100_000).filter(evicts).collect::<Vec<_>>(), [10_000, 20_000, 39_999, 79_997]);
+        assert!(limit.take(&1).is_err(), "an empty bucket was evicted");
+    }
+
+    #[test]
+    fn full_buckets_are_evicted() {
+        // They refill within nanoseconds.
+        let limit = Limit::new("address", Some(NonZeroU32::MAX)).unwrap();
+        for key in 0..5 * EVICTION_REQUESTS_MIN {
+            limit.take(&key).unwrap();
+        }
+        assert!(limit.buckets.len() <= EVICTION_REQUESTS_MIN, "{}", limit.buckets.len());
     }
 
     fn headers_of(states: &BucketStates) -> [String; 2] {
