@@ -422,7 +422,7 @@ fn summary(report: &Report) -> String {
         report.seconds,
         report.operations,
         report.faults.len(),
-        report.leaders_moved,
+        report.leader_changes(),
         if report.passed { "passed" } else { "FAILED" }
     );
     for violation in report.problems(3) {

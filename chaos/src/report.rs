@@ -71,8 +71,8 @@ pub struct Report {
     pub operations: u64,
     /// Share of the operations that overlapped with a fault.
     pub during_faults: f64,
-    /// Number of leadership changes, over all shards.
-    pub leaders_moved: u64,
+    /// Number of leadership changes, over all shards. Runs with several regions do not count them.
+    pub leaders_moved: Option<u64>,
     /// Number of snapshots installed.
     pub snapshots: u64,
     /// The injected faults.
@@ -117,6 +117,12 @@ pub(crate) fn share_during(operations: &[Operation], faults: &[Injected]) -> f64
 }
 
 impl Report {
+    /// The number of leadership changes, or `n/a` if they were not counted.
+    #[must_use]
+    pub fn leader_changes(&self) -> String {
+        self.leaders_moved.map_or_else(|| "n/a".to_owned(), |count| count.to_string())
+    }
+
     /// Why the run failed: its first `shown` violations, the last one, and the reasons why it is inconclusive.
     #[must_use]
     pub fn problems(&self, shown: usize) -> Vec<String> {
@@ -196,7 +202,7 @@ pub fn page(reports: &[Report]) -> String {
             report.operations,
             100.0 * report.during_faults,
             report.faults.len(),
-            report.leaders_moved,
+            report.leader_changes(),
         );
     }
     for report in reports.iter().filter(|report| !report.passed) {

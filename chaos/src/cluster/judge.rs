@@ -97,7 +97,7 @@ pub(super) fn report(
         seconds: load.history.now().as_secs_f64(),
         operations: count,
         during_faults,
-        leaders_moved,
+        leaders_moved: Some(leaders_moved),
         snapshots,
         faults,
         series: report::series(&operations),

@@ -302,7 +302,7 @@ pub async fn check(check: &Check) -> anyhow::Result<Run> {
         violations: verdict.violations.clone(),
         seconds: load.history.now().as_secs_f64(),
         operations: operations.len() as u64,
-        leaders_moved,
+        leaders_moved: Some(leaders_moved),
         series: report::series(&operations),
         ..Report::default()
     };
