@@ -351,14 +351,17 @@ pub(crate) async fn telemetry(directory: &Path, share: f64) -> anyhow::Result<f6
     let received = [Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0))];
     let count_bytes = |total: &Arc<AtomicU64>| {
         let total = Arc::clone(total);
-        axum::routing::post(move |body: axum::body::Bytes| async move {
-            total.fetch_add(body.len() as u64, Ordering::Relaxed);
+        axum::routing::post(move |body: axum::body::Body| async move {
+            // Collecting the body would take processor time from the node, and count as a cost of its telemetry.
+            let mut parts = body.into_data_stream();
+            while let Some(Ok(part)) = parts.next().await {
+                total.fetch_add(part.len() as u64, Ordering::Relaxed);
+            }
         })
     };
     let routes = axum::Router::new()
         .route("/v1/traces", count_bytes(&received[0]))
-        .route("/logs", count_bytes(&received[1]))
-        .layer(axum::extract::DefaultBodyLimit::disable());
+        .route("/logs", count_bytes(&received[1]));
     let collector = tokio::spawn(async move { axum::serve(listener, routes).await });
     let logs = tempfile::tempdir_in(directory)?;
     let config = format!(
