@@ -161,7 +161,7 @@ impl Node {
     /// This node is still joining, a node does not support that level or does not respond, or a shard could not be
     /// updated.
     pub async fn finalize(&self) -> Result<u32, FinalizeError> {
-        if self.status().joining {
+        if self.is_joining() {
             return Err(FinalizeError::Joining);
         }
         let (me, links) = (self.identity().node, self.links());

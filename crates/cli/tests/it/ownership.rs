@@ -168,6 +168,7 @@ async fn a_joining_node_does_not_act_on_its_empty_replicas() {
     for (path, body) in [("/v1/cluster/finalize", json!({})), ("/v1/standby/promote", json!({"force": true}))]
     {
         let response = reqwest::Client::new().post(api.url(path)).json(&body).send().await.unwrap();
+        assert_eq!(response.status(), 503, "{path}");
         let problem = response.text().await.unwrap();
         assert!(problem.contains("still joining"), "{path}: {problem}");
     }

@@ -101,6 +101,14 @@ pub struct Standing {
     pub compared: Option<(Position, RowDigest)>,
 }
 
+impl Standing {
+    /// Whether the shard names its owner. A new or restored one does not, until it gets a standby.
+    #[must_use]
+    pub fn names_owner(&self) -> bool {
+        self.owner != 0
+    }
+}
+
 impl Group {
     /// How far the shard has got on this node.
     #[must_use]

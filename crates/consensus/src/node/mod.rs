@@ -200,6 +200,12 @@ impl Node {
         self.directory.identity()
     }
 
+    /// Whether the node is not yet a voter of every shard. Until it is, its replicas may be empty.
+    #[must_use]
+    pub fn is_joining(&self) -> bool {
+        self.directory.is_joining()
+    }
+
     /// The node's current status.
     #[must_use]
     pub fn status(&self) -> Status {
@@ -207,7 +213,7 @@ impl Node {
             shards: self.groups.iter().map(|(shard, group)| (*shard, group.current_leadership())).collect(),
             broken: self.groups.iter().filter_map(|(shard, group)| Some((*shard, group.broken()?))).collect(),
             writes_stopped: self.stopped.borrow().clone(),
-            joining: self.directory.is_joining(),
+            joining: self.is_joining(),
             draining: self.service.draining.load(Ordering::SeqCst),
             starts: self.directory.starts(),
             clock_offset_ms: self.service.clock.offset_ms(),

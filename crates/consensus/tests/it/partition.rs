@@ -56,7 +56,7 @@ impl Cluster {
                 ..options(&directory.path().join(number.to_string()))
             };
             let node = Node::start(options, listener, Arc::new(SystemClock)).await.unwrap();
-            until("the node has joined", || !node.status().joining).await;
+            until("the node has joined", || !node.is_joining()).await;
             nodes.push(node);
         }
         Self { nodes, is_cut, to_first, _directory: directory }

@@ -192,7 +192,14 @@ pub(super) async fn drain(State(app): State<Arc<App>>, _admin: Admin, body: Body
 /// Activates the newest feature level, once every node supports it. Idempotent.
 pub(super) async fn finalize(State(app): State<Arc<App>>, _admin: Admin) -> Result<Json<Value>> {
     let finalized = app.sessions.node().finalize().await;
-    let level = finalized.map_err(|error| ApiError::new(error::CONFLICT, error.to_string()))?;
+    let level = finalized.map_err(|error| {
+        let code = if matches!(error, consensus::FinalizeError::Joining) {
+            error::UNAVAILABLE
+        } else {
+            error::CONFLICT
+        };
+        ApiError::new(code, error.to_string())
+    })?;
     Ok(Json(json!({"feature_level": level})))
 }
 

@@ -68,7 +68,7 @@ async fn record(
         }
         // A shard gets its owner before its first standby. So this copy predates a restore, and has other entries at
         // the same positions.
-        if group.standing().owner == 0 {
+        if !group.standing().names_owner() {
             return Err(Status::failed_precondition("it is not a standby of this cluster"));
         }
         group.record_copy(cluster, lineage(copy.position, copy.epoch, copy.begin), Timestamp(copy.now));

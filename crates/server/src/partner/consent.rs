@@ -306,7 +306,7 @@ impl Partner {
 /// Whether this cluster has had no standby since it was founded or restored.
 fn names_no_owner(app: &App) -> bool {
     let node = app.sessions.node();
-    node.groups().values().all(|group| group.standing().owner == 0) && !node.status().joining
+    node.groups().values().all(|group| !group.standing().names_owner()) && !node.is_joining()
 }
 
 /// Whether this cluster has everything of a shard that another one has.

@@ -330,7 +330,7 @@ pub(crate) fn epoch(app: &App) -> Epoch {
 pub(crate) fn role(app: &App) -> &'static str {
     let groups = app.sessions.node().groups();
     let owned = groups.values().filter(|group| group.is_owned()).count();
-    let acts = groups.values().all(Group::may_act) && !app.sessions.node().status().joining;
+    let acts = groups.values().all(Group::may_act) && !app.sessions.node().is_joining();
     match owned {
         0 => "standby",
         owned if owned == groups.len() && acts => "owner",
@@ -341,7 +341,7 @@ pub(crate) fn role(app: &App) -> &'static str {
 /// How much a standby has, to compare it with others: the sum of its shards' positions. `None` if this cluster owns a
 /// shard, or has a history of its own, or if this node is still joining it.
 pub(crate) fn copied(app: &App) -> Option<u64> {
-    let partner = app.partner.as_ref().filter(|_| !app.sessions.node().status().joining)?;
+    let partner = app.partner.as_ref().filter(|_| !app.sessions.node().is_joining())?;
     let groups = app.sessions.node().groups().values();
     let positions = groups.map(|group| {
         let is_copy = !group.is_owned() && !partner.has_parted(group);

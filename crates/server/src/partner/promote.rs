@@ -33,7 +33,7 @@ const POLL: Duration = Duration::from_millis(20);
 /// Takes the shards over from their owner; with `force`, even if that does not answer.
 pub(crate) async fn promote(app: &App, force: bool) -> Result<Value, ApiError> {
     // Its replicas may be empty, and would then pass for those of an owner.
-    if app.sessions.node().status().joining {
+    if app.sessions.node().is_joining() {
         return Err(ApiError::new(
             error::UNAVAILABLE,
             "this node is still joining its cluster: ask another one",

@@ -97,12 +97,12 @@ impl Service {
         let node = self.app.sessions.node();
         let (mut unnamed, mut epoch) = (Vec::new(), Epoch(0));
         for group in node.groups().values() {
-            let Standing { owner, lineage, .. } = group.standing();
-            if owner == 0 {
+            let standing = group.standing();
+            if !standing.names_owner() {
                 unnamed.push(group);
             }
             // Restored shards keep their epoch. After an interruption, the rest join the epoch of those already named.
-            epoch = epoch.max(Epoch(lineage.epoch.0 + u64::from(owner == 0)));
+            epoch = epoch.max(Epoch(standing.lineage.epoch.0 + u64::from(!standing.names_owner())));
         }
         Ok(begin_all(&unnamed, node.identity().cluster, epoch).await?)
     }
@@ -164,7 +164,7 @@ impl PartnerService for Service {
         let group = self.group(request.get_ref().shard)?;
         // So that the copy names its owner.
         group.linearize().await.map_err(|error| Status::unavailable(error.to_string()))?;
-        if group.standing().owner == 0 {
+        if !group.standing().names_owner() {
             return Err(Status::failed_precondition("the shard names no owner yet: start the standby again"));
         }
         let parts = stream::unfold(group.export(), |mut parts| async move {
