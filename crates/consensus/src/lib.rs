@@ -28,9 +28,10 @@ pub use group::{
     Group, Leadership, Progress, ProposeError, ReadError,
     consistency::{ConsistencyCheck, ScrubReport, Verdict},
     copies::Copied,
-    effects::{Effects, SessionUpdate},
+    effects::Effects,
     history::{Backwards, History, HistoryError, Past, Standing},
     members::{Change, ChangeError, Member, Membership},
+    watchers::SessionWatch,
 };
 pub use net::Throttle;
 pub use node::{

@@ -5,25 +5,18 @@ use std::sync::{
     atomic::{AtomicBool, Ordering},
 };
 
-use ids::{Seq, SessionId};
+use ids::SessionId;
 use machine::Effect;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, broadcast, mpsc};
 
+use super::watchers::{SessionWatch, Watchers};
+
 /// Maximum number of effects queued for the leader's engine. If there are more, the engine derives its work from
 /// the tables again.
 const QUEUE_LEN: usize = 65_536;
-/// Number of session updates that a slow watcher may be behind. Beyond that, it reads the session again.
-const UPDATES_LEN: usize = 8_192;
-
-/// A session update: the session has events up to, but not including, `next`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct SessionUpdate {
-    /// The session.
-    pub session: SessionId,
-    /// The number after that of the last event.
-    pub next: Seq,
-}
+/// Number of ended sessions that a slow receiver may be behind. Beyond that, it reads the sessions again.
+const ENDED_LEN: usize = 8_192;
 
 /// The effects of a shard. The state machine delivers them to one engine at a time.
 #[derive(Debug, Clone)]
@@ -36,7 +29,7 @@ struct Inner {
     consumer: Mutex<Option<Consumer>>,
     overflowed: AtomicBool,
     overflow: Notify,
-    updates: broadcast::Sender<SessionUpdate>,
+    watchers: Arc<Watchers>,
     ended: broadcast::Sender<SessionId>,
 }
 
@@ -53,8 +46,8 @@ impl Effects {
             consumer: Mutex::new(None),
             overflowed: AtomicBool::new(false),
             overflow: Notify::new(),
-            updates: broadcast::Sender::new(UPDATES_LEN),
-            ended: broadcast::Sender::new(UPDATES_LEN),
+            watchers: Arc::default(),
+            ended: broadcast::Sender::new(ENDED_LEN),
         };
         Self { inner: Arc::new(inner) }
     }
@@ -81,10 +74,10 @@ impl Effects {
         }
     }
 
-    /// Session updates, available on every replica.
+    /// Subscribes to the commits of a session, on every replica.
     #[must_use]
-    pub fn watch(&self) -> broadcast::Receiver<SessionUpdate> {
-        self.inner.updates.subscribe()
+    pub fn watch(&self, session: SessionId) -> SessionWatch {
+        self.inner.watchers.watch(session)
     }
 
     /// The sessions that end, on every replica. Other commits do not wake the receiver, which costs a thread switch.
@@ -104,9 +97,9 @@ impl Effects {
         write()?;
         for (term, effect) in effects {
             if let Effect::Appended { session, next, ended } = effect {
-                // Having no watchers is not an error.
-                let _ = self.inner.updates.send(SessionUpdate { session, next });
+                self.inner.watchers.notify(session, next);
                 if ended {
+                    // Having no receiver is not an error.
                     let _ = self.inner.ended.send(session);
                 }
                 continue;
@@ -131,7 +124,8 @@ impl Effects {
 mod tests {
     use std::convert::Infallible;
 
-    use ids::{RegionId, ShardId, Timestamp};
+    use futures_util::FutureExt as _;
+    use ids::{RegionId, Seq, ShardId, Timestamp};
 
     use super::*;
 
@@ -142,14 +136,14 @@ mod tests {
         let deliver = |all: Vec<(u64, Effect)>| {
             effects.write_and_deliver(all, || Ok::<_, Infallible>(())).unwrap_or_else(|never| match never {});
         };
-        let mut updates = effects.watch();
         let ((), mut received) = effects.take(3, || ());
         let session = SessionId::new(RegionId(0), ShardId(0), 1);
+        let mut watch = effects.watch(session);
         let appended = Effect::Appended { session, next: Seq(1), ended: false };
         deliver(vec![(3, timer(1)), (4, timer(2)), (4, appended)]);
         assert!(matches!(received.try_recv(), Ok(Effect::Timer { at: Timestamp(1) })));
         assert!(received.try_recv().is_err(), "the leader of term 4 carries that out");
-        assert!(updates.try_recv().is_ok(), "every replica publishes session updates");
+        assert!(watch.appended(Seq(0)).now_or_never().is_some(), "every replica publishes session updates");
     }
 
     #[test]

@@ -11,6 +11,7 @@ pub(crate) mod leadership;
 pub(crate) mod members;
 mod reads;
 pub(crate) mod start;
+pub(crate) mod watchers;
 
 use std::{sync::Arc, time::Duration};
 
