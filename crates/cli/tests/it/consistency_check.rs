@@ -2,7 +2,8 @@
 
 use std::{path::Path, process::Command};
 
-use ids::ShardId;
+use chaos::api::Api;
+use ids::{Seq, SessionId, ShardId};
 use machine::{Key, Read as _, Row, Tables as _, TimerKind};
 use serde_json::{Value, json};
 use storage::{StateDb, StateOptions};
@@ -140,7 +141,7 @@ async fn audit_detects_a_modified_event() {
     let temp = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start(temp.path(), 1, "").await.unwrap();
     let http = reqwest::Client::new();
-    let id: ids::SessionId = "ses_00001_00000000000000000009".parse().unwrap();
+    let id: SessionId = "ses_00001_00000000000000000009".parse().unwrap();
     let quick = json!({"name": "q", "steps": [{"id": "a", "value": "1"}, {"id": "b", "value": "2"}]});
     let body = json!({"workflow": quick, "id": id.to_string()});
     let response = http.post(format!("{}/v1/sessions", cluster.url(0))).json(&body).send().await.unwrap();
@@ -161,7 +162,7 @@ async fn audit_detects_a_modified_event() {
     {
         let db = open(&temp.path().join("node-0"));
         let applied = db.applied(id.shard()).unwrap().unwrap();
-        let key = Key::Event(id, ids::Seq(1));
+        let key = Key::Event(id, Seq(1));
         let Some(Row::Event(mut event, digest)) = db.view(id.shard()).get(&key) else { panic!("no event 1") };
         std::sync::Arc::make_mut(&mut event).at.0 += 1;
         let mut batch = db.batch(id.shard());
@@ -202,4 +203,29 @@ async fn scrub_detects_a_flipped_byte_on_disk() {
     } else {
         assert!(cluster.log_tails().to_lowercase().contains("corrupt"), "{}", cluster.log_tails());
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_gap_in_the_events_of_a_session_is_an_error() {
+    let temp = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(temp.path(), 1, "").await.unwrap();
+    let api = Api::new(&cluster.url(0)).unwrap();
+    api.apply("name: w\nsteps: [{id: a, wait: {signal: s}}]").await.unwrap();
+    let id: SessionId = api.start("w", "key", &json!(1)).await.unwrap().parse().unwrap();
+    api.post(&format!("/v1/sessions/{id}/cancel"), &json!({})).await.unwrap();
+    assert_eq!(cluster.stop(0).await.unwrap(), Some(0));
+    {
+        // As between two commits that remove a large session.
+        let db = open(&temp.path().join("node-0"));
+        let mut batch = db.batch(id.shard());
+        batch.delete(&Key::Event(id, Seq(0)));
+        batch.commit(&db.applied(id.shard()).unwrap().unwrap()).unwrap();
+        db.flush().unwrap();
+    }
+    cluster.restart(0).await.unwrap();
+
+    let api = Api::new(&cluster.url(0)).unwrap();
+    let events = async |from| api.find(&format!("/v1/sessions/{id}/events?from={from}")).await.unwrap();
+    assert_eq!(events(1).await.unwrap()["events"][0]["seq"], 1);
+    assert_eq!(events(0).await, None);
 }

@@ -157,29 +157,43 @@ impl Sessions {
         if linearizable {
             self.read(group).await?;
         }
+        // Streams read after every commit, and a view would write out the shard's buffer each time. The latest rows are
+        // as good, unless the session gains or loses events during the read.
+        let latest = group.latest();
+        if let Ok((page, head)) = self.event_page(&latest, (tenant, id), from, limit)
+            && latest.session(id).is_some_and(|row| row.head == head)
+        {
+            latest.check()?;
+            return Ok(page);
+        }
         let view = group.view();
-        let (row, definition) = self.owned(&view, tenant, id)?;
-        let values = Values::new(&view, id, &definition);
-        let to = Key::Event(id, row.next_seq);
+        let page = self.event_page(&view, (tenant, id), from, limit);
+        view.check()?;
+        Ok(page?.0)
+    }
+
+    /// A page of events, and the head of the session's hash chain before they were read.
+    fn event_page(
+        &self,
+        rows: &impl Read,
+        (tenant, id): (&str, SessionId),
+        from: Seq,
+        limit: usize,
+    ) -> Result<(EventPage, Digest)> {
+        let (row, definition) = self.owned(rows, tenant, id)?;
+        let values = Values::new(rows, id, &definition);
         let limit = limit.clamp(1, EVENTS_PAGE_MAX);
         let (mut events, mut next, mut bytes) = (Vec::new(), from, 0);
-        'page: while next < row.next_seq && events.len() < limit {
-            let rows = view.scan(&Key::Event(id, next), &to, EVENTS_PER_SCAN.min(limit - events.len()));
-            if rows.is_empty() {
-                break;
-            }
-            for (_, row) in rows {
-                let Row::Event(event, digest) = row else { break 'page };
-                next = Seq(event.seq.0 + 1);
-                events.push(Event::new(&event, digest, event.step.map(|step| values.path(step))));
-                bytes += event.data.value().map_or(0, Bytes::len);
-                if bytes >= EVENTS_PAGE_BYTES {
-                    break 'page;
-                }
-            }
+        while next < row.next_seq && events.len() < limit && bytes < EVENTS_PAGE_BYTES {
+            let Some(Row::Event(event, digest)) = rows.get(&Key::Event(id, next)) else {
+                // The removal of a large session takes several commits, and its own row goes last.
+                return Err(ApiError::not_found(format!("event {next} of session {id} any more")));
+            };
+            next = Seq(next.0 + 1);
+            events.push(Event::new(&event, digest, event.step.map(|step| values.path(step))));
+            bytes += event.data.value().map_or(0, Bytes::len);
         }
-        view.check()?;
-        Ok(EventPage { events, next, ended: row.status.is_ended() && next >= row.next_seq })
+        Ok((EventPage { events, next, ended: row.status.is_ended() && next >= row.next_seq }, row.head))
     }
 
     /// Verifies the hash chain over a session's events.
