@@ -75,11 +75,12 @@ impl Line {
     /// Puts a step that got no worker back in its place. Its fairness key has its turn again.
     pub(super) fn put_back(&mut self, step: Step, rank: &Rank) {
         let backlog = self.waiting.entry(Arc::clone(&rank.key)).or_default();
+        let has_turn = !backlog.steps.is_empty();
         self.len += usize::from(backlog.steps.insert((step.due, step.key), step.dispatch).is_none());
         backlog.weight = rank.weight;
         backlog.credit = (backlog.credit + 1).min(rank.weight);
         // Its last turn was a moment ago, so it is usually near the end.
-        if let Some(turn) = self.turns.iter().rposition(|key| *key == rank.key) {
+        if has_turn && let Some(turn) = self.turns.iter().rposition(|key| *key == rank.key) {
             self.turns.remove(turn);
         }
         self.turns.push_front(Arc::clone(&rank.key));
