@@ -60,6 +60,8 @@ pub(crate) enum Call {
     Start(&'static str),
     /// Starts a session of the named workflow, and waits until it completes.
     Complete(&'static str),
+    /// Starts a session of the named workflow, and streams its events until it completes.
+    Follow(&'static str),
     /// Starts a single task by its queue, as the SDKs do, and waits until it completes.
     Task,
 }
@@ -150,19 +152,23 @@ impl BenchCluster {
         self.temp
     }
 
+    fn client(&self, number: usize) -> SessionServiceClient<Channel> {
+        SessionServiceClient::new(self.channels[number % self.channels.len()].clone())
+    }
+
     pub(crate) async fn start_session(
         &self,
         client: usize,
         request: api::StartSessionRequest,
     ) -> anyhow::Result<api::StartSessionResponse> {
-        let mut client = SessionServiceClient::new(self.channels[client % self.channels.len()].clone());
+        let mut client = self.client(client);
         Ok(tokio::time::timeout(CALL_TIMEOUT, client.start_session(request)).await??.into_inner())
     }
 
     /// Makes one call.
     pub(crate) async fn call(&self, client: usize, call: Call) -> anyhow::Result<()> {
         let (workflow, queue, wait) = match call {
-            Call::Start(workflow) => (workflow, "", false),
+            Call::Start(workflow) | Call::Follow(workflow) => (workflow, "", false),
             Call::Complete(workflow) => (workflow, "", true),
             Call::Task => ("", QUEUE, true),
         };
@@ -177,6 +183,22 @@ impl BenchCluster {
         if wait && response.status != "completed" {
             bail!("unexpected session status {}", response.status);
         }
+        if let Call::Follow(_) = call {
+            // Boxed, so that it does not enlarge the futures of other calls.
+            Box::pin(tokio::time::timeout(CALL_TIMEOUT, self.follow(client, response.id))).await??;
+        }
+        Ok(())
+    }
+
+    async fn follow(&self, client: usize, id: String) -> anyhow::Result<()> {
+        let request = api::StreamEventsRequest { id, from_seq: 0, follow: true };
+        let mut events = self.client(client).stream_events(request).await?.into_inner();
+        let (mut next, mut last) = (0, String::new());
+        while let Some(event) = events.message().await? {
+            anyhow::ensure!(event.seq == next, "expected event {next}, got {}", event.seq);
+            (next, last) = (next + 1, event.r#type);
+        }
+        anyhow::ensure!(last == "session_completed", "the stream ended with {last:?}");
         Ok(())
     }
 

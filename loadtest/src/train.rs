@@ -57,6 +57,7 @@ pub(crate) async fn run(directory: &Path) -> anyhow::Result<()> {
         loaded.sessions(1, SECONDS).await?;
         loaded.parts(64, SECONDS).await?;
         loaded.commits(64, SECONDS).await?;
+        loaded.repeat(64, 2_000, cluster::Call::Follow("tasks")).await?;
         agents(&loaded).await?;
         memory(&loaded).await?;
         loaded.set_retention("2s").await?;

@@ -51,6 +51,8 @@ pub(crate) struct VersusArgs {
 enum Work {
     /// Sessions of three tasks.
     Sessions,
+    /// The same, with a stream of events for each.
+    Streams,
     /// Single tasks, started by their queue.
     Tasks,
     /// Starts that take a single commit.
@@ -92,6 +94,7 @@ pub(crate) async fn run(args: VersusArgs) -> anyhow::Result<bool> {
 async fn compare(args: &VersusArgs, nodes: usize, work: Work) -> anyhow::Result<bool> {
     let (title, call) = match work {
         Work::Sessions => ("sessions of 3 tasks", Call::Complete("tasks")),
+        Work::Streams => ("sessions of 3 tasks, with streams", Call::Follow("tasks")),
         Work::Tasks => ("single tasks", Call::Task),
         Work::Commits => ("single commits", Call::Start("one")),
     };
