@@ -211,3 +211,16 @@ async fn scheduled_backups_are_taken_by_one_node() {
         assert!(checkpoints.read_dir().map_or(0, Iterator::count) == 0, "{}", checkpoints.display());
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_backup_of_another_cluster_does_not_satisfy_the_schedule() {
+    let temp = tempfile::tempdir().unwrap();
+    let store = temp.path().join("store");
+    let other = Cluster::start(&temp.path().join("other"), 3, "").await.unwrap();
+    let foreign = backup(&other, &store, &[]);
+
+    let config = format!("[backup]\nto = {:?}\nevery_minutes = 60\n", store.display().to_string());
+    let cluster = Cluster::start(&temp.path().join("own"), 1, &config).await.unwrap();
+    let newest = async || cluster.status(0).await.ok()?["backup"]["id"].as_str().map(str::to_owned);
+    assert_ne!(wait_until("a backup", TIMEOUT, newest).await.unwrap(), foreign["id"].as_str().unwrap());
+}

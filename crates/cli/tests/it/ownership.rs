@@ -3,6 +3,7 @@
 use std::{net::SocketAddr, path::Path};
 
 use chaos::api::Api;
+use proto::peer::{CopyRequest, partner_service_client::PartnerServiceClient};
 use serde_json::{Value, json};
 use testkit::{Cluster, free_address, wait_until};
 
@@ -172,4 +173,16 @@ async fn a_joining_node_does_not_act_on_its_empty_replicas() {
         let problem = response.text().await.unwrap();
         assert!(problem.contains("still joining"), "{path}: {problem}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_shard_cannot_be_copied_until_it_names_its_owner() {
+    let (temp, all) = (tempfile::tempdir().unwrap(), addresses(2));
+    let (owner, _) = start_alone(&temp.path().join("a"), &all[..1]).await;
+    let mut client = PartnerServiceClient::connect(owner.grpc_url(0)).await.unwrap();
+    let refused = client.copy(CopyRequest { shard: 1 }).await.unwrap_err();
+    assert!(refused.message().contains("names no owner"), "{refused}");
+
+    let _standby = start_unlisted(&temp.path().join("b"), all[1], &all[..1]).await;
+    client.copy(CopyRequest { shard: 1 }).await.unwrap();
 }
