@@ -11,12 +11,12 @@ use providers::simulated;
 use reqwest::StatusCode;
 use sdk::worker;
 use serde_json::{Value, json};
-use testkit::{Cluster, wait_until};
+use testkit::{Cluster, NodeProcess, free_address, wait_until};
 
 use crate::{
     fixture::{TIMEOUT, any_port},
     standby::{
-        Known, WORK, addresses, check_sessions, partner, promote, recover, start_witness, status,
+        Known, WORK, addresses, check_sessions, orchestra, partner, promote, recover, start_witness, status,
         until_equal, until_role,
     },
 };
@@ -157,6 +157,47 @@ async fn standbys_from_before_a_restore_confirm_nothing() {
     until_role(&restored, "owner").await;
     let started = start_session(&restored, 60).await;
     assert_eq!(started, Err((StatusCode::SERVICE_UNAVAILABLE, json!("geo_pending"))));
+}
+
+/// Follows "Restore a cluster that had standbys" in `docs/regions.md`.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restored_backup_serves_geo_sessions_and_survives_another_loss() {
+    let temp = tempfile::tempdir().unwrap();
+    let (witness, lost) = start_all(temp.path(), WORK).await;
+    let mut sessions = vec![start_session(&lost[0], 0).await.unwrap()];
+    let store = temp.path().join("store").display().to_string();
+    orchestra(&["backup", "create", "--to", &store, "--url", &lost[0].url(0)]);
+    // The witness outlives the clusters, and remembers a later epoch than that of the backup.
+    let (code, promoted) = promote(&lost[1], false).await;
+    assert_eq!(code, 200, "{promoted}");
+    until_role(&lost[1], "owner").await;
+    drop(lost);
+
+    let restored = temp.path().join("restored");
+    let data = restored.join("0/node-0/data").display().to_string();
+    orchestra(&["backup", "restore", "--from", &store, "--data-dir", &data]);
+    let all = addresses(3).try_into().unwrap();
+    let settings = format!("witness = ['{}']\nname = 'restored'\n", witness.grpc_url(0));
+    let mut clusters = Vec::new();
+    for number in 0..3 {
+        clusters.push(start(&restored, &settings, &all, number).await);
+    }
+    let address = free_address().unwrap();
+    let urls: Vec<String> = clusters.iter().map(|cluster| cluster.url(0)).collect();
+    let config = format!("region = 'eu'\nlisten = '{address}'\n[regions.eu]\nnumber = 0\nurls = {urls:?}\n");
+    let router = NodeProcess::spawn_router(&restored.join("router"), address, &[], &config).unwrap();
+    let api = Api::new(&router.url()).unwrap();
+    let start_routed = async |n: usize| {
+        let attempt = async || api.start("w", &format!("k-{n}"), &json!({"n": n})).await.ok();
+        let started = wait_until("a start through the router", TIMEOUT, attempt).await;
+        started.unwrap_or_else(|error| panic!("{error}\n{}", router.log_tail()))
+    };
+    sessions.push(start_routed(1).await);
+
+    drop(clusters.remove(0));
+    let successor = until_owned(&clusters).await;
+    sessions.push(start_routed(2).await);
+    check_sessions(&clusters[successor], &sessions).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

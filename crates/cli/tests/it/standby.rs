@@ -137,7 +137,7 @@ pub(crate) fn recover(data: &Path, directory: &Path) {
 }
 
 /// Runs a command that must succeed. Returns its output.
-fn orchestra(args: &[&str]) -> String {
+pub(crate) fn orchestra(args: &[&str]) -> String {
     let output = std::process::Command::new(testkit::binary().unwrap()).args(args).output().unwrap();
     assert!(output.status.success(), "{args:?}: {}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout).unwrap()
