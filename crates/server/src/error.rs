@@ -92,6 +92,10 @@ impl ApiError {
         Self::new(NOT_SUPPORTED, format!("{what} is not supported in this version"))
     }
 
+    pub(crate) fn stopping() -> Self {
+        Self::new(UNAVAILABLE, "the node is stopping; ask another one")
+    }
+
     pub(crate) fn standby() -> Self {
         Self::new(STANDBY, "another cluster owns the sessions; this one is its standby")
     }

@@ -119,6 +119,8 @@ async fn sessions_are_found_through_any_router_and_survive_the_loss_of_their_reg
         ..Default::default()
     };
     assert_eq!(calls.start_session(again).await.unwrap().into_inner().id, sessions[3]);
+    let refused = calls.start_sessions(tokio_stream::pending()).await.unwrap_err();
+    assert!(refused.message().contains("call StartSession instead"), "{refused}");
 
     until_equal(&owner, &standby).await;
     drop(owner);

@@ -21,8 +21,8 @@ pub struct Http {
     pub body_seconds: u64,
     /// Seconds after which an idle connection is closed, 1 to 3,600. Default: 120.
     pub idle_seconds: u64,
-    /// Concurrent long-running requests per tenant: streams of events and changes, and starts that wait for their
-    /// session to end. Default: 1,000.
+    /// Concurrent long-running requests per tenant: streams of events, changes and starts, and starts that wait for
+    /// their session to end. Default: 1,000.
     pub waiting_per_tenant: usize,
 }
 

@@ -1,15 +1,16 @@
 //! Conversions between the messages of the gRPC API and the types of the sessions.
 
-use ids::SessionId;
+use ids::{SessionId, TraceContext};
 use machine::SessionLimits;
 use proto::api;
 use serde::Serialize;
 use serde_json::Value;
+use tonic::Code;
 
 use crate::{
     error::{self, ApiError},
     http,
-    sessions::{Event, Summary, Workflow},
+    sessions::{BeginFields, Event, Start, Summary, Workflow, WorkflowRef, durability},
 };
 
 /// Page size if the request has none.
@@ -26,6 +27,45 @@ pub(super) fn parse_json(what: &str, text: &str) -> Result<Value, ApiError> {
     workflow::json::parse(text.as_bytes()).map_err(|error| ApiError::from_json(what, &error))
 }
 
+pub(super) fn parse_start(
+    request: api::StartSessionRequest,
+    trace: Option<TraceContext>,
+) -> Result<Start, ApiError> {
+    let given = [request.workflow, request.workflow_source, request.queue].map(optional);
+    let workflow = match given {
+        [Some(name), None, None] => WorkflowRef::Name(name),
+        [None, Some(source), None] => WorkflowRef::Source(source),
+        [None, None, Some(queue)] => WorkflowRef::Source(workflow::task(&queue)),
+        _ => {
+            let detail = "expected exactly one of `workflow`, `workflow_source` and `queue`";
+            return Err(ApiError::invalid(detail));
+        }
+    };
+    let number = |number: u64| Some(number).filter(|number| *number > 0);
+    let begin = BeginFields {
+        lock_key: optional(request.lock_key),
+        lock_limit: number(request.lock_limit.into()),
+        lock_hold_ms: number(request.lock_hold_ms.into()),
+        if_locked: optional(request.if_locked),
+        priority: optional(request.priority),
+        delay_ms: number(request.delay_ms),
+        start_at: optional(request.start_at),
+        fairness_key: optional(request.fairness_key),
+        fairness_weight: number(request.fairness_weight.into()),
+    };
+    Ok(Start {
+        workflow,
+        input: parse_json("input_json", &request.input_json)?,
+        id: None,
+        idempotency_key: optional(request.idempotency_key),
+        begin: begin.parse()?,
+        labels: request.labels.into_iter().collect(),
+        limits: request.budget.map(to_limits).unwrap_or_default(),
+        durability: durability(optional(request.durability).as_deref())?,
+        trace,
+    })
+}
+
 pub(super) fn optional(text: String) -> Option<String> {
     Some(text).filter(|text| !text.is_empty())
 }
@@ -33,6 +73,19 @@ pub(super) fn optional(text: String) -> Option<String> {
 /// The page size of a request, or the default one.
 pub(super) fn page_size(limit: u32) -> usize {
     if limit == 0 { PAGE } else { limit as usize }
+}
+
+pub(super) fn to_code(error: &ApiError) -> Code {
+    match error.code.status {
+        400 | 413 | 422 => Code::InvalidArgument,
+        401 => Code::Unauthenticated,
+        403 => Code::PermissionDenied,
+        404 => Code::NotFound,
+        409 => Code::FailedPrecondition,
+        429 | 507 => Code::ResourceExhausted,
+        421 | 503 => Code::Unavailable,
+        _ => Code::Internal,
+    }
 }
 
 pub(super) fn to_limits(budget: api::Budget) -> SessionLimits {

@@ -5,29 +5,31 @@ mod measure;
 mod memory;
 mod schedules;
 mod services;
+mod starts;
 mod workers;
 
 use std::{
     convert::Infallible,
     io,
-    pin::Pin,
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
-use futures_util::{Stream, stream};
-use ids::{Seq, SessionId, TRACE_LABEL, TraceContext};
-use machine::SessionStatus;
+use futures_util::{
+    Stream,
+    stream::{self, BoxStream},
+};
+use ids::{Seq, SessionId, TRACE_LABEL};
 use proto::api::{self, session_service_server::SessionService};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tonic::{
-    Code, Request, Response, Status, body::Body, metadata::MetadataMap, transport::server::Connected,
+    Request, Response, Status, Streaming, body::Body, metadata::MetadataMap, transport::server::Connected,
 };
 use tower::service_fn;
 
 use self::{
     convert::{
-        optional, parse_decision, parse_id, parse_json, to_event, to_json, to_limits, to_session, to_text,
+        optional, parse_decision, parse_id, parse_json, to_code, to_event, to_json, to_session, to_text,
     },
     measure::Call,
     services::Services,
@@ -37,15 +39,12 @@ use crate::{
     app::App,
     error::{self, ApiError},
     http,
-    sessions::{BeginFields, EVENTS_PAGE_MAX, Filter, Start, WorkflowRef, durability},
+    sessions::{EVENTS_PAGE_MAX, Filter},
 };
 
 /// A silent connection is pinged after the interval, and closed if no answer arrives within the timeout.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// Maximum time that a start waits for its session to end.
-const WAIT_MS_MAX: u32 = 3_600_000;
 
 type HttpRequest = axum::http::Request<Body>;
 type HttpResponse = axum::http::Response<Body>;
@@ -75,16 +74,6 @@ pub(crate) struct Service {
 
 impl From<ApiError> for Status {
     fn from(error: ApiError) -> Self {
-        let code = match error.code.status {
-            400 | 413 | 422 => Code::InvalidArgument,
-            401 => Code::Unauthenticated,
-            403 => Code::PermissionDenied,
-            404 => Code::NotFound,
-            409 => Code::FailedPrecondition,
-            429 | 507 => Code::ResourceExhausted,
-            421 | 503 => Code::Unavailable,
-            _ => Code::Internal,
-        };
         let mut metadata = MetadataMap::new();
         if let Ok(name) = error.code.name.parse() {
             metadata.insert("orchestra-code", name);
@@ -92,7 +81,7 @@ impl From<ApiError> for Status {
         if let Some(Ok(seconds)) = error.retry_after_ms.map(|ms| ms.div_ceil(1000).to_string().parse()) {
             metadata.insert("retry-after", seconds);
         }
-        Self::with_metadata(code, error.detail, metadata)
+        Self::with_metadata(to_code(&error), error.detail, metadata)
     }
 }
 
@@ -111,18 +100,12 @@ impl Service {
     fn session<T>(&self, request: &Request<T>, tenant: &str, id: &str) -> Result<SessionId, ApiError> {
         let session = parse_id(id)?;
         // A client that may not see a session must leave no span in its trace.
-        if let Some(row) = self.app.sessions.row_of(session).filter(|row| row.tenant == tenant) {
-            set_session(request.extensions().get(), session, crate::traces::client_context(&row));
+        if let Some(row) = self.app.sessions.row_of(session).filter(|row| row.tenant == tenant)
+            && let Some(call) = request.extensions().get::<Arc<Call>>()
+        {
+            call.set_session(session, crate::traces::client_context(&row));
         }
         Ok(session)
-    }
-}
-
-/// Records the session that a call is about, for its trace.
-fn set_session(call: Option<&Arc<Call>>, session: SessionId, given: Option<TraceContext>) {
-    if let Some(call) = call {
-        // A call is about one session, so this is set only once.
-        let _ = call.about.set(http::About(session, given));
     }
 }
 
@@ -134,67 +117,23 @@ impl SessionService for Service {
     ) -> Reply<api::StartSessionResponse> {
         let tenant = self.tenant(&request)?;
         let trace = request.metadata().get(TRACE_LABEL).and_then(|value| value.to_str().ok()?.parse().ok());
-        let call = request.extensions().get().cloned();
-        let request = request.into_inner();
-        let given = [request.workflow, request.workflow_source, request.queue]
-            .map(|of| Some(of).filter(|of| !of.is_empty()));
-        let workflow = match given {
-            [Some(name), None, None] => WorkflowRef::Name(name),
-            [None, Some(source), None] => WorkflowRef::Source(source),
-            [None, None, Some(queue)] => WorkflowRef::Source(workflow::task(&queue)),
-            _ => {
-                let detail = "expected exactly one of `workflow`, `workflow_source` and `queue`";
-                return Err(ApiError::invalid(detail).into());
-            }
-        };
-        let wait = Duration::from_millis(request.wait_ms.min(WAIT_MS_MAX).into());
-        let number = |number: u64| Some(number).filter(|number| *number > 0);
-        let begin = BeginFields {
-            lock_key: optional(request.lock_key),
-            lock_limit: number(request.lock_limit.into()),
-            lock_hold_ms: number(request.lock_hold_ms.into()),
-            if_locked: optional(request.if_locked),
-            priority: optional(request.priority),
-            delay_ms: number(request.delay_ms),
-            start_at: optional(request.start_at),
-            fairness_key: optional(request.fairness_key),
-            fairness_weight: number(request.fairness_weight.into()),
-        };
-        let start = Start {
-            workflow,
-            input: parse_json("input_json", &request.input_json)?,
-            id: None,
-            idempotency_key: optional(request.idempotency_key),
-            begin: begin.parse()?,
-            labels: request.labels.into_iter().collect(),
-            limits: request.budget.map(to_limits).unwrap_or_default(),
-            durability: durability(optional(request.durability).as_deref())?,
-            trace,
-        };
-        let _permit = (wait > Duration::ZERO).then(|| self.app.wait_limit.acquire(&tenant)).transpose()?;
-        let started = self.app.sessions.start(&tenant, start).await?;
-        set_session(call.as_ref(), started.id, trace);
-        if started.created {
-            self.app.metrics.sessions_started.inc();
-        }
-        let (mut status, mut output_json, mut output_url) = (started.status, String::new(), String::new());
-        if wait > Duration::ZERO {
-            status = self.app.sessions.wait_ended(started.id, wait, &self.app.stopping).await?;
-            if status == SessionStatus::Completed {
-                match self.app.sessions.output(started.id)? {
-                    Ok(output) => output_json = output,
-                    Err(url) => output_url = url,
-                }
-            }
-        }
-        let (id, status) = (started.id.to_string(), status.name().to_owned());
-        let (created, durability) = (started.created, self.app.sessions.durability_of(&started).to_owned());
-        let started = api::StartSessionResponse { id, status, created, output_json, output_url, durability };
+        let call: Arc<Call> = request.extensions().get().cloned().unwrap_or_default();
+        let (started, permit) = starts::start(&self.app, &tenant, request.into_inner(), trace, &call).await?;
         let mut response = Response::new(started);
-        if wait > Duration::ZERO {
+        if permit.is_some() {
             response.extensions_mut().insert(http::Waited);
         }
         Ok(response)
+    }
+
+    type StartSessionsStream = BoxStream<'static, Result<api::StartSessionsResponse, Status>>;
+
+    async fn start_sessions(
+        &self,
+        request: Request<Streaming<api::StartSessionsRequest>>,
+    ) -> Reply<Self::StartSessionsStream> {
+        let tenant = self.tenant(&request)?;
+        Ok(Response::new(Box::pin(starts::stream(Arc::clone(&self.app), tenant, request)?)))
     }
 
     async fn get_session(&self, request: Request<api::GetSessionRequest>) -> Reply<api::Session> {
@@ -248,7 +187,7 @@ impl SessionService for Service {
         }))
     }
 
-    type StreamEventsStream = Pin<Box<dyn Stream<Item = Result<api::Event, Status>> + Send>>;
+    type StreamEventsStream = BoxStream<'static, Result<api::Event, Status>>;
 
     async fn stream_events(
         &self,
@@ -274,8 +213,7 @@ impl SessionService for Service {
                         return None;
                     }
                     if *app.stopping.borrow() {
-                        let error =
-                            ApiError::new(error::UNAVAILABLE, "the node is stopping; ask another one");
+                        let error = ApiError::stopping();
                         return Some((Err(error.into()), (app, tenant, next, ready, true, updates, permit)));
                     }
                     match app.sessions.events(&tenant, id, next, EVENTS_PAGE_MAX, false).await {

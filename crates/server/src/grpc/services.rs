@@ -81,7 +81,7 @@ impl Services {
     }
 }
 
-fn client_address(connection: &Extensions) -> Option<IpAddr> {
+pub(super) fn client_address(connection: &Extensions) -> Option<IpAddr> {
     let plain = connection.get::<TcpConnectInfo>();
     let info = plain.or_else(|| connection.get::<TlsConnectInfo<TcpConnectInfo>>().map(|of| of.get_ref()));
     info.and_then(TcpConnectInfo::remote_addr).map(|address| address.ip())

@@ -163,6 +163,7 @@ fn client(config: &config::Router) -> Result<Client, String> {
 fn routes(shared: Arc<Shared>, edge: edge::Edge) -> Router {
     let calls = Router::new()
         .route("/orchestra.v1.WorkerService/{method}", post(stream))
+        .route("/orchestra.v1.SessionService/StartSessions", post(refuse_starts))
         .route("/orchestra.v1.SessionService/{method}", post(call))
         .route("/orchestra.v1.MemoryService/{method}", post(call))
         .route("/orchestra.v1.ScheduleService/{method}", post(call))
@@ -181,6 +182,11 @@ fn routes(shared: Arc<Shared>, edge: edge::Edge) -> Router {
         .merge(calls)
         .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
         .with_state(shared)
+}
+
+/// Refuses a stream of starts: forwarding it to one region would misplace those whose keys belong to another.
+async fn refuse_starts() -> Response {
+    Status::unimplemented("routers do not serve StartSessions; call StartSession instead").into_http()
 }
 
 /// Refuses gRPC calls of web pages. Browsers cannot reach the gRPC port of a node, but they can reach a router.
