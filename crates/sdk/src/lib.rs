@@ -1,5 +1,6 @@
 //! Rust SDK of Orchestra.
 //!
+//! A [`starter::Starter`] starts sessions, and [`api`] has the generated clients for all other calls.
 //! [`worker::run`] executes the `task` steps of workflows:
 //!
 //! ```no_run
@@ -28,4 +29,7 @@
 //! # }
 //! ```
 
+pub mod starter;
 pub mod worker;
+
+pub use proto::api;

@@ -40,6 +40,7 @@ mod shutdown;
 mod sla;
 mod snapshot;
 mod standby;
+mod starter;
 mod streams;
 mod tasks;
 mod tls;

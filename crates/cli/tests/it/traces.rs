@@ -112,15 +112,18 @@ fn start_worker(cluster: &Cluster) -> (AbortHandle, Arc<Mutex<Vec<String>>>) {
 /// Starts a session over gRPC in the client's trace, signals it and tries to retry it; returns its id.
 async fn start_over_grpc(url: String) -> String {
     let channel = tonic::transport::Channel::from_shared(url).unwrap().connect().await.unwrap();
-    let mut client = proto::api::session_service_client::SessionServiceClient::new(channel);
+    let mut client = proto::api::session_service_client::SessionServiceClient::new(channel.clone());
     let start = proto::api::StartSessionRequest {
         workflow: "traced".into(),
         input_json: "2".into(),
+        idempotency_key: "over-grpc".into(),
         ..Default::default()
     };
+    let repeated = start.clone();
     let mut start = tonic::Request::new(start);
     start.metadata_mut().insert("traceparent", CLIENT_OF_GRPC.parse().unwrap());
     let id = client.start_session(start).await.unwrap().into_inner().id;
+    sdk::starter::Starter::new(channel).start_in_trace(repeated, CLIENT_OF_GRPC.into()).await.unwrap();
     let signal = proto::api::SignalSessionRequest { id: id.clone(), name: "s".into(), ..Default::default() };
     client.signal_session(signal).await.unwrap();
     // The session is still running, so there is nothing to retry.
@@ -131,7 +134,8 @@ async fn start_over_grpc(url: String) -> String {
 
 /// Checks that every call, even a refused one, has a span in its client's trace, below the client's span.
 fn check_calls_of_grpc(spans: &[Span]) {
-    let calls = [("StartSession", "0"), ("SignalSession", "0"), ("RetrySession", "9")];
+    let calls =
+        [("StartSessions", "0"), ("StartSession", "0"), ("SignalSession", "0"), ("RetrySession", "9")];
     for (method, code) in calls {
         let name = format!("orchestra.v1.SessionService/{method}");
         let found: Vec<&Span> = spans.iter().filter(|span| span.name == name).collect();
