@@ -13,6 +13,7 @@ use std::{
 use anyhow::{Context as _, bail};
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use proto::api::{self, session_service_client::SessionServiceClient};
+use sdk::starter::Starter;
 use serde_json::{Value, json};
 use testkit::{Cluster, Hosts, Loopback};
 use tokio::{sync::oneshot, time::Instant};
@@ -60,6 +61,8 @@ pub(crate) enum Call {
     Start(&'static str),
     /// Starts a session of the named workflow, and waits until it completes.
     Complete(&'static str),
+    /// The same through the Rust SDK, whose starts share a stream.
+    CompleteWithSdk(&'static str),
     /// Starts a session of the named workflow, and streams its events until it completes.
     Follow(&'static str),
     /// Starts a single task by its queue, as the SDKs do, and waits until it completes.
@@ -72,6 +75,7 @@ pub(crate) struct BenchCluster {
     pub(crate) cluster: Cluster,
     /// A gRPC connection to each node.
     pub(crate) channels: Vec<Channel>,
+    starters: Vec<Starter>,
     _workers: Vec<oneshot::Sender<()>>,
     temp: tempfile::TempDir,
 }
@@ -113,7 +117,8 @@ impl BenchCluster {
             }));
             workers.push(stop);
         }
-        let loaded = Self { cluster, channels, _workers: workers, temp };
+        let starters = channels.iter().cloned().map(Starter::new).collect();
+        let loaded = Self { cluster, channels, starters, _workers: workers, temp };
         for source in [TASKS, PARTS, ONE_COMMIT, TIMER, VALUE] {
             loaded.apply(source).await?;
         }
@@ -169,7 +174,7 @@ impl BenchCluster {
     pub(crate) async fn call(&self, client: usize, call: Call) -> anyhow::Result<()> {
         let (workflow, queue, wait) = match call {
             Call::Start(workflow) | Call::Follow(workflow) => (workflow, "", false),
-            Call::Complete(workflow) => (workflow, "", true),
+            Call::Complete(workflow) | Call::CompleteWithSdk(workflow) => (workflow, "", true),
             Call::Task => ("", QUEUE, true),
         };
         let request = api::StartSessionRequest {
@@ -179,7 +184,12 @@ impl BenchCluster {
             wait_ms: if wait { 20_000 } else { 0 },
             ..Default::default()
         };
-        let response = self.start_session(client, request).await?;
+        let response = if let Call::CompleteWithSdk(_) = call {
+            let starter = &self.starters[client % self.starters.len()];
+            tokio::time::timeout(CALL_TIMEOUT, starter.start(request)).await??
+        } else {
+            self.start_session(client, request).await?
+        };
         if wait && response.status != "completed" {
             bail!("unexpected session status {}", response.status);
         }
@@ -244,7 +254,13 @@ impl BenchCluster {
         Ok(started.elapsed().as_secs_f64())
     }
 
-    async fn drive(self: &Arc<Self>, clients: usize, seconds: u64, call: Call) -> anyhow::Result<LoadStats> {
+    /// Repeats a call for this many seconds.
+    pub(crate) async fn drive(
+        self: &Arc<Self>,
+        clients: usize,
+        seconds: u64,
+        call: Call,
+    ) -> anyhow::Result<LoadStats> {
         let loaded = Arc::clone(self);
         let send = move |client, _| {
             let loaded = Arc::clone(&loaded);

@@ -4,6 +4,9 @@
 //! tasks over gRPC for Orchestra, a handler over HTTP/2 with three `run`s for Restate. Single commits are
 //! compared with etcd's puts. The payload is always about a hundred bytes. The systems run in alternation, so
 //! that other activity on the machine affects all of them.
+//!
+//! The targets for sessions apply to the Rust SDK, whose starts share a stream. Restate's clients make a request for
+//! each session, so the report also compares that with a call for each.
 
 use std::{
     fmt::Write as _,
@@ -16,7 +19,7 @@ use clap::Args;
 use procfs::{CpuTime, CurrentSI as _, KernelStats};
 
 use crate::{
-    cluster::{BenchCluster, INPUT},
+    cluster::{BenchCluster, Call, INPUT},
     drive::LoadStats,
     etcd::Etcd,
     line,
@@ -146,32 +149,53 @@ pub(crate) async fn run(args: PeersArgs) -> anyhow::Result<bool> {
     let version = std::process::Command::new(&restate).arg("--version").output();
     let version = version.with_context(|| format!("cannot run {}", restate.display()))?;
     let version = String::from_utf8_lossy(&version.stdout).trim().replace("restate-server", "Restate");
-    let mut one = Measured::new("Orchestra, one node", "none", "3 steps", 3.0);
-    let mut three = Measured::new("Orchestra, three nodes", "3, majority", "3 steps", 3.0);
+    let mut one = Measured::new("Orchestra, one node", "none", "3 steps, streamed starts", 3.0);
+    let mut three = Measured::new("Orchestra, three nodes", "3, majority", "3 steps, streamed starts", 3.0);
+    let mut one_unary = Measured::new("Orchestra, one node", "none", "3 steps", 3.0);
+    let mut three_unary = Measured::new("Orchestra, three nodes", "3, majority", "3 steps", 3.0);
     let mut code = Measured::new("Orchestra, one node", "none", "3 parts of a handler", 3.0);
-    let mut peer = Measured::new("Restate, one node", "none", "3 steps", 3.0);
+    let mut http1 = Measured::new("Restate, one node", "none", "3 steps, HTTP/1.1", 3.0);
+    let mut http2 = Measured::new("Restate, one node", "none", "3 steps, HTTP/2", 3.0);
     let mut commits = Measured::new("Orchestra, three nodes", "3, majority", "1 commit", 1.0);
     let mut puts = Measured::new("etcd, three nodes", "3, majority", "1 put", 1.0);
+    let streamed = async |measured: &mut Measured, nodes| {
+        let loaded = Arc::new(BenchCluster::start(&directory, nodes).await?);
+        let call = Call::CompleteWithSdk("tasks");
+        measured.round(clients, async |clients| loaded.drive(clients, seconds, call).await).await
+    };
     for turn in 1..=turns {
         line(format!("round {turn} of {turns}"));
         let loaded = Arc::new(BenchCluster::start(&directory, 1).await?);
-        one.round(clients, async |clients| loaded.sessions(clients, seconds).await).await?;
+        one_unary.round(clients, async |clients| loaded.sessions(clients, seconds).await).await?;
         code.round(clients, async |clients| loaded.parts(clients, seconds).await).await?;
         drop(loaded);
-        let running = Restate::start(&restate, &directory).await?;
-        peer.round(clients, async |clients| running.sessions(clients, seconds).await).await?;
-        drop(running);
+        streamed(&mut one, 1).await?;
+        let http = reqwest::Client::builder;
+        for (peer, http) in [(&mut http1, http()), (&mut http2, http().http2_prior_knowledge())] {
+            let running = Restate::start(&restate, &directory, http).await?;
+            peer.round(clients, async |clients| running.sessions(clients, seconds).await).await?;
+        }
+        streamed(&mut three, 3).await?;
         let loaded = Arc::new(BenchCluster::start(&directory, 3).await?);
-        three.round(clients, async |clients| loaded.sessions(clients, seconds).await).await?;
+        three_unary.round(clients, async |clients| loaded.sessions(clients, seconds).await).await?;
         commits.round(clients, async |clients| loaded.commits(clients, seconds).await).await?;
         drop(loaded);
         let etcd = Etcd::start(&directory).await?;
         let etcd = etcd.context("etcd is not installed (Debian: etcd-server)")?;
         puts.round(clients, async |clients| etcd.puts(clients, seconds, INPUT).await).await?;
     }
+    let peer = if http2.rate() > http1.rate() { &http2 } else { &http1 };
     let verdicts = [
-        at_least("steps per second, one node vs. Restate", one.rate() / peer.rate(), 10.0),
-        at_least("steps per second, three nodes vs. one Restate node", three.rate() / peer.rate(), 5.0),
+        at_least(
+            "steps per second with streamed starts, one node vs. Restate",
+            one.rate() / peer.rate(),
+            10.0,
+        ),
+        at_least(
+            "steps per second with streamed starts, three nodes vs. one Restate node",
+            three.rate() / peer.rate(),
+            5.0,
+        ),
         at_least("parts of a handler per second, one node vs. Restate", code.rate() / peer.rate(), 2.5),
         at_most("p99, one node vs. Restate", one.many_ms(99.0) / peer.many_ms(99.0), 1.0),
         at_most("p99, three nodes vs. Restate", three.many_ms(99.0) / peer.many_ms(99.0), 1.0),
@@ -182,12 +206,18 @@ pub(crate) async fn run(args: PeersArgs) -> anyhow::Result<bool> {
             0.9,
         ),
     ];
-    let text = report(
-        &[&one, &code, &three, &peer, &commits, &puts],
+    let mut text = report(
+        &[&one, &one_unary, &code, &three, &three_unary, &http1, &http2, &commits, &puts],
         &verdicts,
         &version,
         (clients, seconds, turns),
     );
+    let [one, three] = [one_unary, three_unary].map(|unary| unary.rate() / peer.rate());
+    writeln!(
+        text,
+        "\nThe targets for sessions of 3 steps compare streamed starts with the faster row of Restate.\n\
+         With a call for each start, one node has {one:.2}x its steps per second, and three nodes {three:.2}x."
+    )?;
     line(&text);
     if let Some(path) = write {
         replace(&path, &text)?;

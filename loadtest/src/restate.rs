@@ -50,8 +50,12 @@ pub(crate) struct Restate {
 }
 
 impl Restate {
-    /// Starts a node with default settings, except for its addresses.
-    pub(crate) async fn start(program: &Path, directory: &Path) -> anyhow::Result<Self> {
+    /// Starts a node with default settings, except for its addresses. Its clients use the protocol of `http`.
+    pub(crate) async fn start(
+        program: &Path,
+        directory: &Path,
+        http: reqwest::ClientBuilder,
+    ) -> anyhow::Result<Self> {
         let temp = tempfile::tempdir_in(directory)?;
         let [ingress, admin, node]: [SocketAddr; 3] = [free_address()?, free_address()?, free_address()?];
         let mut command = Command::new(program);
@@ -74,13 +78,19 @@ impl Restate {
             // Also stops when the sender is dropped.
             let _ = stopped.await;
         }));
-        let http = reqwest::Client::builder().timeout(CALL_TIMEOUT).tcp_nodelay(true).build()?;
+        let http = http.timeout(CALL_TIMEOUT).tcp_nodelay(true).build()?;
         let restate =
             Self { _node: process, http, url: format!("http://{ingress}"), _service: stop, _temp: temp };
         let deployments = format!("http://{admin}/deployments");
         let body = json!({"uri": format!("http://{service}")});
         let registered = wait_until("Restate to register the service", START_TIMEOUT, async || {
-            let response = restate.http.post(&deployments).json(&body).send().await.ok()?;
+            let response = reqwest::Client::new()
+                .post(&deployments)
+                .timeout(CALL_TIMEOUT)
+                .json(&body)
+                .send()
+                .await
+                .ok()?;
             response.status().is_success().then_some(())
         });
         registered.await?;

@@ -55,6 +55,7 @@ pub(crate) async fn run(directory: &Path) -> anyhow::Result<()> {
         let loaded = Arc::new(BenchCluster::start_with(hosts, directory, nodes, &config).await?);
         loaded.sessions(256, SECONDS).await?;
         loaded.sessions(1, SECONDS).await?;
+        loaded.drive(256, SECONDS, cluster::Call::CompleteWithSdk("tasks")).await?;
         loaded.parts(64, SECONDS).await?;
         loaded.commits(64, SECONDS).await?;
         loaded.repeat(64, 2_000, cluster::Call::Follow("tasks")).await?;

@@ -53,6 +53,8 @@ enum Work {
     Sessions,
     /// The same, with a stream of events for each.
     Streams,
+    /// Sessions of three tasks, started over the stream of the Rust SDK.
+    Sdk,
     /// Single tasks, started by their queue.
     Tasks,
     /// Starts that take a single commit.
@@ -95,6 +97,7 @@ async fn compare(args: &VersusArgs, nodes: usize, work: Work) -> anyhow::Result<
     let (title, call) = match work {
         Work::Sessions => ("sessions of 3 tasks", Call::Complete("tasks")),
         Work::Streams => ("sessions of 3 tasks, with streams", Call::Follow("tasks")),
+        Work::Sdk => ("sessions of 3 tasks, streamed starts", Call::CompleteWithSdk("tasks")),
         Work::Tasks => ("single tasks", Call::Task),
         Work::Commits => ("single commits", Call::Start("one")),
     };
