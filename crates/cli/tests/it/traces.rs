@@ -154,7 +154,6 @@ async fn a_session_is_one_connected_trace_across_nodes() {
     cluster.until_balanced().await.unwrap();
     let apis: Vec<Api> = cluster.urls().iter().map(|url| Api::new(url).unwrap()).collect();
     apis[0].apply(WORKFLOW).await.unwrap();
-    let (working, given) = start_worker(&cluster);
     let mut sessions = Vec::new();
     for number in 0..SESSIONS {
         sessions
@@ -168,6 +167,8 @@ async fn a_session_is_one_connected_trace_across_nodes() {
     let of_client: Value = of_client.await.unwrap().json().await.unwrap();
     sessions.push(of_client["id"].as_str().unwrap().to_owned());
     let of_grpc = start_over_grpc(cluster.grpc_url(2)).await;
+    // Only now, so that the session cannot end before it gets its signal.
+    let (working, given) = start_worker(&cluster);
     for id in sessions.iter().chain([&of_grpc]) {
         let ended = wait_until("a session's end", TIMEOUT, async || {
             (apis[0].get(&format!("/v1/sessions/{id}")).await.ok()?["status"] == "completed").then_some(())
