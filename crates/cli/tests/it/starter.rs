@@ -112,6 +112,21 @@ async fn a_full_stream_refuses_further_starts() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_oversized_message_breaks_only_its_stream() {
+    let node = Fixture::start("").await;
+    let connection = channel(&node);
+    let starter = Starter::new(connection.clone());
+    start(&starter, request(ECHO, 0)).await.unwrap();
+
+    let large = StartSessionsRequest { traceparent: " ".repeat(4 << 20), ..tagged(ECHO, 1) };
+    let mut client = SessionServiceClient::new(connection);
+    let call = async { client.start_sessions(tokio_stream::once(large)).await?.into_inner().message().await };
+    let error = timeout(TIMEOUT, call).await.unwrap().unwrap_err();
+    assert_eq!(error.code(), Code::OutOfRange, "{error}");
+    assert!(start(&starter, request(ECHO, 1)).await.unwrap().created);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn dropped_starts_and_starters_no_longer_count_as_waiting() {
     // For a stream and one start.
     let node = Fixture::start("[http]\nwaiting_per_tenant = 2\n").await;
@@ -133,13 +148,16 @@ async fn dropped_starts_and_starters_no_longer_count_as_waiting() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_start_counts_towards_the_rate_limit() {
-    let node = Fixture::start("[limits]\nper_tenant_per_minute = 4\n").await;
-    let starter = Starter::new(channel(&node));
-    let results = join_all((0..20).map(|input| start(&starter, request(ECHO, input)))).await;
-    assert!(results[0].is_ok(), "{results:?}");
-    let refused = results.into_iter().find_map(Result::err).expect("no start was refused");
-    assert_eq!(codes(&refused), (Code::ResourceExhausted, "rate_limited"));
-    assert!(refused.metadata().contains_key("retry-after"), "{refused}");
+    for limit in ["per_tenant_per_minute", "per_address_per_minute"] {
+        let node = Fixture::start(&format!("[limits]\n{limit} = 10\n")).await;
+        let starter = Starter::new(channel(&node));
+        let results = join_all((0..40).map(|input| start(&starter, request(ECHO, input)))).await;
+        assert!(results[0].is_ok(), "{limit}: {results:?}");
+        let refused =
+            results.into_iter().find_map(Result::err).unwrap_or_else(|| panic!("{limit} refused no start"));
+        assert_eq!(codes(&refused), (Code::ResourceExhausted, "rate_limited"));
+        assert!(refused.metadata().contains_key("retry-after"), "{refused}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
