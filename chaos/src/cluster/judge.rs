@@ -150,6 +150,11 @@ async fn judge_faults(
     if aborted == 0 {
         verdict.violations.push("no worker was aborted".into());
     }
+    let streamed = load.streams.acknowledged.load(Ordering::Relaxed);
+    if streamed == 0 {
+        verdict.violations.push("no stream acknowledged a start".into());
+    }
+    verdict.lines.push(format!("streamed starts {streamed}"));
     let faults: Vec<String> = fired.iter().map(|(fault, count)| format!("{fault:?} {count}")).collect();
     let summary = format!("seed {}, {} nodes, faults: {}", options.seed, options.nodes, faults.join(", "));
     verdict.lines.insert(0, summary);

@@ -20,7 +20,7 @@ use testkit::{
 };
 use tokio::{task::JoinHandle, time::Instant};
 
-use super::{Fault, memory, workflows};
+use super::{Fault, memory, starts::Streams, workflows};
 use crate::{report::Injected, scenario::Scenario};
 
 /// Number of registers. A read returns the whole register; many registers keep each one short.
@@ -28,7 +28,7 @@ const REGISTERS: usize = 48;
 /// Timeout for a scrub of all nodes.
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout of a call. The result of a timed-out call is unknown.
-const CALL_TIMEOUT: Duration = Duration::from_secs(8);
+pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(8);
 /// A client that retries with the same idempotency key on all nodes must succeed within this time, whatever
 /// happens to a single node.
 pub(super) const DEADLINE: Duration = Duration::from_secs(15);
@@ -40,7 +40,7 @@ const TIME_TOLERANCE_MS: u64 = 5_000;
 /// The cluster that clients use.
 pub(super) struct Target {
     pub(super) urls: Vec<String>,
-    /// gRPC URLs for workers; empty if sessions must not need any.
+    /// gRPC URLs of the same nodes, for workers and streamed starts; empty if the load must do without them.
     pub(super) grpc: Vec<String>,
     pub(super) token: Option<String>,
     /// CA certificates to trust in addition to the system's, as PEM.
@@ -67,10 +67,11 @@ pub(super) struct Load {
     pub(super) registers: Vec<String>,
     pub(super) seed: u64,
     /// Part of every key, so that runs against the same cluster do not collide.
-    unique: u64,
+    pub(super) unique: u64,
     pub(super) token: Option<String>,
     pub(super) ca: Option<Vec<u8>>,
     pub(super) http: reqwest::Client,
+    pub(super) streams: Streams,
     urls: RwLock<Vec<String>>,
     /// Calls in flight, by URL of the node.
     calls: Mutex<BTreeMap<String, usize>>,
@@ -85,7 +86,7 @@ pub(super) struct Load {
     violations: Mutex<Vec<String>>,
     injected: Mutex<Vec<Injected>>,
     began: Timestamp,
-    deadline: Duration,
+    pub(super) deadline: Duration,
     pub(super) with_redis: bool,
 }
 
@@ -109,9 +110,10 @@ impl Load {
             token: target.token,
             ca: target.ca,
             http,
-            urls: RwLock::new(target.urls),
+            streams: Streams::default(),
+            urls: RwLock::new(target.urls.clone()),
             calls: Mutex::default(),
-            grpc: RwLock::new(target.grpc),
+            grpc: RwLock::new(target.grpc.clone()),
             workers_aborted: AtomicU64::new(0),
             stopping: AtomicBool::new(false),
             next_value: AtomicU64::new(1),
@@ -122,6 +124,9 @@ impl Load {
             deadline: target.deadline,
             with_redis: target.with_redis,
         };
+        for (url, grpc_url) in target.urls.into_iter().zip(target.grpc) {
+            load.add_stream(url, grpc_url);
+        }
         for workflow in workflows {
             load.set_up("/v1/workflows", |request| request.body(workflow.clone())).await?;
         }
@@ -200,6 +205,7 @@ impl Load {
 
     /// Puts a node back into rotation.
     pub(super) fn include(&self, cluster: &Cluster, number: usize) {
+        self.add_stream(cluster.url(number), cluster.grpc_url(number));
         for (known, url) in [(&self.urls, cluster.url(number)), (&self.grpc, cluster.grpc_url(number))] {
             if let Ok(mut known) = known.write()
                 && !known.contains(&url)
@@ -236,6 +242,12 @@ impl Load {
         Some((from.to_string(), to.to_string()))
     }
 
+    pub(super) fn record_session(&self, key: String, id: String) {
+        if let Ok(mut acknowledged) = self.acknowledged.lock() {
+            acknowledged.insert(key, id);
+        }
+    }
+
     pub(super) fn acknowledged(&self) -> BTreeMap<String, String> {
         self.acknowledged.lock().map(|map| map.clone()).unwrap_or_default()
     }
@@ -251,7 +263,7 @@ impl Load {
     }
 
     /// Chooses a node for a call, and counts the call as in flight.
-    fn choose(&self, random: &mut StdRng) -> Chosen<'_> {
+    pub(super) fn choose(&self, random: &mut StdRng) -> Chosen<'_> {
         // Hold the read lock while counting: `drain` either removes the node first, or sees the call.
         let urls = self.urls.read().unwrap_or_else(PoisonError::into_inner);
         let url = urls[random.random_range(0..urls.len())].clone();
@@ -316,62 +328,6 @@ impl Load {
         }
     }
 
-    async fn start_sessions(self: Arc<Self>, client: u64) {
-        let mut random = StdRng::seed_from_u64(self.seed ^ client);
-        let mut n = 0;
-        while !self.stopping.load(Ordering::SeqCst) {
-            let key = format!("key-{client}-{n}-{}", self.unique);
-            n += 1;
-            let Some(id) = self.start_session(client, &key, &mut random).await else { continue };
-            if let Ok(mut acknowledged) = self.acknowledged.lock() {
-                acknowledged.insert(key, id.clone());
-            }
-            while !self.stopping.load(Ordering::SeqCst)
-                && !self.has_ended(&self.choose(&mut random).url, &id).await
-            {
-                tokio::time::sleep(Duration::from_millis(30)).await;
-            }
-        }
-    }
-
-    /// Starts a session: retries with the same key, on any node, until it is acknowledged.
-    async fn start_session(&self, client: u64, key: &str, random: &mut StdRng) -> Option<String> {
-        let began = self.history.now();
-        // Sessions that start within the same second ask the same question.
-        let topic = began.as_secs();
-        let body = json!({"workflow": "chaos-work", "input": {"n": key, "topic": topic}});
-        loop {
-            let (chosen, called) = (self.choose(random), self.history.now());
-            let url = &chosen.url;
-            let request = self.http.post(format!("{url}/v1/sessions")).header("idempotency-key", key);
-            let (outcome, id) = match request.json(&body).send().await {
-                Ok(response) => match outcome_of(response.status()) {
-                    None => {
-                        let body: Value = response.json().await.unwrap_or_default();
-                        (Outcome::Ok(Vec::new()), body["id"].as_str().map(str::to_owned))
-                    }
-                    Some(outcome) => {
-                        let text = response.text().await.unwrap_or_default();
-                        (outcome(text), None)
-                    }
-                },
-                Err(error) => (outcome_of_error(&error), None),
-            };
-            self.history.record(client, key, Action::Start(key.to_owned()), called, outcome.clone());
-            if id.is_some() {
-                return id;
-            }
-            let deadline = self.deadline;
-            if self.history.now() - began > deadline {
-                self.record_violation(format!(
-                    "client {client} did not start session {key} within {deadline:?}: {outcome:?}"
-                ));
-                return None;
-            }
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    }
-
     pub(super) async fn has_ended(&self, url: &str, id: &str) -> bool {
         let session = self.get(url, &format!("/v1/sessions/{id}?consistency=stale")).await;
         let status = session.map(|session| session["status"].as_str().unwrap_or_default().to_owned());
@@ -424,9 +380,9 @@ async fn send_with_retries(
 }
 
 /// The node chosen for a call. Dropping it ends the call's time in flight.
-struct Chosen<'a> {
+pub(super) struct Chosen<'a> {
     load: &'a Load,
-    url: String,
+    pub(super) url: String,
 }
 
 impl Drop for Chosen<'_> {
@@ -440,7 +396,7 @@ impl Drop for Chosen<'_> {
 }
 
 /// Maps the status of a write to its result; `None` if it succeeded.
-fn outcome_of(status: reqwest::StatusCode) -> Option<fn(String) -> Outcome> {
+pub(super) fn outcome_of(status: reqwest::StatusCode) -> Option<fn(String) -> Outcome> {
     match status.as_u16() {
         200..300 => None,
         // Refused before it was proposed.
@@ -449,7 +405,7 @@ fn outcome_of(status: reqwest::StatusCode) -> Option<fn(String) -> Outcome> {
     }
 }
 
-fn outcome_of_error(error: &reqwest::Error) -> Outcome {
+pub(super) fn outcome_of_error(error: &reqwest::Error) -> Outcome {
     if error.is_connect() { Outcome::Failed(error.to_string()) } else { Outcome::Unknown(error.to_string()) }
 }
 

@@ -1,7 +1,7 @@
 //! Faults on a cluster of real nodes under load, and checks of what its clients observe.
 //!
 //! Clients append to registers and read them, and start sessions whose steps use a vendor. Every operation is one
-//! HTTP call, recorded with its call time, return time and result. Meanwhile, faults are injected one after
+//! request, recorded with its call time, return time and result. Meanwhile, faults are injected one after
 //! another. In the end all faults are removed, and the final state is compared with the responses to clients.
 
 mod disk;
@@ -15,6 +15,7 @@ mod redis;
 mod regions;
 mod registers;
 mod releases;
+mod starts;
 mod watch;
 mod workers;
 mod workflows;
