@@ -183,8 +183,10 @@ struct End {
 
 impl End {
     fn set(&mut self, status: Status) {
-        // Only errors of the transport have a source. Tonic reports many of them as unknown.
-        let is_broken = std::error::Error::source(&status).is_some();
+        // Errors of the transport have a source. A stream that a proxy cuts short has none: tonic reports it as
+        // unknown between messages, and as internal within one.
+        let is_cut = matches!(status.code(), Code::Unknown | Code::Internal);
+        let is_broken = is_cut || std::error::Error::source(&status).is_some();
         self.status = if is_broken { Status::unavailable(status.message()) } else { status };
     }
 }

@@ -1,7 +1,8 @@
 //! Starts over a stream, through the Rust SDK and with a generated client.
 
-use std::sync::Arc;
+use std::{convert::Infallible, sync::Arc};
 
+use axum::{body::Body, response::Response};
 use futures_util::future::join_all;
 use proto::api::{
     StartSessionRequest, StartSessionResponse, StartSessionsRequest,
@@ -13,7 +14,10 @@ use serde_json::json;
 use testkit::{NodeProcess, free_address, wait_until};
 use tokio::{task::JoinHandle, time::timeout};
 use tokio_stream::StreamExt as _;
-use tonic::{Code, Result, Status, transport::Channel};
+use tonic::{
+    Code, Result, Status,
+    transport::{Channel, Server, server::TcpIncoming},
+};
 
 use crate::fixture::{Fixture, TIMEOUT};
 
@@ -196,4 +200,20 @@ async fn a_start_can_be_repeated_after_a_crash() {
         NodeProcess::start(node.temp.path(), free_address().unwrap(), node.grpc, &config).await.unwrap();
     let repeated = start(&starter, StartSessionRequest { wait_ms: 0, ..request(GATE, 0) }).await.unwrap();
     assert_eq!((repeated.id, repeated.created), (id, false));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stream_that_a_proxy_cuts_short_is_unavailable() {
+    // The response ends without a status: between messages, and within the header of one.
+    for body in ["", "\0\0"] {
+        let incoming = TcpIncoming::bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let channel = Channel::from_shared(format!("http://{}", incoming.local_addr().unwrap())).unwrap();
+        let proxy =
+            tower::service_fn(
+                move |_| async move { Ok::<Response, Infallible>(Response::new(Body::from(body))) },
+            );
+        tokio::spawn(Server::builder().serve_with_incoming(proxy, incoming));
+        let error = start(&Starter::new(channel.connect_lazy()), request(ECHO, 0)).await.unwrap_err();
+        assert_eq!(error.code(), Code::Unavailable, "{body:?}: {error}");
+    }
 }
