@@ -209,8 +209,9 @@ async fn judge_sessions(urls: &[String], load: &Load, verdict: &mut Verdict) {
     let Verdict { lines, violations, .. } = verdict;
     let acknowledged = load.acknowledged();
     let (mut finished, mut from_cache) = (0, 0);
-    let checks =
-        acknowledged.iter().map(|(key, id)| async move { (key, id, check_session(urls, load, id).await) });
+    let checks = acknowledged
+        .iter()
+        .map(|(key, id)| async move { (key, id, check_session(urls, load, key, id).await) });
     let mut checks = stream::iter(checks).buffer_unordered(CHECKS_AT_ONCE);
     while let Some((key, id, checked)) = checks.next().await {
         match checked {
@@ -264,12 +265,18 @@ fn most_frequent_errors(operations: &[Operation]) -> Vec<String> {
 
 /// Checks that an acknowledged session has completed exactly once and is identical on every node. Also returns whether
 /// it got an answer from the cache.
-async fn check_session(urls: &[String], load: &Load, id: &str) -> anyhow::Result<(Vec<String>, bool)> {
+async fn check_session(
+    urls: &[String],
+    load: &Load,
+    key: &str,
+    id: &str,
+) -> anyhow::Result<(Vec<String>, bool)> {
     wait_until(&format!("the end of {id}"), SETTLE_TIMEOUT, async || {
         load.has_ended(&urls[0], id).await.then_some(())
     })
     .await?;
     let session = load.get_with_retries(&urls[0], &format!("/v1/sessions/{id}")).await?;
+    anyhow::ensure!(session["input"]["n"] == key, "the session has the input {}", session["input"]);
     let mut violations = Vec::new();
     if session["status"] != "completed" {
         violations.push(format!("{id}: {session}"));
@@ -307,6 +314,11 @@ async fn check_session(urls: &[String], load: &Load, id: &str) -> anyhow::Result
     });
     if cached != uncached {
         violations.push(format!("{id}: the cache answered {cached:?}, the vendor {uncached:?}"));
+    }
+    // Each session asks one node, so together they cover all streams.
+    let url = &urls[id.bytes().map(usize::from).sum::<usize>() % urls.len()];
+    if let Err(error) = load.repeat_start(url, key, &session).await {
+        violations.push(format!("{id} ({key}): {error:#}"));
     }
     let mut steps = session["steps"].as_array().into_iter().flatten();
     Ok((violations, steps.any(|step| step["from_cache"] == true)))

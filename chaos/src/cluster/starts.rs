@@ -10,10 +10,14 @@ use std::{
     time::Duration,
 };
 
+use anyhow::Context as _;
 use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
 use sdk::{api::StartSessionRequest, starter::Starter};
 use serde_json::{Value, json};
-use testkit::history::{Action, Outcome};
+use testkit::{
+    history::{Action, Outcome},
+    wait_until,
+};
 use tonic::{
     Code,
     transport::{Certificate, ClientTlsConfig, Endpoint},
@@ -87,6 +91,7 @@ impl Load {
             let attempt = if random.random_bool(0.5)
                 && let Some(attempt) = self.start_by_stream(&chosen.url, key, &input).await
             {
+                self.streams.acknowledged.fetch_add(attempt.is_ok().into(), Ordering::Relaxed);
                 attempt
             } else {
                 self.start_by_call(&chosen.url, key, &input).await
@@ -105,6 +110,20 @@ impl Load {
                 Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
             }
         }
+    }
+
+    /// Repeats an acknowledged start over the stream to a node, if there is one. Fails unless the stream has survived
+    /// or reconnected, and names the same session.
+    pub(super) async fn repeat_start(&self, url: &str, key: &str, session: &Value) -> anyhow::Result<()> {
+        let mut last = None;
+        let repeated = wait_until("a stream to repeat the start", self.deadline, async || {
+            let attempt = self.start_by_stream(url, key, &session["input"]).await.transpose();
+            attempt.map_err(|outcome| last = Some(outcome)).ok()
+        });
+        if let Some(id) = repeated.await.with_context(|| format!("{url}: {last:?}"))? {
+            anyhow::ensure!(session["id"] == id, "{url} started another session for the key: {id}");
+        }
+        Ok(())
     }
 
     async fn start_by_call(&self, url: &str, key: &str, input: &Value) -> Attempt {
@@ -129,10 +148,7 @@ impl Load {
             ..Default::default()
         };
         Some(match tokio::time::timeout(CALL_TIMEOUT, starter.start(request)).await {
-            Ok(Ok(session)) => {
-                self.streams.acknowledged.fetch_add(1, Ordering::Relaxed);
-                Ok(session.id)
-            }
+            Ok(Ok(session)) => Ok(session.id),
             Ok(Err(status)) => Err(match status.code() {
                 Code::Unimplemented => return None,
                 Code::ResourceExhausted => Outcome::Failed(status.message().to_owned()),
