@@ -12,8 +12,8 @@ use reqwest::StatusCode;
 use sdk::starter::Starter;
 use serde_json::json;
 use testkit::{NodeProcess, free_address, wait_until};
-use tokio::{task::JoinHandle, time::timeout};
-use tokio_stream::StreamExt as _;
+use tokio::{sync::mpsc, task::JoinHandle, time::timeout};
+use tokio_stream::{StreamExt as _, wrappers::ReceiverStream};
 use tonic::{
     Code, Result, Status,
     transport::{Channel, Server, server::TcpIncoming},
@@ -118,16 +118,22 @@ async fn a_full_stream_refuses_further_starts() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_oversized_message_breaks_only_its_stream() {
     let node = Fixture::start("").await;
-    let connection = channel(&node);
-    let starter = Starter::new(connection.clone());
-    start(&starter, request(ECHO, 0)).await.unwrap();
+    let mut client = SessionServiceClient::new(channel(&node));
+    // Not a starter, which would hide a broken stream by opening another.
+    let (requests, queue) = mpsc::channel(1);
+    let other = timeout(TIMEOUT, client.start_sessions(ReceiverStream::new(queue))).await.unwrap().unwrap();
 
     let large = StartSessionsRequest { traceparent: " ".repeat(4 << 20), ..tagged(ECHO, 1) };
-    let mut client = SessionServiceClient::new(connection);
     let call = async { client.start_sessions(tokio_stream::once(large)).await?.into_inner().message().await };
     let error = timeout(TIMEOUT, call).await.unwrap().unwrap_err();
     assert_eq!(error.code(), Code::OutOfRange, "{error}");
-    assert!(start(&starter, request(ECHO, 1)).await.unwrap().created);
+
+    requests.send(tagged(ECHO, 1)).await.unwrap();
+    let response = timeout(TIMEOUT, other.into_inner().message()).await.unwrap().unwrap().unwrap();
+    assert!(
+        matches!(&response.result, Some(StartResult::Started(session)) if session.created),
+        "{response:?}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
