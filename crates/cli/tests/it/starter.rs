@@ -5,7 +5,7 @@ use std::{convert::Infallible, sync::Arc};
 use axum::{body::Body, response::Response};
 use futures_util::future::join_all;
 use proto::api::{
-    StartSessionRequest, StartSessionResponse, StartSessionsRequest,
+    StartSessionRequest, StartSessionResponse, StartSessionsRequest, StartSessionsResponse,
     session_service_client::SessionServiceClient, start_sessions_response::Result as StartResult,
 };
 use reqwest::StatusCode;
@@ -15,17 +15,24 @@ use testkit::{NodeProcess, free_address, wait_until};
 use tokio::{sync::mpsc, task::JoinHandle, time::timeout};
 use tokio_stream::{StreamExt as _, wrappers::ReceiverStream};
 use tonic::{
-    Code, Result, Status,
-    transport::{Channel, Server, server::TcpIncoming},
+    Code, Result, Status, Streaming,
+    transport::{Channel, Endpoint, Server, server::TcpIncoming},
 };
 
 use crate::fixture::{Fixture, TIMEOUT};
 
 const ECHO: &str = "name: echo\nsteps:\n  - {id: a, value: input}\n";
 const GATE: &str = "name: gate\nsteps:\n  - {id: a, wait: {signal: go}}\n";
+/// Number of responses that [`stalled`] leaves unread, and the size of their outputs.
+const UNREAD: u64 = 32;
+const OUTPUT_BYTES: usize = 100 << 10;
+
+fn endpoint(node: &Fixture) -> Endpoint {
+    Endpoint::from_shared(format!("http://{}", node.grpc)).unwrap()
+}
 
 fn channel(node: &Fixture) -> Channel {
-    Channel::from_shared(format!("http://{}", node.grpc)).unwrap().connect_lazy()
+    endpoint(node).connect_lazy()
 }
 
 fn request(workflow: &str, input: u64) -> StartSessionRequest {
@@ -59,6 +66,28 @@ async fn waiting(node: &Fixture) -> (Arc<Starter>, JoinHandle<Result<StartSessio
         node.get("/v1/sessions").await.1["sessions"][0]["id"].as_str().map(str::to_owned)
     });
     (starter, call, id.await.unwrap())
+}
+
+/// Opens the node's first stream, and returns once the responses are ready. None of them fits the client's window.
+async fn stalled(node: &Fixture) -> Streaming<StartSessionsResponse> {
+    let channel = endpoint(node).initial_stream_window_size(64 << 10).connect_lazy();
+    let requests = tokio_stream::iter((0..UNREAD).map(|tag| tagged(GATE, tag)));
+    let responses = SessionServiceClient::new(channel).start_sessions(requests).await.unwrap();
+    let sessions = wait_until("the sessions to start", TIMEOUT, async || {
+        let sessions =
+            node.get(&format!("/v1/sessions?limit={UNREAD}")).await.1["sessions"].as_array().cloned();
+        sessions.filter(|sessions| sessions.len() as u64 == UNREAD)
+    });
+    let signal = json!({"name": "go", "payload": "x".repeat(OUTPUT_BYTES)});
+    for session in sessions.await.unwrap() {
+        node.post(&format!("/v1/sessions/{}/signal", session["id"].as_str().unwrap()), &signal).await;
+    }
+    let line = format!("grpc_requests_total{{method=\"StartSessions\",code=\"Ok\"}} {UNREAD}\n");
+    let ready = wait_until("the responses to be ready", TIMEOUT, async || {
+        node.get("/metrics").await.1.as_str()?.contains(&line).then_some(())
+    });
+    ready.await.unwrap();
+    responses.into_inner()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -154,6 +183,37 @@ async fn dropped_starts_and_starters_no_longer_count_as_waiting() {
     wait_until("room for another stream", TIMEOUT, async || start(&other, request(ECHO, 1)).await.ok())
         .await
         .unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unread_responses_count_as_waiting() {
+    let node = Fixture::start(&format!("[http]\nwaiting_per_tenant = {}\n", UNREAD + 1)).await;
+    let responses = stalled(&node).await;
+    // Not a single stream, because the few responses in the buffers of HTTP/2 no longer count.
+    let open_streams = async || {
+        let open =
+            async |_| SessionServiceClient::new(channel(&node)).start_sessions(tokio_stream::pending()).await;
+        timeout(TIMEOUT, join_all((0..UNREAD / 2).map(open))).await.unwrap()
+    };
+    let refused = open_streams().await.into_iter().find_map(Result::err).expect("no stream was refused");
+    assert_eq!(codes(&refused), (Code::ResourceExhausted, "overloaded"));
+
+    let responses: Vec<_> = timeout(TIMEOUT, responses.map(Result::unwrap).collect()).await.unwrap();
+    assert_eq!(responses.len() as u64, UNREAD);
+    for response in responses {
+        let Some(StartResult::Started(session)) = response.result else { panic!("{response:?}") };
+        assert!(session.output_json.len() > OUTPUT_BYTES, "{session:?}");
+    }
+    for stream in open_streams().await {
+        stream.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unread_responses_do_not_keep_a_node_from_stopping() {
+    let node = Fixture::start("").await;
+    let _responses = stalled(&node).await;
+    assert_eq!(node.node.stop(TIMEOUT).await.unwrap(), Some(0));
 }
 
 #[tokio::test(flavor = "multi_thread")]
