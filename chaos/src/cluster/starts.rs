@@ -150,7 +150,7 @@ impl Load {
         Some(match tokio::time::timeout(CALL_TIMEOUT, starter.start(request)).await {
             Ok(Ok(session)) => Ok(session.id),
             Ok(Err(status)) => Err(match status.code() {
-                Code::Unimplemented => return None,
+                Code::Unimplemented if self.with_old_nodes => return None,
                 Code::ResourceExhausted => Outcome::Failed(status.message().to_owned()),
                 Code::Unavailable => Outcome::Unknown(status.message().to_owned()),
                 // The API tells clients to retry after only those two, and the request is valid.

@@ -157,6 +157,7 @@ async fn with_registers(
         token: Some(world.token().to_owned()),
         ca: world.ca.clone(),
         with_redis: false,
+        with_old_nodes: false,
         is_geo: true,
         deadline: DEADLINE,
     };
