@@ -4,7 +4,7 @@ use std::{path::Path, sync::Arc};
 
 use crate::{
     answers,
-    cluster::{self, Loss},
+    cluster::{self, Call, Loss},
     edge, etcd, idle, instructions, layers, line, local, queues, recall, router, slo,
     target::{Bench, Target},
 };
@@ -90,7 +90,9 @@ pub(crate) async fn run(runs: usize, only: &str, directory: &Path, kills: usize)
     with_workers(runs, only, directory, (1, "one node", 12_000.0, 3.0)).await?;
     with_workers(runs, only, directory, (3, "three nodes", 5_000.0, 6.0)).await?;
     etcd_reference(runs, only, directory).await?;
-    instructions_per_step(only, directory).await?;
+    instructions_per_step("instructions per step", Call::Complete("tasks"), only, directory).await?;
+    instructions_per_step("instructions per step, streamed", Call::CompleteWithSdk("tasks"), only, directory)
+        .await?;
     idle_costs(only, directory).await?;
     leader_changes(only, directory, kills).await
 }
@@ -364,12 +366,11 @@ async fn with_workers(
 }
 
 /// The instructions of a step against the budget of each layer.
-async fn instructions_per_step(only: &str, directory: &Path) -> anyhow::Result<()> {
-    let title = "instructions per step";
+async fn instructions_per_step(title: &str, call: Call, only: &str, directory: &Path) -> anyhow::Result<()> {
     if !title.contains(only) {
         return Ok(());
     }
-    let Some(counts) = instructions::per_step(directory).await? else {
+    let Some(counts) = instructions::per_step(directory, call).await? else {
         line(format!("{title:<52} NOT RUN: Valgrind is not installed (Debian: valgrind)"));
         return Ok(());
     };

@@ -65,8 +65,9 @@ impl Hosts for Callgrind {
     }
 }
 
-/// Instructions per step in each of [`LAYERS`], for sessions of three tasks on one node. `None` without Valgrind.
-pub(crate) async fn per_step(directory: &Path) -> anyhow::Result<Option<[f64; LAYERS.len()]>> {
+/// Instructions per step in each of [`LAYERS`], on one node. `call` must complete a session of three steps.
+/// Returns `None` without Valgrind.
+pub(crate) async fn per_step(directory: &Path, call: Call) -> anyhow::Result<Option<[f64; LAYERS.len()]>> {
     if Command::new("valgrind").arg("--version").output().is_err() {
         return Ok(None);
     }
@@ -76,9 +77,9 @@ pub(crate) async fn per_step(directory: &Path) -> anyhow::Result<Option<[f64; LA
     let config = format!("{CONFIG}heartbeat_ms = 1000\n");
     let loaded = BenchCluster::start_with(Box::new(Callgrind(out.clone())), directory, 1, &config).await?;
     let (pid, loaded) = (loaded.pid()?, Arc::new(loaded));
-    loaded.repeat(256, WARM_UP_SESSIONS, Call::Complete("tasks")).await?;
+    loaded.repeat(256, WARM_UP_SESSIONS, call).await?;
     control("--zero", pid).await?;
-    loaded.repeat(256, SESSIONS.into(), Call::Complete("tasks")).await?;
+    loaded.repeat(256, SESSIONS.into(), call).await?;
     control("--dump", pid).await?;
     let counts = std::fs::read_to_string(format!("{out}.1")).context("read the counts of Callgrind")?;
     Ok(Some(by_layer(&counts).map(|count| count / f64::from(3 * SESSIONS))))
