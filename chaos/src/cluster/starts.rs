@@ -163,3 +163,57 @@ impl Load {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use testkit::Cluster;
+    use tonic::{
+        service::Routes,
+        transport::{Server, server::TcpIncoming},
+    };
+
+    use super::*;
+    use crate::{cluster::load::Target, crash::node_config};
+
+    /// One node. No session has to finish, so its vendor does not exist.
+    async fn node(directory: &std::path::Path) -> Cluster {
+        let config = node_config(&["http://127.0.0.1:1".to_owned()], 5_000);
+        Cluster::start(directory, 1, &config).await.unwrap()
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn only_the_previous_release_may_lack_the_stream() {
+        let temp = tempfile::tempdir().unwrap();
+        let cluster = node(temp.path()).await;
+        // A gRPC server without services answers every call with UNIMPLEMENTED.
+        let incoming = TcpIncoming::bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let grpc = vec![format!("http://{}", incoming.local_addr().unwrap())];
+        tokio::spawn(Server::builder().add_routes(Routes::default()).serve_with_incoming(incoming));
+        let start = async |with_old_nodes| {
+            let target = Target { grpc: grpc.clone(), with_old_nodes, ..Target::of(&cluster) };
+            let load = Load::start(target, 1).await.unwrap();
+            (load.start_by_stream(&cluster.urls()[0], "a", &json!({})).await, load.violations())
+        };
+
+        let (attempt, violations) = start(true).await;
+        assert!(attempt.is_none() && violations.is_empty(), "{attempt:?}, {violations:?}");
+
+        let (attempt, violations) = start(false).await;
+        let [violation] = &violations[..] else { panic!("{attempt:?}, {violations:?}") };
+        assert!(violation.starts_with("the streamed start of a failed for good"), "{violation}");
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_repeated_start_must_name_the_same_session() {
+        let temp = tempfile::tempdir().unwrap();
+        let cluster = node(temp.path()).await;
+        let load = Load::start(Target::of(&cluster), 1).await.unwrap();
+        let (url, input) = (&cluster.urls()[0], json!({"n": "a", "topic": 0}));
+        let session = json!({"id": load.start_by_call(url, "a", &input).await.unwrap(), "input": input});
+
+        load.repeat_start(url, "a", &session).await.unwrap();
+        // An unused key stands in for one that the node has lost.
+        let error = load.repeat_start(url, "b", &session).await.unwrap_err();
+        assert!(error.to_string().contains("started another session"), "{error:#}");
+    }
+}
