@@ -26,6 +26,9 @@ use crate::{
     restate::Restate,
 };
 
+/// The longest load with one client, in seconds. It measures latency, which needs no more.
+const ONE_CLIENT_SECONDS: u64 = 8;
+
 #[derive(Debug, Args)]
 pub(crate) struct PeersArgs {
     /// Restate's server, from the npm package `@restatedev/restate-server` (`deploy/dev/peers.sh`).
@@ -37,7 +40,7 @@ pub(crate) struct PeersArgs {
     /// Concurrent clients, besides the runs with one.
     #[arg(long, default_value_t = 256)]
     clients: usize,
-    /// Seconds per load, after a warm-up of one second.
+    /// Seconds per load, after a warm-up of one second. Loads with one client take at most 8.
     #[arg(long, default_value_t = 8)]
     seconds: u64,
     /// Number of rounds; the median counts.
@@ -66,15 +69,15 @@ impl Measured {
         Self { name, replication, work, steps, many: Vec::new(), unused: Vec::new(), one: Vec::new() }
     }
 
-    /// Measures a round: `load` with one client, then with `clients`.
+    /// Measures a round: `load` with one client, then with `clients` for `seconds`.
     async fn round(
         &mut self,
-        clients: usize,
-        load: impl AsyncFn(usize) -> anyhow::Result<LoadStats>,
+        (clients, seconds): (usize, u64),
+        load: impl AsyncFn(usize, u64) -> anyhow::Result<LoadStats>,
     ) -> anyhow::Result<()> {
-        self.one.push(load(1).await?);
+        self.one.push(load(1, seconds.min(ONE_CLIENT_SECONDS)).await?);
         let before = KernelStats::current()?.total;
-        self.many.push(load(clients).await?);
+        self.many.push(load(clients, seconds).await?);
         self.unused.push(Unused::between(&before, &KernelStats::current()?.total));
         Ok(())
     }
@@ -158,31 +161,32 @@ pub(crate) async fn run(args: PeersArgs) -> anyhow::Result<bool> {
     let mut http2 = Measured::new("Restate, one node", "none", "3 steps, HTTP/2", 3.0);
     let mut commits = Measured::new("Orchestra, three nodes", "3, majority", "1 commit", 1.0);
     let mut puts = Measured::new("etcd, three nodes", "3, majority", "1 put", 1.0);
+    let full = (clients, seconds);
     let streamed = async |measured: &mut Measured, nodes| {
         let loaded = Arc::new(BenchCluster::start(&directory, nodes).await?);
         let call = Call::CompleteWithSdk("tasks");
-        measured.round(clients, async |clients| loaded.drive(clients, seconds, call).await).await
+        measured.round(full, async |clients, seconds| loaded.drive(clients, seconds, call).await).await
     };
     for turn in 1..=turns {
         line(format!("round {turn} of {turns}"));
         let loaded = Arc::new(BenchCluster::start(&directory, 1).await?);
-        one_unary.round(clients, async |clients| loaded.sessions(clients, seconds).await).await?;
-        code.round(clients, async |clients| loaded.parts(clients, seconds).await).await?;
+        one_unary.round(full, async |clients, seconds| loaded.sessions(clients, seconds).await).await?;
+        code.round(full, async |clients, seconds| loaded.parts(clients, seconds).await).await?;
         drop(loaded);
         streamed(&mut one, 1).await?;
         let http = reqwest::Client::builder;
         for (peer, http) in [(&mut http1, http()), (&mut http2, http().http2_prior_knowledge())] {
             let running = Restate::start(&restate, &directory, http).await?;
-            peer.round(clients, async |clients| running.sessions(clients, seconds).await).await?;
+            peer.round(full, async |clients, seconds| running.sessions(clients, seconds).await).await?;
         }
         streamed(&mut three, 3).await?;
         let loaded = Arc::new(BenchCluster::start(&directory, 3).await?);
-        three_unary.round(clients, async |clients| loaded.sessions(clients, seconds).await).await?;
-        commits.round(clients, async |clients| loaded.commits(clients, seconds).await).await?;
+        three_unary.round(full, async |clients, seconds| loaded.sessions(clients, seconds).await).await?;
+        commits.round(full, async |clients, seconds| loaded.commits(clients, seconds).await).await?;
         drop(loaded);
         let etcd = Etcd::start(&directory).await?;
         let etcd = etcd.context("etcd is not installed (Debian: etcd-server)")?;
-        puts.round(clients, async |clients| etcd.puts(clients, seconds, INPUT).await).await?;
+        puts.round(full, async |clients, seconds| etcd.puts(clients, seconds, INPUT).await).await?;
     }
     let peer = if http2.rate() > http1.rate() { &http2 } else { &http1 };
     let verdicts = [
