@@ -19,7 +19,10 @@ use testkit::{Cluster, Hosts, Loopback};
 use tokio::{sync::oneshot, time::Instant};
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint};
 
-use crate::drive::{self, LoadStats};
+use crate::{
+    cpu,
+    drive::{self, LoadStats},
+};
 
 /// Three steps, each done by an external worker.
 const TASKS: &str = "name: tasks\nsteps:\n  - {id: a, task: {queue: q, input: input}}\n  \
@@ -136,7 +139,13 @@ impl BenchCluster {
 
     /// Processor time that all nodes have used, in seconds.
     pub(crate) fn cpu_seconds(&self) -> anyhow::Result<f64> {
-        self.cluster.members().into_iter().map(|node| cpu_seconds(self.pid_of(node)?)).sum()
+        self.cluster.members().into_iter().map(|node| cpu::process_seconds(self.pid_of(node)?)).sum()
+    }
+
+    /// The part of that time that went into compactions, which `RocksDB` runs in its low-priority threads.
+    pub(crate) fn compaction_seconds(&self) -> anyhow::Result<f64> {
+        let nodes = self.cluster.members().into_iter();
+        nodes.map(|node| cpu::thread_seconds(self.pid_of(node)?, "rocksdb:low")).sum()
     }
 
     /// Stores a workflow.
@@ -292,13 +301,6 @@ impl BenchCluster {
     pub(crate) async fn commits(self: &Arc<Self>, clients: usize, seconds: u64) -> anyhow::Result<LoadStats> {
         self.drive(clients, seconds, Call::Start("one")).await
     }
-}
-
-/// Processor time that a process has used, in seconds.
-#[expect(clippy::cast_precision_loss, reason = "counts far below 2^52")]
-pub(crate) fn cpu_seconds(pid: u32) -> anyhow::Result<f64> {
-    let stat = procfs::process::Process::new(pid.try_into()?)?.stat()?;
-    Ok((stat.utime + stat.stime) as f64 / procfs::ticks_per_second() as f64)
 }
 
 /// The p99 time from the start of a session to the start of its first task, in milliseconds, as the cluster

@@ -4,6 +4,7 @@
 mod answers;
 mod bench;
 mod cluster;
+mod cpu;
 mod drive;
 mod edge;
 mod etcd;
@@ -65,7 +66,8 @@ enum Command {
     /// 90 % of that of new nodes.
     ///
     /// Every minute, prints the processor time per step of the nodes and of the load generator. If both rise alike,
-    /// the machine has slowed down. If their ratio rises, the nodes have.
+    /// the machine has slowed down. If their ratio rises, the nodes have; the ratio without compaction shows whether
+    /// that is the cause.
     Soak {
         /// Size of the cluster.
         #[arg(long, default_value_t = 3)]

@@ -15,8 +15,8 @@ use testkit::Cluster;
 use tokio::{task::JoinSet, time::Instant};
 
 use crate::{
-    cluster::{BenchCluster, CONFIG, Call, cpu_seconds},
-    line,
+    cluster::{BenchCluster, CONFIG, Call},
+    cpu, line,
     versus::Speedup,
 };
 
@@ -52,6 +52,8 @@ struct Sample {
     steps_per_second: f64,
     /// Cores that the nodes keep busy.
     node_cores: f64,
+    /// The part of `node_cores` that compacts their databases.
+    compaction_cores: f64,
     /// Cores that the load generator keeps busy.
     generator_cores: f64,
 }
@@ -60,14 +62,15 @@ impl Sample {
     /// Runs full load for a minute.
     async fn measure(loaded: &Arc<BenchCluster>) -> anyhow::Result<Self> {
         let generator = std::process::id();
-        let (began, nodes_before, generator_before) =
-            (Instant::now(), loaded.cpu_seconds()?, cpu_seconds(generator)?);
+        let (began, generator_before) = (Instant::now(), cpu::process_seconds(generator)?);
+        let (nodes_before, compaction_before) = (loaded.cpu_seconds()?, loaded.compaction_seconds()?);
         let steps_per_second = 3.0 * loaded.sessions(CLIENTS, 60).await?.per_second;
         let seconds = began.elapsed().as_secs_f64();
         Ok(Self {
             steps_per_second,
             node_cores: (loaded.cpu_seconds()? - nodes_before) / seconds,
-            generator_cores: (cpu_seconds(generator)? - generator_before) / seconds,
+            compaction_cores: (loaded.compaction_seconds()? - compaction_before) / seconds,
+            generator_cores: (cpu::process_seconds(generator)? - generator_before) / seconds,
         })
     }
 
@@ -76,6 +79,7 @@ impl Sample {
         Self {
             steps_per_second: average(|sample| sample.steps_per_second),
             node_cores: average(|sample| sample.node_cores),
+            compaction_cores: average(|sample| sample.compaction_cores),
             generator_cores: average(|sample| sample.generator_cores),
         }
     }
@@ -84,9 +88,15 @@ impl Sample {
 impl fmt::Display for Sample {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let rate = self.steps_per_second;
-        let [nodes, generator] = [self.node_cores, self.generator_cores].map(|cores| cores * 1e6 / rate);
+        let [nodes, compaction, generator] =
+            [self.node_cores, self.compaction_cores, self.generator_cores].map(|cores| cores * 1e6 / rate);
         write!(f, "{rate:.0} steps/s; CPU µs a step: nodes {nodes:.1}, load generator {generator:.1}, ")?;
-        write!(f, "ratio {:.2}", nodes / generator)
+        write!(
+            f,
+            "ratio {:.2} ({:.2} without compaction)",
+            nodes / generator,
+            (nodes - compaction) / generator
+        )
     }
 }
 
@@ -389,10 +399,15 @@ mod tests {
 
     #[test]
     fn average_times_weigh_steps_not_minutes() {
-        let minute = |steps_per_second| Sample { steps_per_second, node_cores: 1.0, generator_cores: 0.25 };
+        let minute = |steps_per_second| Sample {
+            steps_per_second,
+            node_cores: 1.0,
+            compaction_cores: 0.125,
+            generator_cores: 0.25,
+        };
         assert_eq!(
             Sample::average(&[minute(10_000.0), minute(30_000.0)]).to_string(),
-            "20000 steps/s; CPU µs a step: nodes 50.0, load generator 12.5, ratio 4.00"
+            "20000 steps/s; CPU µs a step: nodes 50.0, load generator 12.5, ratio 4.00 (3.50 without compaction)"
         );
     }
 }
