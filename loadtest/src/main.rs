@@ -16,6 +16,7 @@ mod local;
 mod orka;
 mod peers;
 mod queues;
+mod ratio;
 mod recall;
 mod restate;
 mod router;
@@ -103,8 +104,8 @@ enum Command {
         #[arg(long, default_value = ".")]
         directory: std::path::PathBuf,
     },
-    /// Runs the same work on Orchestra with one and three nodes, on Restate and on etcd, in alternation. Exit
-    /// code 1 if a target is missed.
+    /// Runs the same work on Orchestra with one and three nodes, on Restate and on etcd, in alternation. Takes
+    /// about 35 minutes by default. Exit code 1 if a target is missed.
     Peers(peers::PeersArgs),
     /// Compares agent memory with that of OrKa. Exit code 1 if it is not ten times as fast.
     Memory(orka::MemoryArgs),

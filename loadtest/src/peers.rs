@@ -3,19 +3,20 @@
 //! Sessions have three steps, each durable (fsync) before the next begins, done by a worker in this process:
 //! tasks over gRPC for Orchestra, a handler over HTTP/2 with three `run`s for Restate. Single commits are
 //! compared with etcd's puts. The payload is always about a hundred bytes. The systems run in alternation, so
-//! that other activity on the machine affects all of them.
+//! that other activity on the machine affects all of them. A single round is too noisy for a verdict, so the targets
+//! apply to the mean of many, and the report gives its standard error.
 //!
 //! The targets for sessions apply to the Rust SDK, whose starts share a stream. Restate's clients make a request for
 //! each session, so the report also compares that with a call for each.
 
 use std::{
-    fmt::Write as _,
+    fmt::{self, Write as _},
     path::{Path, PathBuf},
     sync::Arc,
 };
 
 use anyhow::Context as _;
-use clap::Args;
+use clap::{Args, value_parser};
 use procfs::{CpuTime, CurrentSI as _, KernelStats};
 
 use crate::{
@@ -23,6 +24,7 @@ use crate::{
     drive::LoadStats,
     etcd::Etcd,
     line,
+    ratio::{Ratio, geometric_mean, mean},
     restate::Restate,
 };
 
@@ -38,14 +40,14 @@ pub(crate) struct PeersArgs {
     #[arg(long, default_value = ".")]
     directory: PathBuf,
     /// Concurrent clients, besides the runs with one.
-    #[arg(long, default_value_t = 256)]
-    clients: usize,
+    #[arg(long, default_value_t = 256, value_parser = value_parser!(u16).range(1..))]
+    clients: u16,
     /// Seconds per load, after a warm-up of one second. Loads with one client take at most 8.
-    #[arg(long, default_value_t = 8)]
+    #[arg(long, default_value_t = 8, value_parser = value_parser!(u64).range(1..))]
     seconds: u64,
-    /// Number of rounds; the median counts.
-    #[arg(long, default_value_t = 3)]
-    turns: usize,
+    /// Rounds, in which each system has one turn. Four times as many halve the standard error.
+    #[arg(long, default_value_t = 12, value_parser = value_parser!(u16).range(1..))]
+    rounds: u16,
     /// Markdown file in which to replace the text between the lines `<!-- peers -->` and `<!-- /peers -->`.
     #[arg(long)]
     write: Option<PathBuf>,
@@ -69,29 +71,51 @@ impl Measured {
         Self { name, replication, work, steps, many: Vec::new(), unused: Vec::new(), one: Vec::new() }
     }
 
-    /// Measures a round: `load` with one client, then with `clients` for `seconds`.
+    /// Measures and prints a round: `load` with one client, then with `clients` for `seconds`.
     async fn round(
         &mut self,
         (clients, seconds): (usize, u64),
         load: impl AsyncFn(usize, u64) -> anyhow::Result<LoadStats>,
     ) -> anyhow::Result<()> {
-        self.one.push(load(1, seconds.min(ONE_CLIENT_SECONDS)).await?);
+        let Self { name, work, .. } = *self;
+        let load = async |clients, seconds| {
+            let stats = load(clients, seconds).await.with_context(|| format!("{name}, {work}"))?;
+            // Any system would be infinitely faster than one that stalled.
+            anyhow::ensure!(!stats.latencies.is_empty(), "{name}, {work}: no call ended in {seconds} s");
+            Ok(stats)
+        };
+        let one = load(1, seconds.min(ONE_CLIENT_SECONDS)).await?;
         let before = KernelStats::current()?.total;
-        self.many.push(load(clients, seconds).await?);
-        self.unused.push(Unused::between(&before, &KernelStats::current()?.total));
+        let many = load(clients, seconds).await?;
+        let unused = Unused::between(&before, &KernelStats::current()?.total);
+        line(format!(
+            "  {name}, {work}: {:.0} {}, p99 {:.1} ms, {:.0} % of CPU stolen; one client: p50 {:.2} ms",
+            self.steps * many.per_second,
+            self.unit(),
+            many.percentile_ms(99.0),
+            unused.stolen,
+            one.percentile_ms(50.0)
+        ));
+        self.one.push(one);
+        self.many.push(many);
+        self.unused.push(unused);
         Ok(())
     }
 
-    fn rate(&self) -> f64 {
-        self.steps * median(self.many.iter().map(|stats| stats.per_second))
+    fn unit(&self) -> &'static str {
+        if self.steps > 1.0 { "steps/s" } else { "calls/s" }
     }
 
-    fn many_ms(&self, percentile: f64) -> f64 {
-        median(self.many.iter().map(|stats| stats.percentile_ms(percentile)))
+    fn rates(&self) -> Vec<f64> {
+        self.many.iter().map(|stats| self.steps * stats.per_second).collect()
     }
 
-    fn one_ms(&self, percentile: f64) -> f64 {
-        median(self.one.iter().map(|stats| stats.percentile_ms(percentile)))
+    fn many_ms(&self, percentile: f64) -> Vec<f64> {
+        self.many.iter().map(|stats| stats.percentile_ms(percentile)).collect()
+    }
+
+    fn one_ms(&self, percentile: f64) -> Vec<f64> {
+        self.one.iter().map(|stats| stats.percentile_ms(percentile)).collect()
     }
 }
 
@@ -117,38 +141,35 @@ impl Unused {
     }
 }
 
-fn median(values: impl Iterator<Item = f64>) -> f64 {
-    let mut values: Vec<f64> = values.collect();
-    values.sort_by(f64::total_cmp);
-    values.get(values.len() / 2).copied().unwrap_or(f64::NAN)
-}
-
-/// A target and whether it was met.
+/// A target and whether it was met. Displays as a row of the report.
 struct Verdict {
     target: String,
-    measured: String,
+    bound: f64,
+    ratio: Ratio,
     met: bool,
 }
 
-fn at_least(what: &str, ratio: f64, least: f64) -> Verdict {
-    Verdict {
-        target: format!("{what}: at least {least}x"),
-        measured: format!("{ratio:.2}x"),
-        met: ratio >= least,
-    }
+fn at_least(what: &str, ratio: Ratio, bound: f64) -> Verdict {
+    Verdict { target: format!("{what}: at least"), bound, ratio, met: ratio.mean >= bound }
 }
 
-fn at_most(what: &str, ratio: f64, most: f64) -> Verdict {
-    Verdict {
-        target: format!("{what}: at most {most}x"),
-        measured: format!("{ratio:.2}x"),
-        met: ratio <= most,
+fn at_most(what: &str, ratio: Ratio, bound: f64) -> Verdict {
+    Verdict { target: format!("{what}: at most"), bound, ratio, met: ratio.mean <= bound }
+}
+
+impl fmt::Display for Verdict {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { target, bound, ratio, met } = self;
+        let (lowest, highest) = ratio.range;
+        let outcome = if *met { "met" } else { "**missed**" };
+        let caveat = if ratio.is_close_to(*bound) { ", within the noise" } else { "" };
+        write!(f, "| {target} {bound}x | {ratio:.2} | {lowest:.2} to {highest:.2} | {outcome}{caveat} |")
     }
 }
 
 /// Runs all comparisons. Returns whether all targets were met.
 pub(crate) async fn run(args: PeersArgs) -> anyhow::Result<bool> {
-    let PeersArgs { restate, directory, clients, seconds, turns, write } = args;
+    let PeersArgs { restate, directory, clients, seconds, rounds, write } = args;
     let version = std::process::Command::new(&restate).arg("--version").output();
     let version = version.with_context(|| format!("cannot run {}", restate.display()))?;
     let version = String::from_utf8_lossy(&version.stdout).trim().replace("restate-server", "Restate");
@@ -161,14 +182,14 @@ pub(crate) async fn run(args: PeersArgs) -> anyhow::Result<bool> {
     let mut http2 = Measured::new("Restate, one node", "none", "3 steps, HTTP/2", 3.0);
     let mut commits = Measured::new("Orchestra, three nodes", "3, majority", "1 commit", 1.0);
     let mut puts = Measured::new("etcd, three nodes", "3, majority", "1 put", 1.0);
-    let full = (clients, seconds);
+    let full = (clients.into(), seconds);
     let streamed = async |measured: &mut Measured, nodes| {
         let loaded = Arc::new(BenchCluster::start(&directory, nodes).await?);
         let call = Call::CompleteWithSdk("tasks");
         measured.round(full, async |clients, seconds| loaded.drive(clients, seconds, call).await).await
     };
-    for turn in 1..=turns {
-        line(format!("round {turn} of {turns}"));
+    for round in 1..=rounds {
+        line(format!("round {round} of {rounds}"));
         let loaded = Arc::new(BenchCluster::start(&directory, 1).await?);
         one_unary.round(full, async |clients, seconds| loaded.sessions(clients, seconds).await).await?;
         code.round(full, async |clients, seconds| loaded.parts(clients, seconds).await).await?;
@@ -188,39 +209,34 @@ pub(crate) async fn run(args: PeersArgs) -> anyhow::Result<bool> {
         let etcd = etcd.context("etcd is not installed (Debian: etcd-server)")?;
         puts.round(full, async |clients, seconds| etcd.puts(clients, seconds, INPUT).await).await?;
     }
-    let peer = if http2.rate() > http1.rate() { &http2 } else { &http1 };
+    let peer = if Ratio::new(&http2.rates(), &http1.rates()).mean > 1.0 { &http2 } else { &http1 };
+    let rate = |ours: &Measured| Ratio::new(&ours.rates(), &peer.rates());
+    let p99 = |ours: &Measured| Ratio::new(&ours.many_ms(99.0), &peer.many_ms(99.0));
+    let p50 = |ours: &Measured, theirs: &Measured| Ratio::new(&ours.one_ms(50.0), &theirs.one_ms(50.0));
     let verdicts = [
-        at_least(
-            "steps per second with streamed starts, one node vs. Restate",
-            one.rate() / peer.rate(),
-            10.0,
-        ),
+        at_least("steps per second with streamed starts, one node vs. Restate", rate(&one), 10.0),
         at_least(
             "steps per second with streamed starts, three nodes vs. one Restate node",
-            three.rate() / peer.rate(),
+            rate(&three),
             5.0,
         ),
-        at_least("parts of a handler per second, one node vs. Restate", code.rate() / peer.rate(), 2.5),
-        at_most("p99, one node vs. Restate", one.many_ms(99.0) / peer.many_ms(99.0), 1.0),
-        at_most("p99, three nodes vs. Restate", three.many_ms(99.0) / peer.many_ms(99.0), 1.0),
-        at_most("p50 with one client, one node vs. Restate", one.one_ms(50.0) / peer.one_ms(50.0), 1.0),
-        at_most(
-            "p50 with one client, commit on three nodes vs. etcd put",
-            commits.one_ms(50.0) / puts.one_ms(50.0),
-            0.9,
-        ),
+        at_least("parts of a handler per second, one node vs. Restate", rate(&code), 2.5),
+        at_most("p99, one node vs. Restate", p99(&one), 1.0),
+        at_most("p99, three nodes vs. Restate", p99(&three), 1.0),
+        at_most("p50 with one client, one node vs. Restate", p50(&one, peer), 1.0),
+        at_most("p50 with one client, commit on three nodes vs. etcd put", p50(&commits, &puts), 0.9),
     ];
     let mut text = report(
         &[&one, &one_unary, &code, &three, &three_unary, &http1, &http2, &commits, &puts],
         &verdicts,
         &version,
-        (clients, seconds, turns),
+        (clients, seconds, rounds),
     );
-    let [one, three] = [one_unary, three_unary].map(|unary| unary.rate() / peer.rate());
+    let [one, three] = [&one_unary, &three_unary].map(rate);
     writeln!(
         text,
         "\nThe targets for sessions of 3 steps compare streamed starts with the faster row of Restate.\n\
-         With a call for each start, one node has {one:.2}x its steps per second, and three nodes {three:.2}x."
+         With a call for each start, one node has {one:.2} times its steps per second, and three nodes {three:.2}."
     )?;
     line(&text);
     if let Some(path) = write {
@@ -233,13 +249,15 @@ fn report(
     all: &[&Measured],
     verdicts: &[Verdict],
     version: &str,
-    (clients, seconds, turns): (usize, u64, usize),
+    (clients, seconds, rounds): (u16, u64, u16),
 ) -> String {
     let cores = std::thread::available_parallelism().map_or(0, std::num::NonZero::get);
     let build = if cfg!(debug_assertions) { "DEBUG build, not representative" } else { "release build" };
+    let rounds =
+        if rounds == 1 { "One round".to_owned() } else { format!("Geometric means of {rounds} rounds") };
     let mut text = format!(
         "{cores} cores, shared by clients, workers and servers; {build}; all systems sync every commit to disk.\n\
-         Payloads have {} bytes. {version}. Medians of {turns} rounds of {seconds} s.\n\n",
+         Payloads have {} bytes. {version}. {rounds} of {seconds} s.\n\n",
         INPUT.len()
     );
     let _ = writeln!(
@@ -250,23 +268,23 @@ fn report(
     for system in all {
         let _ = writeln!(
             text,
-            "| {} | {} | {} | {:.0} {}/s | {:.1}, {:.1} ms | {:.0} %, {:.0} % | {:.2}, {:.2} ms |",
+            "| {} | {} | {} | {:.0} {} | {:.1}, {:.1} ms | {:.0} %, {:.0} % | {:.2}, {:.2} ms |",
             system.name,
             system.replication,
             system.work,
-            system.rate(),
-            if system.steps > 1.0 { "steps" } else { "calls" },
-            system.many_ms(50.0),
-            system.many_ms(99.0),
-            median(system.unused.iter().map(|unused| unused.idle)),
-            median(system.unused.iter().map(|unused| unused.stolen)),
-            system.one_ms(50.0),
-            system.one_ms(99.0)
+            geometric_mean(&system.rates()),
+            system.unit(),
+            geometric_mean(&system.many_ms(50.0)),
+            geometric_mean(&system.many_ms(99.0)),
+            mean(system.unused.iter().map(|unused| unused.idle)),
+            mean(system.unused.iter().map(|unused| unused.stolen)),
+            geometric_mean(&system.one_ms(50.0)),
+            geometric_mean(&system.one_ms(99.0))
         );
     }
-    text.push_str("\n| target | measured | |\n|---|---|---|\n");
-    for Verdict { target, measured, met } in verdicts {
-        let _ = writeln!(text, "| {target} | {measured} | {} |", if *met { "met" } else { "**missed**" });
+    text.push_str("\n| target | ratio ± standard error | single rounds | |\n|---|---|---|---|\n");
+    for verdict in verdicts {
+        let _ = writeln!(text, "{verdict}");
     }
     text
 }
@@ -284,6 +302,7 @@ fn replace(path: &Path, text: &str) -> anyhow::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use hdrhistogram::Histogram;
     use procfs::FromReadSI as _;
 
     use super::*;
@@ -300,17 +319,49 @@ mod tests {
         assert_eq!(format!("{idle:.1} {stolen:.1}"), "16.7 5.6");
     }
 
+    /// The result of a load in which this many calls ended per second.
+    fn stats(calls: u32) -> LoadStats {
+        let mut latencies = Histogram::new(3).unwrap();
+        latencies.record_n(1_000, calls.into()).unwrap();
+        LoadStats { per_second: calls.into(), latencies }
+    }
+
+    #[tokio::test]
+    async fn long_rounds_keep_the_load_with_one_client_short() {
+        let mut measured = Measured::new("peer", "none", "3 steps", 3.0);
+        let load = async |clients, seconds| match (clients, seconds) {
+            (1, 8) => Ok(stats(10)),
+            (256, 600) => Ok(stats(500)),
+            other => anyhow::bail!("unexpected load {other:?}"),
+        };
+        measured.round((256, 600), load).await.unwrap();
+        assert_eq!(measured.rates(), [1_500.0]);
+    }
+
+    #[tokio::test]
+    async fn stalled_system_fails_the_comparison() {
+        for stalls_with in [1, 256] {
+            let mut measured = Measured::new("peer", "none", "3 steps", 3.0);
+            let load = async |clients, _| Ok(stats(if clients == stalls_with { 0 } else { 10 }));
+            let error = measured.round((256, 8), load).await.unwrap_err();
+            assert_eq!(error.to_string(), "peer, 3 steps: no call ended in 8 s");
+        }
+    }
+
     #[test]
     fn comparison_evaluates_targets_and_replaces_the_old_report() {
-        for (verdict, met) in [
-            (at_least("steps", 5.0, 5.0), true),
-            (at_least("steps", 4.99, 5.0), false),
-            (at_most("p99", 1.0, 1.0), true),
-            (at_most("p99", 1.01, 1.0), false),
-            // Nothing was measured.
-            (at_least("steps", f64::NAN, 5.0), false),
+        let ratio = Ratio::new(&[20.0, 33.0, 9.0], &[2.0, 3.0, 1.0]);
+        let equal = Ratio::new(&[2.0], &[2.0]);
+        for (verdict, ending) in [
+            (at_least("steps", ratio, 8.8), "| steps: at least 8.8x | 9.97 ± 0.58 | 9.00 to 11.00 | met |"),
+            (at_least("steps", ratio, 8.9), "| met, within the noise |"),
+            (at_least("steps", ratio, 10.0), "| **missed**, within the noise |"),
+            (at_least("steps", ratio, 11.2), "| **missed** |"),
+            (at_least("steps", equal, 1.0), "| met |"),
+            (at_most("p99", equal, 1.0), "| p99: at most 1x | 1.00 | 1.00 to 1.00 | met |"),
+            (at_most("p99", equal, 0.99), "| **missed** |"),
         ] {
-            assert_eq!(verdict.met, met, "{}: {}", verdict.target, verdict.measured);
+            assert!(verdict.to_string().ends_with(ending), "{verdict}");
         }
         let temp = tempfile::tempdir().unwrap();
         let page = temp.path().join("page.md");

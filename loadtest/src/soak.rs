@@ -17,7 +17,7 @@ use tokio::{task::JoinSet, time::Instant};
 use crate::{
     cluster::{BenchCluster, CONFIG, Call},
     cpu, line,
-    versus::Speedup,
+    ratio::Ratio,
 };
 
 const CLIENTS: usize = 256;
@@ -178,7 +178,7 @@ async fn against_new(
             set_paused(cluster, true)?;
         }
     }
-    let ratio = Speedup::new(&old_turns, &new_turns);
+    let ratio = Ratio::new(&new_turns, &old_turns);
     line(format!(
         "their rate relative to that of new nodes: {ratio} ({pairs} turns of {sessions} sessions each)"
     ));

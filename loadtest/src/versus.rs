@@ -4,7 +4,6 @@
 //! take short turns. Each turn has the same number of calls, so that their databases grow alike.
 
 use std::{
-    fmt,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -17,6 +16,7 @@ use crate::{
     bench,
     cluster::{BenchCluster, CONFIG, Call},
     line,
+    ratio::Ratio,
 };
 
 /// The share of every other build's throughput that this one must reach.
@@ -128,7 +128,7 @@ async fn compare(args: &VersusArgs, nodes: usize, work: Work) -> anyhow::Result<
     for (index, Build { name, loaded, turns, cpu_before }) in builds.iter().enumerate() {
         let rate = calls / turns.iter().sum::<f64>();
         let cpu = (loaded.cpu_seconds()? - cpu_before) * 1e6 / calls;
-        let speedup = Speedup::new(&builds[0].turns, turns);
+        let speedup = Ratio::new(turns, &builds[0].turns);
         let is_met = speedup.mean >= RATIO_MIN;
         let speedup = if index == 0 { String::new() } else { speedup.to_string() };
         line(format!(
@@ -138,45 +138,4 @@ async fn compare(args: &VersusArgs, nodes: usize, work: Work) -> anyhow::Result<
         all_met &= is_met;
     }
     Ok(all_met)
-}
-
-/// Throughput of one cluster relative to that of another.
-pub(crate) struct Speedup {
-    /// Geometric mean over the rounds. An arithmetic one would let noise count as a gain.
-    pub(crate) mean: f64,
-    /// Its standard error, if the rounds are independent.
-    error: f64,
-}
-
-impl Speedup {
-    /// Compares the durations of turns, round by round.
-    #[expect(clippy::cast_precision_loss, reason = "a number of rounds")]
-    pub(crate) fn new(ours: &[f64], theirs: &[f64]) -> Self {
-        let logs = ours.iter().zip(theirs).map(|(ours, theirs)| (theirs / ours).ln());
-        let count = logs.len() as f64;
-        let mean = logs.clone().sum::<f64>() / count;
-        let variance = logs.map(|log| (log - mean).powi(2)).sum::<f64>() / (count - 1.0);
-        Self { mean: mean.exp(), error: mean.exp() * (variance / count).sqrt() }
-    }
-}
-
-impl fmt::Display for Speedup {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:.3} ± {:.3}", self.mean, self.error)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn drift_between_rounds_cancels_out() {
-        assert_eq!(Speedup::new(&[1.0, 2.0, 4.0], &[1.5, 3.0, 6.0]).to_string(), "1.500 ± 0.000");
-    }
-
-    #[test]
-    fn noise_is_no_gain() {
-        assert_eq!(Speedup::new(&[1.0, 2.0], &[2.0, 1.0]).to_string(), "1.000 ± 0.693");
-    }
 }
