@@ -16,7 +16,7 @@ use proto::api::{self, session_service_client::SessionServiceClient};
 use sdk::starter::Starter;
 use serde_json::{Value, json};
 use testkit::{Cluster, Hosts, Loopback};
-use tokio::{sync::oneshot, time::Instant};
+use tokio::{sync::oneshot, task::JoinSet, time::Instant};
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint};
 
 use crate::{
@@ -79,7 +79,8 @@ pub(crate) struct BenchCluster {
     /// A gRPC connection to each node.
     pub(crate) channels: Vec<Channel>,
     starters: Vec<Starter>,
-    _workers: Vec<oneshot::Sender<()>>,
+    /// Aborted when dropped. In a graceful stop, they would keep trying to report results to the killed nodes.
+    _workers: JoinSet<Result<(), sdk::worker::Error>>,
     temp: tempfile::TempDir,
 }
 
@@ -96,7 +97,7 @@ impl BenchCluster {
     ) -> anyhow::Result<Self> {
         let temp = tempfile::tempdir_in(directory)?;
         let cluster = Cluster::start_on(hosts, temp.path(), nodes, config).await?;
-        let (mut channels, mut workers) = (Vec::new(), Vec::new());
+        let (mut channels, mut workers) = (Vec::new(), JoinSet::new());
         for number in cluster.members() {
             let url = cluster.grpc_url(number);
             let mut endpoint = Endpoint::from_shared(url.clone())?.tcp_nodelay(true);
@@ -113,12 +114,7 @@ impl BenchCluster {
                 ca: cluster.ca().map(<[u8]>::to_vec),
                 token: None,
             };
-            let (stop, stopped) = oneshot::channel::<()>();
-            tokio::spawn(sdk::worker::run(options, echo, async {
-                // Also stops when the sender is dropped.
-                let _ = stopped.await;
-            }));
-            workers.push(stop);
+            workers.spawn(sdk::worker::run(options, echo, std::future::pending()));
         }
         let starters = channels.iter().cloned().map(Starter::new).collect();
         let loaded = Self { cluster, channels, starters, _workers: workers, temp };
@@ -234,7 +230,7 @@ impl BenchCluster {
         call: Call,
     ) -> anyhow::Result<()> {
         let left = Arc::new(AtomicU64::new(sessions));
-        let mut tasks = tokio::task::JoinSet::new();
+        let mut tasks = JoinSet::new();
         for client in 0..clients {
             let (loaded, left) = (Arc::clone(self), Arc::clone(&left));
             tasks.spawn(async move {
@@ -344,7 +340,7 @@ pub(crate) async fn failovers(directory: &Path, loss: Loss, kills: usize) -> any
         let shard = u16::try_from(seconds.len() % 4)?;
         let leader = cluster.until_leader(shard).await?;
         let other = cluster.url((leader + 1) % 3);
-        let mut load = tokio::task::JoinSet::new();
+        let mut load = JoinSet::new();
         for client in 0..FAILOVER_CLIENTS {
             let (http, other) = (http.clone(), other.clone());
             load.spawn(async move { while commit(&http, &other, client % 4).await.is_ok() {} });
