@@ -310,7 +310,7 @@ pub(crate) async fn dispatch_p99(directory: &Path, nodes: usize, share: f64) -> 
         let loaded = Arc::clone(&calls);
         async move { loaded.call(number, Call::Complete("tasks")).await }
     };
-    drive::open(peak * share, 10, call).await?;
+    drive::open(peak * share, call, drive::idle(10)).await?;
     let url = format!("{}/v1/sla?window=1m", loaded.cluster.url(0));
     let report: Value = reqwest::get(url).await?.error_for_status()?.json().await?;
     let mut series = report["series"].as_array().into_iter().flatten();

@@ -83,8 +83,8 @@ enum Command {
         #[arg(long, default_value = ".")]
         directory: std::path::PathBuf,
     },
-    /// Adds a fourth node to a cluster with data while clients write. Exit code 1 if the p99 latency of the
-    /// writes more than doubles.
+    /// Adds a fourth node to a cluster with data while clients write. Exit code 1 if a write fails, or if
+    /// their p99 latency more than doubles.
     Intake {
         /// Amount of data, in MiB.
         #[arg(long, default_value_t = 1024)]
@@ -94,7 +94,7 @@ enum Command {
         directory: std::path::PathBuf,
     },
     /// Backs up a cluster while clients write, and restores it after the loss of all nodes; also recovers it
-    /// from a single remaining node. Exit code 1 if the p99 latency of the writes more than doubles, or if
+    /// from a single remaining node. Exit code 1 if a write fails, if their p99 latency more than doubles, or if
     /// either cluster needs more than a minute to its first commit.
     Backup {
         /// Number of sessions.

@@ -1,22 +1,17 @@
 //! Long-running benchmarks: sustained full load, a new node that copies a gibibyte, and backup and recovery.
 
-use std::{
-    collections::BTreeMap,
-    fmt,
-    path::Path,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{collections::BTreeMap, fmt, path::Path, sync::Arc, time::Duration};
 
 use anyhow::{Context as _, bail};
-use hdrhistogram::Histogram;
 use serde_json::{Value, json};
 use testkit::Cluster;
 use tokio::{task::JoinSet, time::Instant};
 
 use crate::{
     cluster::{BenchCluster, CONFIG, Call},
-    cpu, line,
+    cpu,
+    drive::{self, LoadStats},
+    line,
     ratio::Ratio,
 };
 
@@ -203,12 +198,14 @@ async fn verify(cluster: &Cluster) -> anyhow::Result<bool> {
 /// Input size per session, in bytes. Inline values may have up to 256 KiB.
 const INPUT_BYTES: usize = 200 << 10;
 /// Duration of the baseline measurement.
-const QUIET: Duration = Duration::from_secs(20);
+const QUIET_SECONDS: u64 = 20;
 /// Number of full backups, one after the other. A single one is too short to tell its effect on the p99 from
 /// occasional slowness of the disk.
 const BACKUPS: u32 = 5;
 /// Writes per second: normal load, which does not saturate the machine.
-const RATE: u64 = 200;
+const RATE: f64 = 200.0;
+/// Timeout of a request that starts a session.
+const START_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The p99 of writes in milliseconds: before, and while a new node copies this many MiB.
 pub(crate) async fn intake(directory: &Path, mib: usize) -> anyhow::Result<(f64, f64)> {
@@ -220,19 +217,20 @@ pub(crate) async fn intake(directory: &Path, mib: usize) -> anyhow::Result<(f64,
     applied.error_for_status()?;
     let urls: Arc<[String]> = cluster.urls().into();
     fill(&http, &urls, (mib << 20) / INPUT_BYTES).await?;
-    let quiet = Writes::begin(&http, &urls)?;
-    tokio::time::sleep(QUIET).await;
-    let (before, counted) = quiet.end()?;
-    let busy = Writes::begin(&http, &urls)?;
-    let began = Instant::now();
-    cluster.add().await?;
-    cluster.until_healthy().await?;
-    let took = began.elapsed();
-    let (during, counted_during) = busy.end()?;
+    let (quiet, _) = write_during(&http, &urls, drive::idle(QUIET_SECONDS)).await?;
+    let join = async {
+        cluster.add().await?;
+        cluster.until_healthy().await?;
+        Ok(())
+    };
+    let (busy, took) = write_during(&http, &urls, join).await?;
+    let [before, during] = [&quiet, &busy].map(|writes| writes.percentile_ms(99.0));
     line(format!(
         "a new node received {mib} MiB in {:.1} s; p99 of writes at {RATE}/s: {before:.2} ms before \
-         ({counted} writes), {during:.2} ms during the transfer ({counted_during} writes)",
-        took.as_secs_f64()
+         ({} writes), {during:.2} ms during the transfer ({} writes)",
+        took.as_secs_f64(),
+        quiet.latencies.len(),
+        busy.latencies.len()
     ));
     Ok((before, during))
 }
@@ -256,21 +254,20 @@ pub(crate) async fn backup(directory: &Path, sessions: u64) -> anyhow::Result<Ba
     let (http, urls) = (reqwest::Client::new(), Arc::<[String]>::from(loaded.cluster.urls()));
     let temp = tempfile::tempdir_in(directory)?;
     let store = temp.path().join("store").display().to_string();
-    let quiet = Writes::begin(&http, &urls)?;
-    tokio::time::sleep(QUIET).await;
-    let (p99_before_ms, _) = quiet.end()?;
-    let busy = Writes::begin(&http, &urls)?;
+    let (quiet, _) = write_during(&http, &urls, drive::idle(QUIET_SECONDS)).await?;
+    let back_up = async |to: &str| run(&["backup", "create", "--to", to, "--url", &urls[0]]).await;
+    let full_backups = async {
+        // Each goes to a new store, so that everything is copied.
+        for number in 1..BACKUPS {
+            back_up(&format!("{store}-{number}")).await?;
+        }
+        back_up(&store).await
+    };
+    let (busy, took) = write_during(&http, &urls, full_backups).await?;
+    let [p99_before_ms, p99_during_ms] = [&quiet, &busy].map(|writes| writes.percentile_ms(99.0));
+    let (first, counted) = (took / BACKUPS, busy.latencies.len());
     let began = Instant::now();
-    // Each goes to a new store, so that everything is copied.
-    for number in 1..BACKUPS {
-        let other = temp.path().join(format!("store-{number}")).display().to_string();
-        run(&["backup", "create", "--to", &other, "--url", &urls[0]]).await?;
-    }
-    run(&["backup", "create", "--to", &store, "--url", &urls[0]]).await?;
-    let first = began.elapsed() / BACKUPS;
-    let (p99_during_ms, counted) = busy.end()?;
-    let began = Instant::now();
-    run(&["backup", "create", "--to", &store, "--url", &urls[0]]).await?;
+    back_up(&store).await?;
     let second = began.elapsed();
     let lost = Arc::into_inner(loaded).context("the load is still running")?.kill();
     let data = temp.path().join("new/node-0/data");
@@ -310,27 +307,19 @@ async fn run(arguments: &[&str]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Writes at a fixed rate, however long the responses take. Durations count from the time when a write was due.
-struct Writes {
-    took: Arc<Mutex<Histogram<u64>>>,
-    writing: tokio::task::JoinHandle<anyhow::Result<()>>,
-}
-
-impl Writes {
-    fn begin(http: &reqwest::Client, urls: &Arc<[String]>) -> anyhow::Result<Self> {
-        let took = Arc::new(Mutex::new(Histogram::<u64>::new(3)?));
-        let writing = tokio::spawn(write(http.clone(), Arc::clone(urls), Arc::clone(&took)));
-        Ok(Self { took, writing })
-    }
-
-    /// Stops the writes. Returns their p99 in milliseconds and their number.
-    fn end(self) -> anyhow::Result<(f64, u64)> {
-        self.writing.abort();
-        let took = self.took.lock().map_err(|_| anyhow::anyhow!("a writer panicked"))?;
-        #[expect(clippy::cast_precision_loss, reason = "microseconds of a call")]
-        let p99 = took.value_at_quantile(0.99) as f64 / 1000.0;
-        Ok((p99, took.len()))
-    }
+/// Writes at a fixed rate while `work` runs. Also returns how long that took.
+async fn write_during(
+    http: &reqwest::Client,
+    urls: &Arc<[String]>,
+    work: impl Future<Output = anyhow::Result<()>>,
+) -> anyhow::Result<(LoadStats, Duration)> {
+    let (http, urls) = (http.clone(), Arc::clone(urls));
+    let write = move |number: usize| {
+        let (http, url) = (http.clone(), urls[number % urls.len()].clone());
+        async move { start(&http, &url, &json!(number)).await.with_context(|| format!("write {number}")) }
+    };
+    let began = Instant::now();
+    drive::open(RATE, write, async { work.await.map(|()| began.elapsed()) }).await
 }
 
 async fn fill(http: &reqwest::Client, urls: &Arc<[String]>, sessions: usize) -> anyhow::Result<()> {
@@ -356,31 +345,10 @@ async fn fill(http: &reqwest::Client, urls: &Arc<[String]>, sessions: usize) -> 
 
 async fn start(http: &reqwest::Client, url: &str, input: &Value) -> anyhow::Result<()> {
     let body = json!({"workflow": "one", "input": input});
-    let response = http.post(format!("{url}/v1/sessions")).json(&body).send().await?;
+    let response = http.post(format!("{url}/v1/sessions")).timeout(START_TIMEOUT).json(&body).send().await?;
     let status = response.status();
     if !status.is_success() {
         bail!("cannot start a session: {status}: {}", response.text().await.unwrap_or_default());
-    }
-    Ok(())
-}
-
-async fn write(
-    http: reqwest::Client,
-    urls: Arc<[String]>,
-    took: Arc<Mutex<Histogram<u64>>>,
-) -> anyhow::Result<()> {
-    let began = Instant::now();
-    for number in 0u64.. {
-        let due = began + Duration::from_micros(number * 1_000_000 / RATE);
-        tokio::time::sleep_until(due).await;
-        let (http, urls, took) = (http.clone(), Arc::clone(&urls), Arc::clone(&took));
-        tokio::spawn(async move {
-            let url = &urls[usize::try_from(number)? % urls.len()];
-            start(&http, url, &json!(number)).await.context("write")?;
-            let micros = u64::try_from(due.elapsed().as_micros())?;
-            took.lock().map_err(|_| anyhow::anyhow!("a writer panicked"))?.record(micros)?;
-            anyhow::Ok(())
-        });
     }
     Ok(())
 }
