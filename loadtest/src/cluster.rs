@@ -343,7 +343,14 @@ pub(crate) async fn failovers(directory: &Path, loss: Loss, kills: usize) -> any
         let mut load = JoinSet::new();
         for client in 0..FAILOVER_CLIENTS {
             let (http, other) = (http.clone(), other.clone());
-            load.spawn(async move { while commit(&http, &other, client % 4).await.is_ok() {} });
+            load.spawn(async move {
+                loop {
+                    // Calls may fail with the leader, but the load has to last until its successor commits.
+                    if commit(&http, &other, client % 4).await.is_err() {
+                        tokio::time::sleep(FAILOVER_POLL).await;
+                    }
+                }
+            });
         }
         for _ in 0..20 {
             commit(&http, &other, shard).await?;
