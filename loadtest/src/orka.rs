@@ -6,11 +6,11 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
-use clap::Args;
+use clap::{Args, value_parser};
 use serde::Deserialize;
 use tokio::process::Command;
 
-use crate::{line, recall};
+use crate::{line, ratio::Ratio, recall};
 
 const SCRIPT: &str = include_str!("orka_bench.py");
 /// Number of Orchestra's clients.
@@ -33,9 +33,9 @@ pub(crate) struct MemoryArgs {
     /// Directory for data, on a real file system, not one in memory.
     #[arg(long, default_value = ".")]
     directory: PathBuf,
-    /// Number of rounds; the median counts.
-    #[arg(long, default_value_t = 3)]
-    turns: usize,
+    /// Rounds, in which each system has one turn. The geometric mean of their ratios counts.
+    #[arg(long, default_value_t = 3, value_parser = value_parser!(u16).range(1..))]
+    rounds: u16,
 }
 
 /// Calls per second.
@@ -47,27 +47,26 @@ struct Rates {
 
 /// Runs both in alternation. Returns whether Orchestra was ten times as fast.
 pub(crate) async fn run(args: MemoryArgs) -> anyhow::Result<bool> {
-    let MemoryArgs { orka, redis, directory, turns } = args;
-    let mut ratios = [Vec::new(), Vec::new()];
-    for turn in 1..=turns {
+    let MemoryArgs { orka, redis, directory, rounds } = args;
+    let (mut our_rounds, mut their_rounds) = (Vec::new(), Vec::new());
+    for round in 1..=rounds {
         let theirs = of_orka(&orka, &redis, &directory).await?;
         let writes = recall::writes(&directory, CLIENTS, 1).await?;
         let memory = recall::Filled::start(&directory, false).await?;
         let ours = Rates { writes, searches: memory.searches(CLIENTS).await? };
-        line(format!("round {turn} of {turns}: {ours:.0?}, OrKa {theirs:.0?}"));
-        ratios[0].push(ours.writes / theirs.writes);
-        ratios[1].push(ours.searches / theirs.searches);
+        line(format!("round {round} of {rounds}: {ours:.0?}, OrKa {theirs:.0?}"));
+        our_rounds.push(ours);
+        their_rounds.push(theirs);
     }
-    let mut met = true;
-    for (what, mut ratios) in
-        ["records written one by one", "searches of 10,000 records"].into_iter().zip(ratios)
-    {
-        ratios.sort_by(f64::total_cmp);
-        let median = ratios[ratios.len() / 2];
-        met &= median >= TARGET;
-        line(format!("{what}: {median:.1} times as fast, target {TARGET}"));
-    }
-    Ok(met)
+    let compare = |what: &str, rate: fn(&Rates) -> f64| {
+        let series = |rounds: &[Rates]| rounds.iter().map(rate).collect::<Vec<_>>();
+        let ratio = Ratio::new(&series(&our_rounds), &series(&their_rounds));
+        line(format!("{what}: {ratio:.1} times as fast, target {TARGET}"));
+        ratio.mean >= TARGET
+    };
+    let writes_met = compare("records written one by one", |rates| rates.writes);
+    let searches_met = compare("searches of 10,000 records", |rates| rates.searches);
+    Ok(writes_met && searches_met)
 }
 
 async fn of_orka(python: &Path, redis: &str, directory: &Path) -> anyhow::Result<Rates> {

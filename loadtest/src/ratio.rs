@@ -31,6 +31,11 @@ impl Ratio {
         Self { mean, error, range: (extreme(f64::min), extreme(f64::max)) }
     }
 
+    /// Our speed relative to theirs, from the durations of the same work.
+    pub(crate) fn speedup(our_seconds: &[f64], their_seconds: &[f64]) -> Self {
+        Self::new(their_seconds, our_seconds)
+    }
+
     /// Whether `value` is within two standard errors, so that another run may well fall on its other side.
     pub(crate) fn is_close_to(self, value: f64) -> bool {
         self.error.is_some_and(|error| (self.mean - value).abs() < 2.0 * error)
@@ -69,6 +74,11 @@ mod tests {
     #[test]
     fn noise_is_no_gain() {
         assert_eq!(Ratio::new(&[2.0, 1.0], &[1.0, 2.0]).to_string(), "1.000 ± 0.693");
+    }
+
+    #[test]
+    fn half_the_time_is_twice_the_speed() {
+        assert_eq!(Ratio::speedup(&[1.0], &[2.0]).to_string(), "2.000");
     }
 
     #[test]

@@ -173,7 +173,7 @@ async fn against_new(
             set_paused(cluster, true)?;
         }
     }
-    let ratio = Ratio::new(&new_turns, &old_turns);
+    let ratio = Ratio::speedup(&old_turns, &new_turns);
     line(format!(
         "their rate relative to that of new nodes: {ratio} ({pairs} turns of {sessions} sessions each)"
     ));

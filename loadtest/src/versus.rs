@@ -128,7 +128,7 @@ async fn compare(args: &VersusArgs, nodes: usize, work: Work) -> anyhow::Result<
     for (index, Build { name, loaded, turns, cpu_before }) in builds.iter().enumerate() {
         let rate = calls / turns.iter().sum::<f64>();
         let cpu = (loaded.cpu_seconds()? - cpu_before) * 1e6 / calls;
-        let speedup = Ratio::new(turns, &builds[0].turns);
+        let speedup = Ratio::speedup(&builds[0].turns, turns);
         let is_met = speedup.mean >= RATIO_MIN;
         let speedup = if index == 0 { String::new() } else { speedup.to_string() };
         line(format!(
