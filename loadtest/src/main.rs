@@ -26,7 +26,7 @@ mod target;
 mod train;
 mod versus;
 
-use std::{io::Write as _, process::ExitCode};
+use std::{io::Write as _, num::NonZeroUsize, process::ExitCode};
 
 use anyhow::Context as _;
 
@@ -48,8 +48,8 @@ enum Command {
     /// Runs the benchmarks of `docs/benchmarks/README.md` and prints target, median, spread and verdict.
     Bench {
         /// Runs per benchmark.
-        #[arg(long, default_value_t = 5)]
-        runs: usize,
+        #[arg(long, default_value = "5")]
+        runs: NonZeroUsize,
         /// Run only benchmarks whose name contains this.
         #[arg(long, default_value = "")]
         only: String,
@@ -57,8 +57,8 @@ enum Command {
         #[arg(long, default_value = ".")]
         directory: std::path::PathBuf,
         /// Number of leader kills in the failover benchmark.
-        #[arg(long, default_value_t = 100)]
-        kills: usize,
+        #[arg(long, default_value = "100")]
+        kills: NonZeroUsize,
     },
     /// Compares throughput and processor time with those of other builds, in alternation. Exit code 1 if this
     /// build is more than 3 % slower than one of them. Set `BINARY_UNDER_TEST` to name this build's `orchestra`.
@@ -71,8 +71,8 @@ enum Command {
     /// that is the cause.
     Soak {
         /// Size of the cluster.
-        #[arg(long, default_value_t = 3)]
-        nodes: usize,
+        #[arg(long, default_value = "3")]
+        nodes: NonZeroUsize,
         /// Duration, in minutes.
         #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..))]
         minutes: u64,
@@ -134,14 +134,16 @@ fn main() -> anyhow::Result<ExitCode> {
 
 async fn run() -> anyhow::Result<ExitCode> {
     match Cli::parse().command {
-        Command::Bench { runs, only, directory, kills } => bench::run(runs, &only, &directory, kills).await?,
+        Command::Bench { runs, only, directory, kills } => {
+            bench::run(runs.get(), &only, &directory, kills.get()).await?;
+        }
         Command::Versus(args) => {
             if !versus::run(args).await? {
                 return Ok(ExitCode::FAILURE);
             }
         }
         Command::Soak { nodes, minutes, retention, directory } => {
-            let result = soak::full_load(&directory, nodes, minutes, &retention).await?;
+            let result = soak::full_load(&directory, nodes.get(), minutes, &retention).await?;
             if result.elections > 0 || result.rate_ratio < 0.9 {
                 return Ok(ExitCode::FAILURE);
             }
@@ -176,4 +178,24 @@ async fn run() -> anyhow::Result<ExitCode> {
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn counts_must_be_positive() {
+        for (command, option) in [
+            ("bench", "--runs"),
+            ("bench", "--kills"),
+            ("soak", "--nodes"),
+            ("memory --orka python --redis url", "--rounds"),
+        ] {
+            let parse =
+                |count| Cli::try_parse_from(format!("loadtest {command} {option} {count}").split(' '));
+            parse(1).unwrap();
+            assert!(parse(0).unwrap_err().to_string().contains(option), "{command} {option}");
+        }
+    }
 }
