@@ -330,7 +330,7 @@ impl Load {
                 Ok(response) => return Outcome::Unknown(response.status().to_string()),
                 Err(error) => return outcome_of_error(&error),
             };
-            let events = page["events"].as_array().cloned().unwrap_or_default();
+            let events = page["events"].as_array().map_or(&[][..], Vec::as_slice);
             let signals = events.iter().filter(|event| event["type"] == "signal_received");
             values.extend(signals.filter_map(|event| event["data"]["payload"].as_u64()));
             next = page["next"].as_u64().unwrap_or(next);

@@ -55,12 +55,12 @@ impl Network {
         namespace::remove_stale()?;
         let subnet = namespace::free_subnet(run + number)?;
         let token = format!("chaos-{:032x}", random::any::<u128>());
-        let mut network =
-            Self { run, number, subnet, switch: Switch::new(seed), namespaces: Vec::new(), token, mtu: MTU };
+        let switch = Switch::start(seed).context("start the switch")?;
+        let network = Self { run, number, subnet, switch, namespaces: Vec::new(), token, mtu: MTU };
         let name = network.device_name('h');
         let device = network.device(&name)?;
         namespace::assign_address(None, &name, network.address(THIS_PROCESS), MTU)?;
-        network.switch.plug(THIS_PROCESS, device);
+        network.switch.plug(THIS_PROCESS, device)?;
         Ok(Some(network))
     }
 
@@ -74,11 +74,11 @@ impl Network {
         format!("o{:x}{}{kind}", self.run, char::from_digit(self.number, 36).unwrap_or('z'))
     }
 
-    fn device(&self, name: &str) -> anyhow::Result<tun_rs::AsyncDevice> {
+    fn device(&self, name: &str) -> anyhow::Result<tun_rs::SyncDevice> {
         tun_rs::DeviceBuilder::new()
             .name(name)
             .layer(tun_rs::Layer::L3)
-            .build_async()
+            .build_sync()
             .with_context(|| format!("create network device {name}"))
     }
 
@@ -115,7 +115,7 @@ impl Network {
         namespace.take(&name)?;
         let address = self.address(host);
         namespace::assign_address(Some(&namespace), &name, address, self.mtu)?;
-        self.switch.plug(host, device);
+        self.switch.plug(host, device)?;
         let command = namespace.command();
         self.namespaces.push(namespace);
         let at = |port| SocketAddr::from((address, port));
@@ -157,4 +157,22 @@ pub async fn packets_per_second(duration: Duration) -> anyhow::Result<Option<f64
     }
     #[expect(clippy::cast_precision_loss, reason = "only displayed")]
     Ok(Some((forwarded() - before) as f64 / began.elapsed().as_secs_f64()))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{io::ErrorKind, net::TcpStream};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn packets_flow_while_the_runtime_of_the_clients_is_busy() {
+        let Some(mut network) = Network::start(1).unwrap() else {
+            return testkit::not_run("root and /dev/net/tun");
+        };
+        let node = network.add_node(0).unwrap();
+        // Blocks the only thread of this runtime until the host refuses the connection.
+        let error = TcpStream::connect_timeout(&node.http, Duration::from_secs(30)).unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::ConnectionRefused);
+    }
 }

@@ -4,6 +4,7 @@
 use std::{
     cmp::Reverse,
     collections::{BinaryHeap, HashMap},
+    io,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicU64, Ordering},
@@ -13,11 +14,11 @@ use std::{
 
 use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
 use tokio::{
-    sync::mpsc,
-    task::JoinSet,
+    runtime::{self, Handle},
+    sync::{mpsc, oneshot},
     time::{Instant, sleep_until},
 };
-use tun_rs::AsyncDevice;
+use tun_rs::{AsyncDevice, SyncDevice};
 
 /// Maximum queue length per host. Further packets are dropped, as by a router.
 const QUEUE_LEN: usize = 4_096;
@@ -187,11 +188,14 @@ struct Port {
 }
 
 /// The switch. Dropping it stops it.
+///
+/// It has a thread of its own. On the runtime of the clients, each packet would wait for their work.
 pub(crate) struct Switch {
     seed: u64,
     table: Arc<Mutex<Table>>,
     pub(crate) counts: Arc<Counts>,
-    tasks: JoinSet<()>,
+    runtime: Handle,
+    _stop: oneshot::Sender<()>,
 }
 
 /// Ignores lock poisoning: the table is plain data, and a panic leaves it intact.
@@ -200,15 +204,20 @@ fn lock(table: &Mutex<Table>) -> MutexGuard<'_, Table> {
 }
 
 impl Switch {
-    pub(crate) fn new(seed: u64) -> Self {
-        Self { seed, table: Arc::default(), counts: Arc::default(), tasks: JoinSet::new() }
+    pub(crate) fn start(seed: u64) -> io::Result<Self> {
+        let runtime = runtime::Builder::new_current_thread().enable_all().build()?;
+        let (handle, (stop, stopped)) = (runtime.handle().clone(), oneshot::channel());
+        std::thread::Builder::new().name("switch".into()).spawn(move || runtime.block_on(stopped))?;
+        Ok(Self { seed, table: Arc::default(), counts: Arc::default(), runtime: handle, _stop: stop })
     }
 
     /// Connects a host.
-    pub(crate) fn plug(&mut self, host: Host, device: AsyncDevice) {
-        let device = Arc::new(device);
+    pub(crate) fn plug(&self, host: Host, device: SyncDevice) -> io::Result<()> {
+        // The device registers with the current runtime.
+        let _entered = self.runtime.enter();
+        let device = Arc::new(AsyncDevice::new(device)?);
         let (delayed, incoming) = mpsc::channel(QUEUE_LEN);
-        self.tasks.spawn(deliver(Arc::clone(&device), incoming));
+        self.runtime.spawn(deliver(Arc::clone(&device), incoming));
         let port = Port { device: Arc::clone(&device), delayed };
         lock(&self.table).ports.insert(host, port);
         let forward = Forward {
@@ -217,7 +226,8 @@ impl Switch {
             table: Arc::clone(&self.table),
             counts: Arc::clone(&self.counts),
         };
-        self.tasks.spawn(forward.run(device));
+        self.runtime.spawn(forward.run(device));
+        Ok(())
     }
 
     /// Sets the faults of the link from one host to another.
