@@ -139,9 +139,13 @@ vendor-chaos: build ## Runs a map of 100 items against failing vendors: SEED=n.
 bench: setup ## Runs the benchmarks of docs/benchmarks/README.md against their targets, in a release build: ONLY=part-of-a-name.
 	@deploy/dev/setup.sh bench
 	$(RELEASE)
-	$(TARGET)/release/loadtest bench --directory $(TARGET) --only "$(ONLY)"
-	[ -n "$(ONLY)" ] || taskset -c 0 $(TARGET)/release/chaos switch
-	[ -n "$(ONLY)" ] || $(MAKE) --no-print-directory bench-regions
+	status=0; \
+	$(TARGET)/release/loadtest bench --directory $(TARGET) --only "$(ONLY)" || status=1; \
+	if [ -z "$(ONLY)" ]; then \
+	  taskset -c 0 $(TARGET)/release/chaos switch || status=1; \
+	  $(MAKE) --no-print-directory bench-regions || status=1; \
+	fi; \
+	exit $$status
 
 bench-regions: setup ## Benchmarks replication and takeovers over emulated links. Needs root.
 	$(RELEASE)
@@ -166,8 +170,8 @@ bench-peers: release ## Benchmarks the same work on Orchestra, Restate and etcd,
 
 bench-queues: setup ## Benchmarks the same tasks on Orchestra and agentexec: PYTHON=a Python 3.12 or later.
 	$(RELEASE)
-	$(TARGET)/release/loadtest bench --directory $(TARGET) --runs 3 --only queues
 	python=$$(deploy/dev/agentexec.sh "$(abspath $(TARGET))") && "$$python" $(abspath loadtest/src/agentexec_bench.py)
+	$(TARGET)/release/loadtest bench --directory $(TARGET) --runs 3 --only queues
 
 bench-memory: setup ## Compares agent memory with that of OrKa, which needs an empty Redis with the query engine: REDIS=url.
 	@[ -n "$(REDIS)" ] || { echo "error: set REDIS to the URL of an empty Redis with the query engine, such as Redis 8 from redis.io" >&2; exit 1; }

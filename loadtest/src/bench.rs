@@ -1,448 +1,375 @@
-//! Runs the benchmarks and compares the median of several runs with each target.
+//! The benchmarks of `loadtest bench` and their targets.
 
-use std::{path::Path, sync::Arc};
+use std::{
+    io::Stdout,
+    num::NonZeroUsize,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use crate::{
     answers,
-    cluster::{self, Call, Loss},
-    edge, etcd, idle, instructions, layers, line, local, queues, recall, router, slo,
-    target::{Bench, Target},
+    cluster::{self, BenchCluster, Call, Loss},
+    edge, etcd, idle, instructions, layers, line, local, queues, recall,
+    report::{
+        Bench, Report,
+        Target::{AtLeast, AtMost, Reference},
+    },
+    router, slo,
 };
 
-pub(crate) async fn run(runs: usize, only: &str, directory: &Path, kills: usize) -> anyhow::Result<()> {
+#[derive(Debug, clap::Args)]
+pub(crate) struct BenchArgs {
+    /// Runs per benchmark.
+    #[arg(long, default_value = "5")]
+    runs: NonZeroUsize,
+    /// Run only benchmarks whose name contains this, and those that are measured together with them.
+    #[arg(long, default_value = "")]
+    only: String,
+    /// Directory for data, on a real file system, not one in memory.
+    #[arg(long, default_value = ".")]
+    directory: PathBuf,
+    /// Number of leader kills in the failover benchmark.
+    #[arg(long, default_value = "100")]
+    kills: NonZeroUsize,
+}
+
+/// Runs the selected benchmarks. Returns whether no target was missed.
+pub(crate) async fn run(args: BenchArgs) -> anyhow::Result<bool> {
     let cores = std::thread::available_parallelism().map_or(0, std::num::NonZero::get);
+    let directory = &args.directory;
     line(format!("{cores} cores, {} build, data below {}", build(), directory.display()));
-    line(format!("{:<52} {:>12} {:>12} {:>22}  ", "benchmark", "target", "median", "min..max"));
-    let wanted = |name: &str| name.contains(only);
-    storage_layers(runs, only, directory)?;
-    let bench = Bench { name: "recording an indicator, one core", unit: "ns", target: Target::AtMost(100.0) };
-    if wanted(bench.name) {
-        bench.report((0..runs).map(|_| slo::record()).collect());
-    }
-    let bench = Bench {
-        name: "SLO report of 30 days, three nodes, 100 series",
-        unit: "ms",
-        target: Target::AtMost(200.0),
-    };
-    if wanted(bench.name) {
-        bench.report((0..runs).map(|_| slo::report()).collect());
-    }
-    let bench = Bench {
-        name: "one node, 3-step sessions, 256 clients",
-        unit: "steps/s",
-        target: Target::AtLeast(12_000.0),
-    };
-    if wanted(bench.name) {
-        let mut samples = Vec::new();
-        for _ in 0..runs {
-            samples.push(local::throughput(directory, (256, 5), Arc::new(())).await?);
-        }
-        bench.report(samples);
-    }
-    let bench = Bench {
-        name: "one node, with SLO tracking vs. without",
-        unit: "ratio",
-        target: Target::AtLeast(0.95),
-    };
-    if wanted(bench.name) {
-        let mut samples = Vec::new();
-        for _ in 0..runs {
-            let without = local::throughput(directory, (256, 5), Arc::new(())).await?;
-            let with = local::throughput(directory, (256, 5), Arc::new(slo::SloObserver::new())).await?;
-            samples.push(with / without);
-        }
-        bench.report(samples);
-    }
-    let bench = Bench {
-        name: "one node, one client, 3 steps (4 commits), p50",
-        unit: "ms",
-        target: Target::AtMost(3.0),
-    };
-    if wanted(bench.name) {
-        let mut samples = Vec::new();
-        for _ in 0..runs {
-            samples.push(local::one_client_p50(directory, 300).await?);
-        }
-        bench.report(samples);
-    }
-    let bench = Bench {
-        name: "restart, 100,000 sessions, until all shards are led",
-        unit: "s",
-        target: Target::AtMost(2.0),
-    };
-    if wanted(bench.name) {
-        bench.report(local::restarts(directory, 100_000, runs).await?);
-    }
-    let bench = Bench {
-        name: "bytes per step, 10,000 steps vs. 1,000 steps",
-        unit: "ratio",
-        target: Target::AtMost(1.05),
-    };
-    if wanted(bench.name) {
-        bench.report(vec![layers::bytes_per_step(10_000) / layers::bytes_per_step(1_000)]);
-    }
-    reused_answers(runs, only, directory).await?;
-    agent_memory(runs, only, directory).await?;
-    untrusted_input(runs, only, directory).await?;
-    task_queues(runs, only, directory).await?;
-    routers(runs, only, directory).await?;
-    telemetry(runs, only, directory).await?;
-    with_workers(runs, only, directory, (1, "one node", 12_000.0, 3.0)).await?;
-    with_workers(runs, only, directory, (3, "three nodes", 5_000.0, 6.0)).await?;
-    etcd_reference(runs, only, directory).await?;
-    instructions_per_step("instructions per step", Call::Complete("tasks"), only, directory).await?;
-    instructions_per_step("instructions per step, streamed", Call::CompleteWithSdk("tasks"), only, directory)
-        .await?;
-    idle_costs(only, directory).await?;
-    leader_changes(only, directory, kills).await
-}
-
-/// What applying and logging commands costs, without Raft and the network.
-fn storage_layers(runs: usize, only: &str, directory: &Path) -> anyhow::Result<()> {
-    let wanted = |name: &str| name.contains(only);
-    let bench =
-        Bench { name: "machine apply, one core", unit: "commands/s", target: Target::AtLeast(300_000.0) };
-    if wanted(bench.name) {
-        bench.report((0..runs).map(|_| layers::apply()).collect());
-    }
-    let bench = Bench {
-        name: "apply to the database, 16 shards, one core",
-        unit: "commands/s",
-        target: Target::AtLeast(100_000.0),
-    };
-    if wanted(bench.name) {
-        let samples: anyhow::Result<Vec<f64>> = (0..runs).map(|_| layers::apply_stored(directory)).collect();
-        bench.report(samples?);
-    }
-    let bench = Bench {
-        name: "log writer, 16 shards, 512 B, fsync",
-        unit: "entries/s",
-        target: Target::AtLeast(100_000.0),
-    };
-    if wanted(bench.name) {
-        let mut samples = Vec::new();
-        for _ in 0..runs {
-            samples.push(layers::log_writer(directory)?);
-        }
-        bench.report(samples);
-    }
-    Ok(())
-}
-
-/// Cost of an answer from the cache, and of the loss of Redis.
-async fn reused_answers(runs: usize, only: &str, directory: &Path) -> anyhow::Result<()> {
-    let bench =
-        Bench { name: "answer of 4 KiB from the cache, p99", unit: "us", target: Target::AtMost(20.0) };
-    if bench.name.contains(only) {
-        let mut samples = Vec::new();
-        for _ in 0..runs {
-            samples.push(answers::from_memory().await?);
-        }
-        bench.report(samples);
-    }
-    let bench =
-        Bench { name: "answer of 4 KiB found in Redis, p99", unit: "us", target: Target::AtMost(1_000.0) };
-    if bench.name.contains(only) {
-        let mut samples = Vec::new();
-        for _ in 0..runs {
-            samples.push(answers::from_redis().await?);
-        }
-        bench.report(samples);
-    }
-    let bench = Bench {
-        name: "agents' sessions without Redis vs. with it",
-        unit: "ratio",
-        target: Target::AtLeast(0.99),
-    };
-    if bench.name.contains(only) {
-        let (ratios, dips) = answers::without_redis(directory).await?;
-        bench.report(ratios);
-        let name = "time until half of the usual rate, after its loss";
-        Bench { name, unit: "s", target: Target::AtMost(2.0) }.report(dips);
-    }
-    Ok(())
-}
-
-/// Single tasks, and fairness between lock keys.
-async fn task_queues(runs: usize, only: &str, directory: &Path) -> anyhow::Result<()> {
-    let benches = [
-        ("queues, empty tasks, 256 clients", "tasks/s", Target::AtLeast(6_000.0)),
-        ("queues, from start to result, one client, p50", "ms", Target::AtMost(4.0)),
-        ("queues, 1,000 keys, first task of the median key", "s", Target::AtMost(1.8)),
-        ("queues, 1,000 keys, first task of the last key", "s", Target::AtMost(3.8)),
-        ("queues, 1,000 keys, 8 slots, 25 ms a task", "tasks/s", Target::AtLeast(304.0)),
-    ];
-    if !benches.iter().any(|(name, ..)| name.contains(only)) {
-        return Ok(());
-    }
-    let mut samples = Vec::new();
-    for _ in 0..runs {
-        let queues::Fairness { first_pickups: firsts, tasks_per_second } =
-            queues::fairness(directory).await?;
-        let node = Arc::new(cluster::BenchCluster::start(directory, 1).await?);
-        let p50 = node.tasks(1, 3).await?.percentile_ms(50.0);
-        let rate = node.tasks(256, 5).await?.per_second;
-        samples.push([rate, p50, firsts[firsts.len() / 2], firsts[firsts.len() - 1], tasks_per_second]);
-    }
-    for (number, (name, unit, target)) in benches.into_iter().enumerate() {
-        Bench { name, unit, target }.report(samples.iter().map(|run| run[number]).collect());
-    }
-    Ok(())
-}
-
-/// Writes and searches of agent memory.
-async fn agent_memory(runs: usize, only: &str, directory: &Path) -> anyhow::Result<()> {
-    let writes = Bench {
-        name: "agent memory, records written, 64 at once",
-        unit: "records/s",
-        target: Target::AtLeast(15_000.0),
-    };
-    if writes.name.contains(only) {
-        let mut samples = Vec::new();
-        for _ in 0..runs {
-            samples.push(recall::writes(directory, 16, machine::limits::MEMORIES_PER_COMMAND).await?);
-        }
-        writes.report(samples);
-    }
-    let [p50, rate, redis_p50, found] = [
-        ("agent memory, search of 10,000 records, p50", "ms", Target::AtMost(1.0)),
-        ("agent memory, searches of 10,000 records", "searches/s", Target::AtLeast(3_000.0)),
-        ("agent memory, search with vectors in Redis, p50", "ms", Target::AtMost(2.0)),
-        ("agent memory, its share of the ten best records", "ratio", Target::AtLeast(0.95)),
-    ]
-    .map(|(name, unit, target)| Bench { name, unit, target });
-    if ![&p50, &rate, &redis_p50, &found].iter().any(|bench| bench.name.contains(only)) {
-        return Ok(());
-    }
-    let memory = recall::Filled::start(directory, true).await?;
-    let (mut exact, mut shared) = ([Vec::new(), Vec::new()], Vec::new());
-    for _ in 0..runs {
-        exact[0].push(memory.search_p50(false).await?);
-        exact[1].push(memory.searches(16).await?);
-    }
-    let [latencies, rates] = exact;
-    p50.report(latencies);
-    rate.report(rates);
-    if !memory.has_redis() {
-        line(format!(
-            "{:<52} NOT RUN: `deploy/dev/redis.sh` installs a Redis with vector sets",
-            redis_p50.name
-        ));
-        return Ok(());
-    }
-    for _ in 0..runs {
-        shared.push(memory.search_p50(true).await?);
-    }
-    redis_p50.report(shared);
-    found.report(vec![memory.share_found().await?]);
-    Ok(())
-}
-
-/// Costs of templates written by tenants and of idle or slow connections.
-async fn untrusted_input(runs: usize, only: &str, directory: &Path) -> anyhow::Result<()> {
-    let bench = Bench {
-        name: "template rendered in a child process, p50",
-        unit: "us",
-        target: Target::AtMost(150.0),
-    };
-    if bench.name.contains(only) {
-        let mut samples = Vec::new();
-        for _ in 0..runs {
-            samples.push(edge::rendering().await?);
-        }
-        bench.report(samples);
-    }
-    let ratio = Bench {
-        name: "API p99 with 9,900 slow connections vs. without",
-        unit: "ratio",
-        target: Target::AtMost(2.0),
-    };
-    if ratio.name.contains(only) {
-        let (p99_ratio, memory) = edge::slow_connections(directory).await?;
-        ratio.report(vec![p99_ratio]);
-        let bench =
-            Bench { name: "node memory with these connections", unit: "MiB", target: Target::AtMost(300.0) };
-        bench.report(vec![memory]);
-    }
-    let bench = Bench {
-        name: "memory per listener, 2,000 listeners of events",
-        unit: "KiB",
-        target: Target::AtMost(32.0),
-    };
-    if bench.name.contains(only) {
-        bench.report(vec![edge::listeners(directory).await?]);
-    }
-    Ok(())
-}
-
-/// Cost of a router.
-async fn routers(runs: usize, only: &str, directory: &Path) -> anyhow::Result<()> {
-    let bench = Bench { name: "a router adds to a read, p99", unit: "ms", target: Target::AtMost(1.0) };
-    if bench.name.contains(only) {
-        let mut samples = Vec::new();
-        for _ in 0..runs {
-            samples.push(router::overhead(directory).await?);
-        }
-        bench.report(samples);
-    }
-    Ok(())
-}
-
-/// Cost of full telemetry.
-async fn telemetry(runs: usize, only: &str, directory: &Path) -> anyhow::Result<()> {
-    for (name, share) in [
-        ("one node, full telemetry vs. none", 1.0),
-        ("one node, full telemetry, 10 % of traces, vs. none", 0.1),
-    ] {
-        let bench = Bench { name, unit: "ratio", target: Target::AtLeast(0.95) };
-        if !name.contains(only) {
-            continue;
-        }
-        let mut samples = Vec::new();
-        for _ in 0..runs {
-            samples.push(cluster::telemetry(directory, share).await?);
-        }
-        bench.report(samples);
-    }
-    Ok(())
-}
-
-/// Benchmarks of node processes, each with a worker over gRPC.
-async fn with_workers(
-    runs: usize,
-    only: &str,
-    directory: &Path,
-    (nodes, title, steps, p50): (usize, &str, f64, f64),
-) -> anyhow::Result<()> {
-    let throughput = Bench {
-        name: &format!("{title}, 3 worker tasks, 256 clients, gRPC"),
-        unit: "steps/s",
-        target: Target::AtLeast(steps),
-    };
-    let latency = Bench {
-        name: &format!("{title}, one client, 3 worker tasks, p50"),
-        unit: "ms",
-        target: Target::AtMost(p50),
-    };
-    let commits = Bench {
-        name: &format!("{title}, single commits, 256 clients, gRPC"),
-        unit: "commits/s",
-        target: Target::AtLeast(9_000.0),
-    };
-    let dispatch = Bench {
-        name: &format!("{title}, start to first task at 70 % of peak, p99"),
-        unit: "ms",
-        target: Target::AtMost(50.0),
-    };
-    if dispatch.name.contains(only) {
-        let mut samples = Vec::new();
-        for _ in 0..runs {
-            samples.push(cluster::dispatch_p99(directory, nodes, 0.7).await?);
-        }
-        dispatch.report(samples);
-    }
-    if ![&throughput, &latency, &commits].iter().any(|bench| bench.name.contains(only)) {
-        return Ok(());
-    }
-    let loaded = Arc::new(cluster::BenchCluster::start(directory, nodes).await?);
-    let (mut steps, mut p50, mut single) = (Vec::new(), Vec::new(), Vec::new());
-    for _ in 0..runs {
-        if latency.name.contains(only) {
-            p50.push(loaded.sessions(1, 3).await?.percentile_ms(50.0));
-        }
-        if throughput.name.contains(only) {
-            steps.push(3.0 * loaded.sessions(256, 5).await?.per_second);
-        }
-        if commits.name.contains(only) {
-            single.push(loaded.commits(256, 5).await?.per_second);
-        }
-    }
-    for (bench, samples) in [(throughput, steps), (latency, p50), (commits, single)] {
-        if !samples.is_empty() {
-            bench.report(samples);
-        }
-    }
-    Ok(())
-}
-
-/// The instructions of a step against the budget of each layer.
-async fn instructions_per_step(title: &str, call: Call, only: &str, directory: &Path) -> anyhow::Result<()> {
-    if !title.contains(only) {
-        return Ok(());
-    }
-    let Some(counts) = instructions::per_step(directory, call).await? else {
-        line(format!("{title:<52} NOT RUN: Valgrind is not installed (Debian: valgrind)"));
-        return Ok(());
-    };
-    let layers =
-        instructions::LAYERS.iter().zip(counts).map(|(layer, count)| (layer.name, layer.budget, count));
-    let budget = instructions::LAYERS.iter().map(|layer| layer.budget).sum();
-    for (layer, budget, count) in layers.chain([("all", budget, counts.iter().sum())]) {
-        let name = format!("{title}: {layer}");
-        Bench { name: &name, unit: "instructions", target: Target::AtMost(budget) }.report(vec![count]);
-    }
-    Ok(())
-}
-
-/// Memory and restart time with many sessions and workers that do nothing.
-async fn idle_costs(only: &str, directory: &Path) -> anyhow::Result<()> {
-    let bench =
-        Bench { name: "1,000,000 idle sessions, memory each", unit: "B", target: Target::AtMost(1024.0) };
-    if bench.name.contains(only) {
-        let idle::IdleSessions { bytes_each, restart_s } = idle::sessions(directory).await?;
-        bench.report(vec![bytes_each]);
-        let name = "1,000,000 idle sessions, restart after kill -9";
-        Bench { name, unit: "s", target: Target::AtMost(5.0) }.report(vec![restart_s]);
-    }
-    let bench = Bench { name: "10,000 idle workers, memory", unit: "MiB", target: Target::AtMost(1024.0) };
-    if bench.name.contains(only) {
-        bench.report(vec![idle::workers(directory).await?]);
-    }
-    Ok(())
-}
-
-/// Measures etcd on the same machine, in the same run.
-async fn etcd_reference(runs: usize, only: &str, directory: &Path) -> anyhow::Result<()> {
-    let name = "etcd: three nodes, single puts, 256 clients, gRPC";
-    if !name.contains(only) {
-        return Ok(());
-    }
-    let Some(etcd) = etcd::Etcd::start(directory).await? else {
-        line(format!("{name:<52} NOT RUN: etcd is not installed (Debian: etcd-server)"));
-        return Ok(());
-    };
-    let mut samples = Vec::new();
-    for _ in 0..runs {
-        samples.push(etcd.puts(256, 5, cluster::INPUT).await?.per_second);
-    }
-    Bench { name, unit: "puts/s", target: Target::Reference }.report(samples);
-    Ok(())
-}
-
-async fn leader_changes(only: &str, directory: &Path, kills: usize) -> anyhow::Result<()> {
-    for (loss, what, median, p99) in [(Loss::Killed, "killed", 0.5, 0.8), (Loss::Frozen, "frozen", 1.0, 1.5)]
-    {
-        let name = format!("three nodes, leader {what}, until the next commit");
-        if name.contains(only) {
-            let mut samples = cluster::failovers(directory, loss, kills).await?;
-            Bench { name: &name, unit: "s", target: Target::AtMost(median) }.report(samples.clone());
-            samples.sort_by(f64::total_cmp);
-            let name = format!("three nodes, leader {what}, p99");
-            let slowest = samples[(samples.len() * 99).div_ceil(100) - 1];
-            Bench { name: &name, unit: "s", target: Target::AtMost(p99) }.report(vec![slowest]);
-        }
-    }
-    let planned = Bench {
-        name: "three nodes, leadership transfer, longest commit",
-        unit: "ms",
-        target: Target::AtMost(100.0),
-    };
-    if planned.name.contains(only) {
-        planned.report(cluster::transfers(directory, 40).await?);
-    }
-    Ok(())
+    let mut suite = Suite { report: Report::new(std::io::stdout(), &args.only), runs: args.runs.get() };
+    suite.storage_layers(directory).await?;
+    suite.service_levels(directory).await?;
+    suite.one_process(directory).await?;
+    suite.reused_answers(directory).await?;
+    suite.agent_memory(directory).await?;
+    suite.untrusted_input(directory).await?;
+    suite.task_queues(directory).await?;
+    suite.routers(directory).await?;
+    suite.telemetry(directory).await?;
+    suite.with_workers(directory, (1, "one node", 12_000.0, 3.0)).await?;
+    suite.with_workers(directory, (3, "three nodes", 5_000.0, 6.0)).await?;
+    suite.etcd_reference(directory).await?;
+    suite.instructions(directory, "instructions per step", Call::Complete("tasks")).await?;
+    suite.instructions(directory, "instructions per step, streamed", Call::CompleteWithSdk("tasks")).await?;
+    suite.idle_costs(directory).await?;
+    suite.leader_changes(directory, args.kills.get()).await?;
+    suite.report.finish()
 }
 
 pub(crate) fn build() -> &'static str {
     if cfg!(debug_assertions) { "DEBUG (not representative)" } else { "release" }
+}
+
+struct Suite {
+    report: Report<Stdout>,
+    runs: usize,
+}
+
+impl Suite {
+    /// Takes a sample in each run, if the benchmark is selected.
+    async fn measure(
+        &mut self,
+        bench: Bench<'_>,
+        sample: impl AsyncFn() -> anyhow::Result<f64>,
+    ) -> anyhow::Result<()> {
+        if self.report.selects(&[bench]) {
+            self.repeat([bench], async || Ok([sample().await?])).await?;
+        }
+        Ok(())
+    }
+
+    /// Takes a sample for each of the benchmarks in each run.
+    async fn repeat<const N: usize>(
+        &mut self,
+        benches: [Bench<'_>; N],
+        sample: impl AsyncFn() -> anyhow::Result<[f64; N]>,
+    ) -> anyhow::Result<()> {
+        let mut runs = Vec::new();
+        for _ in 0..self.runs {
+            runs.push(sample().await?);
+        }
+        for (number, bench) in benches.into_iter().enumerate() {
+            self.report.add(bench, runs.iter().map(|run| run[number]));
+        }
+        Ok(())
+    }
+
+    /// What applying and logging commands costs, without Raft and the network.
+    async fn storage_layers(&mut self, directory: &Path) -> anyhow::Result<()> {
+        let bench = Bench::new("machine apply, one core", "commands/s", AtLeast(300_000.0));
+        self.measure(bench, async || Ok(layers::apply())).await?;
+        let bench =
+            Bench::new("apply to the database, 16 shards, one core", "commands/s", AtLeast(100_000.0));
+        self.measure(bench, async || layers::apply_stored(directory)).await?;
+        let bench = Bench::new("log writer, 16 shards, 512 B, fsync", "entries/s", AtLeast(100_000.0));
+        self.measure(bench, async || layers::log_writer(directory)).await
+    }
+
+    /// Cost of recording and reporting service levels.
+    async fn service_levels(&mut self, directory: &Path) -> anyhow::Result<()> {
+        let bench = Bench::new("recording an indicator, one core", "ns", AtMost(100.0));
+        self.measure(bench, async || Ok(slo::record())).await?;
+        let bench = Bench::new("SLO report of 30 days, three nodes, 100 series", "ms", AtMost(200.0));
+        self.measure(bench, async || Ok(slo::report())).await?;
+        let bench = Bench::new("one node, with SLO tracking vs. without", "ratio", AtLeast(0.95));
+        self.measure(bench, async || {
+            let without = local::throughput(directory, (256, 5), Arc::new(())).await?;
+            let with = local::throughput(directory, (256, 5), Arc::new(slo::SloObserver::new())).await?;
+            Ok(with / without)
+        })
+        .await
+    }
+
+    /// Benchmarks of a node whose clients run in its process.
+    async fn one_process(&mut self, directory: &Path) -> anyhow::Result<()> {
+        let bench = Bench::new("one node, 3-step sessions, 256 clients", "steps/s", AtLeast(12_000.0));
+        self.measure(bench, async || local::throughput(directory, (256, 5), Arc::new(())).await).await?;
+        let bench = Bench::new("one node, one client, 3 steps (4 commits), p50", "ms", AtMost(3.0));
+        self.measure(bench, async || local::one_client_p50(directory, 300).await).await?;
+        let bench = Bench::new("restart, 100,000 sessions, until all shards are led", "s", AtMost(2.0));
+        if self.report.selects(&[bench]) {
+            self.report.add(bench, local::restarts(directory, 100_000, self.runs).await?);
+        }
+        let bench = Bench::new("bytes per step, 10,000 steps vs. 1,000 steps", "ratio", AtMost(1.05));
+        if self.report.selects(&[bench]) {
+            self.report.add(bench, [layers::bytes_per_step(10_000) / layers::bytes_per_step(1_000)]);
+        }
+        Ok(())
+    }
+
+    /// Cost of an answer from the cache, and of the loss of Redis.
+    async fn reused_answers(&mut self, directory: &Path) -> anyhow::Result<()> {
+        let bench = Bench::new("answer of 4 KiB from the cache, p99", "us", AtMost(20.0));
+        self.measure(bench, answers::from_memory).await?;
+        let bench = Bench::new("answer of 4 KiB found in Redis, p99", "us", AtMost(1_000.0));
+        self.measure(bench, answers::from_redis).await?;
+        let rate = Bench::new("agents' sessions without Redis vs. with it", "ratio", AtLeast(0.99));
+        let dip = Bench::new("time until half of the usual rate, after its loss", "s", AtMost(2.0));
+        if self.report.selects(&[rate, dip]) {
+            let (ratios, dips) = answers::without_redis(directory).await?;
+            self.report.add(rate, ratios);
+            self.report.add(dip, dips);
+        }
+        Ok(())
+    }
+
+    /// Writes and searches of agent memory.
+    async fn agent_memory(&mut self, directory: &Path) -> anyhow::Result<()> {
+        let writes = Bench::new("agent memory, records written, 64 at once", "records/s", AtLeast(15_000.0));
+        let batch = machine::limits::MEMORIES_PER_COMMAND;
+        self.measure(writes, async || recall::writes(directory, 16, batch).await).await?;
+        let p50 = Bench::new("agent memory, search of 10,000 records, p50", "ms", AtMost(1.0));
+        let rate = Bench::new("agent memory, searches of 10,000 records", "searches/s", AtLeast(3_000.0));
+        let redis_p50 = Bench::new("agent memory, search with vectors in Redis, p50", "ms", AtMost(2.0));
+        let found = Bench::new("agent memory, its share of the ten best records", "ratio", AtLeast(0.95));
+        if !self.report.selects(&[p50, rate, redis_p50, found]) {
+            return Ok(());
+        }
+        let memory = recall::Filled::start(directory, true).await?;
+        self.repeat([p50, rate], async || Ok([memory.search_p50(false).await?, memory.searches(16).await?]))
+            .await?;
+        if memory.has_redis() {
+            self.repeat([redis_p50], async || Ok([memory.search_p50(true).await?])).await?;
+            self.report.add(found, [memory.share_found().await?]);
+        } else {
+            for bench in [redis_p50, found] {
+                self.report.skip(bench, "`deploy/dev/redis.sh` installs a Redis with vector sets");
+            }
+        }
+        Ok(())
+    }
+
+    /// Costs of templates written by tenants and of idle or slow connections.
+    async fn untrusted_input(&mut self, directory: &Path) -> anyhow::Result<()> {
+        let bench = Bench::new("template rendered in a child process, p50", "us", AtMost(150.0));
+        self.measure(bench, edge::rendering).await?;
+        let p99 = Bench::new("API p99 with 9,900 slow connections vs. without", "ratio", AtMost(2.0));
+        let memory = Bench::new("node memory with these connections", "MiB", AtMost(300.0));
+        if self.report.selects(&[p99, memory]) {
+            let (ratio, mib) = edge::slow_connections(directory).await?;
+            self.report.add(p99, [ratio]);
+            self.report.add(memory, [mib]);
+        }
+        let bench = Bench::new("memory per listener, 2,000 listeners of events", "KiB", AtMost(32.0));
+        if self.report.selects(&[bench]) {
+            self.report.add(bench, [edge::listeners(directory).await?]);
+        }
+        Ok(())
+    }
+
+    /// Single tasks, and fairness between lock keys.
+    async fn task_queues(&mut self, directory: &Path) -> anyhow::Result<()> {
+        let benches = [
+            Bench::new("queues, empty tasks, 256 clients", "tasks/s", AtLeast(6_000.0)),
+            Bench::new("queues, from start to result, one client, p50", "ms", AtMost(4.0)),
+            Bench::new("queues, 1,000 keys, first task of the median key", "s", AtMost(1.8)),
+            Bench::new("queues, 1,000 keys, first task of the last key", "s", AtMost(3.8)),
+            Bench::new("queues, 1,000 keys, 8 slots, 25 ms a task", "tasks/s", AtLeast(304.0)),
+        ];
+        if !self.report.selects(&benches) {
+            return Ok(());
+        }
+        self.repeat(benches, async || {
+            let queues::Fairness { first_pickups: firsts, tasks_per_second } =
+                queues::fairness(directory).await?;
+            let node = Arc::new(BenchCluster::start(directory, 1).await?);
+            let p50 = node.tasks(1, 3).await?.percentile_ms(50.0);
+            let rate = node.tasks(256, 5).await?.per_second;
+            Ok([rate, p50, firsts[firsts.len() / 2], firsts[firsts.len() - 1], tasks_per_second])
+        })
+        .await
+    }
+
+    /// Cost of a router.
+    async fn routers(&mut self, directory: &Path) -> anyhow::Result<()> {
+        let bench = Bench::new("a router adds to a read, p99", "ms", AtMost(1.0));
+        self.measure(bench, async || router::overhead(directory).await).await
+    }
+
+    /// Cost of full telemetry.
+    async fn telemetry(&mut self, directory: &Path) -> anyhow::Result<()> {
+        for (name, share) in [
+            ("one node, full telemetry vs. none", 1.0),
+            ("one node, full telemetry, 10 % of traces, vs. none", 0.1),
+        ] {
+            let bench = Bench::new(name, "ratio", AtLeast(0.95));
+            self.measure(bench, async || cluster::telemetry(directory, share).await).await?;
+        }
+        Ok(())
+    }
+
+    /// Benchmarks of node processes, each with a worker over gRPC.
+    async fn with_workers(
+        &mut self,
+        directory: &Path,
+        (nodes, title, steps, p50): (usize, &str, f64, f64),
+    ) -> anyhow::Result<()> {
+        let name = format!("{title}, start to first task at 70 % of peak, p99");
+        let bench = Bench::new(&name, "ms", AtMost(50.0));
+        self.measure(bench, async || cluster::dispatch_p99(directory, nodes, 0.7).await).await?;
+        let [latency, throughput, commits] = [
+            "one client, 3 worker tasks, p50",
+            "3 worker tasks, 256 clients, gRPC",
+            "single commits, 256 clients, gRPC",
+        ]
+        .map(|work| format!("{title}, {work}"));
+        let benches = [
+            Bench::new(&latency, "ms", AtMost(p50)),
+            Bench::new(&throughput, "steps/s", AtLeast(steps)),
+            Bench::new(&commits, "commits/s", AtLeast(9_000.0)),
+        ];
+        if !self.report.selects(&benches) {
+            return Ok(());
+        }
+        let loaded = Arc::new(BenchCluster::start(directory, nodes).await?);
+        self.repeat(benches, async || {
+            Ok([
+                loaded.sessions(1, 3).await?.percentile_ms(50.0),
+                3.0 * loaded.sessions(256, 5).await?.per_second,
+                loaded.commits(256, 5).await?.per_second,
+            ])
+        })
+        .await
+    }
+
+    /// Measures etcd on the same machine, in the same run.
+    async fn etcd_reference(&mut self, directory: &Path) -> anyhow::Result<()> {
+        let bench = Bench::new("etcd: three nodes, single puts, 256 clients, gRPC", "puts/s", Reference);
+        if !self.report.selects(&[bench]) {
+            return Ok(());
+        }
+        let Some(etcd) = etcd::Etcd::start(directory).await? else {
+            self.report.skip(bench, "etcd is not installed (Debian: etcd-server)");
+            return Ok(());
+        };
+        self.repeat([bench], async || Ok([etcd.puts(256, 5, cluster::INPUT).await?.per_second])).await
+    }
+
+    /// The instructions of a step against the budget of each layer.
+    async fn instructions(&mut self, directory: &Path, title: &str, call: Call) -> anyhow::Result<()> {
+        let layers = instructions::LAYERS.iter().map(|layer| (layer.name, layer.budget));
+        let total = layers.clone().map(|(_, budget)| budget).sum();
+        let budgets: Vec<_> = layers
+            .chain([("all", total)])
+            .map(|(layer, budget)| (format!("{title}: {layer}"), budget))
+            .collect();
+        let benches: Vec<_> =
+            budgets.iter().map(|(name, budget)| Bench::new(name, "instructions", AtMost(*budget))).collect();
+        if !self.report.selects(&benches) {
+            return Ok(());
+        }
+        let Some(counts) = instructions::per_step(directory, call).await? else {
+            self.report.skip(benches[benches.len() - 1], "Valgrind is not installed (Debian: valgrind)");
+            return Ok(());
+        };
+        for (bench, count) in benches.into_iter().zip(counts.into_iter().chain([counts.iter().sum()])) {
+            self.report.add(bench, [count]);
+        }
+        Ok(())
+    }
+
+    /// Memory and restart time with many sessions and workers that do nothing.
+    async fn idle_costs(&mut self, directory: &Path) -> anyhow::Result<()> {
+        let memory = Bench::new("1,000,000 idle sessions, memory each", "B", AtMost(1024.0));
+        let restart = Bench::new("1,000,000 idle sessions, restart after kill -9", "s", AtMost(5.0));
+        if self.report.selects(&[memory, restart]) {
+            let idle::IdleSessions { bytes_each, restart_s } = idle::sessions(directory).await?;
+            self.report.add(memory, [bytes_each]);
+            self.report.add(restart, [restart_s]);
+        }
+        let bench = Bench::new("10,000 idle workers, memory", "MiB", AtMost(1024.0));
+        if self.report.selects(&[bench]) {
+            self.report.add(bench, [idle::workers(directory).await?]);
+        }
+        Ok(())
+    }
+
+    /// How long a shard commits nothing after it loses its leader, or while it transfers leadership.
+    async fn leader_changes(&mut self, directory: &Path, kills: usize) -> anyhow::Result<()> {
+        for (loss, what, median, p99) in
+            [(Loss::Killed, "killed", 0.5, 0.8), (Loss::Frozen, "frozen", 1.0, 1.5)]
+        {
+            let names =
+                ["until the next commit", "p99"].map(|end| format!("three nodes, leader {what}, {end}"));
+            let median = Bench::new(&names[0], "s", AtMost(median));
+            let p99 = Bench::new(&names[1], "s", AtMost(p99));
+            if self.report.selects(&[median, p99]) {
+                let mut samples = cluster::failovers(directory, loss, kills).await?;
+                samples.sort_by(f64::total_cmp);
+                let slowest = samples[(samples.len() * 99).div_ceil(100) - 1];
+                self.report.add(median, samples);
+                self.report.add(p99, [slowest]);
+            }
+        }
+        let bench = Bench::new("three nodes, leadership transfer, longest commit", "ms", AtMost(100.0));
+        if self.report.selects(&[bench]) {
+            self.report.add(bench, cluster::transfers(directory, 40).await?);
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn unknown_name_is_an_error_that_lists_the_benchmarks() {
+        let (runs, kills) = (NonZeroUsize::MIN, NonZeroUsize::MIN);
+        let args = BenchArgs { runs, only: "fail-over".into(), directory: "/nonexistent".into(), kills };
+        let error = Box::pin(run(args)).await.unwrap_err().to_string();
+        let lines: Vec<&str> = error.lines().map(str::trim).collect();
+        assert_eq!(
+            lines[0],
+            r#"--only: no benchmark has "fail-over" in its name; use part of one of these:"#
+        );
+        for name in
+            ["machine apply, one core", "instructions per step: all", "three nodes, leader killed, p99"]
+        {
+            assert!(lines.contains(&name), "{name} is missing from {error}");
+        }
+    }
 }

@@ -18,11 +18,11 @@ mod peers;
 mod queues;
 mod ratio;
 mod recall;
+mod report;
 mod restate;
 mod router;
 mod slo;
 mod soak;
-mod target;
 mod train;
 mod versus;
 
@@ -46,20 +46,8 @@ struct Cli {
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Runs the benchmarks of `docs/benchmarks/README.md` and prints target, median, spread and verdict.
-    Bench {
-        /// Runs per benchmark.
-        #[arg(long, default_value = "5")]
-        runs: NonZeroUsize,
-        /// Run only benchmarks whose name contains this.
-        #[arg(long, default_value = "")]
-        only: String,
-        /// Directory for data, on a real file system, not one in memory.
-        #[arg(long, default_value = ".")]
-        directory: std::path::PathBuf,
-        /// Number of leader kills in the failover benchmark.
-        #[arg(long, default_value = "100")]
-        kills: NonZeroUsize,
-    },
+    /// Exit code 1 if a target is missed, or if nothing was measured.
+    Bench(bench::BenchArgs),
     /// Compares throughput and processor time with those of other builds, in alternation. Exit code 1 if this
     /// build is more than 3 % slower than one of them. Set `BINARY_UNDER_TEST` to name this build's `orchestra`.
     Versus(versus::VersusArgs),
@@ -73,8 +61,8 @@ enum Command {
         /// Size of the cluster.
         #[arg(long, default_value = "3")]
         nodes: NonZeroUsize,
-        /// Duration, in minutes.
-        #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..))]
+        /// Duration, in minutes: at least 2, because the first is a warm-up.
+        #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(2..))]
         minutes: u64,
         /// How long ended sessions are kept, such as 30s. After that time, the nodes remove as many as they run.
         #[arg(long, default_value = "7d")]
@@ -129,55 +117,32 @@ fn main() -> anyhow::Result<ExitCode> {
     if let Some(result) = evaluator::run_if_child() {
         return result.map(|()| ExitCode::SUCCESS).context("evaluate");
     }
-    tokio::runtime::Runtime::new()?.block_on(run())
+    let passed = tokio::runtime::Runtime::new()?.block_on(run(Cli::parse().command))?;
+    Ok(if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-async fn run() -> anyhow::Result<ExitCode> {
-    match Cli::parse().command {
-        Command::Bench { runs, only, directory, kills } => {
-            bench::run(runs.get(), &only, &directory, kills.get()).await?;
-        }
-        Command::Versus(args) => {
-            if !versus::run(args).await? {
-                return Ok(ExitCode::FAILURE);
-            }
-        }
+/// Returns whether the command met its targets.
+async fn run(command: Command) -> anyhow::Result<bool> {
+    match command {
+        Command::Bench(args) => bench::run(args).await,
+        Command::Versus(args) => versus::run(args).await,
         Command::Soak { nodes, minutes, retention, directory } => {
             let result = soak::full_load(&directory, nodes.get(), minutes, &retention).await?;
-            if result.elections > 0 || result.rate_ratio < 0.9 {
-                return Ok(ExitCode::FAILURE);
-            }
+            Ok(result.elections == 0 && result.rate_ratio >= 0.9)
         }
         Command::Intake { mib, directory } => {
             let (before, during) = soak::intake(&directory, mib).await?;
-            if during > 2.0 * before {
-                return Ok(ExitCode::FAILURE);
-            }
+            Ok(during <= 2.0 * before)
         }
         Command::Backup { sessions, directory } => {
             let cost = soak::backup(&directory, sessions).await?;
-            if cost.p99_during_ms > 2.0 * cost.p99_before_ms || cost.restore_s.max(cost.recover_s) > 60.0 {
-                return Ok(ExitCode::FAILURE);
-            }
+            Ok(cost.p99_during_ms <= 2.0 * cost.p99_before_ms && cost.restore_s.max(cost.recover_s) <= 60.0)
         }
-        Command::Peers(args) => {
-            if !peers::run(args).await? {
-                return Ok(ExitCode::FAILURE);
-            }
-        }
-        Command::Memory(args) => {
-            if !orka::run(args).await? {
-                return Ok(ExitCode::FAILURE);
-            }
-        }
-        Command::Train { directory } => train::run(&directory).await?,
-        Command::Run(args) => {
-            if !load::run(args).await? {
-                return Ok(ExitCode::FAILURE);
-            }
-        }
+        Command::Peers(args) => peers::run(args).await,
+        Command::Memory(args) => orka::run(args).await,
+        Command::Train { directory } => train::run(&directory).await.map(|()| true),
+        Command::Run(args) => load::run(args).await,
     }
-    Ok(ExitCode::SUCCESS)
 }
 
 #[cfg(test)]
