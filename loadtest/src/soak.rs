@@ -16,6 +16,7 @@ use crate::{
 };
 
 const CLIENTS: usize = 256;
+
 /// The highest term of each shard. Terms only grow through elections and leadership transfers.
 type Terms = BTreeMap<String, u64>;
 
@@ -95,7 +96,7 @@ impl fmt::Display for Sample {
     }
 }
 
-/// Puts full load on healthy nodes, then compares them with new ones.
+/// Puts full load on healthy nodes for at least two minutes, then compares them with new ones.
 pub(crate) async fn full_load(
     directory: &Path,
     nodes: usize,
@@ -119,8 +120,7 @@ pub(crate) async fn full_load(
     let after = terms(&loaded.cluster).await?;
     let elections = before.iter().map(|(shard, term)| after[shard].abs_diff(*term)).sum();
     let rates: Vec<f64> = samples.iter().map(|sample| sample.steps_per_second).collect();
-    let (second, last) = (rates.get(1).or_else(|| rates.first()), rates.last());
-    let (second, last) = (second.copied().unwrap_or_default(), last.copied().unwrap_or_default());
+    let (second, last) = (rates[1], rates[rates.len() - 1]);
     let steps = 60.0 * rates.iter().sum::<f64>();
     if !verify(&loaded.cluster).await? {
         bail!("replicas differ");
@@ -139,7 +139,7 @@ pub(crate) async fn full_load(
 
 /// The first and the last sixth of a run, without its first minute.
 fn ends<T>(minutes: &[T]) -> [&[T]; 2] {
-    let minutes = if minutes.len() > 1 { &minutes[1..] } else { minutes };
+    let minutes = &minutes[1..];
     let window = minutes.len().div_ceil(6);
     [&minutes[..window], &minutes[minutes.len() - window..]]
 }
@@ -199,6 +199,9 @@ async fn verify(cluster: &Cluster) -> anyhow::Result<bool> {
 const INPUT_BYTES: usize = 200 << 10;
 /// Duration of the baseline measurement.
 const QUIET_SECONDS: u64 = 20;
+/// How long the nodes must compact nothing before the baseline, and the timeout for that.
+const IDLE_SECONDS: u64 = 5;
+const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 /// Number of full backups, one after the other. A single one is too short to tell its effect on the p99 from
 /// occasional slowness of the disk.
 const BACKUPS: u32 = 5;
@@ -209,18 +212,13 @@ const START_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The p99 of writes in milliseconds: before, and while a new node copies this many MiB.
 pub(crate) async fn intake(directory: &Path, mib: usize) -> anyhow::Result<(f64, f64)> {
-    let temp = tempfile::tempdir_in(directory)?;
-    let mut cluster = Cluster::start(temp.path(), 3, CONFIG).await?;
-    let http = reqwest::Client::new();
-    let waits = "name: one\nsteps:\n  - {id: a, wait: {signal: never}}\n";
-    let applied = http.post(format!("{}/v1/workflows", cluster.url(0))).body(waits).send().await?;
-    applied.error_for_status()?;
-    let urls: Arc<[String]> = cluster.urls().into();
+    let mut loaded = BenchCluster::start(directory, 3).await?;
+    let (http, urls) = (reqwest::Client::new(), Arc::<[String]>::from(loaded.cluster.urls()));
     fill(&http, &urls, (mib << 20) / INPUT_BYTES).await?;
-    let (quiet, _) = write_during(&http, &urls, drive::idle(QUIET_SECONDS)).await?;
+    let quiet = baseline(&loaded, &http, &urls).await?;
     let join = async {
-        cluster.add().await?;
-        cluster.until_healthy().await?;
+        loaded.cluster.add().await?;
+        loaded.cluster.until_healthy().await?;
         Ok(())
     };
     let (busy, took) = write_during(&http, &urls, join).await?;
@@ -254,7 +252,7 @@ pub(crate) async fn backup(directory: &Path, sessions: u64) -> anyhow::Result<Ba
     let (http, urls) = (reqwest::Client::new(), Arc::<[String]>::from(loaded.cluster.urls()));
     let temp = tempfile::tempdir_in(directory)?;
     let store = temp.path().join("store").display().to_string();
-    let (quiet, _) = write_during(&http, &urls, drive::idle(QUIET_SECONDS)).await?;
+    let quiet = baseline(&loaded, &http, &urls).await?;
     let back_up = async |to: &str| run(&["backup", "create", "--to", to, "--url", &urls[0]]).await;
     let full_backups = async {
         // Each goes to a new store, so that everything is copied.
@@ -305,6 +303,31 @@ async fn run(arguments: &[&str]) -> anyhow::Result<()> {
         bail!("{}: {}", arguments.join(" "), String::from_utf8_lossy(&output.stderr));
     }
     Ok(())
+}
+
+/// Writes at a fixed rate while the nodes do nothing else.
+async fn baseline(
+    loaded: &BenchCluster,
+    http: &reqwest::Client,
+    urls: &Arc<[String]>,
+) -> anyhow::Result<LoadStats> {
+    // Compactions of the data that was just written would raise the baseline, and so the target.
+    let waited = until_idle(|| loaded.compaction_seconds()).await.context("wait for compactions to end")?;
+    line(format!("compactions ended after {} s", waited.as_secs()));
+    Ok(write_during(http, urls, drive::idle(QUIET_SECONDS)).await?.0)
+}
+
+/// Waits until a count of processor seconds stops growing. Returns for how long it kept growing.
+async fn until_idle(used: impl Fn() -> anyhow::Result<f64>) -> anyhow::Result<Duration> {
+    let began = Instant::now();
+    while began.elapsed() < IDLE_TIMEOUT {
+        let (waited, before) = (began.elapsed(), used()?);
+        drive::idle(IDLE_SECONDS).await?;
+        if used()? <= before {
+            return Ok(waited);
+        }
+    }
+    bail!("still busy after {IDLE_TIMEOUT:?}")
 }
 
 /// Writes at a fixed rate while `work` runs. Also returns how long that took.
@@ -362,7 +385,18 @@ mod tests {
         let hour: Vec<u32> = (0..60).collect();
         assert_eq!(ends(&hour), [&hour[1..11], &hour[50..]]);
         assert_eq!(ends(&[9, 1, 3]), [[1], [3]]);
-        assert_eq!(ends(&[9]), [[9], [9]]);
+        assert_eq!(ends(&[9, 1]), [[1], [1]]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn baseline_waits_until_the_nodes_are_idle() {
+        let busy_for = |seconds: f64| {
+            let began = Instant::now();
+            until_idle(move || Ok(began.elapsed().as_secs_f64().min(seconds)))
+        };
+        assert_eq!(busy_for(0.0).await.unwrap().as_secs(), 0);
+        assert_eq!(busy_for(12.0).await.unwrap().as_secs(), 15);
+        assert_eq!(busy_for(f64::INFINITY).await.unwrap_err().to_string(), "still busy after 600s");
     }
 
     #[test]
