@@ -171,6 +171,8 @@ pub(crate) fn failures(snapshot: &mut Snapshot, all: &BTreeMap<Series, Totals>, 
 /// threshold. Objectives without a budget (means) are left out.
 #[must_use]
 pub fn rules(objectives: &[Objective], alerts: &[Rule]) -> String {
+    let burns = alerts.iter().find(|rule| matches!(rule.condition, Condition::Burn { .. }));
+    let burn_runbook_url = burns.and_then(|rule| rule.runbook_url.as_deref());
     let mut text = String::from("groups:\n");
     thresholds(&mut text, alerts);
     for objective in objectives {
@@ -188,6 +190,7 @@ pub fn rules(objectives: &[Objective], alerts: &[Rule]) -> String {
                 quoted(&missed(objective, window)),
             );
         }
+        let runbook = runbook_annotation(burn_runbook_url);
         for (long, short, factor, severity) in BURN_RATES {
             let (long, short, severity) = (long.name(), short.name(), severity.name());
             let Some(threshold) = alert::burn_limit(objective, factor) else { continue };
@@ -208,7 +211,7 @@ pub fn rules(objectives: &[Objective], alerts: &[Rule]) -> String {
             let _ = write!(
                 text,
                 "      - alert: OrchestraBudgetBurns\n        expr: {}\n        labels: {{objective: {}, severity: \
-                 {severity}, window: {long}}}\n        annotations: {{summary: {}}}\n",
+                 {severity}, window: {long}}}\n        annotations: {{summary: {}{runbook}}}\n",
                 quoted(&expr),
                 quoted(&objective.name),
                 quoted(&summary),
@@ -274,13 +277,19 @@ fn thresholds(text: &mut String, alerts: &[Rule]) {
         let _ = write!(
             text,
             "      - alert: OrchestraThreshold\n        expr: {}\n{hold}        labels: {{rule: {}, severity: \
-             {}{action}}}\n        annotations: {{summary: {}}}\n",
+             {}{action}}}\n        annotations: {{summary: {}{}}}\n",
             quoted(&expr),
             quoted(&rule.name),
             rule.severity.name(),
             quoted(&format!("{}: {}", rule.name, rule.text)),
+            runbook_annotation(rule.runbook_url.as_deref()),
         );
     }
+}
+
+/// What follows the summary among the annotations of an alert.
+fn runbook_annotation(url: Option<&str>) -> String {
+    url.map(|url| format!(", runbook_url: {}", quoted(url))).unwrap_or_default()
 }
 
 fn gauge_over_nodes(gauge: Gauge) -> String {

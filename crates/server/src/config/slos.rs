@@ -1,6 +1,7 @@
 //! `[sla]` and `[alerts]`: service level objectives, alert rules and their receivers.
 
 use std::{
+    net::SocketAddr,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -82,6 +83,10 @@ pub struct Alerts {
     /// Dead man's switch: a regular signal that alerting itself works.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub heartbeat: Option<Heartbeat>,
+    /// Where alerts link to for their runbooks: the URL of a copy of `docs/runbooks/`, or of `/runbooks` behind a load
+    /// balancer. Default: `/runbooks` on this node, at its advertised address.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub runbooks_url: Option<String>,
 }
 
 impl Default for Alerts {
@@ -93,6 +98,7 @@ impl Default for Alerts {
             every_seconds: 15,
             webhook: None,
             heartbeat: None,
+            runbooks_url: None,
         }
     }
 }
@@ -145,6 +151,15 @@ impl Alerts {
                  {url:?} and {every_seconds}"
             ));
         }
+        if let Some(url) = &self.runbooks_url
+            && !is_runbooks_url(url)
+        {
+            return Err(
+                "alerts.runbooks_url: expected an http:// or https:// URL without a password, a query or a \
+                        fragment, such as https://orchestra.example/runbooks"
+                    .into(),
+            );
+        }
         match &self.webhook {
             Some(webhook) if !webhook.url.starts_with("http://") && !webhook.url.starts_with("https://") => {
                 Err(format!("alerts.webhook.url: expected http:// or https://, found {:?}", webhook.url))
@@ -189,6 +204,26 @@ impl Alerts {
     }
 }
 
+/// Every tenant sees the URL, and the name of a page is appended to it.
+fn is_runbooks_url(text: &str) -> bool {
+    reqwest::Url::parse(text).is_ok_and(|url| {
+        let has_extras = url.password().is_some() || url.query().is_some() || url.fragment().is_some();
+        matches!(url.scheme(), "http" | "https") && !has_extras
+    })
+}
+
+impl super::Config {
+    /// The URL below which the runbooks are, for a node that serves HTTP at this address.
+    pub(crate) fn runbooks_url(&self, http: SocketAddr) -> String {
+        let scheme = if self.tls.is_some() { "https" } else { "http" };
+        match (&self.alerts.runbooks_url, self.node.advertise.as_str()) {
+            (Some(url), _) => url.clone(),
+            (None, "") => format!("{scheme}://{http}/runbooks"),
+            (None, host) => format!("{scheme}://{host}:{}/runbooks", http.port()),
+        }
+    }
+}
+
 fn read(path: &Path) -> Result<String, sla::Error> {
     std::fs::read_to_string(path).map_err(|error| sla::Error::Form(format!("{}: {error}", path.display())))
 }
@@ -204,6 +239,18 @@ mod tests {
         assert!(refused("[alerts]\nevery_seconds = 0").contains("1 to 300"));
         assert!(refused("[[sla.maintenance]]\nreason = \"r\"").contains("from and until"));
         assert!(refused("[alerts.webhook]\nurl = \"pager\"").contains("http://"));
+        for url in ["wiki", "ftp://wiki", "https://wiki/?page=", "https://user:secret@wiki"] {
+            assert!(refused(&format!("[alerts]\nrunbooks_url = {url:?}")).contains("runbooks_url"), "{url}");
+        }
+    }
+
+    #[test]
+    fn runbooks_are_on_the_node_unless_the_configuration_names_a_place() {
+        let url = |text: &str| Config::parse(text).unwrap().runbooks_url(([127, 0, 0, 1], 80).into());
+        assert_eq!(url(""), "http://127.0.0.1:80/runbooks");
+        let secured = "[node]\nadvertise = 'a.example'\n[tls]\ncert = 'c'\nkey = 'k'\nca = 'a'";
+        assert_eq!(url(secured), "https://a.example:80/runbooks");
+        assert_eq!(url("[alerts]\nrunbooks_url = 'https://wiki/pages'"), "https://wiki/pages");
     }
 
     #[test]

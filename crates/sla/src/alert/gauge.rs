@@ -37,11 +37,35 @@ pub enum Gauge {
     PartnersForeign,
     /// 1 if another cluster owns the sessions in the same epoch; unknown without standbys.
     RivalOwners,
+    /// The share in use of the fullest resource in `[capacity]`; unknown without limits.
+    CapacityShare,
+    /// The share in use of the fullest disk with a data directory.
+    DiskShare,
+    /// The highest share of its limit of open files that a node uses.
+    OpenFilesShare,
+    /// How far the worst clock is from that of the majority; unknown if no majority agrees.
+    ClockOffsetSeconds,
+    /// Providers whose circuit is not closed, on the node that has most.
+    ProvidersDown,
+    /// Replicas that have stopped, for good or for a repair.
+    ReplicasStopped,
+    /// Shards whose replicas differed when they were last compared.
+    ShardsDiffering,
+    /// Different releases that the nodes run.
+    Releases,
+    /// 1 if the last verification of a backup found damage; unknown without a schedule.
+    BackupDamaged,
+    /// 1 if the verification of backups is overdue; unknown without a schedule.
+    BackupUnverified,
+    /// Nodes whose last scrub found damage; unknown without a schedule.
+    ScrubFailed,
+    /// The longest time for which a session has been waiting to be archived; unknown without an archive.
+    ArchiveWaitingSeconds,
 }
 
 impl Gauge {
     /// All gauges.
-    pub const ALL: [Self; 16] = [
+    pub const ALL: [Self; 28] = [
         Self::QueueDepth,
         Self::Workers,
         Self::ProcessMemoryShare,
@@ -58,6 +82,18 @@ impl Gauge {
         Self::StandbysDiverged,
         Self::PartnersForeign,
         Self::RivalOwners,
+        Self::CapacityShare,
+        Self::DiskShare,
+        Self::OpenFilesShare,
+        Self::ClockOffsetSeconds,
+        Self::ProvidersDown,
+        Self::ReplicasStopped,
+        Self::ShardsDiffering,
+        Self::Releases,
+        Self::BackupDamaged,
+        Self::BackupUnverified,
+        Self::ScrubFailed,
+        Self::ArchiveWaitingSeconds,
     ];
 
     /// The name in rules, and in `/metrics` after `orchestra_`.
@@ -80,6 +116,18 @@ impl Gauge {
             Self::StandbysDiverged => "standbys_diverged",
             Self::PartnersForeign => "partners_foreign",
             Self::RivalOwners => "rival_owners",
+            Self::CapacityShare => "capacity_share",
+            Self::DiskShare => "disk_share",
+            Self::OpenFilesShare => "open_files_share",
+            Self::ClockOffsetSeconds => "clock_offset_seconds",
+            Self::ProvidersDown => "providers_down",
+            Self::ReplicasStopped => "replicas_stopped",
+            Self::ShardsDiffering => "shards_differing",
+            Self::Releases => "releases",
+            Self::BackupDamaged => "backup_damaged",
+            Self::BackupUnverified => "backup_unverified",
+            Self::ScrubFailed => "scrub_failed",
+            Self::ArchiveWaitingSeconds => "archive_waiting_seconds",
         }
     }
 
@@ -94,11 +142,21 @@ impl Gauge {
                 | Self::RedisDown
                 | Self::WritesStopped
                 | Self::CertificatesExpiring
+                | Self::ReplicasStopped
+                | Self::ShardsDiffering
+                | Self::ScrubFailed
         )
     }
 
     pub(crate) fn is_share(self) -> bool {
-        matches!(self, Self::ProcessMemoryShare | Self::RedisMemoryShare)
+        matches!(
+            self,
+            Self::ProcessMemoryShare
+                | Self::RedisMemoryShare
+                | Self::CapacityShare
+                | Self::DiskShare
+                | Self::OpenFilesShare
+        )
     }
 }
 

@@ -16,6 +16,7 @@
 
 mod gauge;
 mod parse;
+mod runbook;
 
 use std::sync::Arc;
 
@@ -25,6 +26,7 @@ use serde::Deserialize;
 pub use self::{
     gauge::{Gauge, Gauges},
     parse::parse,
+    runbook::link_runbooks,
 };
 use crate::{
     Cell, Indicator, Objective, Statistic, Window,
@@ -82,6 +84,8 @@ pub struct Rule {
     pub action: String,
     /// The rule as it was written.
     pub text: String,
+    /// The page that says what to do, if there is one. See [`link_runbooks`].
+    pub runbook_url: Option<String>,
 }
 
 /// The condition of a rule.
@@ -169,6 +173,7 @@ pub fn burn_rate_rules(objectives: &[Objective]) -> Vec<Rule> {
                 hold_ms: 0,
                 severity,
                 action: String::new(),
+                runbook_url: None,
             })
         };
         BURN_RATES.into_iter().filter_map(rule).collect::<Vec<_>>()
@@ -290,7 +295,7 @@ mod tests {
     #[test]
     fn built_in_rules_have_the_documented_thresholds() {
         let rules = parse(BUILT_IN).unwrap();
-        assert_eq!((rules.len(), rules.clone()), (24, built_in()));
+        assert_eq!((rules.len(), rules.clone()), (36, built_in()));
         let of = |name: &str| rules.iter().find(|rule| rule.name == name).unwrap();
         assert_eq!((of("high latency").hold_ms, of("high latency").severity), (300_000, Severity::Warning));
         assert_eq!(of("error spike").severity, Severity::Critical);
@@ -346,6 +351,17 @@ mod tests {
         let mut again = Gauges::default();
         again.add_encoded(&gauges.encode());
         assert_eq!(again, gauges);
+    }
+
+    #[test]
+    fn the_capacity_alert_fires_at_exactly_80_percent() {
+        let capacity = built_in().into_iter().find(|rule| rule.name == "capacity").unwrap();
+        for (share, expected) in [(0.79, false), (8.0 / 10.0, true)] {
+            let mut gauges = Gauges::default();
+            gauges.add(Gauge::CapacityShare, share);
+            let reading = capacity.evaluate(&measured(&Recorder::default()), &gauges, at(0));
+            assert_eq!(reading.unwrap().holds, expected, "{share}");
+        }
     }
 
     #[test]

@@ -22,12 +22,13 @@ struct RuleConfig {
     severity: Severity,
     #[serde(default)]
     action: String,
+    runbook_url: Option<String>,
 }
 
 /// Parses alert rules from TOML.
 ///
 /// Each `[[alerts]]` has `name`, `when`, `severity` (warning or critical) and optionally `action`, which says what
-/// to do.
+/// to do, and `runbook_url`.
 ///
 /// # Errors
 ///
@@ -37,8 +38,14 @@ pub fn parse(text: &str) -> Result<Vec<Rule>, Error> {
     let read = |of: RuleConfig| {
         let fail = |problem: String| Error::Alert { name: of.name.clone(), problem };
         let (condition, hold_ms) = condition(&of.when).map_err(fail)?;
-        let RuleConfig { name, when: text, severity, action } = of;
-        Ok(Rule { name, condition, hold_ms, severity, action, text })
+        if let Some(url) = &of.runbook_url
+            && !url.starts_with("http://")
+            && !url.starts_with("https://")
+        {
+            return Err(fail(format!("runbook_url {url:?}: expected http:// or https://")));
+        }
+        let RuleConfig { name, when: text, severity, action, runbook_url } = of;
+        Ok(Rule { name, condition, hold_ms, severity, action, text, runbook_url })
     };
     document.alerts.into_iter().map(read).collect()
 }

@@ -35,13 +35,17 @@ pub(super) fn message(
             fingerprint = format!("{fingerprint}\0{node}");
         }
         let fingerprint = Sha256::digest(fingerprint);
+        let mut annotations = json!({
+            "summary": format!("{name}: {}", row.value),
+            "rule": rule.map_or("", |rule| rule.text.as_str()),
+        });
+        if let Some(url) = rule.and_then(|rule| rule.runbook_url.as_deref()) {
+            annotations["runbook_url"] = url.into();
+        }
         json!({
             "status": status(firing(row)),
             "labels": labels,
-            "annotations": {
-                "summary": format!("{name}: {}", row.value),
-                "rule": rule.map_or("", |rule| rule.text.as_str()),
-            },
+            "annotations": annotations,
             "startsAt": row.fired_at.unwrap_or(row.since).to_string(),
             "endsAt": row.resolved_at.map_or_else(|| "0001-01-01T00:00:00Z".to_owned(), |at| at.to_string()),
             "generatorURL": "",

@@ -28,17 +28,18 @@ use sla::{
 };
 use tokio::{sync::watch, time::Instant};
 
-pub use self::unrecorded::HeartbeatOptions;
 use self::{
     message::message,
     unrecorded::{Heartbeat, Unrecorded},
 };
+pub use self::{runbooks::RUNBOOKS, unrecorded::HeartbeatOptions};
 use crate::{
     outbound,
     slos::{Measurements, Slos},
 };
 
 mod message;
+mod runbooks;
 mod unrecorded;
 
 /// Shard whose leader evaluates the rules.
@@ -141,6 +142,7 @@ impl Alerts {
                 for_ms: rule.hold_ms,
                 severity: rule.severity.name().into(),
                 action: rule.action.clone(),
+                runbook_url: rule.runbook_url.clone(),
                 state: row.map_or("inactive", |row| state(row.state)).into(),
                 value: row.map(|row| row.value.clone()),
                 since: row.map(|row| Text(row.since)),
