@@ -1,0 +1,70 @@
+//! Certificates and secrets: those in use, and those that the node would find at its next start.
+
+use std::{collections::BTreeSet, fs, os::unix::fs::PermissionsExt as _};
+
+use api::doctor::Finding;
+use providers::Secret;
+use tls::{Expiry, Files, Tls};
+
+use crate::Config;
+
+const DAY_SECONDS: i64 = 86_400;
+/// As for the alert `certificate expires`.
+const RENEWAL_DAYS: i64 = 30;
+
+pub(super) fn check_certificates(config: &Config, in_use: Option<&Tls>, now_seconds: i64) -> Vec<Finding> {
+    let node = config.tls.clone().map(|tls| Files { cert: tls.cert, key: tls.key, ca: tls.ca });
+    let partner = config.partner.as_ref().and_then(|partner| partner.quic_files());
+    let mut findings = Vec::new();
+    for (table, files, in_use) in [("tls", node, in_use), ("partner", partner, None)] {
+        let Some(files) = files else { continue };
+        if fs::metadata(&files.key).is_ok_and(|key| key.permissions().mode() & 0o004 != 0) {
+            let key = files.key.display();
+            let (detail, remedy) =
+                (format!("other users may read {key}"), format!("run `chmod o-rwx {key}`"));
+            findings.push(Finding::warning("private key", detail, remedy).about(table));
+        }
+        let loaded = Tls::load(files);
+        let remedy = "install a matching certificate and key; the node cannot start with these files";
+        let finding = match &loaded {
+            Ok(_) => Finding::ok("certificate files", "valid"),
+            Err(error) => Finding::failed("certificate files", error.to_string(), remedy),
+        };
+        findings.push(finding.about(table));
+        if let Some(material) = in_use.or_else(|| loaded.as_ref().ok()).map(Tls::current) {
+            for expiry in material.expiries() {
+                findings.push(check_expiry(expiry, now_seconds).about(&format!("{table}.{}", expiry.name)));
+            }
+        }
+    }
+    findings
+}
+
+fn check_expiry(expiry: &Expiry, now_seconds: i64) -> Finding {
+    let seconds_left = expiry.at.saturating_sub(now_seconds);
+    let days = seconds_left / DAY_SECONDS;
+    let detail = format!("expires in {days} days");
+    let remedy = "renew it by replacing the files; the node reloads them";
+    if seconds_left <= 0 {
+        Finding::failed("certificate", "has expired, so new connections fail", remedy)
+    } else if days < RENEWAL_DAYS {
+        Finding::warning("certificate", detail, remedy)
+    } else {
+        Finding::ok("certificate", detail)
+    }
+}
+
+pub(super) fn check_secrets(variables: &BTreeSet<String>) -> Vec<Finding> {
+    let check = |variable: &String| {
+        let remedy = format!(
+            "set {variable} in the node's environment, or {variable}_FILE to a file that it can read"
+        );
+        let finding = match Secret::from_env(variable).read() {
+            Ok(value) if value.is_empty() => Finding::warning("secret", "is empty", remedy),
+            Ok(_) => Finding::ok("secret", "can be read"),
+            Err(error) => Finding::failed("secret", error, remedy),
+        };
+        finding.about(variable)
+    };
+    variables.iter().map(check).collect()
+}

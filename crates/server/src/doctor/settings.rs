@@ -1,0 +1,136 @@
+//! What the doctor shows and compares of a configuration.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::Value;
+
+use crate::Config;
+
+/// Settings and tables that rightly differ between nodes: addresses, paths, and what depends on the machine.
+const PER_NODE: [&str; 15] = [
+    "alerts.rules",
+    "cache.memory_mib",
+    "capacity.disk_mib",
+    "capacity.memory_mib",
+    "http.hosts",
+    "log",
+    "memory.index_mib",
+    "metrics.listen",
+    "node",
+    "partner",
+    "redis.cert",
+    "redis.key",
+    "simulated.replies",
+    "sla.objectives",
+    "tls",
+];
+
+/// The settings within those tables on which nodes have to agree nevertheless.
+const SHARED: [&str; 8] = [
+    "node.heartbeat_ms",
+    "node.quarantine",
+    "node.worker_lease_ms",
+    "node.worker_reconnect_ms",
+    "node.world",
+    "partner.clusters",
+    "partner.location",
+    "partner.rejoin",
+];
+
+/// The URLs of receivers, whose path is often their only secret.
+const RECEIVERS: [&str; 3] = ["/alerts/webhook/url", "/alerts/heartbeat/url", "/log/url"];
+
+/// The configuration as it may be given to others.
+pub(super) fn shown(config: &Config) -> Value {
+    let mut shown = serde_json::to_value(config.redacted()).unwrap_or_default();
+    for pointer in RECEIVERS {
+        if let Some(Value::String(url)) = shown.pointer_mut(pointer)
+            && let Some((slash, _)) = url.match_indices('/').nth(2)
+        {
+            url.replace_range(slash.., "/[redacted]");
+        }
+    }
+    shown
+}
+
+/// The settings that should be the same on every node, by their path. Files of rules count by what they say.
+pub(super) fn shared(config: &Config, shown: &Value) -> BTreeMap<String, String> {
+    let is_shared = |path: &str| {
+        let is_within = |table: &&str| {
+            path.strip_prefix(*table).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
+        };
+        SHARED.contains(&path) || !PER_NODE.iter().any(is_within)
+    };
+    let mut shared = BTreeMap::new();
+    flatten("", shown, &mut shared);
+    shared.retain(|path, _| is_shared(path));
+    // A node whose files cannot be read does not start.
+    let objectives = config.sla.objectives(config.partner.is_some()).unwrap_or_default();
+    let rules = config.alerts.rules(&objectives).unwrap_or_default();
+    shared.insert("sla.objectives".to_owned(), sla::prometheus::rules(&objectives, &[]));
+    shared.insert("alerts.rules".to_owned(), sla::prometheus::rules(&[], &rules));
+    shared
+}
+
+fn flatten(path: &str, value: &Value, settings: &mut BTreeMap<String, String>) {
+    match value {
+        Value::Object(fields) => {
+            let dot = if path.is_empty() { "" } else { "." };
+            for (name, field) in fields {
+                flatten(&format!("{path}{dot}{name}"), field, settings);
+            }
+        }
+        value => {
+            settings.insert(path.to_owned(), value.to_string());
+        }
+    }
+}
+
+/// The variables that hold secrets. Every setting that names one ends in `_env`.
+pub(super) fn secret_variables(value: &Value) -> BTreeSet<String> {
+    match value {
+        Value::Array(items) => items.iter().flat_map(secret_variables).collect(),
+        Value::Object(fields) => {
+            let variables = fields.iter().flat_map(|(name, field)| match field {
+                Value::String(variable) if name.ends_with("_env") => BTreeSet::from([variable.clone()]),
+                // The fields of a provider's `body` are the vendor's, unlike those of a provider with that name.
+                _ if name == "body" && fields.contains_key("base_url") => BTreeSet::new(),
+                _ => secret_variables(field),
+            });
+            variables.collect()
+        }
+        _ => BTreeSet::new(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn shared_settings(text: &str) -> BTreeMap<String, String> {
+        let config = Config::parse(text).unwrap();
+        shared(&config, &shown(&config))
+    }
+
+    #[test]
+    fn only_settings_that_all_nodes_share_count_as_drift() {
+        let webhook = |secret: &str| {
+            format!("[alerts.webhook]\nurl = \"https://u:{secret}@pager/{secret}?{secret}\"\n")
+        };
+        let first = shared_settings(&webhook("first"));
+        let own =
+            "[node]\nname = \"b\"\nblock_cache_mib = 9\n[log]\nlevel = \"debug\"\n[capacity]\ndisk_mib = 9\n";
+        assert_eq!(first, shared_settings(&(webhook("second") + own)));
+        assert_eq!(first["alerts.webhook.url"], "\"https://[redacted]@pager/[redacted]\"");
+        for other in ["[node]\nheartbeat_ms = 200\n", "[capacity]\nsessions = 9\n", "[sla]\ntier = 4\n"] {
+            assert_ne!(first, shared_settings(&(webhook("first") + other)), "{other}");
+        }
+    }
+
+    #[test]
+    fn secrets_are_found_in_tables_and_lists() {
+        let text = "[[tokens]]\ntenant = \"a\"\ntoken_env = \"A\"\n[providers.body]\nwire = \"openai\"\n\
+                    base_url = \"http://h\"\napi_key_env = \"B\"\nbody = {run_env = \"C\"}\n";
+        assert_eq!(Vec::from_iter(secret_variables(&shown(&Config::parse(text).unwrap()))), ["A", "B"]);
+    }
+}
