@@ -35,7 +35,7 @@ pub(crate) enum Command {
         #[arg(env = "ORCHESTRA_CONFIG")]
         file: Option<PathBuf>,
     },
-    /// Print the effective configuration of a node, without secrets.
+    /// Print the effective configuration of a node, without secrets. Comments say what variables and the tier set.
     Print {
         /// Configuration file.
         #[arg(env = "ORCHESTRA_CONFIG")]
@@ -59,8 +59,8 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
             line(format!("Next:\n  orchestra dev --config {}", file.display()));
         }
         Command::Check { file } => {
-            let warnings = check(file.as_deref())?;
-            for variable in Config::unknown_variables() {
+            let (unknown, warnings) = check(file.as_deref())?;
+            for variable in unknown {
                 line(format!("warning: unknown variable {variable}"));
             }
             warnings.iter().for_each(|warning| line(format!("warning: {warning}")));
@@ -78,8 +78,9 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Checks a file of any kind, and the files of objectives and alerts that it names. Returns the warnings.
-fn check(file: Option<&Path>) -> anyhow::Result<Vec<String>> {
+/// Checks a file of any kind, and the files of objectives and alerts that it names. Returns the unknown variables and
+/// the other warnings.
+fn check(file: Option<&Path>) -> anyhow::Result<(Vec<String>, Vec<String>)> {
     let check_rules = |config: &Config, has_standbys: bool| -> anyhow::Result<()> {
         let objectives = config.sla.objectives(has_standbys).context("[sla]")?;
         config.alerts.rules(&objectives).context("[alerts]")?;
@@ -87,20 +88,19 @@ fn check(file: Option<&Path>) -> anyhow::Result<Vec<String>> {
     };
     match file.map(|file| (FileKind::detect(file), file)) {
         Some((FileKind::Router, file)) => {
-            Router::load(file)?;
-            Ok(Vec::new())
+            Ok((Config::unknown_variables(), Router::load(file)?.origins.warnings().to_vec()))
         }
         Some((FileKind::World, file)) => {
             let world = World::load(file)?;
             for holders in world.holders() {
                 check_rules(world.shared(), holders.clusters.len() > 1)?;
             }
-            Ok(world.warnings())
+            Ok((world.shared().unread_variables(), world.warnings()))
         }
         Some((FileKind::Node, _)) | None => {
             let config = Config::load(file)?;
             check_rules(&config, config.partner.is_some())?;
-            Ok(config.warnings())
+            Ok((config.unread_variables(), config.warnings()))
         }
     }
 }

@@ -1,10 +1,14 @@
-//! Log destinations: standard error and, if configured, a directory and a collector. Secrets are redacted, and
-//! logging never fails or blocks the caller.
+//! Log destinations: standard error and, if configured, a directory, a file and a collector. Secrets are redacted,
+//! and logging never fails or blocks the caller.
 
 pub(crate) mod filter;
 mod sink;
 
-use std::io::{self, Write};
+use std::{
+    fs::File,
+    io::{self, Write},
+    path::Path,
+};
 
 use anyhow::Context as _;
 use server::{
@@ -23,9 +27,9 @@ use tracing_subscriber::{
     },
 };
 
-use crate::output::escape;
+use crate::output::{escape, warn};
 
-/// Maximum number of queued lines, for the directory and for the collector each.
+/// Maximum number of queued lines, for each destination other than standard error.
 const QUEUED_LINES_MAX: usize = 16_384;
 
 /// Formats the message and the fields of a line of text with their control characters escaped. The whole line cannot
@@ -45,8 +49,8 @@ impl<'writer> FormatFields<'writer> for EscapedFields {
 pub(crate) struct LogWriter {
     redactor: Redactor,
     is_json: bool,
-    /// The directory and the collector.
-    sinks: [Option<NonBlocking>; 2],
+    /// The directory, the file and the collector.
+    sinks: [Option<NonBlocking>; 3],
 }
 
 /// Flushes the queued lines on drop, for at most one second.
@@ -70,13 +74,20 @@ impl LogWriter {
                 .with_context(|| format!("log.directory: {}", directory.display()))?;
             anyhow::Ok(in_background("log").finish(files))
         });
+        let file = log.file.as_deref().and_then(open).map(|file| in_background("log-file").finish(file));
         let collector = sink::Sink::new(log)?.map(|sink| in_background("log-sink").finish(sink));
         let (lines, guards): (Vec<_>, Vec<_>) =
-            [files.transpose()?, collector].into_iter().map(Option::unzip).unzip();
-        let sinks = [lines[0].clone(), lines[1].clone()];
+            [files.transpose()?, file, collector].into_iter().map(Option::unzip).unzip();
+        let sinks = [lines[0].clone(), lines[1].clone(), lines[2].clone()];
         let is_json = matches!(log.format, LogFormat::Json);
         Ok((Self { redactor, is_json, sinks }, FlushGuard(guards.into_iter().flatten().collect())))
     }
+}
+
+/// Opens `log.file`. A failure is no error, because the path may come from a variable meant for another program.
+fn open(path: &Path) -> Option<File> {
+    let file = File::options().create(true).append(true).open(path);
+    file.inspect_err(|error| warn(&format!("not logging to {}: {error}", path.display()))).ok()
 }
 
 impl<'a> MakeWriter<'a> for LogWriter {
@@ -91,7 +102,7 @@ impl<'a> MakeWriter<'a> for LogWriter {
 pub(crate) struct Line<'a> {
     redactor: &'a Redactor,
     is_json: bool,
-    sinks: [Option<NonBlocking>; 2],
+    sinks: [Option<NonBlocking>; 3],
 }
 
 impl Write for Line<'_> {

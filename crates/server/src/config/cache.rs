@@ -1,6 +1,6 @@
 //! `[cache]`: earlier answers of models, used again for identical requests.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, num::NonZeroU64, time::Duration};
 
 use engine::{CachePolicy, RoleCachePolicy};
 use providers::CacheOptions;
@@ -20,6 +20,9 @@ pub struct Cache {
     pub answer_kib_max: u64,
     /// Seconds for which an answer is used. Default: 7,200, which is 2 hours.
     pub max_age_seconds: u64,
+    /// Seconds after which an answer expires in Redis at the latest. By default, it stays for as long as it is used.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub shared_max_age_seconds: Option<NonZeroU64>,
     /// Settings by role.
     pub roles: BTreeMap<String, RoleCache>,
 }
@@ -39,7 +42,13 @@ pub struct RoleCache {
 
 impl Default for Cache {
     fn default() -> Self {
-        Self { memory_mib: 64, answer_kib_max: 256, max_age_seconds: 7_200, roles: BTreeMap::new() }
+        Self {
+            memory_mib: 64,
+            answer_kib_max: 256,
+            max_age_seconds: 7_200,
+            shared_max_age_seconds: None,
+            roles: BTreeMap::new(),
+        }
     }
 }
 
@@ -55,7 +64,11 @@ impl Cache {
     }
 
     pub(crate) fn options(&self) -> CacheOptions {
-        CacheOptions { bytes: self.memory_mib << 20, answer_bytes_max: self.answer_kib_max << 10 }
+        CacheOptions {
+            bytes: self.memory_mib << 20,
+            answer_bytes_max: self.answer_kib_max << 10,
+            shared_max_age: self.shared_max_age_seconds.map(|seconds| Duration::from_secs(seconds.get())),
+        }
     }
 
     pub(crate) fn policy(&self, cluster: u128) -> CachePolicy {

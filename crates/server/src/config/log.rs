@@ -20,6 +20,10 @@ pub struct Log {
     pub directory: Option<PathBuf>,
     /// Number of log files kept, 1 to 3,650. Default: 7.
     pub days_kept: usize,
+    /// File to which lines are appended, in addition to standard error. It is never rotated, and it is left out with a
+    /// warning if it cannot be opened.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub file: Option<PathBuf>,
     /// URL of a log collector, in addition to standard error. It gets batches of lines by `POST` over HTTP or
     /// HTTPS, as `application/x-ndjson` or plain text. Up to 16,384 lines are buffered. Lines that it does not
     /// accept are sent five times within 15 seconds, then dropped.
@@ -36,7 +40,15 @@ impl Default for Log {
         // While a peer is away, openraft logs warnings many times a second. The node itself reports it once a
         // minute.
         let level = "info,openraft=error".into();
-        Self { format: LogFormat::Text, level, directory: None, days_kept: 7, url: None, token_env: None }
+        Self {
+            format: LogFormat::Text,
+            level,
+            directory: None,
+            days_kept: 7,
+            file: None,
+            url: None,
+            token_env: None,
+        }
     }
 }
 

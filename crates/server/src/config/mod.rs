@@ -1,5 +1,5 @@
 //! Configuration: a TOML file, overridden by environment variables (`ORCHESTRA_*`), overridden by command-line
-//! flags.
+//! flags. What they leave open comes from the variables of similar systems and from the tier: see `sources.rs`.
 //!
 //! An unknown key is an error that names its position; an unknown `ORCHESTRA_*` variable is a warning. Secrets are
 //! referenced, never written: `api_key_env = "X"` means the variable `X`, or the file that `X_FILE` names.
@@ -7,6 +7,7 @@
 mod backup;
 mod cache;
 mod capacity;
+mod draft;
 mod evaluation;
 mod http;
 mod kind;
@@ -23,11 +24,14 @@ mod redis;
 mod reference;
 mod router;
 mod slos;
+mod sources;
 mod tenant;
+mod tier;
 mod traces;
+mod variables;
 mod world;
 
-use std::{collections::BTreeMap, env, path::PathBuf};
+use std::{collections::BTreeMap, num::NonZeroUsize, path::PathBuf};
 
 use providers::simulated;
 use serde::{Deserialize, Serialize};
@@ -35,6 +39,7 @@ use serde::{Deserialize, Serialize};
 pub use backup::Backup;
 pub use cache::{Cache, RoleCache};
 pub use capacity::Capacity;
+pub use draft::Origins;
 pub use evaluation::Evaluation;
 pub use http::Http;
 pub use kind::FileKind;
@@ -50,7 +55,9 @@ pub use redis::Redis;
 pub use router::{Region, Router};
 pub use slos::{Alerts, Heartbeat, Sla, Webhook};
 pub use tenant::Tenant;
+pub use tier::Tier;
 pub use traces::Traces;
+use variables::Environment;
 pub use world::{Holders, Machine, WITNESS_TOKEN_VARIABLE, World};
 
 /// The whole configuration of a node.
@@ -58,6 +65,14 @@ pub use world::{Holders, Machine, WITNESS_TOKEN_VARIABLE, World};
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, default)]
 pub struct Config {
+    /// Presets for a size of deployment, 1 to 4: backups, uptime, memory and retention of logs. Explicit settings
+    /// win over them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schemars(with = "Option<u8>"))]
+    pub tier: Option<Tier>,
+    /// Which settings came from variables or from the tier.
+    #[serde(skip)]
+    pub origins: Origins,
     /// The node's addresses, data directory and cluster membership.
     pub node: Node,
     /// The other cluster of a pair, if there is one.
@@ -155,6 +170,9 @@ pub struct Simulated {
     /// File of replies: a JSON list of `{"contains", "reply"}`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub replies: Option<PathBuf>,
+    /// Maximum concurrent calls. Default: 64.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub concurrency: Option<NonZeroUsize>,
     /// Latency, faults and other behaviour.
     pub behaviour: simulated::Options,
 }
@@ -193,29 +211,6 @@ pub enum Error {
     Invalid(String),
 }
 
-/// The known environment variables, each with the setting or flag that it stands for.
-const VARIABLES: [(&str, &str); 19] = [
-    ("ORCHESTRA_DATA_DIR", "`node.data_dir`"),
-    ("ORCHESTRA_HTTP", "`node.http`"),
-    ("ORCHESTRA_GRPC", "`node.grpc`"),
-    ("ORCHESTRA_PEER", "`node.peer`"),
-    ("ORCHESTRA_ADVERTISE", "`node.advertise`"),
-    ("ORCHESTRA_NAME", "`node.name`"),
-    ("ORCHESTRA_JOIN", "`node.join`, separated by commas"),
-    ("ORCHESTRA_FOUND", "`node.found`"),
-    ("ORCHESTRA_LOG", "`log.level`"),
-    ("ORCHESTRA_LOG_FORMAT", "`log.format`"),
-    ("ORCHESTRA_CONFIG", "the path of a node's configuration file"),
-    ("ORCHESTRA_URL", "`--url` on the command line"),
-    ("ORCHESTRA_TOKEN", "`--token` on the command line"),
-    ("ORCHESTRA_CA", "`--ca` on the command line"),
-    ("ORCHESTRA_REGION", "`--region` on the command line"),
-    ("ORCHESTRA_PARTNER_TOKEN", "the token of the clusters of a world; see `world.token_env`"),
-    ("ORCHESTRA_PARTNER_TOKEN_FILE", "the path of a file with that token"),
-    ("ORCHESTRA_WITNESS_TOKEN", "the token of the witness of a world; see `world.witness_token_env`"),
-    ("ORCHESTRA_WITNESS_TOKEN_FILE", "the path of a file with that token"),
-];
-
 impl Config {
     /// Reads the file, if one is given, then applies the environment and checks the result.
     ///
@@ -234,73 +229,27 @@ impl Config {
     ///
     /// The file or a variable cannot be read; the error says what and where.
     pub fn read(path: Option<&std::path::Path>) -> Result<Self, Error> {
+        let environment = Environment::current();
         let mut config = match path {
-            None => Self::default(),
+            None => Self::complete("", &environment).map_err(Error::Invalid)?,
             Some(path) => {
                 let text = std::fs::read_to_string(path)
                     .map_err(|source| Error::Read { path: path.to_owned(), source })?;
-                Self::parse(&text).map_err(|message| Error::Parse { path: path.to_owned(), message })?
+                Self::complete(&text, &environment)
+                    .map_err(|message| Error::Parse { path: path.to_owned(), message })?
             }
         };
         config.apply_environment()?;
         Ok(config)
     }
 
-    /// Parses a configuration file's text.
+    /// Parses a configuration file's text and applies its tier. The environment does not count.
     ///
     /// # Errors
     ///
     /// The text is invalid; the error has line and column.
     pub fn parse(text: &str) -> Result<Self, String> {
-        toml::from_str(text).map_err(|error| error.to_string().trim_end().to_owned())
-    }
-
-    fn apply_environment(&mut self) -> Result<(), Error> {
-        fn parsed<T: std::str::FromStr>(
-            variable: &'static str,
-            expected: &'static str,
-            slot: &mut T,
-        ) -> Result<(), Error> {
-            if let Ok(value) = env::var(variable) {
-                *slot = value.parse().map_err(|_| Error::Variable { variable, value, expected })?;
-            }
-            Ok(())
-        }
-        if let Ok(value) = env::var("ORCHESTRA_DATA_DIR") {
-            self.node.data_dir = value.into();
-        }
-        parsed("ORCHESTRA_HTTP", "an address such as 127.0.0.1:7100", &mut self.node.http)?;
-        parsed("ORCHESTRA_GRPC", "an address such as 127.0.0.1:7101", &mut self.node.grpc)?;
-        parsed("ORCHESTRA_PEER", "an address such as 127.0.0.1:7102", &mut self.node.peer)?;
-        parsed("ORCHESTRA_ADVERTISE", "a host", &mut self.node.advertise)?;
-        parsed("ORCHESTRA_NAME", "a name", &mut self.node.name)?;
-        if let Ok(value) = env::var("ORCHESTRA_JOIN") {
-            self.node.join = value.split(',').map(|seed| seed.trim().to_owned()).collect();
-        }
-        parsed("ORCHESTRA_FOUND", "true or false", &mut self.node.found)?;
-        if let Ok(value) = env::var("ORCHESTRA_LOG") {
-            self.log.level = value;
-        }
-        if let Ok(value) = env::var("ORCHESTRA_LOG_FORMAT") {
-            let variable = "ORCHESTRA_LOG_FORMAT";
-            self.log.format = match value.as_str() {
-                "text" => LogFormat::Text,
-                "json" => LogFormat::Json,
-                _ => return Err(Error::Variable { variable, value, expected: "text or json" }),
-            };
-        }
-        Ok(())
-    }
-
-    /// `ORCHESTRA_*` variables that nothing reads.
-    #[must_use]
-    pub fn unknown_variables() -> Vec<String> {
-        env::vars()
-            .map(|(name, _)| name)
-            .filter(|name| name.starts_with("ORCHESTRA_") && VARIABLES.iter().all(|(known, _)| known != name))
-            // Test hook of debug builds.
-            .filter(|name| !(cfg!(debug_assertions) && name == "ORCHESTRA_TEST_POISON"))
-            .collect()
+        Self::complete(text, &Environment::default())
     }
 
     /// What is valid, but probably does not do what was meant.
@@ -308,7 +257,7 @@ impl Config {
     pub fn warnings(&self) -> Vec<String> {
         let roles = self.roles.keys().cloned().collect();
         let misspelt = service::misspelt_roles(&roles, &self.cache.roles.keys().cloned().collect());
-        [misspelt, self.trace_export().unwrap_or_default().1].concat()
+        [misspelt, self.source_warnings(), self.trace_export().unwrap_or_default().1].concat()
     }
 
     /// Checks values, and how options relate.
@@ -361,10 +310,12 @@ impl Config {
         self.providers.iter().try_for_each(|(name, provider)| provider.check(name)).map_err(Error::Invalid)
     }
 
-    /// The configuration as TOML for display, with the secrets in its URLs redacted.
+    /// The configuration as TOML for display, with the secrets in its URLs redacted. Comments say what variables and
+    /// the tier have set.
     #[must_use]
     pub fn print(&self) -> String {
-        toml::to_string_pretty(&self.redacted()).unwrap_or_default()
+        let settings = toml::to_string_pretty(&self.redacted()).unwrap_or_default();
+        format!("{}{settings}", self.source_comments())
     }
 
     /// Converts a node's configuration, as stored in a backup, to a TOML file.

@@ -3,7 +3,7 @@
 use schemars::{JsonSchema, generate::SchemaSettings};
 use serde_json::Value;
 
-use super::{Config, Router, VARIABLES, world::file::Topology};
+use super::{Config, Router, sources::VARIABLES, variables::FALLBACKS, world::file::Topology};
 
 const INTRODUCTION: &str = "# Configuration
 
@@ -20,8 +20,14 @@ secret is the value of `KEY` or, if that is not set, the contents of the file th
 
 Every table is optional. A required setting is needed only if its table is present.";
 
+const FALLBACKS_INTRODUCTION: &str = "## Variables of similar systems
+
+These count only where the file and the variables above set nothing. Of two for one setting, the one that is listed
+first counts. A value that cannot be used is ignored with a warning. Routers read those for `[log]`.";
+
 const OTHER_VARIABLES: &str =
-    "A node warns of any other variable that begins with `ORCHESTRA_`. It also reads
+    "A node warns of any other variable that begins with `ORCHESTRA_` or `AGENTEXEC_`, unless a setting names it or
+Kubernetes sets it for a Service. It also reads
 [OpenTelemetry's variables](../operate/monitoring.md#traces), which begin with `OTEL_`.";
 
 #[test]
@@ -47,6 +53,8 @@ fn the_reference_of_settings_is_up_to_date() {
 
     let rows = VARIABLES.map(|(name, effect)| format!("| `{name}` | {effect} |"));
     blocks.push(format!("## Environment variables\n\n| variable | sets |\n|---|---|\n{}", rows.join("\n")));
+    let rows = FALLBACKS.map(|(name, effect)| format!("| `{name}` | {effect} |"));
+    blocks.push(format!("{FALLBACKS_INTRODUCTION}\n\n| variable | sets |\n|---|---|\n{}", rows.join("\n")));
     blocks.push(OTHER_VARIABLES.to_owned());
     testkit::expect_file("docs/reference/configuration.md", &(blocks.join("\n\n") + "\n"));
 }

@@ -11,7 +11,7 @@ use ids::RegionId;
 use reqwest::Url;
 use serde::{Deserialize, Serialize};
 
-use super::{Error, Http, Log, Tls};
+use super::{Error, Http, Log, Origins, Tls, draft::Draft, variables::Environment};
 
 /// The configuration of a router, which has a file of its own: `orchestra router --config FILE`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -53,6 +53,9 @@ pub struct Router {
     /// Logging.
     #[serde(default)]
     pub log: Log,
+    /// Which settings came from variables.
+    #[serde(skip)]
+    pub origins: Origins,
 }
 
 /// A region: sessions, and the clusters that hold them.
@@ -89,6 +92,10 @@ impl Router {
             path: path.to_owned(),
             message: error.to_string().trim_end().to_owned(),
         })?;
+        let mut draft = Draft::new(&text).map_err(Error::Invalid)?;
+        Environment::current().apply_log(&mut draft);
+        let (Self { log, .. }, origins) = draft.finish::<Self>().map_err(Error::Invalid)?;
+        let config = Self { log, origins, ..config };
         config.check().map_err(Error::Invalid)?;
         Ok(config)
     }

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, path::PathBuf};
 use serde::{Deserialize, de::DeserializeOwned};
 use toml::{Spanned, de::DeTable};
 
-use crate::config::{Config, partner::Congestion};
+use crate::config::{Config, draft::Draft, partner::Congestion, variables::Environment};
 
 /// The variable with the token of the witness, unless a world names another.
 pub const WITNESS_TOKEN_VARIABLE: &str = "ORCHESTRA_WITNESS_TOKEN";
@@ -153,10 +153,14 @@ fn default_witness_token_env() -> String {
 }
 
 /// Parses the tables of the world, and those for all its nodes. Errors have the line.
-pub(super) fn parse(text: &str) -> Result<(Topology, Config), String> {
+pub(super) fn parse(text: &str, environment: &Environment) -> Result<(Topology, Config), String> {
     let document = DeTable::parse(text).map_err(|error| message(&error))?;
     refuse_derived(document.get_ref(), text)?;
-    Ok((tables(&document, text, true)?, tables(&document, text, false)?))
+    let (topology, written): (Topology, Config) =
+        (tables(&document, text, true)?, tables(&document, text, false)?);
+    let mut draft = Draft::new(text)?.without(&OWN_TABLES);
+    environment.apply_shared(&mut draft);
+    Ok((topology, written.with_draft(draft)?))
 }
 
 fn message(error: &toml::de::Error) -> String {

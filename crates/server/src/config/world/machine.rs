@@ -7,7 +7,7 @@ use std::{
 };
 
 use super::{GRPC, HTTP, PEER, QUIC, World, authority, file::Transport};
-use crate::config::{Alerts, Config, Log, Partner, Region, Router, Token};
+use crate::config::{Alerts, Config, Log, Origins, Partner, Region, Router, Token};
 
 /// The nodes of the witness are far apart. This suits round trips of up to 100 ms, and still elects in time.
 const WITNESS_HEARTBEAT_MS: u64 = 300;
@@ -192,6 +192,7 @@ impl Site<'_> {
             tls: world.shared.tls.clone(),
             http,
             log: self.log("router"),
+            origins: Origins::default(),
         }
     }
 }

@@ -1,6 +1,6 @@
 //! `world.toml`: all regions in one file, from which every machine derives the configurations of its processes.
 //!
-//! - **Invariant:** the derivation depends on the file alone, so that machines agree without asking one another.
+//! - **Invariant:** clusters and addresses depend on the file alone, so that machines agree without asking each other.
 //! - **Invariant:** adding a region with a higher number to three or more changes no existing cluster.
 
 pub(super) mod file;
@@ -19,7 +19,7 @@ use self::{
     file::{Topology, Transport},
     placement::PORTS_PER_REGION,
 };
-use super::{Config, Error, Tenant, Token};
+use super::{Config, Error, Tenant, Token, variables::Environment};
 
 /// Offsets from the first port of a node.
 const HTTP: u16 = 0;
@@ -58,12 +58,22 @@ impl World {
     pub fn load(path: &Path) -> Result<Self, Error> {
         let text =
             std::fs::read_to_string(path).map_err(|source| Error::Read { path: path.to_owned(), source })?;
-        Self::parse(&text).map_err(|message| Error::Parse { path: path.to_owned(), message })
+        Self::complete(&text, &Environment::current())
+            .map_err(|message| Error::Parse { path: path.to_owned(), message })
     }
 
-    fn parse(text: &str) -> Result<Self, String> {
+    /// Like [`World::load`], for the text of a file. The environment does not count.
+    ///
+    /// # Errors
+    ///
+    /// The text is invalid; the error says what and where.
+    pub fn parse(text: &str) -> Result<Self, String> {
+        Self::complete(text, &Environment::default())
+    }
+
+    fn complete(text: &str, environment: &Environment) -> Result<Self, String> {
         let text = text.trim_start_matches('\u{feff}');
-        let (topology, mut shared) = file::parse(text)?;
+        let (topology, mut shared) = file::parse(text, environment)?;
         topology.check()?;
         for (name, residency) in &topology.tenants {
             let regions = topology.usable_numbers(&residency.regions);
@@ -142,12 +152,15 @@ impl World {
         let redis = self.shared.redis.iter().filter_map(|redis| redis.url_env.as_deref());
         // The token of the command line, and the credentials for backups.
         let fixed = ["ORCHESTRA_TOKEN", "AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"];
-        let all = tokens.chain(keys).chain(redis).chain(fixed);
+        // Without `[redis]`, each node looks for these itself.
+        let found = ["REDIS_URL", "AGENTEXEC_REDIS_URL", "REDIS_CLUSTER_ENABLED", "REDIS_CLUSTER_NODES"];
+        let all = tokens.chain(keys).chain(redis).chain(fixed).chain(found);
         all.filter(|variable| Some(*variable) != self.witness_token_variable()).map(str::to_owned).collect()
     }
 
     /// The hosts of all regions, and then those that only the witness has.
-    fn hosts(&self) -> Vec<String> {
+    #[must_use]
+    pub fn hosts(&self) -> Vec<String> {
         let regions = self.topology.by_number().into_iter();
         let mut hosts: Vec<String> = regions.flat_map(|(_, region)| region.hosts.iter().cloned()).collect();
         for host in self.topology.witness_hosts() {
