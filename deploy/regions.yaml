@@ -15,6 +15,9 @@ x-service: &service
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
+  logging:
+    driver: json-file
+    options: {max-size: 10m, max-file: "5"}
 
 x-cluster-tokens: &cluster-tokens
   ORCHESTRA_PARTNER_TOKEN: ${PARTNER_TOKEN:?see the head of this file}
@@ -32,6 +35,9 @@ x-host: &host
   environment:
     <<: *cluster-tokens
     API_TOKEN: ${API_TOKEN:?see the head of this file}
+    # Only the health check of the image reads this.
+    ORCHESTRA_HTTP: 127.0.0.1:7000
+  mem_limit: 4g
   tmpfs: [/tmp]
 
 services:
@@ -43,6 +49,8 @@ services:
     volumes: ["./certs/ca.pem:/etc/orchestra/certs/ca.pem:ro"]
     depends_on: [eu, us, ap]
     restart: on-failure
+    healthcheck: {disable: true}
+    mem_limit: 256m
   eu:
     <<: *host
     command: [up, /world.toml, --host, eu]
