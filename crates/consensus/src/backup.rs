@@ -13,17 +13,15 @@ use ids::{Position, ShardId};
 use machine::{Key, Read as _, Row, ShardRow, Tables as _};
 use openraft::{Membership, impls::leader_id_adv::LeaderId};
 use storage::{CheckpointFile, Directory, Identity, LogDb, LogOptions, RowDigest, StateDb, StateOptions};
-use tokio::{sync::oneshot, time::Instant};
+use tokio::sync::oneshot;
 
 use crate::{
-    Member, Node,
+    Member, Node, SyncError,
     raft::{LogId, StoredMembership, Vote, records},
 };
 
 /// The term and the index of the entry that stands for the restored state.
 const RESTORED: u64 = 1;
-/// How long a checkpoint waits for a shard's leader, in heartbeats: enough for several elections.
-const LEADER_HEARTBEATS: u32 = 50;
 /// Options for databases that are read only once.
 pub(crate) const OPTIONS: StateOptions = StateOptions { block_cache_bytes: 32 << 20, cached_rows: 16 };
 
@@ -33,6 +31,9 @@ pub enum Error {
     /// A shard's leader did not return the read index.
     #[error("shard {0}: its leader is unavailable; try again")]
     NoLeader(ShardId),
+    /// This node does not receive what a shard has committed.
+    #[error(transparent)]
+    Behind(SyncError),
     /// The directory or its databases failed.
     #[error(transparent)]
     Storage(#[from] storage::Error),
@@ -84,17 +85,14 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// A shard's leader stays unavailable for 50 heartbeats, or an I/O operation fails.
+    /// A shard's leader stays unavailable for 50 heartbeats, this node stops catching up with it, or an
+    /// I/O operation fails.
     pub async fn checkpoint(&self, to: &Path) -> Result<Checkpoint, Error> {
-        for (shard, group) in self.groups() {
-            // Leadership moves in a healthy cluster too, for example after a node has joined.
-            let deadline = Instant::now() + LEADER_HEARTBEATS * self.heartbeat();
-            while group.linearize().await.is_err() {
-                if Instant::now() >= deadline {
-                    return Err(Error::NoLeader(*shard));
-                }
-                tokio::time::sleep(self.heartbeat()).await;
-            }
+        for group in self.groups().values() {
+            self.sync(group).await.map_err(|error| match error {
+                SyncError::NoLeader(shard) => Error::NoLeader(shard),
+                SyncError::Stalled(_) => Error::Behind(error),
+            })?;
         }
         // A restored database keeps its original id, but reuses file names for other contents.
         let cluster = self.identity().cluster;

@@ -39,6 +39,7 @@ pub use net::Throttle;
 pub use node::{
     Error, Node, NodeOptions, Status,
     join::{discover, discover_once, new_node_id},
+    membership::SyncError,
     observer::Observer,
     peers::{AskError, Peers},
     requests::{RequestError, has_quorum},

@@ -81,6 +81,8 @@ pub struct Recovered {
     pub shard: ShardId,
     /// The directory whose replica was used.
     pub from: PathBuf,
+    /// How much of the shard the survivors had.
+    pub coverage: Coverage,
     /// The position of its last entry.
     pub position: Position,
     /// The index of the last entry of its log.
@@ -92,6 +94,36 @@ pub struct Recovered {
     pub others: Vec<(PathBuf, u64)>,
     /// Sessions affected by entries after `committed`, up to 10,000.
     pub undecided: BTreeSet<SessionId>,
+}
+
+impl Recovered {
+    /// What an operator has to know if no survivor had all of the shard.
+    #[must_use]
+    pub fn warning(&self) -> Option<String> {
+        let shard = self.shard;
+        match self.coverage {
+            Coverage::Voter => None,
+            Coverage::Partial => Some(format!(
+                "no survivor had finished receiving shard {shard}, so any of its data may be missing or outdated; a \
+                 backup may have more"
+            )),
+            Coverage::Missing => Some(format!(
+                "no survivor had received shard {shard}, so it is empty now and all its data is lost; a backup may \
+                 have it"
+            )),
+        }
+    }
+}
+
+/// How much of a shard the survivors had.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Coverage {
+    /// One of them was a voter, so at most the latest entries are lost.
+    Voter,
+    /// They were still receiving it.
+    Partial,
+    /// They had nothing of it.
+    Missing,
 }
 
 /// The result of a recovery.
@@ -314,14 +346,31 @@ async fn recover_shard(survivors: &[Survivor], shard: ShardId) -> Result<Recover
         let copy = move || copy_shard(&from, shard, &to, shard).and_then(|mut import| import.install());
         tokio::task::spawn_blocking(copy).await.map_err(io::Error::other)??;
     }
+    let coverage = coverage(survivors, shard)?;
     let others = survivors.iter().zip(&extents).enumerate().filter(|(position, _)| *position != best);
     Ok(Recovered {
         shard,
         from: survivors[best].path.clone(),
+        coverage,
         position: survivors[0].state.latest(shard).shard().position,
         last: index(extents[best].last),
         committed,
         others: others.map(|(_, (survivor, extent))| (survivor.path.clone(), index(extent.last))).collect(),
         undecided,
     })
+}
+
+/// How much of a shard the survivors had, once the best replica is in the state of the first.
+fn coverage(survivors: &[Survivor], shard: ShardId) -> Result<Coverage, Error> {
+    let applied =
+        survivors[0].state.applied(shard)?.map(|bytes| records::open_applied(&bytes)).transpose()?;
+    let Some((Some(_), stored)) = applied else { return Ok(Coverage::Missing) };
+    for survivor in survivors {
+        let node = survivor.directory.identity().node;
+        let is_voter = stored.membership().voter_ids().any(|voter| voter == node.0);
+        if is_voter && survivor.directory.repair_reason(shard)?.is_none() {
+            return Ok(Coverage::Voter);
+        }
+    }
+    Ok(Coverage::Partial)
 }

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use proto::peer::{self, Empty, request, response};
 use tokio::time::Instant;
 
-use crate::{Group, Leadership, Node, ProposeError};
+use crate::{Group, Leadership, Node, ProposeError, SyncError};
 
 /// Timeout for requesting the feature level that a node supports.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
@@ -102,6 +102,9 @@ pub enum FinalizeError {
     /// This node may not know all members yet, so it cannot check their releases. Nothing changed.
     #[error("this node is still joining its cluster: ask another one")]
     Joining,
+    /// No quorum has confirmed who the members are. Nothing changed.
+    #[error(transparent)]
+    Unconfirmed(#[from] SyncError),
     /// Nodes run an older release. Nothing changed.
     #[error(
         "an older release runs on {}: upgrade or remove {}",
@@ -158,14 +161,16 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// This node is still joining, a node does not support that level or does not respond, or a shard could not be
-    /// updated.
+    /// This node is still joining or reaches no quorum, a node does not support that level or does not respond, or a
+    /// shard could not be updated.
     pub async fn finalize(&self) -> Result<u32, FinalizeError> {
         if self.is_joining() {
             return Err(FinalizeError::Joining);
         }
         let (me, links) = (self.identity().node, self.links());
-        let members = self.groups().values().flat_map(|group| group.members().into_keys());
+        let confirmed = self.confirmed_members().await?.into_keys();
+        // Nodes whose admission is not committed yet count too.
+        let members = self.groups().values().flat_map(|group| group.members().into_keys()).chain(confirmed);
         let others: std::collections::BTreeSet<NodeId> = members.filter(|node| *node != me).collect();
         let requests = others.into_iter().map(|node| async move {
             match links.control(node, ShardId(0), request::Body::Greet(Empty {}), REQUEST_TIMEOUT).await {

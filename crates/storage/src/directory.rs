@@ -7,7 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use ids::{NodeId, RegionId};
+use ids::{NodeId, RegionId, ShardId};
 use proto::{
     envelope::{self, Kind},
     record::raft::NodeIdentity,
@@ -30,6 +30,9 @@ const INCOMPLETE_FILE: &str = "incomplete";
 
 /// Exists in a quarantined directory, and contains the reason.
 const QUARANTINED_FILE: &str = "condemned";
+
+/// Followed by the number of a shard. Exists while its replica may lack votes or entries, and contains the reason.
+const REPAIR_PREFIX: &str = "repair-";
 
 /// Holds what earlier nodes in this directory have left. It says nothing about the present one.
 pub(crate) const SET_ASIDE_DIRECTORY: &str = "set-aside";
@@ -243,6 +246,47 @@ impl Directory {
         let path = self.path.join(JOINING_FILE);
         fs::remove_file(&path).map_err(Error::io(&path))?;
         sync_directory(&self.path)
+    }
+
+    fn repair_path(&self, shard: ShardId) -> PathBuf {
+        self.path.join(format!("{REPAIR_PREFIX}{}", shard.0))
+    }
+
+    /// Records that a replica may lack votes or entries that it has confirmed.
+    ///
+    /// # Errors
+    ///
+    /// The write fails.
+    pub fn begin_repair(&self, shard: ShardId, reason: &str) -> Result<(), Error> {
+        replace(&self.repair_path(shard), reason.as_bytes())?;
+        sync_directory(&self.path)
+    }
+
+    /// The reason of a repair that has begun and not finished.
+    ///
+    /// # Errors
+    ///
+    /// The read fails.
+    pub fn repair_reason(&self, shard: ShardId) -> Result<Option<String>, Error> {
+        let path = self.repair_path(shard);
+        match fs::read(&path) {
+            Ok(reason) => Ok(Some(String::from_utf8_lossy(&reason).into_owned())),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(Error::io(&path)(error)),
+        }
+    }
+
+    /// Records that a replica is complete again. Safe to repeat.
+    ///
+    /// # Errors
+    ///
+    /// The change cannot be written.
+    pub fn finish_repair(&self, shard: ShardId) -> Result<(), Error> {
+        let path = self.repair_path(shard);
+        match fs::remove_file(&path) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(Error::io(&path)(error)),
+            _ => sync_directory(&self.path),
+        }
     }
 
     /// How often the directory was opened, including this time.

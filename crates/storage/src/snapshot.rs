@@ -28,6 +28,15 @@ pub enum Exported {
     Rows(Vec<(Bytes, Bytes)>),
 }
 
+/// An incarnation that is not current, and never will be.
+#[derive(Debug)]
+pub(crate) struct Leftover {
+    pub(crate) shard: ShardId,
+    pub(crate) incarnation: u32,
+    /// Whether a view may still read its rows.
+    may_be_read: bool,
+}
+
 impl StateDb {
     /// Exports the current state of a shard to `sink`, part by part.
     ///
@@ -68,7 +77,7 @@ impl StateDb {
     ///
     /// # Errors
     ///
-    /// None at present.
+    /// The write fails.
     pub fn import(self: &Arc<Self>, shard: ShardId, applied: Bytes) -> Result<Import, Error> {
         let incarnation = {
             let mut imports = self.last_imports.lock();
@@ -76,8 +85,33 @@ impl StateDb {
             *last = self.incarnation(shard).max(*last) + 1;
             *last
         };
+        // The sweep may have been unable to read as far as the rows of an earlier import with this number.
+        self.remove(shard, incarnation)?;
         let (db, digest) = (Arc::clone(self), RowDigest::default());
         Ok(Import { db, shard, incarnation, applied, rows: 0, crc32c: 0, digest, installed: false })
+    }
+
+    /// Replaces the rows of a damaged shard with none, without reading them. Durable when it returns.
+    ///
+    /// # Errors
+    ///
+    /// A write or flush fails. The call can be retried.
+    pub fn discard(self: &Arc<Self>, shard: ShardId, applied: Bytes) -> Result<(), Error> {
+        let incarnation = self.incarnation(shard);
+        self.drop_buffer(shard);
+        self.import(shard, applied)?.install()?;
+        // A compaction would fail on a damaged table, so delete those that hold nothing else.
+        self.leftovers.lock().push(Leftover { shard, incarnation, may_be_read: false });
+        self.flush()
+    }
+
+    /// Frees the space of the tables that hold only rows of a removed incarnation, without waiting for a compaction.
+    pub(crate) fn delete_tables(&self, leftover: &Leftover) {
+        let &Leftover { shard, incarnation, may_be_read } = leftover;
+        let (from, to) = (keys::prefix(shard, incarnation), keys::after(shard, incarnation));
+        if !may_be_read && let Err(error) = self.db.delete_file_in_range(&from[..], &to[..]) {
+            tracing::debug!(%shard, %error, "cannot delete unused tables; leaving them to compaction");
+        }
     }
 
     /// Removes the rows of interrupted imports and of replaced incarnations.
@@ -99,11 +133,14 @@ impl StateDb {
             }
             next = after.to_vec();
         }
-        keys.status()?;
+        // One damaged shard must not keep the others from opening. It is reported when its rows are read.
+        if let Err(error) = keys.status() {
+            tracing::warn!(%error, "cannot search all of the state for unused rows");
+        }
         if batch.is_empty() { Ok(()) } else { self.write_ranges(batch) }
     }
 
-    fn remove(&self, shard: ShardId, incarnation: u32) -> Result<(), Error> {
+    pub(crate) fn remove(&self, shard: ShardId, incarnation: u32) -> Result<(), Error> {
         let mut batch = WriteBatch::default();
         batch.delete_range(&keys::prefix(shard, incarnation)[..], &keys::after(shard, incarnation)[..]);
         batch.delete(applied_key(shard, incarnation));
@@ -128,8 +165,10 @@ pub struct Import {
 impl Drop for Import {
     fn drop(&mut self) {
         if !self.installed {
-            // If this fails, the rows are removed when the database is next opened.
-            let _ = self.db.remove(self.shard, self.incarnation);
+            let (shard, incarnation) = (self.shard, self.incarnation);
+            // This fails if a full disk has interrupted the import. The next flush repeats it.
+            let _ = self.db.remove(shard, incarnation);
+            self.db.leftovers.lock().push(Leftover { shard, incarnation, may_be_read: false });
         }
     }
 }
@@ -207,10 +246,9 @@ impl Import {
             memory.clear();
             db.incarnations.lock().insert(shard, incarnation).unwrap_or(0)
         };
-        // After a retry, the old incarnation may be this one. Rows that cannot be removed now are removed when the
-        // database is next opened.
-        if old != incarnation {
-            let _ = db.remove(shard, old);
+        // After a retry, the old incarnation may be this one.
+        if old != incarnation && db.remove(shard, old).is_err() {
+            db.leftovers.lock().push(Leftover { shard, incarnation: old, may_be_read: true });
         }
         Ok(())
     }
@@ -220,4 +258,42 @@ impl Import {
 #[must_use]
 pub fn row_checksum(before: u32, key: &[u8], value: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c_append(before, key), value)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use ids::{SessionId, StepId};
+    use machine::{Key, Row};
+    use testkit::SmallDisk;
+
+    use super::*;
+    use crate::StateOptions;
+
+    #[test]
+    fn rows_of_an_import_that_a_full_disk_interrupted_go_without_a_restart() {
+        let temp = tempfile::tempdir().unwrap();
+        // `RocksDB` resumes only once there is room for a memtable.
+        let Some(disk) = SmallDisk::mount(temp.path(), 200) else { return };
+        let options = StateOptions { block_cache_bytes: 1 << 20, cached_rows: 8 };
+        let db = Arc::new(StateDb::open(&temp.path().join("state"), options).unwrap());
+        let mut import = db.import(ShardId(5), Bytes::from_static(b"applied")).unwrap();
+        let row = |number| {
+            let key = crate::encode_key(&Key::Item(SessionId::default(), StepId::default(), number));
+            (Bytes::from(key), proto::record::encode_row(&Row::Item(Bytes::from_static(b"1"))))
+        };
+        import.put((0..20_000).map(row)).unwrap();
+        disk.fill().unwrap();
+        assert!(db.flush().unwrap_err().is_no_space());
+        drop(import);
+
+        disk.free().unwrap();
+        let flushed = testkit::wait_until("a flush", Duration::from_secs(60), async || db.flush().ok());
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
+        runtime.block_on(flushed).unwrap();
+        assert_eq!(db.db.iterator(IteratorMode::Start).count(), 0);
+        drop(db);
+        drop(disk);
+    }
 }

@@ -23,6 +23,7 @@ use crate::{
     buffer::{Frozen, Memory, StoredRow, Written, cache_updates},
     digest::digest_key,
     keys,
+    snapshot::Leftover,
 };
 
 /// Number of level-0 tables that triggers a compaction into level 1.
@@ -56,6 +57,8 @@ pub struct StateDb {
     pub(crate) incarnations: Mutex<HashMap<ShardId, u32>>,
     /// Incarnation of the last import started for each shard.
     pub(crate) last_imports: Mutex<HashMap<ShardId, u32>>,
+    /// Incarnations whose rows the next flush removes.
+    pub(crate) leftovers: Mutex<Vec<Leftover>>,
     /// A slot for every shard id, so that readers find theirs without a lock.
     memories: Box<[OnceLock<Box<RwLock<Memory>>>]>,
     options: StateOptions,
@@ -99,6 +102,7 @@ impl StateDb {
             db,
             incarnations: Mutex::new(incarnations),
             last_imports: Mutex::default(),
+            leftovers: Mutex::default(),
             memories: (0..=u16::MAX).map(|_| OnceLock::new()).collect(),
             options,
         })
@@ -175,6 +179,12 @@ impl StateDb {
         self.write_buffer(shard, &mut self.memory(shard).upgradable_read())
     }
 
+    /// Drops the rows of a shard that are only in memory. Those of a damaged shard may be impossible to write, and
+    /// would then fail every flush.
+    pub fn drop_buffer(&self, shard: ShardId) {
+        self.memory(shard).write().clear();
+    }
+
     fn write_out_all(&self) -> Result<(), Error> {
         let mut used = (0..=u16::MAX).zip(&self.memories).filter(|(_, memory)| memory.get().is_some());
         used.try_for_each(|(shard, _)| self.write_out(ShardId(shard)))
@@ -235,12 +245,26 @@ impl StateDb {
         self.write(batch)
     }
 
-    /// Makes everything applied so far durable.
+    /// Makes everything applied so far durable, and removes the rows that interrupted imports have left.
     ///
     /// # Errors
     ///
     /// A write or the flush fails.
     pub fn flush(&self) -> Result<(), Error> {
+        let leftovers = std::mem::take(&mut *self.leftovers.lock());
+        let removed = leftovers.iter().try_for_each(|of| self.remove(of.shard, of.incarnation));
+        if let Err(error) = removed.and_then(|()| self.flush_rows()) {
+            self.leftovers.lock().extend(leftovers);
+            return Err(error);
+        }
+        // Only now: before the flush, a crash could have made one of these incarnations current again.
+        for leftover in &leftovers {
+            self.delete_tables(leftover);
+        }
+        Ok(())
+    }
+
+    fn flush_rows(&self) -> Result<(), Error> {
         self.write_out_all()?;
         // Fails while the database recovers from a full disk. RocksDB drops flushes meanwhile, but each one delays
         // the recovery, and regular ones could prevent it (facebook/rocksdb#15132).

@@ -47,12 +47,14 @@ pub(crate) async fn recover(args: RecoverArgs) -> anyhow::Result<ExitCode> {
     let recovering = backup::recover(&args.data_dir, &args.from, &args.name);
     let report = progress::show(bar, || 0, recovering).await?;
     let shards: Vec<Value> = report.shards.iter().map(shard).collect();
+    let warnings: Vec<String> = report.shards.iter().filter_map(backup::Recovered::warning).collect();
     if args.output == Format::Json {
         print_json(&json!({
             "old_cluster": format!("{:032x}", report.old),
             "cluster": format!("{:032x}", report.new.cluster),
             "node": report.new.node.0,
             "condemned": report.quarantined,
+            "warnings": warnings,
             "shards": shards,
         }));
         return Ok(ExitCode::SUCCESS);
@@ -68,6 +70,9 @@ pub(crate) async fn recover(args: RecoverArgs) -> anyhow::Result<ExitCode> {
         ]
     });
     table(&["shard", "replica of", "position", "undecided entries", "undecided sessions"], rows);
+    for warning in &warnings {
+        line(format!("warning: {warning}"));
+    }
     line(format!(
         "\nRecovered cluster {:032x} as cluster {:032x}, with node {} in {}.\n\
          Undecided entries are those that no survivor knows to be committed. They are kept; anything after \
@@ -89,6 +94,7 @@ fn shard(of: &backup::Recovered) -> Value {
     json!({
         "shard": of.shard.0,
         "from": of.from,
+        "incomplete": of.warning().is_some(),
         "position": of.position.0,
         "last_index": of.last,
         "committed_index": of.committed,

@@ -153,14 +153,14 @@ impl Group {
         }
     }
 
-    /// Why this node's replica of the shard has stopped permanently, if it has.
+    /// Why this node's replica of the shard has stopped permanently or is being repaired, if so.
     #[must_use]
     pub fn broken(&self) -> Option<String> {
         // The sender is gone once Raft has stopped, which it does if its storage fails.
         let has_stopped = || self.leadership.has_changed().is_err();
         let stopped =
             || has_stopped().then(|| format!("shard {} has stopped on this node: see its log", self.shard));
-        self.machine.broken().or_else(stopped)
+        self.machine.broken().or_else(stopped).or_else(|| self.repair_status())
     }
 
     /// The digest of the rows before the entry at `index`, once that is applied, if the entry requested one.

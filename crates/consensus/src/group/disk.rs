@@ -15,6 +15,10 @@ impl Group {
 
     /// The last entry that is applied and on disk. It is committed, so Raft never truncates it.
     pub(crate) fn durable_end(&self) -> Option<u64> {
+        if let Some(damage) = self.damage() {
+            // So that a release that knows nothing of repairs refuses to start with less than this.
+            return damage.log_end;
+        }
         let applied = self.machine.applied().id?;
         // 0 also means that the log is empty, as after a snapshot was installed.
         Some(applied.index().min(self.log.durable())).filter(|end| *end > 0)

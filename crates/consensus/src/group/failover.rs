@@ -82,7 +82,7 @@ impl Group {
             if self.vote() != vote {
                 break;
             }
-            if *voter == self.node() {
+            if *voter == self.node() && self.damage().is_none() {
                 self.raft.trigger().elect(true).await?;
             }
             tokio::time::sleep(self.links.heartbeat() / TURNS_PER_HEARTBEAT).await;

@@ -19,6 +19,7 @@ use proto::{
 };
 use tokio::time::Instant;
 
+use super::catch_up;
 use crate::{Group, Leadership, raft::Types};
 
 /// Pause before a change is retried.
@@ -27,9 +28,6 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 pub(crate) const CHANGE_TIMEOUT: Duration = Duration::from_secs(300);
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Maximum lag behind the leader's log at which a learner becomes a voter, in heartbeats.
-const CAUGHT_UP_HEARTBEATS: u32 = 3;
-const CATCH_UP_POLL: Duration = Duration::from_millis(10);
 /// How long a voter may leave probes unanswered before it counts as unreachable.
 const UNREACHABLE_AFTER: Duration = Duration::from_secs(10);
 
@@ -158,16 +156,25 @@ pub(crate) fn is_member(groups: &BTreeMap<ShardId, Group>, node: NodeId) -> bool
 }
 
 /// Applies a membership change to a shard that this node leads.
+///
+/// Any change also completes one that was interrupted in a joint configuration. So none asks openraft to retain former
+/// voters as learners: that would keep a node that was being removed.
 pub(crate) async fn change_here(group: &Group, change: Change) -> Result<(), ChangeError> {
     let members = group.members();
     if change.is_done(&members) {
         // An interrupted change may have left a joint configuration: finish its second step.
         let no_change = ChangeMembers::AddVoterIds(BTreeSet::new());
-        return if group.is_changing_voters() {
-            change_result(group.raft.change_membership(no_change, true).await)
-        } else {
-            Ok(())
-        };
+        if group.is_changing_voters() {
+            return change_result(group.raft.change_membership(no_change, false).await);
+        }
+        if let Change::Remove { node } = change {
+            // The removal may not be committed yet, or another node may lead by now.
+            let index = group.read_index().await.map_err(|_| ChangeError::NotLeader)?;
+            if !group.wait_until_applied(index).await || group.applied_members().contains_key(&node) {
+                return Err(ChangeError::NotLeader);
+            }
+        }
+        return Ok(());
     }
     match &change {
         Change::Add { node, member } => {
@@ -182,12 +189,13 @@ pub(crate) async fn change_here(group: &Group, change: Change) -> Result<(), Cha
             }
             if members.get(node).is_some_and(|known| known.voter) {
                 let nodes = ChangeMembers::SetNodes(BTreeMap::from([(node.0, member.clone())]));
-                return change_result(group.raft.change_membership(nodes, true).await);
+                return change_result(group.raft.change_membership(nodes, false).await);
             }
-            change_result(group.raft.add_learner(node.0, member.clone(), true).await)?;
-            wait_until_caught_up(group, *node).await?;
+            let learner = ChangeMembers::AddNodes(BTreeMap::from([(node.0, member.clone())]));
+            change_result(group.raft.change_membership(learner, false).await)?;
+            catch_up::wait_for_learner(group, *node).await?;
             let voters = ChangeMembers::AddVoterIds(BTreeSet::from([node.0]));
-            change_result(group.raft.change_membership(voters, true).await)
+            change_result(group.raft.change_membership(voters, false).await)
         }
         Change::Remove { node } => {
             let voters = members.iter().filter(|(_, member)| member.voter).count();
@@ -210,34 +218,7 @@ pub(crate) async fn change_here(group: &Group, change: Change) -> Result<(), Cha
         }
         Change::Update { node, member } => {
             let nodes = ChangeMembers::SetNodes(BTreeMap::from([(node.0, member.clone())]));
-            change_result(group.raft.change_membership(nodes, true).await)
-        }
-    }
-}
-
-/// Waits until a learner can become a voter without stalling the shard: until it has everything that the log held
-/// a moment ago (Raft thesis, 4.2.1). openraft counts missing entries instead, and considers an empty node caught
-/// up as long as there are few.
-async fn wait_until_caught_up(group: &Group, node: NodeId) -> Result<(), ChangeError> {
-    loop {
-        let (began, last) = (Instant::now(), group.raft.metrics().borrow_watched().last_log_index);
-        loop {
-            if !group.leads() {
-                return Err(ChangeError::NotLeader);
-            }
-            match group.members().get(&node) {
-                Some(member) if member.matched >= last => break,
-                Some(_) => {}
-                None => {
-                    return Err(ChangeError::Refused(format!(
-                        "node {node} was removed while it was catching up"
-                    )));
-                }
-            }
-            tokio::time::sleep(CATCH_UP_POLL).await;
-        }
-        if began.elapsed() <= CAUGHT_UP_HEARTBEATS * group.links.heartbeat() {
-            return Ok(());
+            change_result(group.raft.change_membership(nodes, false).await)
         }
     }
 }
@@ -295,7 +276,8 @@ fn change_result<T>(result: Result<T, RaftError<Types, ClientWriteError<Types>>>
     }
 }
 
-/// Applies a membership change to every shard, through its leader.
+/// Applies a membership change to every shard, through its leader. The shards change in order, which is how
+/// [`crate::node::membership`] tells an interrupted removal from an interrupted join.
 pub(crate) async fn change_all(
     groups: &BTreeMap<ShardId, Group>,
     change: &Change,
@@ -346,6 +328,19 @@ impl Group {
     /// Whether a change of the voters has begun but not ended.
     pub(crate) fn is_changing_voters(&self) -> bool {
         self.raft.metrics().borrow_watched().membership_config.membership().get_joint_config().len() > 1
+    }
+
+    /// The members as of the last entry that this replica has applied. Unlike [`Group::members`], they are committed.
+    pub(crate) fn applied_members(&self) -> BTreeMap<NodeId, Membership> {
+        let stored = self.machine.applied().membership;
+        let voters: BTreeSet<u64> = stored.membership().voter_ids().collect();
+        let entry = |(node, member): (&u64, &Member)| {
+            (
+                NodeId(*node),
+                Membership { member: member.clone(), voter: voters.contains(node), matched: None },
+            )
+        };
+        stored.membership().nodes().map(entry).collect()
     }
 
     /// The members of the shard, as far as this node knows.

@@ -1,6 +1,7 @@
 //! A replicated shard.
 
 mod batcher;
+pub(crate) mod catch_up;
 pub(crate) mod consistency;
 pub(crate) mod copies;
 mod disk;
@@ -10,6 +11,7 @@ pub(crate) mod history;
 pub(crate) mod leadership;
 pub(crate) mod members;
 mod reads;
+pub(crate) mod repair;
 pub(crate) mod start;
 pub(crate) mod watchers;
 
@@ -30,10 +32,11 @@ use crate::{
         copies::Copies,
         failover::Suspicion,
         reads::Rounds,
+        repair::Repair,
     },
     mutants::{self, Mutant},
     net::Links,
-    raft::{Commits, Raft, StateMachine},
+    raft::{Commits, Raft, SentParts, StateMachine},
 };
 
 /// Timeout for requesting a transfer from the leader, and then for the new leader to become known here.
@@ -144,6 +147,9 @@ pub struct Group {
     last_check: Arc<Mutex<Option<(ConsistencyCheck, Timestamp)>>>,
     /// Unless no other cluster is configured.
     copies: Option<Arc<Copies>>,
+    sent_parts: SentParts,
+    /// If the replica was damaged when the node started.
+    repair: Option<Arc<Repair>>,
 }
 
 impl Group {

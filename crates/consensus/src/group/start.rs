@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use ids::ShardId;
+use machine::Read as _;
 use openraft::{Config, SnapshotPolicy};
 use storage::{Identity, ShardLog, StateDb};
 use tokio::sync::{mpsc, watch};
@@ -10,12 +11,13 @@ use tokio::sync::{mpsc, watch};
 use super::{
     batcher::{Batcher, ShardTime},
     leadership,
+    repair::{Damage, Repair},
 };
 use crate::{
     Clock, ClusterClock, Effects, Group, Leadership, NodeOptions,
     clock::Anchor,
     net::Links,
-    raft::{Commits, LogStore, Network, Raft, StateMachine},
+    raft::{Applied, Commits, LogStore, Network, Raft, SentParts, StateMachine},
 };
 
 /// Maximum number of commands queued per shard. Further ones are refused with a retry delay.
@@ -35,34 +37,86 @@ pub(crate) struct Host {
     pub(crate) stopped: watch::Receiver<Option<String>>,
 }
 
-type StartError = Box<dyn std::error::Error + Send + Sync>;
+pub(crate) type StartError = Box<dyn std::error::Error + Send + Sync>;
+
+/// A replica can read its data, but must not run with it. Another copy would not help.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(crate) struct Halted(String);
+
+/// Reads the rows without which a replica can apply nothing.
+fn check_rows(state: &StateDb, shard: ShardId) -> Result<(), storage::Error> {
+    let rows = state.latest(shard);
+    let _ = rows.shard();
+    rows.check()?;
+    state.digest(shard).map(|_| ())
+}
+
+/// Starts Raft, which replays the log. An unreadable replica starts as an empty one, and its data stays as it is.
+async fn start_raft(
+    (network, log): (Network, LogStore),
+    (host, effects): (&Host, Effects),
+    damage: Option<&Damage>,
+) -> Result<(Raft, StateMachine), StartError> {
+    let Host { identity, options, state, .. } = host;
+    let (ids, observer) = ((identity.cluster, network.shard), Arc::clone(&options.observer));
+    let is_unreadable = damage.is_some_and(|damage| damage.is_unreadable);
+    let machine = if is_unreadable {
+        state.drop_buffer(network.shard);
+        StateMachine::starting_at(Arc::clone(state), ids, effects, observer, Applied::default())
+    } else {
+        check_rows(state, network.shard)?;
+        StateMachine::with_observer(Arc::clone(state), ids, effects, observer)?
+    };
+    let config = raft_config(options.heartbeat, (options.log_entries_kept, options.log_bytes_kept));
+    let config = Config { enable_elect: damage.is_none(), ..config };
+    let config = Arc::new(config.validate().map_err(|error| Halted(error.to_string()))?);
+    log.set_hidden(is_unreadable);
+    let raft = match Raft::new(identity.node.0, config, network, log.clone(), machine.clone()).await {
+        Ok(raft) => raft,
+        Err(error) => {
+            return Err(match machine.broken() {
+                Some(reason) => Halted(reason).into(),
+                None => error.into(),
+            });
+        }
+    };
+    // Once this returns, Raft's metrics (such as the term) reflect what it has read from disk.
+    let is_initialized = raft.is_initialized().await.map_err(|error| Halted(error.to_string()))?;
+    log.set_hidden(false);
+    // A founder that has lost its replica must not found the shard a second time.
+    if !identity.joined && !is_initialized && damage.is_none() {
+        let members = BTreeMap::from([(identity.node.0, options.member.clone())]);
+        raft.initialize(members).await.map_err(|error| Halted(error.to_string()))?;
+    }
+    Ok((raft, machine))
+}
 
 impl Group {
-    /// Starts the replica of a shard. Its tasks run on the caller's runtime.
-    pub(crate) async fn start(shard: ShardId, log: ShardLog, host: Host) -> Result<Self, StartError> {
-        let Host { identity, options, state, links, clock, anchor, stopped } = host;
-        let (cluster, node) = (identity.cluster, identity.node);
-        let (effects, observer) = (Effects::new(), Arc::clone(&options.observer));
-        let machine =
-            StateMachine::with_observer(Arc::clone(&state), (cluster, shard), effects.clone(), observer)?;
-        let log_store = LogStore::new(log.clone());
+    /// Starts the replica of a shard. Its tasks run on the caller's runtime. With `damage`, it takes no part in the
+    /// shard until [`super::repair`] allows that.
+    pub(crate) async fn start(
+        shard: ShardId,
+        log: ShardLog,
+        host: Host,
+        damage: Option<Damage>,
+    ) -> Result<Self, StartError> {
+        let (effects, log_store) = (Effects::new(), LogStore::new(log.clone()));
         // A standby reads from any replica, so none may lag.
-        let (first, commits) = (log_store.first(), Commits::new(options.log_bytes_kept.is_none()));
+        let (commits, sent_parts) =
+            (Commits::new(host.options.log_bytes_kept.is_none()), SentParts::default());
         let network = Network {
             shard,
-            links: links.clone(),
-            state: Arc::clone(&state),
-            first,
+            links: host.links.clone(),
+            state: Arc::clone(&host.state),
+            first: log_store.first(),
             commits: commits.clone(),
+            sent_parts: Arc::clone(&sent_parts),
         };
-        let config = raft_config(options.heartbeat, (options.log_entries_kept, options.log_bytes_kept));
-        let config = Arc::new(config.validate()?);
-        let raft = Raft::new(node.0, config, network, log_store, machine.clone()).await?;
-        // Once this returns, Raft's metrics (such as the term) reflect what it has read from disk.
-        let is_initialized = raft.is_initialized().await?;
-        if !identity.joined && !is_initialized {
-            raft.initialize(BTreeMap::from([(node.0, options.member)])).await?;
-        }
+        let (raft, machine) =
+            start_raft((network, log_store), (&host, effects.clone()), damage.as_ref()).await?;
+        let Host { identity, options, state, links, clock, anchor, stopped } = host;
+        let (cluster, node) = (identity.cluster, identity.node);
 
         let (leadership_sender, leadership) = watch::channel(Leadership::Elsewhere { leader: None });
         let permission = (options.acts.clone(), Arc::clone(&clock) as Arc<dyn Clock>);
@@ -116,6 +170,8 @@ impl Group {
             time,
             last_check: Arc::default(),
             copies: options.log_bytes_kept.map(|_| Arc::default()),
+            sent_parts,
+            repair: damage.map(|damage| Arc::new(Repair::new(damage))),
         };
         tokio::spawn(group.clone().replace_dead_leaders());
         Ok(group)

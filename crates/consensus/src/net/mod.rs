@@ -9,6 +9,7 @@ mod batches;
 mod lane;
 mod links;
 mod service;
+mod snapshots;
 mod starts;
 mod throttle;
 pub(crate) mod wire;
@@ -16,7 +17,7 @@ pub(crate) mod wire;
 pub(crate) use lane::CallError;
 pub(crate) use links::{CallerIdentity, Links, connect};
 pub(crate) use service::{Service, serve};
-pub(crate) use service::{blocking, receive_rows};
+pub(crate) use snapshots::{blocking, receive_rows};
 pub(crate) use starts::{Start, Starts};
 pub use throttle::Throttle;
 

@@ -14,16 +14,14 @@ use std::{
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, future::BoxFuture, stream};
 use ids::{NodeId, ShardId};
-use openraft::raft::SnapshotResponse;
 use parking_lot::RwLock;
 use proto::peer::{
     self, AppendRequest, AppendResponse, Request, Requests, Response, Responses, SnapshotPart,
     peer_service_server::{PeerService, PeerServiceServer},
     problem::Kind,
     request, response,
-    snapshot_part::Part,
 };
-use storage::{Identity, Import, StateDb};
+use storage::{Identity, StateDb};
 use tls::{Incoming, ListenerKind, Tls};
 use tokio::sync::{mpsc, watch};
 use tonic::{Status, Streaming, metadata::MetadataMap, transport::server::TcpIncoming};
@@ -43,7 +41,7 @@ use crate::{
         members::{self, Change},
     },
     node::quorum,
-    raft::{SnapshotSource, records},
+    raft::records,
     versions,
 };
 
@@ -51,6 +49,8 @@ use crate::{
 const RESPONSES_LEN: usize = 4_096;
 /// Timeout for admitting a node, including its catching up.
 const ADMIT_TIMEOUT: Duration = Duration::from_secs(600);
+
+pub(super) const DAMAGED: &str = "the replica on this node is damaged";
 
 /// Handles the requests that the layer above sends with [`crate::Peers::ask`].
 pub(crate) type RequestHandler = Arc<dyn Fn(Bytes) -> BoxFuture<'static, Bytes> + Send + Sync>;
@@ -79,15 +79,17 @@ type RpcResult<T> = Result<tonic::Response<T>, Status>;
 type RpcStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 impl Service {
-    fn group(&self, shard: u32) -> Option<Group> {
+    pub(super) fn group(&self, shard: u32) -> Option<Group> {
         self.groups.read().get(&ShardId(u16::try_from(shard).ok()?)).cloned()
     }
 
     /// Whether the node must not become leader. While it is still joining, its log and disk are busy receiving
     /// shards, which would slow down every shard that it leads.
     fn must_not_lead(&self) -> bool {
-        let lacks_permission = || self.groups.read().values().any(Group::lacks_permission);
-        self.draining.load(Ordering::SeqCst) || self.must_resign() || lacks_permission()
+        let is_unfit = |group: &Group| group.lacks_permission() || group.damage().is_some();
+        self.draining.load(Ordering::SeqCst)
+            || self.must_resign()
+            || self.groups.read().values().any(is_unfit)
     }
 
     /// Whether a node is a voter or learner of any shard, as far as this node can tell. While this node is joining it
@@ -174,6 +176,7 @@ impl Service {
                 problem(Kind::NoSuchShard, format!("shard {} is not running on this node", request.shard))
             }
             (_, None) => problem(Kind::Refused, "the request is unknown to this release"),
+            (Some(group), Some(body)) if group.abstains_from(&body) => problem(Kind::NotLeader, DAMAGED),
             (Some(group), Some(body)) => {
                 let response = self.handle_for_shard(group, body).await;
                 response.unwrap_or_else(|error| problem(Kind::Refused, error.to_string()))
@@ -253,81 +256,11 @@ impl Service {
                 Some(check) => response::Body::Compared(check.message()),
                 None => problem(Kind::NotLeader, "the replicas cannot be compared now"),
             },
+            request::Body::Recall(_) => group.recall().await.map_or_else(stopped, response::Body::Recalled),
             request::Body::Greet(_) | request::Body::Ask(_) | request::Body::Scrub(_) => {
                 problem(Kind::Refused, "not a request for a shard")
             }
         })
-    }
-
-    async fn receive_snapshot(
-        &self,
-        mut parts: Streaming<SnapshotPart>,
-    ) -> Result<peer::SnapshotResponse, Status> {
-        let internal = |error: &dyn std::fmt::Display| Status::internal(error.to_string());
-        let Some(Part::Head(head)) = parts.message().await?.and_then(|part| part.part) else {
-            return Err(Status::invalid_argument("a snapshot must start with its head"));
-        };
-        let group = self
-            .group(head.shard)
-            .ok_or_else(|| Status::unavailable("the shard is not running on this node"))?;
-        let vote = head.vote.map(records::to_vote);
-        let vote =
-            vote.ok_or_else(|| Status::invalid_argument("the head of the snapshot lacks its leader's vote"))?;
-        let (log_id, membership) = records::open_applied(&head.applied).map_err(|error| internal(&error))?;
-        tracing::info!(shard = %group.shard(), "receiving snapshot");
-        let (state, shard, applied) = (Arc::clone(&self.state), group.shard(), head.applied);
-        let import = blocking(move || state.import(shard, applied)).await?;
-        let import = receive_rows(&mut parts, import, &self.intake).await?;
-        let (rows, _) = import.rows_and_checksum();
-        let meta = openraft::type_config::alias::SnapshotMetaOf::<crate::raft::Types> {
-            last_log_id: log_id,
-            last_membership: membership,
-        };
-        let snapshot =
-            openraft::storage::Snapshot { meta, snapshot: SnapshotSource::Staged(Box::new(import)) };
-        let SnapshotResponse { vote, .. } = group
-            .raft()
-            .install_full_snapshot(vote, snapshot)
-            .await
-            .map_err(|error| Status::unavailable(error.to_string()))?;
-        tracing::info!(shard = %group.shard(), rows, "installed snapshot");
-        Ok(peer::SnapshotResponse { vote: Some(records::vote(&vote)) })
-    }
-}
-
-/// Receives the rows of a snapshot, whose head has been received.
-pub(crate) async fn receive_rows(
-    parts: &mut Streaming<SnapshotPart>,
-    mut import: Import,
-    intake: &Throttle,
-) -> Result<Import, Status> {
-    loop {
-        match parts.message().await?.and_then(|part| part.part) {
-            Some(Part::Rows(rows)) if rows.keys.len() == rows.values.len() => {
-                intake.take(rows.keys.iter().chain(&rows.values).map(Bytes::len).sum()).await;
-                let put = move || import.put(rows.keys.into_iter().zip(rows.values)).map(|()| import);
-                import = blocking(put).await?;
-            }
-            Some(Part::End(end)) if (end.rows, end.crc32c) == import.rows_and_checksum() => {
-                return Ok(import);
-            }
-            Some(Part::End(_)) => {
-                return Err(Status::data_loss("rows are missing, or were corrupted in transit"));
-            }
-            // tonic ends a canceled upload like a finished one, so only `Part::End` shows that nothing is missing.
-            _ => return Err(Status::data_loss("the stream ended before the snapshot was complete")),
-        }
-    }
-}
-
-/// Runs a disk operation on a thread where blocking is allowed.
-pub(crate) async fn blocking<T: Send + 'static>(
-    operation: impl FnOnce() -> Result<T, storage::Error> + Send + 'static,
-) -> Result<T, Status> {
-    match tokio::task::spawn_blocking(operation).await {
-        Ok(Ok(done)) => Ok(done),
-        Ok(Err(error)) => Err(Status::data_loss(error.to_string())),
-        Err(error) => Err(Status::internal(error.to_string())),
     }
 }
 
@@ -374,6 +307,9 @@ impl PeerService for Served {
         let shard = request.metadata().get(header::SHARD).and_then(|shard| shard.to_str().ok());
         let group = shard.and_then(|shard| self.0.group(shard.parse().ok()?));
         let group = group.ok_or_else(|| Status::unavailable("the shard is not running on this node"))?;
+        if group.is_silent() {
+            return Err(Status::unavailable(DAMAGED));
+        }
         let (service, stream_group) = (Arc::clone(&self.0), Arc::new(group.clone()));
         let entries = stream::unfold((request.into_inner(), accepted), move |(mut requests, accepted)| {
             let (service, group) = (Arc::clone(&service), Arc::clone(&stream_group));

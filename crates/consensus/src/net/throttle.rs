@@ -20,6 +20,11 @@ impl Throttle {
         Self { bytes_per_second: bytes_per_second.max(1), free_at: Mutex::new(Instant::now()) }
     }
 
+    /// Changes whenever bytes are received.
+    pub(crate) fn activity(&self) -> Instant {
+        *self.free_at.lock()
+    }
+
     /// Waits for its turn to receive `bytes`, after all earlier calls.
     pub async fn take(&self, bytes: usize) {
         let nanos = u128::from(bytes as u64) * 1_000_000_000 / u128::from(self.bytes_per_second);

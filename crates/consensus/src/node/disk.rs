@@ -93,23 +93,20 @@ impl LogEnds {
     }
 }
 
-/// Refuses a log that ends before an entry that it is known to have held.
+/// The last entry that the log of a shard is known to have held.
+pub(crate) fn known_log_end(path: &Path, shard: ShardId) -> Option<u64> {
+    LogEnds::from_text(&std::fs::read_to_string(path.join(LOG_ENDS_FILE)).ok()?)?.0.get(&shard).copied()
+}
+
+/// Refuses a log that ends before an entry that it is known to have held. One whose end is unreadable passes: Raft
+/// fails to start on it.
 pub(crate) fn check_log_end(path: &Path, shard: ShardId, log: &LogStore) -> Result<(), storage::Error> {
-    let known =
-        std::fs::read_to_string(path.join(LOG_ENDS_FILE)).ok().and_then(|text| LogEnds::from_text(&text));
-    let Some(known) = known.and_then(|ends| ends.0.get(&shard).copied()) else { return Ok(()) };
-    let place = format!("log of shard {shard}");
-    let last = log
-        .last_index()
-        .map_err(|error| storage::Error::Corrupt { place: place.clone(), reason: error.to_string() })?;
+    let (Some(known), Ok(last)) = (known_log_end(path, shard), log.last_index()) else { return Ok(()) };
     if last.is_none_or(|last| last < known) {
         let found = last.map_or_else(|| "is empty".to_owned(), |last| format!("ends with entry {last}"));
         return Err(storage::Error::Corrupt {
-            place,
-            reason: format!(
-                "it {found}, but entry {known} was on disk before: acknowledged data is lost. If other nodes \
-                 have it, delete this directory and let the node rejoin; otherwise, restore a backup"
-            ),
+            place: format!("log of shard {shard}"),
+            reason: format!("it {found}, but entry {known} was on disk before"),
         });
     }
     Ok(())

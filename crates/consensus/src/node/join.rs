@@ -1,9 +1,10 @@
 //! How a new node finds its cluster and asks to be admitted.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use ids::{NodeId, RegionId, ShardId};
+use parking_lot::Mutex;
 use proto::peer;
 use storage::Identity;
 use tls::Tls;
@@ -19,6 +20,9 @@ use crate::{
 
 /// How often a node logs that it is still waiting.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Why the cluster has given up the last attempt to admit this node, until the node is a member.
+pub(crate) type JoinFailure = Arc<Mutex<Option<String>>>;
 
 /// Asks every seed once which cluster it belongs to. Returns an identity for a new node of that cluster, or `None`
 /// if no seed names one.
@@ -102,12 +106,16 @@ pub(crate) async fn join_cluster(
     links: &Links,
     seeds: &[String],
     member: &Member,
+    failure: &JoinFailure,
 ) {
     let node = links.me().node;
     let mut last_reason = None;
     while !has_joined(groups, node) {
         for seed in seeds {
             if let Err(status) = request_admission(links, seed, member).await {
+                if status.code() == tonic::Code::Aborted {
+                    *failure.lock() = Some(status.message().to_owned());
+                }
                 let reason = format!("{seed}: {}", status.message());
                 if last_reason.as_ref() != Some(&reason) {
                     tracing::warn!(reason, "not admitted to the cluster yet; retrying");

@@ -2,10 +2,12 @@
 
 pub(crate) mod disk;
 pub(crate) mod join;
+pub(crate) mod membership;
 pub(crate) mod observer;
 pub(crate) mod peers;
 pub(crate) mod probe;
 pub(crate) mod quorum;
+mod replicas;
 pub(crate) mod requests;
 mod start;
 
@@ -25,6 +27,7 @@ use tls::Tls;
 use tokio::{runtime::Runtime, sync::watch};
 
 use self::{
+    join::JoinFailure,
     observer::{MeasurementStore, Observer},
     peers::Peers,
     probe::RemovalReason,
@@ -133,12 +136,14 @@ pub enum Error {
 pub struct Status {
     /// Who leads each shard.
     pub shards: BTreeMap<ShardId, Leadership>,
-    /// Why replicas on this node have stopped permanently, by shard.
+    /// Why replicas on this node have stopped permanently or are being repaired, by shard.
     pub broken: BTreeMap<ShardId, String>,
     /// Why writes are stopped, if they are.
     pub writes_stopped: Option<String>,
     /// Whether the node has yet to become a voter of every shard.
     pub joining: bool,
+    /// Why the last attempt to join has failed, while the node keeps trying.
+    pub join_failure: Option<String>,
     /// Whether the node is draining: it accepts no new leadership.
     pub draining: bool,
     /// Number of starts of this node, including the current one.
@@ -165,6 +170,7 @@ pub struct Node {
     service: Arc<Service>,
     links: Links,
     removal_reason: RemovalReason,
+    join_failure: JoinFailure,
     measurements: Arc<MeasurementStore>,
     pub(crate) releases: Releases,
     pub(crate) quorums: Quorums,
@@ -201,10 +207,11 @@ impl Node {
         self.directory.identity()
     }
 
-    /// Whether the node is not yet a voter of every shard. Until it is, its replicas may be empty.
+    /// Whether the node is not yet a voter of every shard, or is repairing a replica. Meanwhile, its replicas may be
+    /// empty.
     #[must_use]
     pub fn is_joining(&self) -> bool {
-        self.directory.is_joining()
+        self.directory.is_joining() || self.groups.values().any(|group| group.damage().is_some())
     }
 
     /// The node's current status.
@@ -214,7 +221,8 @@ impl Node {
             shards: self.groups.iter().map(|(shard, group)| (*shard, group.current_leadership())).collect(),
             broken: self.groups.iter().filter_map(|(shard, group)| Some((*shard, group.broken()?))).collect(),
             writes_stopped: self.stopped.borrow().clone(),
-            joining: self.is_joining(),
+            joining: self.directory.is_joining(),
+            join_failure: self.join_failure.lock().clone(),
             draining: self.service.draining.load(Ordering::SeqCst),
             starts: self.directory.starts(),
             clock_offset_ms: self.service.clock.offset_ms(),

@@ -15,7 +15,7 @@ use tokio::sync::watch;
 
 use super::{Error, Node, NodeOptions};
 use crate::{
-    Clock, ClusterClock, Group,
+    Clock, ClusterClock,
     group::{
         consistency, leadership,
         members::{self, Change},
@@ -25,12 +25,11 @@ use crate::{
     net::{self, CallerIdentity, Links, Service, Start, Starts, Throttle},
     node::{
         disk::{self, Watcher},
-        join,
+        join, membership,
         observer::MeasurementStore,
         probe::{self, RemovalReason},
         quorum::Quorums,
     },
-    raft::LogStore,
     scheduling,
     versions::{self, Releases},
 };
@@ -107,6 +106,7 @@ impl Node {
             service,
             links,
             removal_reason: RemovalReason::default(),
+            join_failure: Arc::default(),
             measurements,
             releases: Releases::default(),
             quorums: Quorums::default(),
@@ -114,10 +114,7 @@ impl Node {
             tasks: Vec::new(),
             runtime: Some(runtime),
         };
-        for shard in (0..identity.shards).map(ShardId) {
-            let group = node.start_group(shard, host.clone()).await?;
-            node.groups.insert(shard, group);
-        }
+        node.start_groups(&host).await?;
         node.service.groups.write().clone_from(&node.groups);
         node.listen(listener)?;
         node.spawn_tasks(options, stop);
@@ -154,15 +151,11 @@ impl Node {
         self.tasks.push(tokio::spawn(versions::activate_newest(self.groups.clone())));
         self.tasks.push(tokio::spawn(consistency::watch(Arc::clone(&self.service))));
         self.tasks.push(tokio::spawn(self.keep_membership(options)));
-    }
-
-    async fn start_group(&self, shard: ShardId, host: Host) -> Result<Group, Error> {
-        let fail = |reason: &dyn std::fmt::Display| Error::Raft { shard, reason: reason.to_string() };
-        let log = self.log.shard(shard)?;
-        disk::check_log_end(&host.options.path, shard, &LogStore::new(log.clone()))?;
-        let Some(runtime) = self.runtime.as_ref() else { return Err(fail(&"the node is stopping")) };
-        let started = runtime.spawn(Group::start(shard, log, host)).await;
-        started.map_err(|error| fail(&error))?.map_err(|error| fail(&error))
+        self.tasks.push(tokio::spawn(membership::finish_removals(self.groups.clone())));
+        for group in self.groups.values().filter(|group| group.damage().is_some()) {
+            self.tasks
+                .push(tokio::spawn(group.clone().repair(self.groups.clone(), Arc::clone(&self.directory))));
+        }
     }
 
     fn listen(&self, listener: TcpListener) -> Result<(), Error> {
@@ -184,10 +177,12 @@ impl Node {
     fn keep_membership(&self, options: NodeOptions) -> impl Future<Output = ()> + use<> {
         let (directory, groups, links) =
             (Arc::clone(&self.directory), self.groups.clone(), self.links.clone());
+        let failure = Arc::clone(&self.join_failure);
         async move {
             let node = directory.identity().node;
             if directory.is_joining() {
-                join::join_cluster(&groups, &links, &options.join, &options.member).await;
+                join::join_cluster(&groups, &links, &options.join, &options.member, &failure).await;
+                *failure.lock() = None;
                 match directory.finish_joining() {
                     Ok(()) => tracing::info!(%node, "joined the cluster"),
                     Err(error) => {
@@ -199,7 +194,10 @@ impl Node {
             let mut tick = tokio::time::interval(UPDATE_INTERVAL);
             loop {
                 tick.tick().await;
-                if let Err(error) = members::change_all(&groups, &update).await {
+                // A damaged replica may learn of its leader only once the others know where to reach this node.
+                let mut intact = groups.clone();
+                intact.retain(|_, group| group.damage().is_none());
+                if let Err(error) = members::change_all(&intact, &update).await {
                     tracing::warn!(%error, "cannot publish this node's addresses to the cluster; retrying");
                 }
             }

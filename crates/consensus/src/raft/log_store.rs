@@ -6,7 +6,7 @@ use std::{
     ops::{Bound, RangeBounds},
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
 
@@ -27,13 +27,32 @@ const READ_BYTES_MAX: usize = 4 << 20;
 pub struct LogStore {
     log: ShardLog,
     first: Arc<AtomicU64>,
+    is_hidden: Arc<AtomicBool>,
 }
 
 impl LogStore {
     /// Wraps a shard's log.
     #[must_use]
     pub fn new(log: ShardLog) -> Self {
-        Self { log, first: Arc::default() }
+        Self { log, first: Arc::default(), is_hidden: Arc::default() }
+    }
+
+    /// Makes the log appear empty to a Raft instance that starts, without changing it.
+    pub(crate) fn set_hidden(&self, is_hidden: bool) {
+        self.is_hidden.store(is_hidden, Ordering::SeqCst);
+    }
+
+    fn is_hidden(&self) -> bool {
+        self.is_hidden.load(Ordering::SeqCst)
+    }
+
+    /// Removes all entries. Only for a log that was hidden from Raft, and that Raft has not written to.
+    pub(crate) async fn clear(&self) -> io::Result<()> {
+        wait(|done| {
+            self.log.clear(done);
+            Ok(())
+        })
+        .await
     }
 
     /// The index of the first entry that is not purged.
@@ -43,6 +62,9 @@ impl LogStore {
 
     /// The ids of the last purged entry and of the last entry.
     fn ends(&self) -> io::Result<(Option<LogId>, Option<LogId>)> {
+        if self.is_hidden() {
+            return Ok((None, None));
+        }
         let state = self.log.state()?;
         let purged = state.purged.map(|bytes| records::open_log_id(&bytes)).transpose()?;
         let last = state.last.map(|bytes| records::open_entry(&bytes)).transpose()?;
@@ -55,6 +77,9 @@ impl LogStore {
     }
 
     fn read(&self, range: impl RangeBounds<u64>, bytes_max: usize) -> io::Result<Vec<Entry>> {
+        if self.is_hidden() {
+            return Ok(Vec::new());
+        }
         let start = match range.start_bound() {
             Bound::Included(start) => *start,
             Bound::Excluded(start) => start + 1,
@@ -98,6 +123,9 @@ impl RaftLogReader<Types> for LogStore {
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
+        if self.is_hidden() {
+            return Ok(None);
+        }
         self.log.vote()?.map(|bytes| records::open_vote(&bytes)).transpose()
     }
 }
@@ -134,6 +162,9 @@ impl RaftLogStorage<Types> for LogStore {
     /// The last committed id, but not beyond the end of the log. The id may be saved before the entries up to it
     /// are written, and a crash may happen in between.
     async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
+        if self.is_hidden() {
+            return Ok(None);
+        }
         let committed = self.log.committed()?.map(|bytes| records::open_log_id(&bytes)).transpose()?;
         let (_, last) = self.ends()?;
         Ok(committed.min(last))

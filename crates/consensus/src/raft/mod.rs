@@ -24,7 +24,7 @@ pub(crate) use machine::copy as copy_shard;
 pub(crate) use machine::{Applied, SnapshotSource};
 #[cfg(feature = "mutants")]
 pub(crate) use network::Appended;
-pub(crate) use network::{Network, PARTS_LEN, export};
+pub(crate) use network::{Network, PARTS_LEN, SentParts, export};
 
 openraft::declare_raft_types!(
     /// openraft's configuration.

@@ -1,6 +1,7 @@
 //! openraft's network traits, implemented on our connections.
 
 use std::{
+    collections::BTreeMap,
     future::Future,
     io, iter,
     sync::{
@@ -26,6 +27,7 @@ use openraft::{
     },
     type_config::alias::{SnapshotOf, VoteOf},
 };
+use parking_lot::Mutex;
 use proto::peer::{SnapshotEnd, SnapshotHead, SnapshotPart, request, response, snapshot_part::Part};
 use storage::{Exported, StateDb};
 use tokio::sync::mpsc;
@@ -40,6 +42,10 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of snapshot parts queued for sending.
 pub(crate) const PARTS_LEN: usize = 2;
 
+/// For each peer that has yet to install a snapshot, the most parts that one attempt has sent. Attempts that keep
+/// failing at the same point are no progress.
+pub(crate) type SentParts = Arc<Mutex<BTreeMap<NodeId, u64>>>;
+
 /// The network of one shard on one node.
 #[derive(Debug, Clone)]
 pub(crate) struct Network {
@@ -49,6 +55,7 @@ pub(crate) struct Network {
     /// Index of the first log entry that is not purged.
     pub(crate) first: Arc<AtomicU64>,
     pub(crate) commits: Commits,
+    pub(crate) sent_parts: SentParts,
 }
 
 /// The client of one shard's leader, or candidate, for one peer.
@@ -60,6 +67,7 @@ pub(crate) struct Client {
     state: Arc<StateDb>,
     first: Arc<AtomicU64>,
     commits: Commits,
+    sent_parts: SentParts,
     /// Whether it sends heartbeats, which use the control connection so that they never queue behind entries.
     heartbeat: bool,
 }
@@ -70,8 +78,8 @@ impl RaftNetworkFactory<Types> for Network {
     async fn new_client(&mut self, target: u64, node: &Member) -> Client {
         let target = NodeId(target);
         self.links.update_peer(target, node);
-        let Self { shard, links, state, first, commits } = self.clone();
-        Client { shard, target, links, state, first, commits, heartbeat: false }
+        let Self { shard, links, state, first, commits, sent_parts } = self.clone();
+        Client { shard, target, links, state, first, commits, sent_parts, heartbeat: false }
     }
 
     async fn new_heartbeat_client(&mut self, target: u64, node: &Member) -> Client {
@@ -301,6 +309,12 @@ impl NetSnapshot<Types> for Client {
             let parts = stream::unfold(receiver, |mut parts| async move {
                 parts.recv().await.map(|part: SnapshotPart| (part, parts))
             });
+            let (sent_parts, target, mut sent) = (Arc::clone(&self.sent_parts), self.target, 0_u64);
+            let parts = parts.map(move |part: SnapshotPart| {
+                sent += 1;
+                sent_parts.lock().entry(target).and_modify(|most| *most = sent.max(*most)).or_insert(sent);
+                part
+            });
             let request = self.links.me().request(self.target, parts);
             client.install_snapshot(request).await.map_err(|status| unreachable(&status.message()))
         };
@@ -308,6 +322,7 @@ impl NetSnapshot<Types> for Client {
             response = send => response?.into_inner(),
             closed = cancel => return Err(closed.into()),
         };
+        self.sent_parts.lock().remove(&self.target);
         let vote = wire::required("vote", response.vote).map_err(|error| malformed(&error))?;
         Ok(SnapshotResponse::new(records::to_vote(vote)))
     }
@@ -372,11 +387,12 @@ mod tests {
                 me,
                 tokio::runtime::Handle::current(),
                 None,
-                &std::collections::BTreeMap::new(),
+                &BTreeMap::new(),
                 Duration::from_millis(100),
             ),
             state: Arc::new(StateDb::open(temp.path(), options).unwrap()),
             first: Arc::default(),
+            sent_parts: Arc::default(),
         };
         // Nothing listens on a port that was free a moment ago.
         let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();

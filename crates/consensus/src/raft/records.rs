@@ -46,7 +46,7 @@ pub(crate) fn open_vote(bytes: &[u8]) -> io::Result<Vote> {
     Ok(to_vote(envelope::unseal(Kind::Vote, bytes).map_err(invalid)?))
 }
 
-fn membership(membership: &Membership<u64, Member>) -> raft::Membership {
+pub(crate) fn membership(membership: &Membership<u64, Member>) -> raft::Membership {
     raft::Membership {
         configs: membership
             .get_joint_config()

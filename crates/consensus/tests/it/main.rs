@@ -3,6 +3,9 @@
 #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 mod clock;
+mod membership;
 mod node;
 mod partition;
+mod repair;
+mod restartable;
 mod suite;

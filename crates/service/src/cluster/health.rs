@@ -37,6 +37,8 @@ impl Cluster {
         if status.joining {
             errors.push("joining: the node is not yet a voter of every shard".to_owned());
         }
+        errors
+            .extend(status.join_failure.map(|reason| format!("joining has failed and is retried: {reason}")));
         if status.draining {
             errors.push("draining: the node takes no new work, and may be about to stop".to_owned());
         }

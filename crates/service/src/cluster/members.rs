@@ -13,30 +13,32 @@ use serde_json::Value;
 
 use super::Cluster;
 
+/// Finds a node by its id or name.
+fn find(all: &BTreeMap<NodeId, Membership>, named: &Value) -> Result<NodeId> {
+    let found = match named {
+        Value::Number(id) => id.as_u64().map(NodeId).filter(|id| all.contains_key(id)),
+        Value::String(name) => {
+            let by_id = name.parse().ok().map(NodeId).filter(|id| all.contains_key(id));
+            by_id.or_else(|| all.iter().find(|(_, of)| of.member.name == *name).map(|(id, _)| *id))
+        }
+        _ => return Err(ApiError::invalid("node: expected the id or the name of a node")),
+    };
+    let names = || all.values().map(|of| of.member.name.clone()).collect::<Vec<_>>().join(", ");
+    found.ok_or_else(|| ApiError::not_found(format!("node {named}; the nodes are {}", names())))
+}
+
 impl Cluster {
     /// The members of all shards.
     pub(super) fn members(&self) -> BTreeMap<NodeId, Membership> {
         self.node().groups().values().flat_map(Group::members).collect()
     }
 
-    /// Finds a node by its id or name.
-    fn find(&self, named: &Value) -> Result<NodeId> {
-        let all = self.members();
-        let found = match named {
-            Value::Number(id) => id.as_u64().map(NodeId).filter(|id| all.contains_key(id)),
-            Value::String(name) => {
-                let by_id = name.parse().ok().map(NodeId).filter(|id| all.contains_key(id));
-                by_id.or_else(|| all.iter().find(|(_, of)| of.member.name == *name).map(|(id, _)| *id))
-            }
-            _ => return Err(ApiError::invalid("node: expected the id or the name of a node")),
-        };
-        let names = || all.values().map(|of| of.member.name.clone()).collect::<Vec<_>>().join(", ");
-        found.ok_or_else(|| ApiError::not_found(format!("node {named}; the nodes are {}", names())))
-    }
-
     /// Removes a node from every shard. Idempotent.
     pub async fn remove(&self, request: Remove) -> Result<Removed> {
-        let node = self.find(&request.node)?;
+        // By this node's own view, a name may still mean a node that was replaced, or none yet.
+        let members = self.node().confirmed_members().await;
+        let members = members.map_err(|error| ApiError::new(error::CONFLICT, error.to_string()))?;
+        let node = find(&members, &request.node)?;
         tracing::info!(%node, "removing a node from the cluster");
         let shards = self.shards.clone();
         // The removal runs in its own task so that it finishes even if the client disconnects. A shard left in a joint
@@ -52,7 +54,7 @@ impl Cluster {
 
     /// Transfers leadership of a shard, to the best candidate if no node is named.
     pub async fn transfer(&self, request: Transfer) -> Result<Transferred> {
-        let to = request.to.map(|to| self.find(&to)).transpose()?;
+        let to = request.to.map(|to| find(&self.members(), &to)).transpose()?;
         let shard = request.shard.get().and_then(|shard| u16::try_from(shard).ok()).map(ShardId);
         let shard =
             shard.ok_or_else(|| ApiError::invalid("shard: expected a whole number from 0 to 65535"))?;

@@ -109,6 +109,11 @@ enum Op {
         purged: Bytes,
         done: Done,
     },
+    /// Removes all entries and their boundaries. The vote stays.
+    Clear {
+        shard: ShardId,
+        done: Done,
+    },
     /// Stops the writer, which closes the database. Later operations fail.
     Stop {
         done: Done,
@@ -151,11 +156,20 @@ impl LogDb {
     ///
     /// Entries are missing, or a read fails.
     pub fn shard(&self, shard: ShardId) -> Result<ShardLog, Error> {
-        let queue = self.queue.clone().ok_or_else(|| Error::corrupt("log", "the database is closed"))?;
-        let tail = Arc::clone(self.inner.tails.write().entry(shard).or_default());
-        let log = ShardLog { inner: Arc::clone(&self.inner), queue, tail, shard };
+        let log = self.unchecked_shard(shard)?;
         log.check()?;
         Ok(log)
+    }
+
+    /// Opens the log of one shard without reading it, so that a damaged one can be inspected and cleared.
+    ///
+    /// # Errors
+    ///
+    /// The database is closed.
+    pub fn unchecked_shard(&self, shard: ShardId) -> Result<ShardLog, Error> {
+        let queue = self.queue.clone().ok_or_else(|| Error::corrupt("log", "the database is closed"))?;
+        let tail = Arc::clone(self.inner.tails.write().entry(shard).or_default());
+        Ok(ShardLog { inner: Arc::clone(&self.inner), queue, tail, shard })
     }
 
     /// Why writes are failing, if they are.
@@ -340,6 +354,11 @@ impl Inner {
                     batch.delete_range(entry_key(*shard, *from), entry_key(*shard, *to));
                     batch.put(meta_key(*shard, PURGED), purged);
                 }
+                Op::Clear { shard, .. } => {
+                    batch.delete_range(entry_key(*shard, 0), entry_key(*shard, u64::MAX));
+                    batch.delete(meta_key(*shard, PURGED));
+                    batch.delete(meta_key(*shard, COMMITTED));
+                }
                 Op::Stop { .. } => {}
             }
         }
@@ -378,6 +397,7 @@ impl Inner {
             | Op::Vote { done, .. }
             | Op::Truncate { done, .. }
             | Op::Purge { done, .. }
+            | Op::Clear { done, .. }
             | Op::Stop { done }) = op;
             done(match &result {
                 Ok(()) => Ok(()),
@@ -397,7 +417,11 @@ impl Op {
     fn len(&self) -> usize {
         match self {
             Self::Append { entries, .. } => entries.iter().map(|(_, bytes)| bytes.len() + 32).sum(),
-            Self::Vote { .. } | Self::Truncate { .. } | Self::Purge { .. } | Self::Stop { .. } => 64,
+            Self::Vote { .. }
+            | Self::Truncate { .. }
+            | Self::Purge { .. }
+            | Self::Clear { .. }
+            | Self::Stop { .. } => 64,
         }
     }
 }

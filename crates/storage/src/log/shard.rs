@@ -72,12 +72,20 @@ impl ShardLog {
         Ok(())
     }
 
+    /// Removes all entries, and what is recorded about purged and committed ones. Nothing else may use the log until
+    /// `done` is called.
+    pub fn clear(&self, done: Done) {
+        *self.tail.lock() = Tail::default();
+        self.send(Op::Clear { shard: self.shard, done });
+    }
+
     fn send(&self, op: Op) {
         if let Err(mpsc::SendError(op)) = self.queue.send(op) {
             let (Op::Append { done, .. }
             | Op::Vote { done, .. }
             | Op::Truncate { done, .. }
             | Op::Purge { done, .. }
+            | Op::Clear { done, .. }
             | Op::Stop { done }) = op;
             done(Err(io::Error::other("the log writer has stopped")));
         }

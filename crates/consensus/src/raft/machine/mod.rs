@@ -106,8 +106,19 @@ impl StateMachine {
             }
             None => Applied::default(),
         };
+        Ok(Self::starting_at(db, (cluster, shard), effects, observer, applied))
+    }
+
+    /// A state machine that has applied this much, whatever the database says.
+    pub(crate) fn starting_at(
+        db: Arc<StateDb>,
+        (cluster, shard): (u128, ShardId),
+        effects: Effects,
+        observer: Arc<dyn Observer>,
+        applied: Applied,
+    ) -> Self {
         let row = db.latest(shard).shard();
-        Ok(Self {
+        Self {
             db,
             shard,
             cluster,
@@ -124,7 +135,7 @@ impl StateMachine {
             sizes: Arc::default(),
             broken: Arc::default(),
             diverged: Arc::default(),
-        })
+        }
     }
 
     pub(crate) fn applied(&self) -> Applied {
@@ -147,7 +158,7 @@ impl StateMachine {
         Epoch(self.epoch.load(Ordering::SeqCst))
     }
 
-    fn update_ownership(&self) {
+    pub(crate) fn update_ownership(&self) {
         let row = self.db.latest(self.shard).shard();
         self.epoch.store(row.epoch.0, Ordering::SeqCst);
         let is_owned = row.is_owned_by(self.cluster);

@@ -1,0 +1,105 @@
+//! Starts the replicas of a node, and decides which of them need a [repair](crate::group::repair).
+
+use std::collections::BTreeMap;
+
+use ids::{Position, ShardId};
+use machine::Read as _;
+
+use super::{Error, Node, disk};
+use crate::{
+    Group,
+    group::{
+        repair::Damage,
+        start::{Halted, Host, StartError},
+    },
+    raft::LogStore,
+    versions,
+};
+
+/// The first feature level at which all peers answer a damaged replica, and no release without repairs can take over
+/// its directory.
+const REPAIR_LEVEL: u32 = 4;
+
+/// The error of a node that cannot start without a replica.
+fn beyond_repair(shard: ShardId, reason: &str) -> Error {
+    let advice = "if other nodes have the data, replace this node; otherwise, restore a backup";
+    Error::Raft { shard, reason: format!("{reason}: {advice}") }
+}
+
+impl Node {
+    /// Starts a replica of every shard.
+    pub(super) async fn start_groups(&mut self, host: &Host) -> Result<(), Error> {
+        let incomplete = self.incomplete_replicas(host)?;
+        for shard in (0..host.identity.shards).map(ShardId) {
+            let log_end = disk::known_log_end(&host.options.path, shard);
+            let failed = |error: StartError| Error::Raft { shard, reason: error.to_string() };
+            let reason = incomplete.get(&shard).cloned();
+            let damage = reason.map(|reason| Damage { reason, is_unreadable: false, log_end });
+            let group = match self.start_group(shard, host, damage).await {
+                Ok(group) => group,
+                Err(error) if error.is::<Halted>() => return Err(failed(error)),
+                Err(error) => {
+                    let damage = Damage { reason: error.to_string(), is_unreadable: true, log_end };
+                    self.start_group(shard, host, Some(damage)).await.map_err(failed)?
+                }
+            };
+            self.groups.insert(shard, group);
+        }
+        let damaged = || self.groups.iter().filter_map(|(shard, group)| Some((*shard, group.damage()?)));
+        let Some((shard, damage)) = damaged().next() else { return Ok(()) };
+        let is_alone =
+            self.groups.values().all(|group| group.members().keys().all(|node| *node == group.node()));
+        let unreadable = damaged().filter(|(_, damage)| damage.is_unreadable).count();
+        // The readable replicas tell who the other nodes are. A node without any still serves its intact shards.
+        let is_hopeless = unreadable == self.groups.len() || (is_alone && !incomplete.is_empty());
+        if is_hopeless || versions::in_effect(&self.groups) < REPAIR_LEVEL {
+            return Err(beyond_repair(shard, &damage.reason));
+        }
+        Ok(())
+    }
+
+    /// The replicas that may lack votes or entries, with the reasons.
+    ///
+    /// The logs of all shards are written to one file. If one has lost its end, the others may have lost theirs without
+    /// a trace, because only applied entries are recorded elsewhere.
+    fn incomplete_replicas(&self, host: &Host) -> Result<BTreeMap<ShardId, String>, Error> {
+        let shards = (0..host.identity.shards).map(ShardId);
+        let (mut reasons, mut lost_end) = (BTreeMap::new(), None);
+        for shard in shards.clone() {
+            if let Some(reason) = self.directory.repair_reason(shard)? {
+                reasons.insert(shard, reason);
+            } else if lost_end.is_none() {
+                let log = LogStore::new(self.log.unchecked_shard(shard)?);
+                let checked = disk::check_log_end(&host.options.path, shard, &log);
+                lost_end = checked.err().map(|error| (shard, error.to_string()));
+            }
+        }
+        let Some((first, reason)) = lost_end else { return Ok(reasons) };
+        let is_older = |shard: ShardId| {
+            let row = self.state.latest(shard).shard();
+            row.position > Position::default() && row.machine_version < REPAIR_LEVEL
+        };
+        if shards.clone().any(is_older) {
+            return Err(beyond_repair(first, &reason));
+        }
+        // Before Raft starts, which may move the end of a log. The shard that shows the loss comes last, so that an
+        // interrupted attempt finds it again.
+        for shard in shards.filter(|shard| *shard != first).chain([first]) {
+            self.directory.begin_repair(shard, &reason)?;
+            reasons.insert(shard, reason.clone());
+        }
+        Ok(reasons)
+    }
+
+    async fn start_group(
+        &self,
+        shard: ShardId,
+        host: &Host,
+        damage: Option<Damage>,
+    ) -> Result<Group, StartError> {
+        let is_unreadable = damage.as_ref().is_some_and(|damage| damage.is_unreadable);
+        let log = if is_unreadable { self.log.unchecked_shard(shard)? } else { self.log.shard(shard)? };
+        let Some(runtime) = self.runtime.as_ref() else { return Err("the node is stopping".into()) };
+        runtime.spawn(Group::start(shard, log, host.clone(), damage)).await?
+    }
+}
