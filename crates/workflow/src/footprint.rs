@@ -1,0 +1,116 @@
+//! How much memory JSON takes once it is parsed, estimated before it is. Two bytes of text can become a list with room
+//! for four values, so a limit on the text alone is not enough.
+
+/// Maximum memory for one text.
+pub const BYTES_MAX: usize = 48 << 20;
+/// Maximum memory for each byte of a text, beyond [`ALLOWANCE_BYTES`].
+const FACTOR_MAX: usize = 99;
+/// Memory that any text may take.
+const ALLOWANCE_BYTES: usize = 1 << 20;
+/// No text of this size exceeds [`ALLOWANCE_BYTES`].
+const SMALL_BYTES: usize = ALLOWANCE_BYTES / (OBJECT_BYTES + 1);
+
+/// A `serde_json::Value` of 72 bytes, in a list that is on average two thirds full.
+const ELEMENT_BYTES: usize = 108;
+/// A list begins with room for four values.
+const LIST_BYTES: usize = 288;
+/// An object begins with room for three fields, and their index.
+const OBJECT_BYTES: usize = 380;
+/// What a field takes beyond an element: its key and its hash.
+const FIELD_BYTES: usize = 100;
+/// The smallest allocation.
+const STRING_BYTES: usize = 16;
+
+/// Parsing a text would take too much memory.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "decoding it would take about {bytes} bytes of memory, and the limit for its size is {limit}: send fewer \
+     elements at once, or send them as a string"
+)]
+pub struct TooLarge {
+    bytes: usize,
+    limit: usize,
+}
+
+/// The estimate for a text that arrives in pieces.
+#[derive(Debug, Default)]
+pub struct Footprint {
+    bytes: usize,
+    is_in_string: bool,
+    is_escaped: bool,
+}
+
+impl Footprint {
+    /// Continues with the next piece.
+    pub fn push(&mut self, piece: &[u8]) {
+        self.bytes += piece.len();
+        for &byte in piece {
+            if self.is_in_string {
+                self.is_in_string = self.is_escaped || byte != b'"';
+                self.is_escaped = !self.is_escaped && byte == b'\\';
+                continue;
+            }
+            self.is_in_string = byte == b'"';
+            self.bytes += match byte {
+                b',' => ELEMENT_BYTES,
+                b'[' => LIST_BYTES,
+                b'{' => OBJECT_BYTES,
+                b':' => FIELD_BYTES,
+                b'"' => STRING_BYTES,
+                _ => 0,
+            };
+        }
+    }
+
+    /// The memory for the pieces so far.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+}
+
+/// Checks that a text may be parsed. Returns the memory that this takes, or 0 if the text is too small to matter.
+///
+/// # Errors
+///
+/// It would take more than the limit.
+pub fn check(text: &[u8]) -> Result<usize, TooLarge> {
+    if text.len() < SMALL_BYTES {
+        return Ok(0);
+    }
+    let mut footprint = Footprint::default();
+    footprint.push(text);
+    let (bytes, limit) = (footprint.bytes(), BYTES_MAX.min(ALLOWANCE_BYTES + FACTOR_MAX * text.len()));
+    if bytes > limit { Err(TooLarge { bytes, limit }) } else { Ok(bytes) }
+}
+
+#[cfg(test)]
+mod tests {
+    use machine::limits::VALUE_BYTES_MAX;
+
+    use super::*;
+
+    fn list(element: &str, bytes: usize) -> Vec<u8> {
+        format!("[{}0]", format!("{element},").repeat(bytes / (element.len() + 1))).into_bytes()
+    }
+
+    #[test]
+    fn values_at_their_limit_pass_unless_they_are_nearly_all_brackets() {
+        for element in ["0", r#""""#, "[0]", "[0,0]", r#"{"a":0}"#] {
+            assert!(check(&list(element, VALUE_BYTES_MAX)).is_ok(), "{element}");
+        }
+        assert!(check(&list("[[[[0]]]]", VALUE_BYTES_MAX)).is_err());
+        assert!(check(&list("0", 1 << 20)).is_err());
+    }
+
+    #[test]
+    fn punctuation_in_strings_costs_nothing_wherever_the_pieces_end() {
+        let text = br#"["[{\",:\\",[]]"#;
+        for at in 0..text.len() {
+            let mut footprint = Footprint::default();
+            footprint.push(&text[..at]);
+            footprint.push(&text[at..]);
+            assert_eq!(footprint.bytes(), text.len() + 2 * LIST_BYTES + STRING_BYTES + ELEMENT_BYTES);
+        }
+    }
+}
