@@ -10,7 +10,7 @@ use crate::{
     Command, Effect, Feature, Input, Key, Outcome, Output, PendingRow, Read, Refusal, Row, ShardRow, Tables,
     Value, Work, alert, cache, catalog, inbox, limits, memory, origin, queue, schedule,
     session::{
-        approve, cancel, import, once, redispatch, resolve, retry, signal, start, suspect, sweep, timers,
+        approve, cancel, expiry, import, once, redispatch, resolve, retry, signal, start, suspect, timers,
     },
 };
 
@@ -46,7 +46,9 @@ pub(crate) fn apply_one<T: Tables>(
         }
         Command::Cancel { session, reason } => cancel::cancel(tables, now, *session, reason, effects),
         Command::Retry { session } => retry::retry(tables, now, *session, effects),
-        Command::Delete { session } => sweep::delete(tables, now, *session, effects),
+        Command::Delete { session } => expiry::delete(tables, now, *session, effects),
+        Command::SetArchiving(archives) => expiry::set_archiving(tables, now, *archives, effects),
+        Command::Archived(sessions) => expiry::archived(tables, now, sessions, effects),
         Command::ImportSession { session, tenant, history, durability } => {
             import::import(tables, now, *session, (tenant, *durability), history, effects)
         }

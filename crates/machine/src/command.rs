@@ -93,6 +93,12 @@ pub enum Command {
         /// The session.
         session: SessionId,
     },
+    /// Sets whether sessions wait for the archive when their retention is over; since feature level 4. To turn that
+    /// off, repeat the command until the shard's row says so: each removes some of the sessions that wait.
+    SetArchiving(bool),
+    /// Removes sessions that the archive has, as [`crate::expired_sessions`] lists them; since feature level 4. At most
+    /// [`crate::limits::ARCHIVED_PER_COMMAND`].
+    Archived(Vec<(Timestamp, SessionId)>),
     /// Recreates a session from another one's events and continues it from there; since feature level 2.
     ImportSession {
         /// Minted at the edge, so that a repeated import is recognized.

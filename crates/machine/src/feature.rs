@@ -71,6 +71,8 @@ pub enum Feature {
     Origins,
     /// A workflow has a revision, by which regions tell which of them has its latest version.
     WorkflowRevisions,
+    /// Expired sessions can wait for an archive. The retention of an ended session starts over when it is imported.
+    Archive,
 }
 
 impl Feature {
@@ -102,7 +104,8 @@ impl Feature {
             | Self::OrderedTurns
             | Self::CronSpellings
             | Self::Origins
-            | Self::WorkflowRevisions => 4,
+            | Self::WorkflowRevisions
+            | Self::Archive => 4,
         }
     }
 

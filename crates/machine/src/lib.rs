@@ -75,6 +75,7 @@ pub use schedule::{Fired, Schedule, ScheduleRow, ScheduleSlot, ScheduleUpdate, S
 pub use session::{
     admission::{Admission, IfLocked, Lock, LockRow, Priority, QueuedRow},
     chain::{chain, event_digest},
+    expiry::expired_sessions,
     once::request_id,
     replay::{limits_at_start, replay},
 };

@@ -114,6 +114,9 @@ pub const SUSPICIONS_MAX: usize = 3;
 /// Rows removed each time a session's retention timer fires.
 pub const SWEEP_ROWS_PER_COMMAND: usize = 1_024;
 
+/// Archived sessions that one command removes.
+pub const ARCHIVED_PER_COMMAND: usize = 32;
+
 /// Events of an imported or forked session. One command replays them all.
 pub const IMPORT_EVENTS_MAX: usize = 10_000;
 

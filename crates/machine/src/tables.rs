@@ -83,6 +83,8 @@ pub enum Key {
     InboxCursor(SessionId, StepId),
     /// A step that waits for approval, by its tenant and the time since when.
     Inbox(String, Timestamp, SessionId, StepId),
+    /// A session that waits for the archive, by the end of its retention.
+    Expired(Timestamp, SessionId),
 }
 
 impl Key {

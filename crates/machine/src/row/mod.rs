@@ -43,6 +43,8 @@ pub struct ShardRow {
     pub founded_at: Timestamp,
     /// When its first session started; 0 until then, and whenever `founded_at` is.
     pub first_start_at: Timestamp,
+    /// Whether sessions wait for the archive when their retention is over. Since feature level 4.
+    pub archives: bool,
 }
 
 /// A session. Every command copies it, so large parts are on the heap.

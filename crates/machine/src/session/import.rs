@@ -5,8 +5,8 @@ use alloc::vec::Vec;
 use ids::{Seq, SessionId, Timestamp};
 
 use crate::{
-    Admission, Durability, Effect, EventData, History, Key, Outcome, PendingRow, Refusal, Row, SessionLimits,
-    SessionRow, StartSession, Tables, TimerKind, Work,
+    Admission, Durability, Effect, EventData, Feature, History, Key, Outcome, PendingRow, Refusal, Row,
+    SessionLimits, SessionRow, StartSession, Tables, TimerKind, Work,
     apply::{Result, check_len, check_value},
     catalog::reference_definition,
     limits::{IMPORT_EVENTS_MAX, IMPORT_RETRIES_MAX},
@@ -81,6 +81,13 @@ pub(crate) fn import<T: Tables>(
             (Key::Pending(_, step), Row::Pending(PendingRow { attempt, dispatch, work: true, external })) => {
                 let (step, attempt, dispatch, external) = (*step, *attempt, *dispatch, *external);
                 effects.push(Effect::Dispatch(Work { session: id, step, attempt, dispatch, external }));
+            }
+            // Otherwise a session from the archive would be removed as soon as it is back.
+            (Key::Timer(_, _, TimerKind::Retention), _) if Feature::Archive.is_in(machine_version) => {
+                let at = now.plus_millis(definition.retention_ms);
+                effects.push(Effect::Timer { at });
+                tables.put(Key::Timer(at, id, TimerKind::Retention), Row::Present);
+                continue;
             }
             (Key::Timer(at, ..), _) => effects.push(Effect::Timer { at: *at }),
             _ => {}

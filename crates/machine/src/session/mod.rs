@@ -9,6 +9,7 @@ pub(crate) mod admission;
 pub(crate) mod approve;
 pub(crate) mod cancel;
 pub(crate) mod chain;
+pub(crate) mod expiry;
 pub(crate) mod failure;
 pub(crate) mod import;
 pub(crate) mod once;

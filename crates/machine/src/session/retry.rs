@@ -8,7 +8,7 @@ use crate::{
     Effect, EventData, Feature, Key, Outcome, Refusal, Row, ScopeKind, SessionStatus, StepDetail, StepRow,
     StepStatus, Tables, TimerKind,
     apply::Result,
-    session::{admission::held_by, update::Update},
+    session::{admission::held_by, expiry::Expiry, update::Update},
 };
 
 /// Visits every step of the session once.
@@ -27,6 +27,12 @@ pub(crate) fn retry<T: Tables>(
     if is_newer && update.tables.scope(session, ScopeId(0)).is_none() {
         return Err(Refusal::UnknownSession(session));
     }
+    let timer = match Expiry::find(&*update.tables, session, &update.row, update.definition.retention_ms) {
+        // The archive may have it already.
+        Some(Expiry::Expired(_)) => return Err(Refusal::UnknownSession(session)),
+        Some(Expiry::Timer(timer)) => Some(timer),
+        None => None,
+    };
     if !update.keep_lock() {
         if let Some(lock) = &update.row.admission.lock
             && let Some(holder) = held_by(update.tables, &update.row.tenant, lock)
@@ -36,9 +42,9 @@ pub(crate) fn retry<T: Tables>(
         update.take_lock(now);
     }
     update.become_replaceable();
-    if let Some(at) = update.row.ended_at.take() {
-        let at = at.plus_millis(update.definition.retention_ms);
-        update.tables.delete(&Key::Timer(at, session, TimerKind::Retention));
+    update.row.ended_at = None;
+    if let Some(timer) = timer {
+        update.tables.delete(&timer);
     }
     update.row.error = None;
     update.row.status = SessionStatus::Running;

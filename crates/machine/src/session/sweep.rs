@@ -4,31 +4,7 @@ use alloc::{sync::Arc, vec::Vec};
 
 use ids::{SessionId, Timestamp};
 
-use crate::{
-    Effect, Key, Outcome, Refusal, Row, Tables, TimerKind, apply::Result, limits, session::admission::unlock,
-};
-
-/// `Delete`: ends the retention of a session.
-pub(crate) fn delete<T: Tables>(
-    tables: &mut T,
-    now: Timestamp,
-    id: SessionId,
-    effects: &mut Vec<Effect>,
-) -> Result {
-    let row = tables.session(id).ok_or(Refusal::UnknownSession(id))?;
-    let ended_at = row.ended_at.filter(|_| row.status.is_ended()).ok_or(Refusal::NotEnded(id))?;
-    let definition = tables.definition(row.definition).ok_or(Refusal::UnknownDefinition(row.definition))?;
-    let timer = Key::Timer(ended_at.plus_millis(definition.retention_ms), id, TimerKind::Retention);
-    if tables.get(&timer).is_none() {
-        // Removal has begun, with a timer of its own. If it ended here, that timer would outlive the session.
-        return Ok(Outcome::Done);
-    }
-    tables.delete(&timer);
-    if sweep(tables, now, id, effects) {
-        effects.push(Effect::Timer { at: now });
-    }
-    Ok(Outcome::Done)
-}
+use crate::{Effect, Key, Row, Tables, TimerKind, limits, session::admission::unlock};
 
 /// Removes rows of a session. If some remain, a timer is due at once, and the result is true.
 pub(crate) fn sweep<T: Tables>(

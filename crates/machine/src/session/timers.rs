@@ -8,7 +8,7 @@ use crate::{
     Effect, Failure, FailureClass, Key, Outcome, StepStatus, Tables, TimerKind,
     apply::Result,
     limits, memory,
-    session::{admission::unlock, sweep, update::Update},
+    session::{admission::unlock, expiry, sweep, update::Update},
 };
 
 pub(crate) fn fire<T: Tables>(tables: &mut T, now: Timestamp, effects: &mut Vec<Effect>) -> Result {
@@ -16,8 +16,9 @@ pub(crate) fn fire<T: Tables>(tables: &mut T, now: Timestamp, effects: &mut Vec<
     let to = Key::Timer(Timestamp(now.0.saturating_add(1)), SessionId::default(), TimerKind::Deadline);
     let due = tables.scan(&from, &to, limits::TIMERS_PER_COMMAND);
     let mut more = due.len() == limits::TIMERS_PER_COMMAND;
+    let archives = tables.shard().archives;
     for (key, _) in due {
-        let Key::Timer(_, session, kind) = key else { continue };
+        let Key::Timer(at, session, kind) = key else { continue };
         // Before the timer is deleted: it is the only record that the session still holds its lock.
         if kind == TimerKind::Unlock
             && let Some(row) = tables.session(session)
@@ -25,6 +26,12 @@ pub(crate) fn fire<T: Tables>(tables: &mut T, now: Timestamp, effects: &mut Vec<
             unlock(tables, now, (session, &row), effects);
         }
         tables.delete(&key);
+        if kind == TimerKind::Retention
+            && archives
+            && expiry::keep_for_archive(tables, now, (at, session), effects)
+        {
+            continue;
+        }
         more |= fire_one(tables, now, session, kind, effects);
     }
     more |= memory::fire_timers(tables, now, effects);

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 mod admission;
+mod archive;
 mod cost;
 mod definitions;
 mod golden;

@@ -376,6 +376,7 @@ impl World {
                 | Key::Timer(_, id, _)
                 | Key::ByTenant(_, _, id)
                 | Key::Queued(id)
+                | Key::Expired(_, id)
                 | Key::LockPlace(_, _, _, id)
                 | Key::Inbox(_, _, id, _) => id,
                 Key::Shard

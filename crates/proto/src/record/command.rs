@@ -79,6 +79,8 @@ pub(super) fn encode(command: &Command) -> storage::Command {
             id: request.to_be_bytes().to_vec().into(),
             command: command.as_deref().map(|command| Box::new(encode(command))),
         })),
+        Command::SetArchiving(archives) => Kind::SetArchiving(*archives),
+        Command::Archived(sessions) => Kind::Archived(encode_archived(sessions)),
         Command::FireTimers => Kind::FireTimers(Empty {}),
         Command::CheckDigest { agreed } => Kind::CheckDigest(storage::CheckDigest {
             position: agreed.map(|(position, _)| position.0),
@@ -118,6 +120,16 @@ pub(super) fn encode(command: &Command) -> storage::Command {
         }
     };
     storage::Command { kind: Some(kind) }
+}
+
+fn encode_archived(sessions: &[(Timestamp, SessionId)]) -> storage::Archived {
+    let entry =
+        |&(at, id): &(Timestamp, SessionId)| storage::archived::Session { expired_at: at.0, id: session(id) };
+    storage::Archived { sessions: sessions.iter().map(entry).collect() }
+}
+
+fn decode_archived(archived: &storage::Archived) -> Result<Vec<(Timestamp, SessionId)>, Error> {
+    archived.sessions.iter().map(|entry| Ok((Timestamp(entry.expired_at), to_session(&entry.id)?))).collect()
 }
 
 fn encode_step((id, of): &(SessionId, StepId)) -> storage::redispatch::Step {
@@ -283,6 +295,8 @@ pub(super) fn decode(command: storage::Command) -> Result<Command, Error> {
         Kind::Finalize(machine_version) => Command::Finalize { machine_version },
         Kind::BeginEpoch(of) => Command::BeginEpoch { owner: to_u128(&of.owner)?, epoch: Epoch(of.epoch) },
         Kind::SetDegraded(degraded) => Command::SetDegraded(degraded),
+        Kind::SetArchiving(archives) => Command::SetArchiving(archives),
+        Kind::Archived(archived) => Command::Archived(decode_archived(&archived)?),
         Kind::RecordOwnership(record) => Command::RecordOwnership {
             of: record.of,
             ownership: to_ownership(&record.ownership.ok_or_else(|| missing("an ownership"))?)?,

@@ -143,6 +143,7 @@ pub fn command_len(command: &Command) -> usize {
             history.events.len() * BASE + values.chain(items).sum::<usize>()
         }
         Command::Redispatch(steps) | Command::Suspect { steps, .. } => steps.len() * 32,
+        Command::Archived(sessions) => sessions.len() * 36,
         Command::Unreferenced { definitions, .. } => definitions.len() * 34,
         Command::Signal { payload, .. } => payload.len(),
         Command::Approve { approval, .. } => match &approval.decision {
@@ -183,6 +184,7 @@ pub fn command_len(command: &Command) -> usize {
         | Command::Finalize { .. }
         | Command::BeginEpoch { .. }
         | Command::SetDegraded(_)
+        | Command::SetArchiving(_)
         | Command::RecordOwnership { .. }
         | Command::Alert { .. } => 0,
     }

@@ -42,6 +42,7 @@ pub(super) fn encode(row: &Row, out: &mut Vec<u8>) {
                 origin: optional_u128(row.origin),
                 founded_at: row.founded_at.0,
                 first_start_at: row.first_start_at.0,
+                archives: row.archives,
             },
         ),
         Row::Definition(row) => seal(out, &definition::encode(row)),
@@ -95,24 +96,7 @@ pub(super) fn encode(row: &Row, out: &mut Vec<u8>) {
 
 pub(super) fn decode(key: &Key, bytes: &[u8]) -> Result<Row, Error> {
     Ok(match key {
-        Key::Shard => {
-            let row: storage::ShardRow = unseal(bytes)?;
-            Row::Shard(Box::new(ShardRow {
-                position: Position(row.position),
-                now: Timestamp(row.now),
-                epoch: Epoch(row.epoch),
-                machine_version: row.machine_version,
-                namespaces: row.namespaces,
-                begin: Position(row.begin),
-                chain: to_optional_u128(&row.chain)?,
-                owner: to_optional_u128(&row.owner)?,
-                degraded: row.degraded,
-                limited_at: Position(row.limited_at),
-                origin: to_optional_u128(&row.origin)?,
-                founded_at: Timestamp(row.founded_at),
-                first_start_at: Timestamp(row.first_start_at),
-            }))
-        }
+        Key::Shard => Row::Shard(Box::new(decode_shard(&unseal(bytes)?)?)),
         Key::Definition(_) => Row::Definition(Arc::new(definition::decode(unseal(bytes)?)?)),
         Key::Workflow(..) => {
             let row: storage::WorkflowRow = unseal(bytes)?;
@@ -187,11 +171,31 @@ pub(super) fn decode(key: &Key, bytes: &[u8]) -> Result<Row, Error> {
         | Key::MemoryTimer(..)
         | Key::ScheduleSlot(..)
         | Key::LockPlace(..)
+        | Key::Expired(..)
         | Key::InboxCursor(..)
         | Key::Inbox(..) => {
             unseal::<Empty>(bytes)?;
             Row::Present
         }
+    })
+}
+
+fn decode_shard(row: &storage::ShardRow) -> Result<ShardRow, Error> {
+    Ok(ShardRow {
+        position: Position(row.position),
+        now: Timestamp(row.now),
+        epoch: Epoch(row.epoch),
+        machine_version: row.machine_version,
+        namespaces: row.namespaces,
+        begin: Position(row.begin),
+        chain: to_optional_u128(&row.chain)?,
+        owner: to_optional_u128(&row.owner)?,
+        degraded: row.degraded,
+        limited_at: Position(row.limited_at),
+        origin: to_optional_u128(&row.origin)?,
+        founded_at: Timestamp(row.founded_at),
+        first_start_at: Timestamp(row.first_start_at),
+        archives: row.archives,
     })
 }
 

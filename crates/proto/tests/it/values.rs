@@ -217,6 +217,7 @@ pub(crate) fn commands() -> Vec<(String, Command)> {
             revision: Some(revision),
         }
     }));
+    all.extend([Command::SetArchiving(true), Command::Archived(vec![(Timestamp(306), session())])]);
     all.into_iter().map(|command| (command_name(&command).to_owned(), command)).collect()
 }
 
@@ -243,6 +244,8 @@ fn command_name(command: &Command) -> &'static str {
         Command::Cancel { .. } => "Cancel",
         Command::Retry { .. } => "Retry",
         Command::Delete { .. } => "Delete",
+        Command::SetArchiving(_) => "SetArchiving",
+        Command::Archived(_) => "Archived",
         Command::Once { .. } => "Once",
         Command::ImportSession { .. } => "ImportSession",
         Command::FireTimers => "FireTimers",
@@ -450,6 +453,7 @@ pub(crate) fn rows() -> Vec<(String, Key, Row)> {
         ..ShardRow::default()
     };
     all.push((Key::Shard, Row::Shard(Box::new(aged))));
+    all.push((Key::Shard, Row::Shard(Box::new(ShardRow { archives: true, ..ShardRow::default() }))));
     let revised =
         WorkflowRow { definition: Digest([24; 32]), version: 1, applied_at: Timestamp(80), revision: 304 };
     all.push((Key::Workflow("t".into(), "w".into()), Row::Workflow(Box::new(revised))));
