@@ -5,9 +5,13 @@
 //! backup uploads only those that are new since the last one. The manifest is written last: without a manifest
 //! there is no backup. While a backup is being written, `backups/<id>/begun` exists, and no files are deleted.
 //!
+//! `verified/<cluster>.json` has the result of a cluster's last scheduled verification. [`archive`] uses the same kinds
+//! of store.
+//!
 //! - **Invariant:** every file that a manifest names is complete in the store before the manifest is written.
 //! - **Not here:** how files are read from a node ([`Source`]), Raft.
 
+pub mod archive;
 mod manifest;
 mod recover;
 mod restore;
@@ -23,7 +27,7 @@ use futures_util::{Stream, StreamExt as _};
 pub use consensus::{Throttle, recover::Recovered};
 pub use manifest::{FORMAT, File, Manifest, Shard};
 pub use recover::recover;
-pub use restore::{Verified, restore, verify};
+pub use restore::{Verified, free_bytes, restore, verify};
 pub use store::Store;
 
 /// Why a backup cannot be created or used.

@@ -91,3 +91,14 @@ pub async fn restore(store: &Store, manifest: &Manifest, path: &Path, name: &str
     consensus::backup::create_cluster(path, new, member, fill).await?;
     Ok(identity)
 }
+
+/// The room that is left on the disk of a directory, in bytes.
+///
+/// # Errors
+///
+/// The directory does not exist.
+pub fn free_bytes(directory: &Path) -> Result<u64, Error> {
+    let disk =
+        rustix::fs::statvfs(directory).map_err(|error| Error::io(directory.display())(error.into()))?;
+    Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
+}

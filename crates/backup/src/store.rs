@@ -17,6 +17,7 @@ use object_store::{
     ObjectStore, ObjectStoreExt as _, WriteMultipart, aws::AmazonS3Builder, local::LocalFileSystem,
     path::Path as Key, prefix::PrefixStore,
 };
+use serde::{Serialize, de::DeserializeOwned};
 use sha2::{Digest as _, Sha256};
 use tokio::io::AsyncWriteExt as _;
 
@@ -42,6 +43,8 @@ pub struct Store {
     /// The directory, if the store is one on this machine.
     directory: Option<PathBuf>,
     transferred: Arc<AtomicU64>,
+    /// Limits downloads.
+    pace: Option<Arc<Throttle>>,
 }
 
 impl Store {
@@ -65,6 +68,7 @@ impl Store {
                 inner: Arc::new(PrefixStore::new(s3, prefix)),
                 directory: None,
                 transferred: Arc::default(),
+                pace: None,
             });
         }
         if place.contains("://") && !place.starts_with("file://") {
@@ -77,7 +81,45 @@ impl Store {
             inner: Arc::new(local.with_fsync(true)),
             directory: Some(path.to_owned()),
             transferred: Arc::default(),
+            pace: None,
         })
+    }
+
+    /// Limits the rate at which files are downloaded.
+    #[must_use]
+    pub fn paced(self, pace: Throttle) -> Self {
+        Self { pace: Some(Arc::new(pace)), ..self }
+    }
+
+    pub(crate) fn objects(&self) -> Arc<dyn ObjectStore> {
+        Arc::clone(&self.inner)
+    }
+
+    /// The result of a cluster's last scheduled verification. One that cannot be parsed counts as none, so that the
+    /// next verification replaces it.
+    ///
+    /// # Errors
+    ///
+    /// A store operation fails.
+    pub async fn verification<T: DeserializeOwned>(&self, cluster: &str) -> Result<Option<T>, Error> {
+        match self.inner.get(&Key::from(verification_path(cluster))).await {
+            Ok(read) => Ok(serde_json::from_slice(&read.bytes().await?).ok()),
+            Err(object_store::Error::NotFound { .. }) => Ok(None),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Records the result of a cluster's scheduled verification.
+    ///
+    /// # Errors
+    ///
+    /// A store operation fails.
+    pub async fn set_verification(&self, cluster: &str, result: &impl Serialize) -> Result<(), Error> {
+        let path = verification_path(cluster);
+        let bytes = serde_json::to_vec_pretty(result)
+            .map_err(|error| Error::Damaged { path: path.clone(), reason: error.to_string() })?;
+        self.inner.put(&Key::from(path), bytes.into()).await?;
+        Ok(())
     }
 
     /// Number of bytes uploaded and downloaded so far.
@@ -289,6 +331,9 @@ impl Store {
         let mut target = tokio::fs::File::create_new(to).await.map_err(Error::io(to.display()))?;
         let mut sha256 = Sha256::new();
         while let Some(part) = parts.try_next().await? {
+            if let Some(pace) = &self.pace {
+                pace.take(part.len()).await;
+            }
             sha256.update(&part);
             self.transferred.fetch_add(part.len() as u64, Ordering::Relaxed);
             target.write_all(&part).await.map_err(Error::io(to.display()))?;
@@ -318,6 +363,10 @@ impl Store {
 
 fn manifest_path(id: &str) -> String {
     format!("backups/{id}/{MANIFEST}")
+}
+
+fn verification_path(cluster: &str) -> String {
+    format!("verified/{cluster}.json")
 }
 
 fn begun_path(id: &str) -> String {

@@ -1,6 +1,9 @@
 //! `backup`.
 
-use std::{path::PathBuf, process::ExitCode};
+use std::{
+    path::{Path, PathBuf},
+    process::ExitCode,
+};
 
 use ::backup::{Manifest, Source, Store, Throttle};
 use anyhow::Context as _;
@@ -9,6 +12,7 @@ use clap::{Args, Subcommand};
 use futures_util::{Stream, StreamExt as _};
 use serde_json::{Value, json};
 
+use super::affected::{Affected, WebhookArgs};
 use crate::{
     Remote,
     client::{Client, checked},
@@ -60,7 +64,7 @@ pub(crate) enum Command {
     /// Restore a backup into a new data directory, for the first node of a new cluster.
     ///
     /// Start it with `orchestra node --data-dir DIR`. Further nodes can join it, so the new cluster may have any
-    /// size.
+    /// size. Lists the sessions that were unfinished when the backup was taken.
     Restore {
         #[command(flatten)]
         which: Which,
@@ -70,6 +74,22 @@ pub(crate) enum Command {
         /// Name of the node.
         #[arg(long, default_value = "node-0")]
         name: String,
+        #[command(flatten)]
+        webhook: WebhookArgs,
+        /// Output format.
+        #[arg(long, value_enum, default_value_t = Format::Table)]
+        output: Format,
+    },
+    /// List the sessions that a restore or a recovery has affected, or send them to a webhook again.
+    Affected {
+        /// Data directory that `backup restore` or `cluster recover` created. Its node may be running.
+        #[arg(long)]
+        data_dir: PathBuf,
+        #[command(flatten)]
+        webhook: WebhookArgs,
+        /// Output format.
+        #[arg(long, value_enum, default_value_t = Format::Table)]
+        output: Format,
     },
 }
 
@@ -95,24 +115,48 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
             line(server::Config::from_backup(&manifest.config).context("cannot print the configuration")?);
             Ok(ExitCode::SUCCESS)
         }
-        Command::Restore { which, data_dir, name } => {
-            let store = Store::open(&which.from)?;
-            let manifest = store.choose(which.id.as_deref()).await?;
-            let restoring = ::backup::restore(&store, &manifest, &data_dir, &name);
-            let bar = progress::bytes("restoring", Some(manifest.bytes()));
-            let identity = progress::show(bar, || store.transferred_bytes(), restoring).await?;
-            line(format!(
-                "{}: restored backup {} as node {} of new cluster {:032x}\n\nNext:\n  \
-                 orchestra node --data-dir {} --name {name}",
-                data_dir.display(),
-                manifest.id,
-                identity.node,
-                identity.cluster,
-                data_dir.display()
-            ));
+        Command::Restore { which, data_dir, name, webhook, output } => {
+            restore(&which, (&data_dir, &name), &webhook, output).await
+        }
+        Command::Affected { data_dir, webhook, output } => {
+            let (notifier, affected) = (webhook.notifier()?, Affected::load(&data_dir)?);
+            match output {
+                Format::Json => json(&affected),
+                Format::Table | Format::Markdown => affected.print(true),
+            }
+            affected.notify(notifier.as_ref()).await?;
             Ok(ExitCode::SUCCESS)
         }
     }
+}
+
+async fn restore(
+    which: &Which,
+    (data_dir, name): (&Path, &str),
+    webhook: &WebhookArgs,
+    output: Format,
+) -> anyhow::Result<ExitCode> {
+    let (notifier, store) = (webhook.notifier()?, Store::open(&which.from)?);
+    let manifest = store.choose(which.id.as_deref()).await?;
+    let restoring = ::backup::restore(&store, &manifest, data_dir, name);
+    let bar = progress::bytes("restoring", Some(manifest.bytes()));
+    let identity = progress::show(bar, || store.transferred_bytes(), restoring).await?;
+    let affected = Affected::after_restore(data_dir, &manifest, (identity.cluster, identity.shards))?;
+    if output == Format::Json {
+        json(&json!({"id": manifest.id, "created_at": manifest.created_at, "old_cluster": manifest.cluster,
+            "cluster": format!("{:032x}", identity.cluster), "node": identity.node.0,
+            "affected_sessions": affected.sessions}));
+    } else {
+        let (directory, id) = (data_dir.display(), &manifest.id);
+        line(format!(
+            "{directory}: restored backup {id} as node {} of new cluster {:032x}\n",
+            identity.node, identity.cluster
+        ));
+        affected.print(false);
+        line(format!("\nNext:\n  orchestra node --data-dir {directory} --name {name}"));
+    }
+    affected.notify(notifier.as_ref()).await?;
+    Ok(ExitCode::SUCCESS)
 }
 
 /// A checkpoint on a node, as the source of a backup.

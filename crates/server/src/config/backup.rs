@@ -24,6 +24,10 @@ pub struct Backup {
     /// clients; a backup must still fit into `every_minutes`.
     #[serde(default = "default_mib_per_second")]
     pub mib_per_second: u64,
+    /// Time between two verifications of the newest backup, such as `12h`, or `off`. Default: `7d`. The backup is read
+    /// at `mib_per_second` into the data directory, whose disk must have room for twice its size.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub verify_every: Option<String>,
 }
 
 fn default_mib_per_second() -> u64 {
@@ -52,6 +56,11 @@ impl Backup {
         }
     }
 
+    /// The time between two verifications; `None` if they are off.
+    pub(crate) fn verification_interval(&self) -> Result<Option<Duration>, String> {
+        service::upkeep::parse_interval("backup.verify_every", self.verify_every.as_deref())
+    }
+
     /// Checks that all values are within their bounds.
     pub(super) fn check(&self, tier: u8) -> Result<(), String> {
         if self.to.is_empty()
@@ -64,7 +73,7 @@ impl Backup {
                  and `mib_per_second` from 1 to 100000; found {self:?}"
             ));
         }
-        Ok(())
+        self.verification_interval().map(drop)
     }
 }
 

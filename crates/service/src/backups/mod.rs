@@ -1,9 +1,11 @@
 //! Checkpoints that clients copy file by file, and backups that the cluster makes itself.
 
+mod affected;
 mod checkpoint;
 mod schedule;
+mod verification;
 
-use std::io::ErrorKind;
+use std::{io::ErrorKind, sync::Arc};
 
 use ::backup::{File, Manifest, Shard};
 use api::{
@@ -14,12 +16,15 @@ use api::{
 use ids::Timestamp;
 use serde_json::Value;
 
-pub use self::schedule::BackupOptions;
+pub use self::{
+    affected::{AffectedSession, affected_sessions},
+    schedule::BackupOptions,
+};
 use self::{
     checkpoint::{checkpoint, directory},
     schedule::Schedule,
 };
-use crate::shards::Shards;
+use crate::{shards::Shards, upkeep::Upkeep};
 
 /// Makes checkpoints and backups of this node.
 #[derive(Debug)]
@@ -27,12 +32,18 @@ pub struct Backups {
     shards: Shards,
     config: Value,
     schedule: Schedule,
+    upkeep: Arc<Upkeep>,
 }
 
 impl Backups {
     /// `config` is the node's configuration without secrets, which every backup includes.
     pub fn new(shards: Shards, config: Value) -> Self {
-        Self { shards, config, schedule: Schedule::default() }
+        Self { shards, config, schedule: Schedule::default(), upkeep: Arc::default() }
+    }
+
+    /// Where the verification of backups, the scrub and the archive report.
+    pub fn upkeep(&self) -> &Arc<Upkeep> {
+        &self.upkeep
     }
 
     /// The newest backup, and when it was started.

@@ -1,0 +1,331 @@
+//! The archive of ended sessions, in a directory or an object store.
+//!
+//! A session is one file, `sessions/tenant=<name>/<last two digits of its id>/<id>.jsonl.gz`. Its name follows from
+//! the session alone, so writing it again replaces it, and reading it needs no index. The comment in its gzip header
+//! names the session's history. If a restored cluster gives the same id another history, that becomes
+//! `<id>.2.jsonl.gz`, and so on.
+//!
+//! - **Invariant:** a file is never replaced by one with another history.
+
+use std::{
+    io::{self, Read as _, Write as _},
+    sync::Arc,
+};
+
+use bytes::Bytes;
+use flate2::{Compression, GzBuilder, bufread::GzDecoder, write::GzEncoder};
+use futures_util::TryStreamExt as _;
+use ids::{Digest, SessionId, Timestamp};
+use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt as _, path::Path as Key};
+use percent_encoding::percent_decode_str;
+
+use crate::{Store, with_root_cause};
+
+const ROOT: &str = "sessions";
+const TENANT: &str = "tenant=";
+const EXTENSION: &str = ".jsonl.gz";
+
+/// Why the archive cannot be read or written.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The location cannot be used.
+    #[error("cannot open the archive {location}: {reason}")]
+    Open {
+        /// The given location.
+        location: String,
+        /// What is wrong with it.
+        reason: String,
+    },
+    /// A store operation failed. The library's error is no `source`: it quotes its causes, which would be repeated.
+    #[error("archive: {}", with_root_cause(.0))]
+    Store(object_store::Error),
+    /// A file does not have what was written.
+    #[error("{path} in the archive is damaged: {reason}")]
+    Damaged {
+        /// The file.
+        path: String,
+        /// What is wrong with it.
+        reason: String,
+    },
+}
+
+/// A session that is being compressed.
+#[derive(Debug)]
+pub struct Packer {
+    head: String,
+    encoder: GzEncoder<Vec<u8>>,
+}
+
+impl Packer {
+    /// `head` is the digest of the session's last event, which stands for its whole history.
+    #[must_use]
+    pub fn new(head: Digest) -> Self {
+        let head = head.to_string();
+        // The fastest level, because a node compresses on the threads that answer its clients.
+        let encoder = GzBuilder::new().comment(head.as_bytes()).write(Vec::new(), Compression::fast());
+        Self { head, encoder }
+    }
+
+    /// Appends text.
+    ///
+    /// # Errors
+    ///
+    /// The compressor fails.
+    pub fn write(&mut self, text: &[u8]) -> io::Result<()> {
+        self.encoder.write_all(text)
+    }
+
+    /// The size so far, in compressed bytes.
+    #[must_use]
+    pub fn compressed_bytes(&self) -> usize {
+        self.encoder.get_ref().len()
+    }
+
+    /// Ends the file.
+    ///
+    /// # Errors
+    ///
+    /// The compressor fails.
+    pub fn finish(self) -> io::Result<Packed> {
+        Ok(Packed { head: self.head, bytes: self.encoder.finish()?.into() })
+    }
+}
+
+/// The file of a session.
+#[derive(Debug)]
+pub struct Packed {
+    head: String,
+    bytes: Bytes,
+}
+
+/// A file of the archive, as a listing shows it.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Entry {
+    /// The tenant of the session.
+    pub tenant: String,
+    /// The session.
+    pub id: SessionId,
+    /// Which history of the session it is, counted from 1.
+    pub version: u32,
+    /// When the file was written, by the clock of the store.
+    pub archived_at: Timestamp,
+    /// Compressed size.
+    pub bytes: u64,
+}
+
+/// An archive of sessions.
+#[derive(Debug, Clone)]
+pub struct Archive {
+    objects: Arc<dyn ObjectStore>,
+    location: String,
+}
+
+impl Archive {
+    /// Opens `s3://bucket/prefix` as [`Store::open`] does, or a directory that exists.
+    ///
+    /// # Errors
+    ///
+    /// The location is invalid, or the directory is missing.
+    pub async fn open(location: &str) -> Result<Self, Error> {
+        check_directory(location).await?;
+        let store = Store::open(location).map_err(|error| {
+            let reason = match error {
+                crate::Error::InvalidLocation { reason, .. } => {
+                    format!("{reason}; expected a directory or s3://bucket/prefix")
+                }
+                crate::Error::Settings(reason) => reason,
+                error => error.to_string(),
+            };
+            Error::Open { location: location.to_owned(), reason }
+        })?;
+        Ok(Self { objects: store.objects(), location: location.to_owned() })
+    }
+
+    /// Checks that the directory is still there. Asks no object store.
+    ///
+    /// # Errors
+    ///
+    /// The directory is missing.
+    pub async fn check(&self) -> Result<(), Error> {
+        check_directory(&self.location).await
+    }
+
+    /// Writes a session durably, and reads it back.
+    ///
+    /// # Errors
+    ///
+    /// A store operation fails, or the file reads back differently.
+    pub async fn put(&self, tenant: &str, id: SessionId, packed: &Packed) -> Result<(), Error> {
+        let mut version = 1;
+        let key = loop {
+            let key = key(tenant, id, version);
+            let head = self.read(&key).await?.and_then(|file| read_head(&file));
+            if head.is_none_or(|head| head == packed.head.as_bytes()) {
+                break key;
+            }
+            version += 1;
+        };
+        // Also if the file is there: its writer may have been killed before it was durable.
+        self.objects.put(&key, packed.bytes.clone().into()).await.map_err(Error::Store)?;
+        if self.read(&key).await?.as_ref() == Some(&packed.bytes) {
+            return Ok(());
+        }
+        Err(Error::Damaged {
+            path: key.to_string(),
+            reason: "it does not read back as it was written".into(),
+        })
+    }
+
+    /// The line of a session, as `orchestra export` writes it; `None` if the archive does not have it. Of several
+    /// histories, this is the one that was archived last.
+    ///
+    /// # Errors
+    ///
+    /// A store operation fails, or the file is damaged.
+    pub async fn get(&self, tenant: &str, id: SessionId) -> Result<Option<String>, Error> {
+        let mut last = None;
+        for version in 1..=u32::MAX {
+            let key = key(tenant, id, version);
+            let Some(file) = self.read(&key).await? else { break };
+            last = Some((key, file));
+        }
+        let Some((key, file)) = last else { return Ok(None) };
+        let mut text = String::new();
+        // The decoder checks the length and the checksum.
+        match GzDecoder::new(&file[..]).read_to_string(&mut text) {
+            Ok(_) => Ok(Some(text)),
+            Err(error) => Err(Error::Damaged { path: key.to_string(), reason: error.to_string() }),
+        }
+    }
+
+    /// The files of one tenant or of all, by tenant and id. Reads none of them.
+    ///
+    /// # Errors
+    ///
+    /// A store operation fails.
+    pub async fn list(&self, tenant: Option<&str>) -> Result<Vec<Entry>, Error> {
+        let prefix = tenant.map_or_else(|| Key::from(ROOT), tenant_key);
+        let (mut listed, mut entries) = (self.objects.list(Some(&prefix)), Vec::new());
+        while let Some(object) = listed.try_next().await.map_err(Error::Store)? {
+            entries.extend(entry(&object));
+        }
+        entries.sort_unstable();
+        Ok(entries)
+    }
+
+    async fn read(&self, key: &Key) -> Result<Option<Bytes>, Error> {
+        match self.objects.get(key).await {
+            Ok(found) => found.bytes().await.map(Some).map_err(Error::Store),
+            Err(object_store::Error::NotFound { .. }) => Ok(None),
+            Err(error) => Err(Error::Store(error)),
+        }
+    }
+}
+
+/// A missing directory is never created: it may be on a disk that is not mounted, and sessions would be removed for
+/// files that nobody looks for.
+async fn check_directory(location: &str) -> Result<(), Error> {
+    let path = location.strip_prefix("file://").unwrap_or(location);
+    if path.contains("://") {
+        return Ok(());
+    }
+    let reason = match tokio::fs::metadata(path).await {
+        Ok(found) if found.is_dir() => return Ok(()),
+        Ok(_) => "it is not a directory".to_owned(),
+        Err(error) => format!("{error}; mount or create the directory"),
+    };
+    Err(Error::Open { location: location.to_owned(), reason })
+}
+
+/// The library escapes slashes and the like in each part of a key.
+fn tenant_key(tenant: &str) -> Key {
+    Key::from(ROOT).join(format!("{TENANT}{tenant}"))
+}
+
+fn key(tenant: &str, id: SessionId, version: u32) -> Key {
+    let id = id.to_string();
+    let name = if version == 1 { format!("{id}{EXTENSION}") } else { format!("{id}.{version}{EXTENSION}") };
+    // The last digits are random, so they spread the files over 1,296 directories.
+    tenant_key(tenant).join(&id[id.len() - 2..]).join(name)
+}
+
+/// The inverse of [`key`]; `None` for other files.
+fn entry(object: &ObjectMeta) -> Option<Entry> {
+    let path = object.location.to_string();
+    let tenant = percent_decode_str(path.split('/').nth(1)?).decode_utf8().ok()?;
+    let name = object.location.filename()?.strip_suffix(EXTENSION)?;
+    let (id, version) = name.split_once('.').unwrap_or((name, "1"));
+    Some(Entry {
+        tenant: tenant.strip_prefix(TENANT)?.to_owned(),
+        id: id.parse().ok()?,
+        version: version.parse().ok()?,
+        archived_at: Timestamp(u64::try_from(object.last_modified.timestamp_micros()).unwrap_or(0)),
+        bytes: object.size,
+    })
+}
+
+/// The history that a file has; `None` if its header is damaged.
+fn read_head(file: &[u8]) -> Option<Vec<u8>> {
+    GzDecoder::new(file).header()?.comment().map(<[u8]>::to_vec)
+}
+
+#[cfg(test)]
+mod tests {
+    use ids::{RegionId, ShardId};
+
+    use super::*;
+
+    fn session() -> SessionId {
+        SessionId::new(RegionId(1), ShardId(2), 3)
+    }
+
+    async fn put(archive: &Archive, tenant: &str, history: u8, text: &str) {
+        let mut packer = Packer::new(Digest([history; 32]));
+        packer.write(text.as_bytes()).unwrap();
+        archive.put(tenant, session(), &packer.finish().unwrap()).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_history_is_stored_once_and_never_replaced_by_another() {
+        let temp = tempfile::tempdir().unwrap();
+        let archive = Archive::open(temp.path().to_str().unwrap()).await.unwrap();
+        for (history, text) in [(1, "first"), (1, "first"), (2, "second"), (1, "first"), (2, "second")] {
+            put(&archive, "t", history, text).await;
+        }
+        let versions: Vec<u32> =
+            archive.list(None).await.unwrap().iter().map(|entry| entry.version).collect();
+        assert_eq!(versions, [1, 2]);
+        assert_eq!(archive.get("t", session()).await.unwrap().unwrap(), "second");
+    }
+
+    #[tokio::test]
+    async fn tenants_stay_apart_whatever_their_names() {
+        let temp = tempfile::tempdir().unwrap();
+        let archive = Archive::open(temp.path().to_str().unwrap()).await.unwrap();
+        let tenants = ["", "..", "a", "a/b", "a%2Fb", "ab", "Müller & Söhne #1"];
+        for tenant in tenants {
+            put(&archive, tenant, 1, tenant).await;
+        }
+        for tenant in tenants {
+            assert_eq!(archive.get(tenant, session()).await.unwrap().unwrap(), tenant);
+            let listed = archive.list(Some(tenant)).await.unwrap();
+            assert_eq!(listed.iter().map(|entry| entry.tenant.as_str()).collect::<Vec<_>>(), [tenant]);
+        }
+        assert_eq!(archive.get("b", session()).await.unwrap(), None);
+    }
+
+    #[tokio::test]
+    async fn damaged_files_and_missing_directories_are_errors() {
+        let temp = tempfile::tempdir().unwrap();
+        let archive = Archive::open(temp.path().to_str().unwrap()).await.unwrap();
+        put(&archive, "t", 1, "text").await;
+        let path = temp.path().join(key("t", session(), 1).to_string());
+        let file = std::fs::read(&path).unwrap();
+        std::fs::write(&path, &file[..file.len() - 1]).unwrap();
+        assert!(matches!(archive.get("t", session()).await, Err(Error::Damaged { .. })));
+
+        let missing = temp.path().join("unmounted");
+        assert!(matches!(Archive::open(missing.to_str().unwrap()).await, Err(Error::Open { .. })));
+        assert!(!missing.exists());
+    }
+}
