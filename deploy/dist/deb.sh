@@ -22,8 +22,8 @@ add "$files/node.env" etc/orchestra/node.env 600
 for unit in "$tree"/systemd/*.service; do
   # A package has a user of its own, so that directories for backups and archives can belong to it.
   sed -e '1s|/etc/systemd/system/||' -e '/^#.*the binary$/d' -e 's|/usr/local/bin/|/usr/bin/|' \
-    -e 's/dynamic user/user/' -e 's/^DynamicUser=yes$/User=orchestra\nRemoveIPC=yes/' "$unit" >unit
-  add unit "usr/lib/systemd/system/$(basename "$unit")"
+    -e 's/dynamic user/user/' -e 's/^DynamicUser=yes$/User=orchestra\nRemoveIPC=yes/' "$unit" >adapted
+  add adapted "usr/lib/systemd/system/$(basename "$unit")"
 done
 
 # This takes the least versions of the libraries from the symbols that the program uses.
