@@ -8,6 +8,8 @@ mod json;
 pub mod listeners;
 pub mod origin;
 pub mod problem;
+mod proxies;
 
 pub use accept::{ConnectionLimits, Endpoints};
 pub use json::{Body, Json, parse};
+pub use proxies::Proxies;

@@ -19,11 +19,14 @@ use axum::{
     response::{IntoResponse as _, Response},
 };
 
-use crate::accept::Endpoints;
+use crate::{accept::Endpoints, proxies::Proxies};
 
-/// Host names that this node accepts.
+/// Host names that this node accepts, and proxies that it trusts.
 #[derive(Debug, Clone)]
-pub struct Edge(Arc<BTreeSet<String>>);
+pub struct Edge {
+    hosts: Arc<BTreeSet<String>>,
+    proxies: Proxies,
+}
 
 impl Edge {
     /// `own` is the host at which others reach this process; it may be empty.
@@ -34,13 +37,25 @@ impl Edge {
             hosts.insert(host_of(own).to_ascii_lowercase());
         }
         hosts.insert("localhost".to_owned());
-        Self(Arc::new(hosts))
+        Self { hosts: Arc::new(hosts), proxies: Proxies::default() }
+    }
+
+    /// Trusts these proxies.
+    #[must_use]
+    pub fn behind(self, proxies: Proxies) -> Self {
+        Self { proxies, ..self }
+    }
+
+    /// The client of a request that has arrived from `peer`, which may be a trusted proxy.
+    #[must_use]
+    pub fn client(&self, peer: IpAddr, headers: &HeaderMap) -> IpAddr {
+        self.proxies.client(peer, headers)
     }
 
     fn is_allowed(&self, authority: &str, local: Option<SocketAddr>) -> bool {
         let host = host_of(authority).to_ascii_lowercase();
         let host = host.trim_end_matches('.');
-        if self.0.contains(host) || host.ends_with(".localhost") {
+        if self.hosts.contains(host) || host.ends_with(".localhost") {
             return true;
         }
         let bare = host.trim_start_matches('[').trim_end_matches(']');

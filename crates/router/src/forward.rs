@@ -142,6 +142,7 @@ impl Outgoing {
     }
 
     async fn attempt(&self, clients: &Clients, region: &Region, node: usize) -> Result<Response, Failure> {
+        let _unanswered = region.count_request(node);
         let (method, mut headers, body) = (self.method.clone(), self.headers.clone(), self.body.clone());
         if let Some(key) = self.key.clone().filter(|_| self.is_repeatable(region.feature_level(node))) {
             headers.insert(KEY_HEADER, key);
@@ -192,7 +193,7 @@ impl Outgoing {
     ) -> Result<(Response, Option<usize>), ApiError> {
         let (mut is_unsent, mut began) = (true, Instant::now());
         let is_read = self.plan.retry == Retry::Read;
-        let mut until = began + RETRY_TIMEOUT;
+        let (mut until, mut refused) = (began + RETRY_TIMEOUT, None);
         loop {
             if self.plan.source == Source::OwnerOrStandby
                 && let Some(response) = self.read_nearby(clients, region).await
@@ -200,8 +201,8 @@ impl Outgoing {
                 return Ok((named(response, region), None));
             }
             let down_since = region.down_since().unwrap_or(began);
-            let node =
-                region.node(if is_unsent { (down_since + unsent_timeout).min(until) } else { until }).await;
+            let deadline = if is_unsent { (down_since + unsent_timeout).min(until) } else { until };
+            let node = region.node_after(refused, deadline).await;
             let Some(node) = node.filter(|_| Instant::now() < until) else {
                 return Err(if is_unsent { unavailable(region) } else { unknown("no node answers") });
             };
@@ -224,7 +225,7 @@ impl Outgoing {
                     if is_final || Instant::now() + PAUSE >= until {
                         return Ok((named(response, region), Some(node)));
                     }
-                    is_unsent = is_read;
+                    (is_unsent, refused) = (is_read, Some(node));
                     sleep(PAUSE).await;
                 }
                 Err(failure) => {
@@ -266,6 +267,7 @@ pub(super) async fn stream(
     until: Instant,
 ) -> Result<Response, ApiError> {
     let node = region.node(until).await.ok_or_else(|| unavailable(region))?;
+    let _unanswered = region.count_request(node);
     let (mut parts, body) = request.into_parts();
     remove_own(&mut parts.headers);
     let response = if is_call(&parts.headers) {

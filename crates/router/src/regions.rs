@@ -34,6 +34,8 @@ pub(super) struct Region {
     pub(super) number: RegionId,
     urls: Vec<Url>,
     nodes: watch::Sender<Vec<Node>>,
+    /// How many requests of this router each node has not answered yet.
+    unanswered: Vec<AtomicUsize>,
     /// For taking turns.
     next: AtomicUsize,
     /// Since when no node takes requests.
@@ -48,12 +50,22 @@ pub(super) struct Region {
     pub(super) is_witness: bool,
 }
 
+/// Counts a request as load of its node until it is dropped.
+pub(super) struct Unanswered<'a>(&'a AtomicUsize);
+
+impl Drop for Unanswered<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
 impl Region {
     pub(super) fn new(name: &str, number: RegionId, urls: Vec<Url>) -> Self {
         Self {
             name: name.to_owned(),
             number,
             nodes: watch::Sender::new(vec![Node::default(); urls.len()]),
+            unanswered: urls.iter().map(|_| AtomicUsize::new(0)).collect(),
             urls,
             next: AtomicUsize::new(0),
             down_since: Mutex::new(Some(Instant::now())),
@@ -105,18 +117,37 @@ impl Region {
         acting(&nodes).any(|number| feature.is_in(nodes[number].feature_level))
     }
 
-    /// A node that takes requests, in turns.
+    /// The least loaded node that takes requests.
     pub(super) fn acting(&self) -> Option<usize> {
-        let acting: Vec<usize> = acting(&self.nodes.borrow()).collect();
-        let turn = self.next.fetch_add(1, Ordering::Relaxed);
-        acting.get(turn % acting.len().max(1)).copied()
+        self.least_loaded(None)
+    }
+
+    /// The node with the fewest unanswered requests; equal ones take turns. A node that has `refused` the request comes
+    /// last, because quick refusals make it look idle.
+    fn least_loaded(&self, refused: Option<usize>) -> Option<usize> {
+        let mut acting: Vec<usize> = acting(&self.nodes.borrow()).collect();
+        let turn = self.next.fetch_add(1, Ordering::Relaxed) % acting.len().max(1);
+        acting.rotate_left(turn);
+        let load = |node: &usize| (Some(*node) == refused, self.unanswered[*node].load(Ordering::Relaxed));
+        acting.into_iter().min_by_key(load)
+    }
+
+    /// Counts a request that is being sent to a node.
+    pub(super) fn count_request(&self, node: usize) -> Unanswered<'_> {
+        self.unanswered[node].fetch_add(1, Ordering::Relaxed);
+        Unanswered(&self.unanswered[node])
     }
 
     /// Waits until a node takes requests. `None` if there is none in time.
     pub(super) async fn node(&self, until: Instant) -> Option<usize> {
+        self.node_after(None, until).await
+    }
+
+    /// Like [`Region::node`], for a request that a node may have `refused`.
+    pub(super) async fn node_after(&self, refused: Option<usize>, until: Instant) -> Option<usize> {
         let mut nodes = self.nodes.subscribe();
         loop {
-            if let Some(node) = self.acting() {
+            if let Some(node) = self.least_loaded(refused) {
                 return Some(node);
             }
             tokio::time::timeout_at(until, nodes.changed()).await.ok()?.ok()?;
@@ -340,6 +371,19 @@ mod tests {
         assert_eq!(region.standby(|_| true), Some(0));
         region.update(1, Node { location: Some("us".into()), ..standby(Some(7)) });
         assert_eq!(region.standby(|location| location == Some("us")), Some(1));
+    }
+
+    #[test]
+    fn requests_go_to_the_least_loaded_node() {
+        let region = region();
+        (0..2).for_each(|node| region.update(node, Node { acts: true, ..Node::default() }));
+        let slow = region.count_request(0);
+        assert_eq!([region.acting(), region.acting()], [Some(1), Some(1)]);
+        assert_eq!(region.least_loaded(Some(1)), Some(0));
+        drop(slow);
+        assert_ne!(region.acting(), region.acting(), "idle nodes take turns");
+        region.avoid(0);
+        assert_eq!(region.least_loaded(Some(1)), Some(1), "there is no other");
     }
 
     #[test]

@@ -93,7 +93,7 @@ impl RegionRouter {
             clock: options.clock,
             stopping: stopping.clone(),
         });
-        let gate = Gate::new("http", options.limits);
+        let gate = Gate::behind("http", options.limits, options.proxies);
         let serving =
             serve_http(listener, tls, gate, routes(shared, Edge::new(&options.hosts, "")), stopping)?;
         Ok(Self { address, stop, serving, watching })

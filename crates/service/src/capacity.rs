@@ -3,19 +3,24 @@
 use std::{
     num::{NonZeroU32, NonZeroU64},
     path::{Path, PathBuf},
+    sync::Arc,
     time::Duration,
 };
 
 use api::{ApiError, error};
 use consensus::Node;
+use engine::{FILES, FileLimit};
 use ids::{SessionId, StepId};
 use machine::{Key, Read, SessionLimits};
 use parking_lot::Mutex;
+use serde_json::Value;
 use tokio::time::Instant;
 
 /// Cache lifetimes of the session count and of the measured disk usage. Sessions admitted meanwhile are added.
 const COUNT_TTL: Duration = Duration::from_secs(1);
 const DISK_TTL: Duration = Duration::from_secs(10);
+/// Cache lifetime of the age of the oldest session.
+const AGE_TTL: Duration = Duration::from_secs(10);
 /// Retry delay for refused requests.
 const RETRY_AFTER_MS: u64 = 1_000;
 /// Rows per scan.
@@ -43,6 +48,8 @@ pub struct Capacity {
     data: PathBuf,
     sessions: Mutex<Option<(Instant, u64)>>,
     disk: Mutex<Option<(Instant, u64)>>,
+    minutes: Mutex<Option<(Instant, u64)>>,
+    files: Arc<FileLimit>,
 }
 
 /// Usage of one limited resource.
@@ -52,15 +59,27 @@ pub struct Usage {
     pub name: &'static str,
     /// The amount in use.
     pub used: u64,
-    /// The amount at which new sessions are refused.
+    /// The amount at which new sessions are refused, or the most that a single session may have.
     pub limit: u64,
 }
 
 impl Capacity {
-    /// Limits for the node with this data directory.
-    pub fn new(limits: &Options, data: &Path) -> Self {
-        let (sessions, disk) = (Mutex::default(), Mutex::default());
-        Self { limits: limits.clone(), data: data.to_owned(), sessions, disk }
+    /// Limits for the node with this data directory. The engines share the limit on `files`.
+    pub fn new(limits: &Options, files: Arc<FileLimit>, data: &Path) -> Self {
+        let (sessions, disk, minutes) = (Mutex::default(), Mutex::default(), Mutex::default());
+        Self { limits: limits.clone(), data: data.to_owned(), sessions, disk, minutes, files }
+    }
+
+    /// Checks the files in the input of a new session.
+    ///
+    /// # Errors
+    ///
+    /// There are too many.
+    pub(crate) fn check_files(&self, input: &Value) -> Result<(), ApiError> {
+        let Some(files) = input.get(FILES).and_then(Value::as_array) else { return Ok(()) };
+        let refused =
+            |detail: String| ApiError::new(error::CAPACITY_EXCEEDED, format!("input.{FILES}: {detail}"));
+        self.files.check(files.len()).map_err(refused)
     }
 
     /// Reserves room for another session.
@@ -69,7 +88,7 @@ impl Capacity {
     ///
     /// A limit is reached.
     pub(crate) fn admit(&self, node: &Node) -> Result<(), ApiError> {
-        if let Some(full) = self.usage(node).into_iter().find(|of| of.used >= of.limit) {
+        if let Some(full) = self.shared_usage(node).into_iter().find(|usage| usage.used >= usage.limit) {
             let Usage { name, used, limit } = full;
             let detail = format!("{used} {name}; the limit in [capacity] is {limit}");
             let retry_after_ms = Some(RETRY_AFTER_MS);
@@ -114,6 +133,16 @@ impl Capacity {
 
     /// Current usage of every limited resource.
     pub(crate) fn usage(&self, node: &Node) -> Vec<Usage> {
+        let minutes = self.limits.minutes.map(|limit| {
+            let used = cached(&self.minutes, AGE_TTL, || oldest_age(node).as_secs() / 60);
+            Usage { name: "minutes of the oldest session", used, limit: limit.get().into() }
+        });
+        let files = self.files.usage().map(|(used, limit)| Usage { name: "files in a session", used, limit });
+        self.shared_usage(node).into_iter().chain(minutes).chain(files).collect()
+    }
+
+    /// Usage of the resources that all sessions share. Only these can leave no room for another one.
+    fn shared_usage(&self, node: &Node) -> Vec<Usage> {
         let Options { sessions, memory_mib, disk_mib, .. } = &self.limits;
         let sessions = sessions.map(|limit| {
             let limit = u64::from(limit.get());
@@ -166,6 +195,23 @@ fn count_sessions(node: &Node, limit: u64) -> u64 {
     count.min(limit)
 }
 
+/// For how long the oldest session with pending steps has run. Ids begin with the time, unless clients choose them, so
+/// the first page of each shard is enough.
+fn oldest_age(node: &Node) -> Duration {
+    let first = Key::Pending(SessionId::default(), StepId::default());
+    let end = Key::Listener(SessionId::default(), String::new(), StepId::default());
+    let now = node.clock().wall();
+    let mut began_at = now;
+    for group in node.groups().values() {
+        let view = group.view();
+        for (key, _) in view.scan(&first, &end, PAGE) {
+            let Key::Pending(session, _) = key else { continue };
+            began_at = view.session(session).map_or(began_at, |row| row.began_at().min(began_at));
+        }
+    }
+    now.since(began_at)
+}
+
 /// Counts the sessions that have rows in a table, up to about `limit`.
 fn count_rows(view: &impl Read, first: impl Fn(SessionId) -> Key, end: &Key, limit: u64) -> u64 {
     let (mut count, mut next) = (0, SessionId::default());
@@ -206,7 +252,7 @@ mod tests {
     #[test]
     fn capacity_limits_the_duration_of_sessions() {
         let limits = Options { minutes: NonZeroU32::new(2), ..Options::default() };
-        let capacity = Capacity::new(&limits, Path::new("."));
+        let capacity = Capacity::new(&limits, Arc::default(), Path::new("."));
         let of = |duration_ms| capacity.bounded(SessionLimits { duration_ms, ..SessionLimits::default() });
         assert_eq!(of(0).unwrap().duration_ms, 120_000);
         assert_eq!(of(5_000).unwrap().duration_ms, 5_000);
@@ -216,7 +262,7 @@ mod tests {
             capacity.capped(SessionLimits { duration_ms, ..SessionLimits::default() }).duration_ms
         };
         assert_eq!([0, 5_000, 120_001].map(|ms| capped(&capacity, ms)), [120_000, 5_000, 120_000]);
-        let unlimited = Capacity::new(&Options::default(), Path::new("."));
+        let unlimited = Capacity::new(&Options::default(), Arc::default(), Path::new("."));
         assert_eq!([0, 120_001].map(|ms| capped(&unlimited, ms)), [0, 120_001]);
         assert_eq!(unlimited.bounded(SessionLimits::default()).unwrap().duration_ms, 0);
     }

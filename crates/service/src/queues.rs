@@ -1,6 +1,6 @@
 //! The workers and queues of a tenant, from all nodes, and the limits of queues.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use api::{
     ApiError, Result,
@@ -8,9 +8,12 @@ use api::{
 };
 use ids::ShardId;
 use machine::{Command, Feature, QueueLimit, limits::NAME_BYTES_MAX};
-use workers::{WorkerEntry, Workers};
+use workers::{QueueKey, WorkerEntry, Workers};
 
-use crate::{errors, shards::Shards};
+use crate::{demand, errors, shards::Shards};
+
+/// How long a scrape waits for the queues of other nodes. A silent node must not cost the others their metrics.
+const DEMAND_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Lists workers and queues, and limits queues.
 #[derive(Debug)]
@@ -66,8 +69,8 @@ impl Queues {
                 }
             }
         }
-        for (name, limit) in self.queue_limits(tenant)? {
-            let queue = queues.entry(name).or_default();
+        for (key, limit) in self.queue_limits(Some(tenant))? {
+            let queue = queues.entry(key.queue).or_default();
             queue.limit = Some(limit.tasks);
             queue.per_ms = (limit.per_ms > 0).then_some(limit.per_ms);
         }
@@ -75,6 +78,14 @@ impl Queues {
             queues: queues.into_iter().map(|(name, queue)| Queue { queue: name, ..queue }).collect(),
             missing_regions: Vec::new(),
         })
+    }
+
+    /// How many workers each queue of every tenant needs in the whole cluster. Empty if the limits cannot be read.
+    pub async fn desired_workers(&self) -> Vec<(QueueKey, u64)> {
+        let listings = self.workers.list_within(DEMAND_TIMEOUT).await.into_iter().map(|(_, listing)| listing);
+        let Ok(limits) = self.queue_limits(None) else { return Vec::new() };
+        let limits = limits.into_iter().map(|(key, limit)| (key, limit.tasks)).collect();
+        demand::desired_workers(listings, &limits)
     }
 
     /// Sets or removes the limit of a queue.
@@ -93,11 +104,11 @@ impl Queues {
         self.shards.propose(group, Command::LimitQueue { tenant, queue, limit }).await.map(drop)
     }
 
-    /// The limits of a tenant's queues, as this node has them.
-    fn queue_limits(&self, tenant: &str) -> Result<Vec<(String, QueueLimit)>> {
+    /// The limits of one tenant's queues or of all, as this node has them.
+    fn queue_limits(&self, tenant: Option<&str>) -> Result<Vec<(QueueKey, QueueLimit)>> {
         let view = self.shards.group(ShardId(0))?.latest();
-        let limits = machine::queue_limits(&view, Some(tenant));
+        let limits = machine::queue_limits(&view, tenant);
         view.check().map_err(errors::storage)?;
-        Ok(limits.into_iter().map(|(_, queue, limit)| (queue, limit)).collect())
+        Ok(limits.into_iter().map(|(tenant, queue, limit)| (QueueKey { tenant, queue }, limit)).collect())
     }
 }

@@ -10,9 +10,9 @@ use std::{
 use api::slos::{self, MaintenancePeriod, ObjectiveHistory, SeriesSummary, ServiceLevels};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
-use consensus::{Observer, Peers};
+use consensus::{Node, Observer, Peers};
 use ids::{NodeId, RegionId, ShardId, Timestamp};
-use machine::{Observation, ObservedSession};
+use machine::{Observation, ObservedSession, Read as _};
 use prost::Message as _;
 use proto::{
     envelope::{self, Kind},
@@ -23,10 +23,13 @@ use sla::{
     alert::{Gauges, Rule},
     merge, message,
     metrics::Snapshot,
-    report,
+    outage, report,
     session_events::SessionEvents,
 };
 use storage::MetadataEntry;
+use tokio::{task::JoinHandle, time::MissedTickBehavior};
+
+use crate::attendance::{self, Attendance};
 
 /// Measurements of this node, with the objectives and alert rules they are for.
 #[derive(Debug)]
@@ -37,6 +40,7 @@ pub struct Slos {
     objectives: Vec<Objective>,
     alerts: Vec<Rule>,
     maintenance: Vec<Maintenance>,
+    attendance: Attendance,
 }
 
 /// Measurements of all nodes.
@@ -59,7 +63,28 @@ impl Slos {
         let recorder = Recorder::with_edges(sla::prometheus::edges(&objectives, &alerts));
         let recorder = Arc::new(recorder.in_region(&region));
         let session_events = SessionEvents::new(Arc::clone(&recorder));
-        Self { region, session_events, recorder, objectives, alerts, maintenance }
+        let attendance = Attendance::default();
+        Self { region, session_events, recorder, objectives, alerts, maintenance, attendance }
+    }
+
+    /// Starts a task that records that the node is running. A single node has no peer to probe it, so the task does.
+    #[must_use]
+    pub fn attend(self: &Arc<Self>, node: &Node) -> JoinHandle<()> {
+        let (slos, peers, clock) = (Arc::clone(self), node.peers(), node.clock());
+        let group = node.groups().values().next().cloned();
+        tokio::spawn(async move {
+            let mut tick = tokio::time::interval(Duration::from_micros(outage::PROBE_MICROS));
+            tick.set_missed_tick_behavior(MissedTickBehavior::Skip);
+            loop {
+                tick.tick().await;
+                let (now, members) = (clock.wall(), peers.nodes().len());
+                let level = group.as_ref().map_or(0, |group| group.latest().shard().machine_version);
+                slos.attendance.attend(now, members, level);
+                if members == 1 {
+                    slos.probed(peers.me(), true, now);
+                }
+            }
+        })
     }
 
     /// The alert rules.
@@ -113,7 +138,8 @@ impl Slos {
         let Ok(wanted) = message::Wanted::decode(wanted) else { return Bytes::new() };
         let slots = Level::of_seconds(wanted.seconds).map(|level| self.recorder.read(level, wanted.from));
         let gauges = if wanted.gauges { collect_gauges().encode() } else { HashMap::new() };
-        message::Slots { slots: slots.unwrap_or_default(), gauges }.encode_to_vec().into()
+        let presence = self.attendance.presence();
+        message::Slots { slots: slots.unwrap_or_default(), gauges, presence }.encode_to_vec().into()
     }
 
     /// Collects the measurements of all nodes in these windows, and their gauges.
@@ -137,9 +163,18 @@ impl Slos {
             let responded: BTreeSet<NodeId> = responses.iter().map(|(node, _)| *node).collect();
             missing.extend(peers.nodes().difference(&responded));
             responses.iter().for_each(|(_, of)| gauges.add_encoded(&of.gauges));
-            let slots = responses.into_iter().map(|(_, of)| of.slots).collect();
+            let (mut slots, presences): (Vec<_>, Vec<_>) =
+                responses.into_iter().map(|(_, response)| (response.slots, response.presence)).unzip();
             // Merging a month of many series takes a tenth of a second. Let other tasks run meanwhile.
-            merged.push(tokio::task::block_in_place(|| merge(slots)));
+            merged.push(tokio::task::block_in_place(|| {
+                slots.push(outage::failed_probes(
+                    &outage::outages(&presences),
+                    &self.maintenance,
+                    level,
+                    from,
+                ));
+                merge(slots)
+            }));
         }
         let mut merged = merged.into_iter();
         let mut next = || merged.next().unwrap_or_default();
@@ -313,11 +348,15 @@ impl Observer for Slos {
             let value = Some(envelope::seal(Kind::Measured, &slot));
             MetadataEntry { key: key(slot.seconds, slot.number), value }
         });
-        expired.chain(changed).collect()
+        expired.chain(changed).chain(self.attendance.entry(now)).collect()
     }
 
     fn restore(&self, entries: Vec<MetadataEntry>) {
         let slots = entries.into_iter().filter_map(|entry| {
+            if entry.key == attendance::KEY {
+                self.attendance.restore(entry.value.as_deref()?);
+                return None;
+            }
             match envelope::unseal::<message::Slot>(Kind::Measured, entry.value.as_deref()?) {
                 Ok(slot) => Some(slot),
                 Err(error) => {

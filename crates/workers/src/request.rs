@@ -9,7 +9,7 @@ use prost::Message as _;
 use proto::peer::{Answer, Question, answer, question};
 
 /// Timeout for a response from another node.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Sends a request to a node, and waits for the response.
 pub(crate) fn request(

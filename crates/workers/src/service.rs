@@ -1,6 +1,6 @@
 //! Starts both parts of a node, and answers the requests of other nodes.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use consensus::{Clock, Group, Peers};
 use ids::{Dispatch, NodeId, SessionId, Timestamp};
@@ -8,7 +8,7 @@ use proto::peer::{self, Empty, answer, question, running::Piece};
 
 use crate::{
     Listing, Matching, Pool, Running, Timeouts, matching, pool,
-    request::{request, request_leader},
+    request::{REQUEST_TIMEOUT, request, request_leader},
 };
 
 /// Load from external workers on this node.
@@ -136,9 +136,15 @@ impl Workers {
 
     /// The workers and queues of all reachable nodes.
     pub async fn list(&self) -> Vec<(NodeId, Listing)> {
+        self.list_within(REQUEST_TIMEOUT).await
+    }
+
+    /// The workers and queues of the nodes that respond in time.
+    pub async fn list_within(&self, timeout: Duration) -> Vec<(NodeId, Listing)> {
         let lists = self.peers.nodes().into_iter().map(|node| async move {
-            let response = request(&self.peers, node, question::Body::List(Empty {})).await;
-            let Ok(answer::Body::List(list)) = response else { return None };
+            let response = request(&self.peers, node, question::Body::List(Empty {}));
+            let response = tokio::time::timeout(timeout, response).await;
+            let Ok(Ok(answer::Body::List(list))) = response else { return None };
             Some((node, serde_json::from_slice(&list).ok()?))
         });
         futures_util::future::join_all(lists).await.into_iter().flatten().collect()

@@ -17,7 +17,10 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 use tracing_subscriber::{Layer as _, layer::SubscriberExt as _, reload, util::SubscriberInitExt as _};
 
-use crate::log::{EscapedFields, FlushGuard, LogWriter, filter};
+use crate::{
+    log::{EscapedFields, FlushGuard, LogWriter, filter},
+    systemd,
+};
 
 /// How long a node that leaves its cluster waits for work in flight. As part of a standby, it has none.
 const RESTART_DRAIN: Duration = Duration::from_secs(1);
@@ -160,7 +163,9 @@ pub(crate) async fn serve(config: &Config, announce: impl AsyncFnOnce(&Server)) 
         tracing::warn!(%variable, "ignoring an unknown environment variable");
     }
     config.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
-    let Some(server) = Box::pin(Server::start(config.clone(), redactor, logs, &stop)).await? else {
+    // Other nodes may only be started once `systemctl start` has returned for this one, so waiting counts as ready.
+    let starting = Server::start(config.clone(), redactor, logs, &stop, systemd::ready);
+    let Some(server) = Box::pin(starting).await? else {
         tracing::info!("stopped before becoming ready");
         return Ok(ExitCode::SUCCESS);
     };
@@ -169,8 +174,10 @@ pub(crate) async fn serve(config: &Config, announce: impl AsyncFnOnce(&Server)) 
         .with_context(|| pid_file.display().to_string())?;
     if !server.restart().is_cancelled() {
         announce(&server).await;
+        systemd::ready("serving");
     }
     let drain = if server.restart().run_until_cancelled(stop.cancelled()).await.is_some() {
+        server.lame_duck(Duration::from_secs(config.node.lame_duck_seconds)).await;
         tracing::info!("stopping: waiting for running work to finish");
         Duration::from_secs(config.node.drain_seconds)
     } else {
@@ -227,7 +234,7 @@ pub(super) fn init_logging(
     Ok((Logs::new(&log.level, change), log_guard))
 }
 
-/// A token that is cancelled by the first SIGTERM or SIGINT from now on.
+/// A token that is cancelled by the first SIGTERM or SIGINT from now on. Also tells systemd of the signal.
 pub(super) fn stop_signal() -> std::io::Result<CancellationToken> {
     let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
     let stop = CancellationToken::new();
@@ -237,6 +244,7 @@ pub(super) fn stop_signal() -> std::io::Result<CancellationToken> {
             _ = terminate.recv() => {}
             _ = interrupt.recv() => {}
         }
+        systemd::stopping();
         cancel.cancel();
     });
     Ok(stop)

@@ -19,7 +19,10 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::node::stop_signal;
-use crate::output::{line, prompt, warn};
+use crate::{
+    output::{line, prompt, warn},
+    systemd,
+};
 
 /// Timeout for a process to become ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(120);
@@ -78,7 +81,7 @@ impl Process {
         let mut command = Command::new(program()?);
         // The process exits when this pipe closes, so it never outlives this one.
         command.args(&self.args).arg("--until-stdin-closes").stdin(Stdio::piped());
-        for variable in &self.hidden_variables {
+        for variable in self.hidden_variables.iter().map(String::as_str).chain(systemd::VARIABLES) {
             command.env_remove(variable);
         }
         if let Some(log) = &self.log {
@@ -166,6 +169,7 @@ pub(super) async fn supervise(
     restarts: bool,
     stop: &CancellationToken,
 ) -> anyhow::Result<()> {
+    systemd::ready("supervising");
     while stop.run_until_cancelled(tokio::time::sleep(POLL_INTERVAL)).await.is_some() {
         for process in processes.iter_mut() {
             if let Some(status) = process.exit_status()? {

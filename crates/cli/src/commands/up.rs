@@ -33,7 +33,7 @@ const OVERRIDES: [&str; 8] = [
     "ORCHESTRA_JOIN",
     "ORCHESTRA_FOUND",
 ];
-/// How long the processes get to stop beyond `node.drain_seconds`. A router takes up to 30 seconds.
+/// How long the processes get to stop beyond the times in `[node]`. A router takes up to 30 seconds.
 const STOP_MARGIN: Duration = Duration::from_secs(35);
 
 #[derive(Debug, Args)]
@@ -85,7 +85,9 @@ pub(crate) async fn up(args: UpArgs) -> anyhow::Result<ExitCode> {
         line(format!("{} runs {name} at {address}, pid {pid}", machine.name));
     }
     supervise(&mut processes, true, &stop).await?;
-    let grace = Duration::from_secs(world.shared().node.drain_seconds.min(u32::MAX.into())) + STOP_MARGIN;
+    let node = &world.shared().node;
+    let seconds = node.drain_seconds.min(u32::MAX.into()) + node.lame_duck_seconds;
+    let grace = Duration::from_secs(seconds) + STOP_MARGIN;
     let killed = stop_all(&mut processes, grace).await?;
     if !killed.is_empty() {
         bail!("killed {}, which had not stopped yet", killed.join(", "));

@@ -16,6 +16,8 @@ use tokio::{
     time::Instant,
 };
 
+use crate::proxies::Proxies;
+
 /// Limits on the connections of a listener.
 #[derive(Debug, Clone, Copy)]
 pub struct ConnectionLimits {
@@ -48,6 +50,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 pub struct Gate {
     listener: &'static str,
     pub(super) limits: ConnectionLimits,
+    pub(super) proxies: Proxies,
     permits: Arc<Semaphore>,
     per_address: Mutex<HashMap<IpAddr, usize>>,
     refused: AtomicU64,
@@ -65,8 +68,14 @@ pub(crate) struct ConnectionPermit {
 impl Gate {
     /// Creates the gate of a listener, whose name appears in the log.
     pub fn new(listener: &'static str, limits: ConnectionLimits) -> Arc<Self> {
+        Self::behind(listener, limits, Proxies::default())
+    }
+
+    /// Like [`Gate::new`], without a limit per address for proxies, which connect for many clients.
+    pub fn behind(listener: &'static str, limits: ConnectionLimits, proxies: Proxies) -> Arc<Self> {
         Arc::new(Self {
             listener,
+            proxies,
             permits: Arc::new(Semaphore::new(limits.connections)),
             limits,
             per_address: Mutex::default(),
@@ -92,7 +101,8 @@ impl Gate {
         let mut per_address = self.per_address.lock();
         let count = per_address.entry(address).or_default();
         // Loopback is exempt: it is a local proxy, or the operator's own load.
-        let is_over = *count >= self.limits.connections_per_address && !from.is_loopback();
+        let is_exempt = from.is_loopback() || self.proxies.contains(from);
+        let is_over = *count >= self.limits.connections_per_address && !is_exempt;
         if let (Ok(permit), false) = (permit, is_over) {
             *count += 1;
             return Some(ConnectionPermit { gate: Arc::clone(self), address, _permit: permit });
@@ -163,5 +173,13 @@ mod tests {
         assert_eq!(key("2001:db8::1"), key("2001:db8::ffff:1"));
         assert_ne!(key("2001:db8::1"), key("2001:db8:0:1::1"));
         assert_eq!(key("::ffff:192.0.2.1"), key("192.0.2.1"));
+    }
+
+    #[test]
+    fn trusted_proxies_have_no_limit_per_address() {
+        let limits = ConnectionLimits { connections_per_address: 1, ..TEST_LIMITS };
+        let gate = Gate::behind("http", limits, Proxies::parse(&["10.0.0.1".into()]).unwrap());
+        let permits = [1, 1, 2, 2].map(|host: u8| gate.admit(IpAddr::from([10, 0, 0, host])));
+        assert_eq!(permits.each_ref().map(Option::is_some), [true, true, true, false]);
     }
 }

@@ -23,6 +23,7 @@ use axum::{
     Router,
     body::{Body, Bytes, HttpBody},
     extract::ConnectInfo,
+    http::{HeaderValue, Version, header},
     serve::Listener,
 };
 use http_body::{Frame, SizeHint};
@@ -52,6 +53,9 @@ pub use self::{
 pub const STREAMS_MAX: u32 = 1_024;
 /// How long a closing connection gets to write its pending output.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long the connection of a trusted proxy stays open after the port has closed. The proxy may be sending a request
+/// that it could not repeat, so it learns from a response that the connection ends.
+const PROXY_LINGER: Duration = Duration::from_secs(2);
 
 /// The endpoints of a client's connection.
 #[derive(Debug, Clone, Copy)]
@@ -131,14 +135,15 @@ async fn serve_connection<Io>(
 ) where
     Io: Socket + AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let limits = permit.gate.limits;
+    let (limits, is_proxy) = (permit.gate.limits, permit.gate.proxies.contains(from.ip()));
     let endpoints = Endpoints { client: from, local: io.local() };
     let activity = Arc::new(Activity::new());
     let body_timeout = Duration::from_secs(limits.body_seconds);
     let service = {
-        let activity = Arc::clone(&activity);
+        let (activity, stopping) = (Arc::clone(&activity), stopping.clone());
         service_fn(move |request: Request<Incoming>| {
             let (router, in_flight) = (router.clone(), activity.begin());
+            let is_last = is_proxy && request.version() == Version::HTTP_11 && *stopping.borrow();
             async move {
                 let mut request = if request.body().is_end_stream() {
                     request.map(Body::new)
@@ -146,7 +151,10 @@ async fn serve_connection<Io>(
                     request.map(|body| Body::new(TimeoutBody::new(body_timeout, body)))
                 };
                 request.extensions_mut().insert(ConnectInfo(endpoints));
-                let response = router.oneshot(request).await?;
+                let mut response = router.oneshot(request).await?;
+                if is_last {
+                    response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+                }
                 Ok::<Response<TrackedBody>, std::convert::Infallible>(
                     response.map(|body| TrackedBody { body, _in_flight: in_flight }),
                 )
@@ -173,6 +181,9 @@ async fn serve_connection<Io>(
     let stopped = async {
         // An error means that the sender was dropped: the node has stopped.
         let _ = stopping.wait_for(|stopping| *stopping).await;
+        if is_proxy {
+            sleep(PROXY_LINGER).await;
+        }
     };
     let is_stopping = tokio::select! {
         // The connection has ended. Its errors concern only the client.

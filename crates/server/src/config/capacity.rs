@@ -16,6 +16,10 @@ pub struct Capacity {
     /// limit gets this one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub minutes: Option<NonZeroU32>,
+    /// Maximum number of files of a session. A start with a longer list in `input.files` is refused, and a map named
+    /// `files` with more items fails. In the workflow `code`, those are the files that it reads and that it writes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub files: Option<NonZeroU32>,
     /// Maximum memory of this node's process, in MiB.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub memory_mib: Option<NonZeroU64>,
@@ -26,7 +30,7 @@ pub struct Capacity {
 
 impl Capacity {
     pub(crate) fn options(&self) -> service::capacity::Options {
-        let Self { sessions, minutes, memory_mib, disk_mib } = *self;
+        let Self { sessions, minutes, memory_mib, disk_mib, .. } = *self;
         service::capacity::Options { sessions, minutes, memory_mib, disk_mib }
     }
 }

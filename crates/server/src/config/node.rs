@@ -76,6 +76,9 @@ pub struct Node {
     pub intake_mib_per_second: u64,
     /// Block cache in MiB. Default: 64.
     pub block_cache_mib: usize,
+    /// Seconds for which the node keeps serving after SIGTERM while it reports that it is not ready, so that load
+    /// balancers notice before it closes its ports; 0 to 600. `drain_seconds` begin afterwards. Default: 0.
+    pub lame_duck_seconds: u64,
     /// Seconds that work in flight gets to finish when the node stops. Default: 300.
     pub drain_seconds: u64,
     /// Seconds between two sweeps for workflows that neither a name nor a session refers to, 1 to 86,400. A
@@ -117,6 +120,7 @@ impl Default for Node {
             log_entries_kept: 1_000,
             intake_mib_per_second: 32,
             block_cache_mib: 64,
+            lame_duck_seconds: 0,
             drain_seconds: 300,
             sweep_seconds: 3_600,
             quarantine: Vec::new(),
@@ -214,6 +218,9 @@ impl Node {
         }
         if !(1..=3_600).contains(&self.flush_seconds) {
             return Err(format!("node.flush_seconds must be 1 to 3600; found {}", self.flush_seconds));
+        }
+        if self.lame_duck_seconds > 600 {
+            return Err(format!("node.lame_duck_seconds must be 0 to 600; found {}", self.lame_duck_seconds));
         }
         if self.shards > 4096 {
             return Err("node.shards must be at most 4096".into());

@@ -21,9 +21,9 @@ pub(super) struct Access {
 impl Access {
     pub(super) fn read(config: &Config, redactor: &Redactor) -> Result<Self, StartError> {
         Ok(Self {
-            edge: Edge::new(&config.http.hosts, &config.node.advertise),
-            http_gate: Gate::new("http", config.http.limits()),
-            grpc_gate: Gate::new("grpc", config.http.limits()),
+            edge: Edge::new(&config.http.hosts, &config.node.advertise).behind(config.http.proxies()),
+            http_gate: Gate::behind("http", config.http.limits(), config.http.proxies()),
+            grpc_gate: Gate::behind("grpc", config.http.limits(), config.http.proxies()),
             tokens: Tokens::new(read_tokens(config, redactor)?),
             tls: load_tls(config)?,
         })

@@ -33,6 +33,7 @@ pub(super) async fn identify(
     access: &Access,
     partner: Option<&Partner>,
     rejoin: Option<&Rejoin>,
+    on_wait: fn(&str),
 ) -> Result<Identity, StartError> {
     let tls = access.tls.as_ref();
     let cores = std::thread::available_parallelism().map_or(4, std::num::NonZero::get);
@@ -54,6 +55,9 @@ pub(super) async fn identify(
     let is_new = Directory::is_new(&config.node.data_dir).map_err(consensus::Error::from)?;
     if !is_new {
         return Ok(founder);
+    }
+    if rejoin.is_some() || config.node.standby || !config.node.join.is_empty() {
+        on_wait("waiting for a cluster to join, or for `orchestra cluster init`");
     }
     if let Some(rejoin) = rejoin {
         return come_back(config, http, access, partner, rejoin).await;

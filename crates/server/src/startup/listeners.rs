@@ -1,19 +1,23 @@
 //! Serves the ports of a node.
 
-use std::{io, net::TcpListener as StdListener, sync::Arc};
+use std::{io, net::TcpListener as StdListener, sync::Arc, time::Duration};
 
 use edge::{
     accept::{self, Gate},
     listeners::ListenError,
 };
-use futures_util::{Stream, StreamExt as _, future::Either};
+use futures_util::{Stream, StreamExt as _, future::Either, stream};
 use gateway::{Gateway, grpc};
 use tls::{Incoming, ListenerKind, Tls};
-use tokio::{net::TcpListener, task::JoinHandle};
+use tokio::{net::TcpListener, sync::watch, task::JoinHandle};
 use tokio_util::task::AbortOnDropHandle;
 use tonic::transport::server::TcpIncoming;
 
 use crate::{Config, error::StartError};
+
+/// How long the gRPC port is closed before clients are told to leave. They connect again at once, and a connection
+/// that the port still accepted would lose its first call.
+const GOAWAY_DELAY: Duration = Duration::from_millis(50);
 
 /// Listens for QUIC connections of the partner, and counts their packets.
 pub(super) fn listen_quic(
@@ -52,7 +56,7 @@ pub(super) fn serve_grpc(
     gate: Arc<Gate>,
     gateway: Arc<Gateway>,
 ) -> Result<JoinHandle<()>, StartError> {
-    let (mut stopping, listener) = (gateway.stopping.clone(), into_tokio(listener)?);
+    let (stopping, listener) = (gateway.stopping.clone(), into_tokio(listener)?);
     let incoming = match tls {
         None => {
             let plain = TcpIncoming::from(listener).with_nodelay(Some(true));
@@ -61,15 +65,28 @@ pub(super) fn serve_grpc(
         Some(tls) => Either::Right(accept::gated(incoming(listener, tls)?.into_stream(), gate)),
     };
     Ok(tokio::spawn(async move {
+        let closing = until_stopping(stopping.clone());
         let stopped = async move {
-            let _ = stopping.wait_for(|stopping| *stopping).await;
+            until_stopping(stopping).await;
+            tokio::time::sleep(GOAWAY_DELAY).await;
         };
         let served = match incoming {
-            Either::Left(incoming) => grpc::serve(gateway, incoming, stopped).await,
-            Either::Right(incoming) => grpc::serve(gateway, incoming, stopped).await,
+            Either::Left(incoming) => grpc::serve(gateway, close_after(incoming, closing), stopped).await,
+            Either::Right(incoming) => grpc::serve(gateway, close_after(incoming, closing), stopped).await,
         };
         if let Err(error) = served {
             tracing::error!(%error, "gRPC server failed");
         }
     }))
+}
+
+async fn until_stopping(mut stopping: watch::Receiver<bool>) {
+    // An error means that the sender was dropped: the node has stopped.
+    let _ = stopping.wait_for(|stopping| *stopping).await;
+}
+
+/// Drops a listener once `closing` completes. Tonic would keep it open, without serving it, until its last call ends.
+fn close_after<S: Stream>(incoming: S, closing: impl Future<Output = ()>) -> impl Stream<Item = S::Item> {
+    // A chain drops its first stream when that ends.
+    incoming.take_until(closing).chain(stream::pending())
 }

@@ -51,7 +51,8 @@ impl Server {
     /// Starts a node, and waits until its shards have leaders or it needs a [`Server::restart`].
     ///
     /// `redactor` learns every secret that the node reads. A node may wait for its peers indefinitely; if `cancel` is
-    /// cancelled meanwhile, the node stops gracefully and the result is `None`.
+    /// cancelled meanwhile, the node stops gracefully and the result is `None`. `on_wait` is called whenever such a
+    /// wait begins, with what it is for.
     ///
     /// # Errors
     ///
@@ -61,10 +62,14 @@ impl Server {
         redactor: Redactor,
         logs: Logs,
         cancel: &CancellationToken,
+        on_wait: fn(&str),
     ) -> Result<Option<Self>, StartError> {
         config.check()?;
         let drain = Duration::from_secs(config.node.drain_seconds);
-        let Some(server) = Self::launch(config, redactor, logs, cancel).await? else { return Ok(None) };
+        let Some(server) = Self::launch(config, redactor, logs, cancel, on_wait).await? else {
+            return Ok(None);
+        };
+        on_wait("waiting for every shard to have a leader");
         // The last nodes of a cluster that the others have left never get a leader.
         let led = server.restart.run_until_cancelled(until_led(&server.gateway.node));
         if cancel.run_until_cancelled(led).await.is_none() {
@@ -80,6 +85,7 @@ impl Server {
         redactor: Redactor,
         logs: Logs,
         cancel: &CancellationToken,
+        on_wait: fn(&str),
     ) -> Result<Option<Self>, StartError> {
         // Bind first: a port in use must be reported before any data is touched.
         let (http_listener, http) = listen("http", config.node.http).await?;
@@ -97,8 +103,14 @@ impl Server {
         let partner = config.partner.as_ref().map(|partner| partner.connect(&redactor)).transpose();
         let partner = partner.map_err(StartError::Partner)?;
         let partner = partner.map(|partner| Arc::new(Partner::new(partner, losses, Arc::new(SystemClock))));
-        let identity =
-            Box::pin(identify(&config, &http_listener, &access, partner.as_deref(), rejoin.as_ref()));
+        let identity = Box::pin(identify(
+            &config,
+            &http_listener,
+            &access,
+            partner.as_deref(),
+            rejoin.as_ref(),
+            on_wait,
+        ));
         let Some(identity) = cancel.run_until_cancelled(identity).await.transpose()? else { return Ok(None) };
 
         let (metrics, slos) = (Arc::new(Metrics::new()), Arc::new(parts::slos(&config, identity.region)?));
@@ -135,6 +147,7 @@ impl Server {
         tasks.extend(quic.map(serve_partner).map(tokio::spawn));
         let mut listeners = gateway.sessions.watch_ended(&gateway.metrics.sessions_ended);
         listeners.push(guard_task);
+        listeners.push(gateway.slos.attend(&gateway.node));
         let slos = Arc::clone(&gateway.slos);
         listeners.extend(gateway.regions.start(move |at, age| slos.record_recovery_point(at, age)));
         let restart = CancellationToken::new();
@@ -168,6 +181,19 @@ impl Server {
     #[must_use]
     pub fn vendor(&self) -> Option<SocketAddr> {
         self.vendor.as_ref().map(simulated::Server::address)
+    }
+
+    /// Reports that the node is not ready, but keeps serving for a while, so that load balancers notice in time.
+    pub async fn lame_duck(&self, duration: Duration) {
+        if duration.is_zero() {
+            return;
+        }
+        tracing::info!(
+            seconds = duration.as_secs(),
+            "not ready any more; serving until load balancers notice"
+        );
+        self.gateway.node.begin_draining();
+        tokio::time::sleep(duration).await;
     }
 
     /// Stops the node gracefully.

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use auth::RateLimits;
 use consensus::Node;
-use engine::{Engine, Guard, Services};
+use engine::{Engine, FileLimit, Guard, Services};
 use evaluator::{EvalRequest, Evaluator};
 use gateway::Gateway;
 use ids::{RegionId, StartNumber};
@@ -47,7 +47,8 @@ pub(super) fn gateway(
     let engines = node.groups().iter().map(|(shard, group)| (*shard, Engine::start(group.clone(), services)));
     let shards = Shards::new(Arc::clone(&node));
     let wait_limit = WaitLimit::new(config.http.waiting_per_tenant);
-    let capacity = Arc::new(Capacity::new(&config.capacity.options(), &config.node.data_dir));
+    let files = Arc::clone(&services.files);
+    let capacity = Arc::new(Capacity::new(&config.capacity.options(), files, &config.node.data_dir));
 
     let workflows =
         Arc::new(Workflows::new(shards.clone(), services, config.roles.keys().cloned().collect()));
@@ -170,5 +171,6 @@ pub(super) async fn services(
     let shared = redis.map(|redis| SharedVectors { redis: Arc::clone(redis), cluster, above });
     let memory = Arc::new(Memory::new(config.memory.index_mib << 20, embedder, shared));
     let groups = Arc::new(node.groups().clone());
-    Ok(Services { router, clock, workers, evaluator, guard, specs, cache, memory, groups, sweep })
+    let files = Arc::new(FileLimit::new(config.capacity.files));
+    Ok(Services { router, clock, workers, evaluator, guard, specs, cache, memory, groups, sweep, files })
 }

@@ -18,6 +18,13 @@ pub(super) fn capacity(snapshot: &mut Snapshot, exporter: Option<&Exporter>) {
     add("orchestra_capacity_limit", "Limit of a resource in [capacity]", |usage| usage.limit);
 }
 
+/// The workers that queues need, by tenant and queue.
+pub(super) fn desired_workers(snapshot: &mut Snapshot, samples: Vec<([String; 2], u64)>) {
+    let help = "Workers that a queue needs in the whole cluster; take the maximum of the nodes";
+    let samples = (!samples.is_empty()).then_some(samples);
+    snapshot.family(Gauge, "orchestra_queue_desired_workers", help, ["tenant", "queue"], samples);
+}
+
 pub(super) fn evaluations(snapshot: &mut Snapshot, exporter: Option<&Exporter>) {
     let ended = exporter.map(|exporter| exporter.cluster.evaluations_ended());
     snapshot.single(Counter, "orchestra_evaluations_ended", "Evaluations that exceeded their limits", ended);

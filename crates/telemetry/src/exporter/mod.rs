@@ -63,11 +63,12 @@ pub struct Exporter {
 
 impl Exporter {
     /// All metrics of this node, in the `OpenMetrics` format.
-    #[must_use]
-    pub fn encode(&self) -> String {
+    pub async fn encode(&self) -> String {
+        let desired = self.queues.desired_workers().await;
+        let desired = desired.into_iter().map(|(key, workers)| ([key.tenant, key.queue], workers)).collect();
         self.update_metrics();
         self.create_series();
-        self.metrics.registry.encode(snapshot(&self.slos, Some(self)))
+        self.metrics.registry.encode(snapshot(&self.slos, Some(self), desired))
     }
 
     /// Responds to a node's request for measurements and gauges.
@@ -110,7 +111,7 @@ impl Exporter {
     }
 }
 
-fn snapshot(slos: &Slos, exporter: Option<&Exporter>) -> Snapshot {
+fn snapshot(slos: &Slos, exporter: Option<&Exporter>, desired_workers: Vec<([String; 2], u64)>) -> Snapshot {
     let mut snapshot = Snapshot::default();
     let node = exporter.map(|exporter| &*exporter.node);
     slos.collect_metrics(&mut snapshot, exporter.is_some_and(|exporter| exporter.by_tenant));
@@ -120,6 +121,7 @@ fn snapshot(slos: &Slos, exporter: Option<&Exporter>) -> Snapshot {
     replicas::databases(&mut snapshot, node);
     replicas::standby(&mut snapshot, exporter);
     load::capacity(&mut snapshot, exporter);
+    load::desired_workers(&mut snapshot, desired_workers);
     certificates::collect(&mut snapshot, exporter);
     load::evaluations(&mut snapshot, exporter);
     load::connections(&mut snapshot, exporter);
@@ -133,7 +135,7 @@ fn snapshot(slos: &Slos, exporter: Option<&Exporter>) -> Snapshot {
 pub fn metric_families() -> Vec<Descriptor> {
     let slos = Slos::new(RegionId(0), Vec::new(), Vec::new(), Vec::new());
     let mut families = Metrics::new().registry.descriptors().to_vec();
-    families.extend(snapshot(&slos, None).into_descriptors());
+    families.extend(snapshot(&slos, None, Vec::new()).into_descriptors());
     families
 }
 

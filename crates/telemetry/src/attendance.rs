@@ -1,0 +1,89 @@
+//! When this node was running, so that outages of the whole cluster count against the uptime.
+
+use bytes::Bytes;
+use ids::Timestamp;
+use parking_lot::Mutex;
+use proto::envelope::{self, Kind};
+use sla::{message::Presence, outage};
+use storage::MetadataEntry;
+
+/// Key of the presence in the node's metadata. Those of slots begin with another letter.
+pub(crate) const KEY: &[u8] = b"presence";
+/// The feature level from which the presence is stored. An earlier release would take it for a damaged slot.
+const FEATURE_LEVEL: u32 = 4;
+
+/// Keeps the presence of this node across restarts.
+#[derive(Debug, Default)]
+pub(crate) struct Attendance(Mutex<State>);
+
+#[derive(Debug, Default)]
+struct State {
+    presence: Option<Presence>,
+    /// Whether `presence` includes this run.
+    is_resumed: bool,
+    may_store: bool,
+}
+
+impl State {
+    fn at(&mut self, now: Timestamp) -> &mut Presence {
+        let presence = match self.presence.take() {
+            Some(presence) if self.is_resumed => Presence { until: now.0, ..presence },
+            before => outage::resume(before, now),
+        };
+        self.is_resumed = true;
+        self.presence.insert(presence)
+    }
+}
+
+impl Attendance {
+    /// Takes what the previous run has stored. Must be called before anything else.
+    pub(crate) fn restore(&self, stored: &[u8]) {
+        match envelope::unseal::<Presence>(Kind::Measured, stored) {
+            Ok(presence) => {
+                *self.0.lock() = State { presence: Some(presence), is_resumed: false, may_store: true }
+            }
+            Err(error) => tracing::warn!(%error, "skipping an unreadable record of this node's downtime"),
+        }
+    }
+
+    /// Records that the node is running, in a cluster of this size and feature level.
+    pub(crate) fn attend(&self, now: Timestamp, members: usize, feature_level: u32) {
+        let mut state = self.0.lock();
+        state.may_store |= feature_level >= FEATURE_LEVEL;
+        state.at(now).members = u32::try_from(members).unwrap_or(u32::MAX);
+    }
+
+    /// What other nodes are told.
+    pub(crate) fn presence(&self) -> Option<Presence> {
+        self.0.lock().presence.clone()
+    }
+
+    /// The entry to store, if the feature level allows it.
+    pub(crate) fn entry(&self, now: Timestamp) -> Option<MetadataEntry> {
+        let mut state = self.0.lock();
+        let value = envelope::seal(Kind::Measured, &*state.at(now));
+        state.may_store.then(|| MetadataEntry { key: Bytes::from_static(KEY), value: Some(value) })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use sla::message::Downtime;
+
+    use super::*;
+
+    #[test]
+    fn downtime_is_remembered_from_feature_level_4_on() {
+        let first = Attendance::default();
+        first.attend(Timestamp(10), 3, 3);
+        assert!(first.entry(Timestamp(20)).is_none());
+        first.attend(Timestamp(30), 3, 4);
+        let second = Attendance::default();
+        second.restore(&first.entry(Timestamp(40)).unwrap().value.unwrap());
+        assert!(second.entry(Timestamp(100)).is_some());
+        second.attend(Timestamp(200), 5, 4);
+        let presence = second.presence().unwrap();
+        assert_eq!((presence.since, presence.until), (10, 200));
+        assert_eq!(presence.downtimes, [Downtime { from: 40, until: 100, members: 3 }]);
+    }
+}
