@@ -30,6 +30,14 @@ build: setup ## Builds the binary.
 release: setup ## Builds the binary to ship, optimized with profiles of a training load: dist/orchestra in the target directory.
 	deploy/release.sh
 
+dist: setup ## Builds the tarball, .deb, wheels, npm package, image and chart, in packages/ of the target directory: PROGRAM=a finished one. Needs root.
+	@deploy/dev/setup.sh dist
+	deploy/dist/build.sh
+
+dist-test: setup $(if $(ONLY),,dist) ## Installs each package outside the checkout, and runs a session with it: ONLY=steps SKIP=steps. Needs root.
+	@deploy/dev/setup.sh dist-test
+	ONLY="$(ONLY)" deploy/dist/test/run.sh
+
 demo: setup ## Runs a session on a small project, and kills the node with kill -9 in the middle.
 	$(subst --bins,--bin orchestra,$(BUILD))
 	BINARY_UNDER_TEST=$(TARGET)/debug/orchestra docs/examples/demo.sh
@@ -47,7 +55,7 @@ test: setup ## Runs every test.
 	$(BUILD)
 	cargo test --locked --workspace
 
-reference: setup ## Generates docs/reference/ and openapi.json from the code. `make test` fails while they are out of date.
+reference: setup ## Generates docs/reference/, openapi.json and rules.yml from the code. `make test` fails while they are out of date.
 	UPDATE_EXPECT=1 cargo test --locked --workspace --tests the_reference_
 
 docs-test: setup ## Runs the commands of README.md and of every page in docs/, each in an empty directory: ONLY=part-of-a-path.
@@ -74,6 +82,9 @@ sdk-test: setup ## Tests the SDKs for Python and TypeScript against real nodes, 
 	BINARY="$(abspath $(TARGET))/debug/orchestra" TOOLS="$(abspath $(TARGET))/python" crates/sdk/python/test.sh
 	BINARY="$(abspath $(TARGET))/debug/orchestra" TOOLS="$(abspath $(TARGET))/typescript" crates/sdk/typescript/test.sh
 
+deploy-test: build ## Checks the Compose files, and all that `deploy generate` writes, with Compose, Helm and systemd. Needs micromamba.
+	BINARY="$(abspath $(TARGET))/debug/orchestra" deploy/dev/deploy-test.sh
+
 compat-test: setup ## Checks that nothing of the previous release is gone, and runs its SDKs and command line against this node.
 	@deploy/dev/setup.sh testing
 	@deploy/dev/previous.sh
@@ -84,6 +95,14 @@ model-test: build ## Installs Ollama and two small models (3 GB), and runs sessi
 	models=$$(deploy/dev/models.sh "$(abspath $(TARGET))") && \
 	  BINARY="$(abspath $(TARGET))/debug/orchestra" MODELS="$$models" PYTHONPATH=crates/testkit/python \
 	  python3 -B crates/cli/model-test/test_models.py --verbose -k "*$(ONLY)*"
+
+balancer-test: build ## Restarts three nodes in turn behind Debian's nginx and HAProxy, and applies the firewall samples: ONLY=part-of-a-name.
+	BINARY="$(abspath $(TARGET))/debug/orchestra" deploy/balancer-test/run.sh -k "*$(ONLY)*"
+
+s3-test: build ## Installs SeaweedFS (200 MB), and runs backup, restore and archive on its S3 server. Needs micromamba.
+	weed=$$(deploy/dev/seaweedfs.sh "$(abspath $(TARGET))") && \
+	  BINARY="$(abspath $(TARGET))/debug/orchestra" WEED="$$weed" PYTHONPATH=crates/testkit/python \
+	  python3 -B crates/cli/s3-test/test_s3.py --verbose
 
 sim: ## Simulates takeovers between regions in virtual time, with 10,000 seeds.
 	SEEDS=10000 cargo test --locked -p geo --test it -- --nocapture
@@ -194,4 +213,5 @@ bench-memory: setup ## Compares agent memory with that of OrKa, which needs an e
 	$(RELEASE)
 	python=$$(deploy/dev/orka.sh "$(abspath $(TARGET))") && $(TARGET)/release/loadtest memory --orka "$$python" --redis "$(REDIS)" --directory $(TARGET)
 
-.PHONY: help setup build release demo cluster regions test reference docs-test ui-test api-test sdk-test compat-test model-test sim fuzz lint fix crash cluster-test soak chaos-suite redis-suite region-suite majority dr-drill mutants vendor-chaos bench bench-regions bench-previous load bench-peers bench-queues bench-memory
+.PHONY: help dist dist-test deploy-test setup build release demo cluster regions test reference docs-test ui-test api-test sdk-test compat-test model-test s3-test sim fuzz lint fix crash cluster-test soak chaos-suite redis-suite region-suite majority dr-drill mutants vendor-chaos bench bench-regions bench-previous load bench-peers bench-queues bench-memory
+.PHONY: balancer-test

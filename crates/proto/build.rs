@@ -37,7 +37,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .codec_path("crate::codec::SmallBuffers")
         .compile_fds(public)?;
     let storage = BOXED.iter().fold(tonic_prost_build::configure(), |config, field| config.boxed(field));
-    storage.bytes(".orchestra").compile_fds(protox::compile([STORAGE], [&root])?)?;
+    let records = protox::compile([STORAGE], [&root])?;
+    fs::write(out.join("storage.bin"), records.encode_to_vec())?;
+    storage.bytes(".orchestra").compile_fds(records)?;
     tonic_prost_build::configure().bytes(".orchestra").compile_fds(protox::compile([SLA], [&root])?)?;
     // Peer messages contain storage records and messages of workers: reuse the types generated above instead of
     // generating them again. The same goes for the service of workers, whose code would replace the file of the API.

@@ -2,6 +2,7 @@
 # Installs missing build dependencies. An argument adds more: `testing` for the tests, `browser` for the dashboard
 # tests, `bench` for the benchmarks, `peers` for the comparisons, `release` for the binary to ship, `python` for
 # tools from PyPI, `lint` for shellcheck and npm. Does nothing if everything is installed.
+# `dist` and `dist-test` add what those targets need.
 set -euo pipefail
 
 missing=()
@@ -37,6 +38,16 @@ fi
 if [ "${1:-}" = browser ]; then
   [ -x "${CHROMIUM:-/usr/bin/chromium}" ] || missing+=(chromium)
   command -v npm >/dev/null || missing+=(nodejs npm)
+fi
+if [ "${1:-}" = dist ] || [ "${1:-}" = dist-test ]; then
+  command -v dpkg-shlibdeps >/dev/null || missing+=(dpkg-dev)
+  command -v npm >/dev/null || missing+=(nodejs npm)
+  python3 -c 'import venv, ensurepip' 2>/dev/null || missing+=(python3-venv)
+fi
+if [ "${1:-}" = dist-test ]; then
+  command -v ip >/dev/null || missing+=(iproute2)
+  command -v qemu-x86_64 >/dev/null || missing+=(qemu-user)
+  command -v systemd-analyze >/dev/null || missing+=(systemd)
 fi
 if [ "${1:-}" = bench ]; then
   command -v valgrind >/dev/null || missing+=(valgrind)

@@ -55,7 +55,7 @@ pub(crate) async fn from_memory() -> anyhow::Result<f64> {
         roles: BTreeMap::from([("default".to_owned(), vec![link])]),
         prices: Prices::default(),
         redactor: Redactor::default(),
-        cache: CacheOptions { bytes: 64 << 20, answer_bytes_max: 1 << 20 },
+        cache: CacheOptions { bytes: 64 << 20, answer_bytes_max: 1 << 20, shared_max_age: None },
         shared: None,
         observer: None,
     };

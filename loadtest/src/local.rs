@@ -113,6 +113,7 @@ impl Local {
             memory: Arc::new(memory::Memory::new(1 << 20, None, None)),
             groups: Arc::new(node.groups().clone()),
             sweep: Duration::from_secs(3_600),
+            files: Arc::default(),
         };
         for group in node.groups().values() {
             engines.push(Engine::start(group.clone(), &services));

@@ -13,6 +13,7 @@ use crate::{
     number::WholeNumber,
     operations::Operation,
     text::Text,
+    upkeep::UpkeepStatus,
 };
 
 /// Gets the state of the cluster.
@@ -92,6 +93,9 @@ pub struct ClusterStatus {
     pub starts: u64,
     /// The newest backup, if backups are scheduled and there is one.
     pub backup: Option<LatestBackup>,
+    /// Scheduled checks, and the archive.
+    #[serde(default)]
+    pub upkeep: UpkeepStatus,
     /// Why the other nodes refuse this one, if they do.
     pub refused: Option<String>,
     /// How far the majority's clock is ahead of this node's, if a majority agrees.

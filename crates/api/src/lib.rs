@@ -13,6 +13,7 @@ pub mod backups;
 pub mod cache;
 pub mod cluster;
 pub mod cursor;
+pub mod doctor;
 mod endpoint;
 pub mod error;
 pub mod events;
@@ -34,6 +35,7 @@ pub mod system;
 mod text;
 #[cfg(feature = "transport")]
 mod transport;
+pub mod upkeep;
 pub mod workflows;
 
 pub use endpoint::{BODY_BYTES_MAX, Done, Endpoint, REGION_HEADER};

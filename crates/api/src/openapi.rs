@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 use serde_json::{Value, json};
 
 use crate::{
-    approvals, backups, cache, cluster,
+    approvals, backups, cache, cluster, doctor,
     endpoint::{Describe, Schemas},
     events, health, history, memory,
     operations::{Operation, Placement},
@@ -31,6 +31,7 @@ const RESOURCES: &[(&str, &[&dyn Describe])] = &[
     ("Cache", cache::ENDPOINTS),
     ("Service levels", slos::ENDPOINTS),
     ("Clusters", cluster::ENDPOINTS),
+    ("Doctor", doctor::ENDPOINTS),
     ("Backups", backups::ENDPOINTS),
     ("Standbys", standby::ENDPOINTS),
     ("Health checks", health::ENDPOINTS),

@@ -264,6 +264,9 @@ pub struct Alert {
     pub severity: Cow<'static, str>,
     /// Instructions for the recipient of the alert; may be empty.
     pub action: String,
+    /// The page that says what to do; null if the rule has none.
+    #[serde(default)]
+    pub runbook_url: Option<String>,
     /// An alert is pending while its condition has not held for long enough.
     #[schemars(extend("enum" = ["inactive", "pending", "firing", "resolved"]))]
     pub state: Cow<'static, str>,

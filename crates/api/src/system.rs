@@ -38,6 +38,11 @@ pub const EXPLAIN_ERROR: Endpoint<(), (), ()> = Endpoint::new(Operation::Explain
     doc.summary("Explain an error code").media::<String>(200, "text/plain");
 });
 
+/// Reads the runbook of an alert.
+pub const RUNBOOK: Endpoint<(), (), ()> = Endpoint::new(Operation::GetRunbook, |doc| {
+    doc.summary("Get the runbook of an alert, in Markdown").media::<String>(200, "text/plain");
+});
+
 /// Reads the page of the dashboard.
 pub const DASHBOARD: Endpoint<(), (), ()> = Endpoint::new(Operation::GetDashboard, |doc| {
     doc.summary("Get the dashboard").media::<String>(200, "text/html");
@@ -51,8 +56,16 @@ pub const DASHBOARD_FILE: Endpoint<(), (), ()> = Endpoint::new(Operation::GetDas
         .media::<String>(200, "text/html");
 });
 
-pub(crate) const ENDPOINTS: &[&dyn Describe] =
-    &[&METRICS, &GET_LOG_LEVELS, &SET_LOG_LEVELS, &OPENAPI, &EXPLAIN_ERROR, &DASHBOARD, &DASHBOARD_FILE];
+pub(crate) const ENDPOINTS: &[&dyn Describe] = &[
+    &METRICS,
+    &GET_LOG_LEVELS,
+    &SET_LOG_LEVELS,
+    &OPENAPI,
+    &EXPLAIN_ERROR,
+    &RUNBOOK,
+    &DASHBOARD,
+    &DASHBOARD_FILE,
+];
 
 /// New log levels.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]

@@ -122,6 +122,18 @@ impl Store {
         Ok(())
     }
 
+    /// Writes an object and deletes it again, as making and pruning backups does.
+    ///
+    /// # Errors
+    ///
+    /// A store operation fails.
+    pub async fn check_writable(&self) -> Result<(), Error> {
+        // All nodes check at the same time.
+        let path = format!("doctor-{:016x}", random::any::<u64>());
+        self.inner.put(&Key::from(path.as_str()), vec![0_u8].into()).await?;
+        self.delete(&path).await
+    }
+
     /// Number of bytes uploaded and downloaded so far.
     #[must_use]
     pub fn transferred_bytes(&self) -> u64 {

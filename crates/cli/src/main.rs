@@ -11,6 +11,7 @@ mod process;
 mod progress;
 #[cfg(test)]
 mod reference;
+mod systemd;
 mod workdir;
 
 use std::process::ExitCode;
@@ -69,7 +70,7 @@ enum Command {
     /// Create sessions from the output of `export`. They get new ids and continue from the exported state.
     Import(commands::audit::ImportArgs),
     /// Show external workers, and limit their queues.
-    #[command(subcommand)]
+    #[command(subcommand, visible_alias = "agents")]
     Workers(commands::workers::Command),
     RunWorker(commands::workers::RunWorkerArgs),
     /// Inspect and manage the cluster.
@@ -108,10 +109,17 @@ enum Command {
     /// Create, verify and restore backups of a cluster.
     #[command(subcommand)]
     Backup(commands::backup::Command),
+    /// List and fetch the sessions in an archive.
+    #[command(subcommand)]
+    Archive(commands::archive::Command),
+    /// Generate the files of a deployment, for Compose, Kubernetes or systemd.
+    #[command(subcommand)]
+    Deploy(commands::deploy::Command),
     /// Create certificates for development.
     #[command(subcommand)]
     Certs(commands::certs::Command),
-    /// Check the configuration, the node and its providers.
+    /// Check the configuration, every node and the services that they use, and say what to do. Exit code 4 if a
+    /// check fails; warnings do not count.
     Doctor(commands::doctor::DoctorArgs),
     /// Print a shell completion script.
     Completions {
@@ -210,7 +218,9 @@ async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Memory(command) => commands::memory::run(command).await,
         Command::Schedules(command) => commands::schedules::run(command).await,
         Command::Lock(args) => commands::lock::lock(args).await,
+        Command::Archive(command) => commands::archive::run(command).await,
         Command::Backup(command) => commands::backup::run(command).await,
+        Command::Deploy(command) => commands::deploy::run(command),
         Command::Certs(command) => commands::certs::run(command),
         Command::Config(command) => commands::config::run(command).await,
         Command::Log { level, remote } => commands::config::log(level.as_deref(), &remote).await,

@@ -264,6 +264,8 @@ fn sessions_of(command: &Command) -> Vec<SessionId> {
         | Command::Finalize { .. }
         | Command::BeginEpoch { .. }
         | Command::SetDegraded(_)
+        | Command::SetArchiving(_)
+        | Command::Archived(_)
         | Command::RecordOwnership { .. }
         | Command::Alert { .. } => Vec::new(),
     }

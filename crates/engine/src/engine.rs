@@ -69,6 +69,8 @@ pub struct Services {
     pub groups: Arc<BTreeMap<ShardId, Group>>,
     /// Interval between sweeps for unreferenced definitions.
     pub sweep: Duration,
+    /// Limits the items of a map of files.
+    pub files: Arc<crate::files::FileLimit>,
 }
 
 impl std::fmt::Debug for Services {

@@ -57,6 +57,7 @@ impl Fixture {
             memory: Arc::new(memory::Memory::new(1 << 20, None, None)),
             groups: Arc::new(node.groups().clone()),
             sweep: Duration::MAX,
+            files: Arc::default(),
         };
         let context = Arc::new(Context::new(group, services));
         let mut fixture = Self { context, definition: Digest::default(), node, _temp: temp };

@@ -13,6 +13,7 @@ mod definitions;
 mod engine;
 mod evaluation;
 mod faults;
+mod files;
 #[cfg(test)]
 mod fixture;
 mod guard;
@@ -25,4 +26,5 @@ mod work;
 
 pub use cache::{CachePolicy, RoleCachePolicy};
 pub use engine::{Engine, Services};
+pub use files::{FILES, FileLimit};
 pub use guard::Guard;

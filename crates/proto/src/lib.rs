@@ -8,6 +8,7 @@
 
 mod codec;
 pub mod envelope;
+pub mod footprint;
 pub mod record;
 
 /// A module of generated code.

@@ -79,6 +79,8 @@ pub struct CacheOptions {
     pub bytes: u64,
     /// Maximum size of an answer in bytes. Larger ones are not stored.
     pub answer_bytes_max: u64,
+    /// Time after which an answer expires in the shared store at the latest.
+    pub shared_max_age: Option<Duration>,
 }
 
 /// State of the cache.
@@ -98,6 +100,7 @@ pub(crate) struct Cache {
     memory: sync::Cache<Digest, Arc<Stored>, Size>,
     shared: Option<Arc<dyn SharedStore>>,
     answer_bytes_max: u64,
+    shared_max_age: Option<Duration>,
     /// Requests that wait for a provider. The receivers learn of their end when the sender is dropped.
     in_flight: Mutex<HashMap<Digest, watch::Sender<()>>>,
 }
@@ -159,7 +162,8 @@ impl Vacancy {
         }
         if let Some(shared) = &self.cache.shared {
             let key = shared_key(self.key);
-            let max_age_ms = u64::try_from(self.max_age.as_millis()).unwrap_or(u64::MAX);
+            let max_age = self.cache.shared_max_age.map_or(self.max_age, |limit| limit.min(self.max_age));
+            let max_age_ms = u64::try_from(max_age.as_millis()).unwrap_or(u64::MAX);
             let answer =
                 SharedAnswer { key: Cow::Borrowed(&key), max_age_ms, completion: Cow::Borrowed(&completion) };
             // Fails only for maps whose keys are no strings.
@@ -184,7 +188,7 @@ impl Drop for Vacancy {
 impl Cache {
     /// Returns `None` for a cache without memory.
     pub(crate) fn new(options: CacheOptions, shared: Option<Arc<dyn SharedStore>>) -> Option<Arc<Self>> {
-        let CacheOptions { bytes, answer_bytes_max } = options;
+        let CacheOptions { bytes, answer_bytes_max, shared_max_age } = options;
         let count = |size: u64| usize::try_from(bytes / size.max(1)).unwrap_or(usize::MAX);
         // A part must have room for several of the largest answers, or it would refuse them.
         let parts = count(answer_bytes_max.saturating_mul(8)).clamp(1, PARTS_MAX);
@@ -194,7 +198,7 @@ impl Cache {
         let sizes = sizes.build().ok().filter(|_| bytes > 0)?;
         let (hashes, lifecycle) = (DefaultHashBuilder::default(), DefaultLifecycle::default());
         let memory = sync::Cache::with_options(sizes, Size, hashes, lifecycle);
-        Some(Arc::new(Self { memory, shared, answer_bytes_max, in_flight: Mutex::default() }))
+        Some(Arc::new(Self { memory, shared, answer_bytes_max, shared_max_age, in_flight: Mutex::default() }))
     }
 
     pub(crate) fn status(&self) -> CacheStatus {
@@ -292,7 +296,7 @@ mod tests {
         Reuse { scope: String::new(), max_age: Duration::from_secs(60), read: true, expected: true };
 
     fn cache(bytes: u64) -> Arc<Cache> {
-        Cache::new(CacheOptions { bytes, answer_bytes_max: 8 << 10 }, None).unwrap()
+        Cache::new(CacheOptions { bytes, answer_bytes_max: 8 << 10, shared_max_age: None }, None).unwrap()
     }
 
     fn answer(text: &str) -> Completion {
@@ -413,7 +417,7 @@ mod tests {
     async fn nodes_share_answers_and_their_age() {
         let store = Arc::<Store>::default();
         let node = || {
-            let options = CacheOptions { bytes: 1 << 20, answer_bytes_max: 8 << 10 };
+            let options = CacheOptions { bytes: 1 << 20, answer_bytes_max: 8 << 10, shared_max_age: None };
             Cache::new(options, Some(Arc::clone(&store) as _)).unwrap()
         };
         let (one, two) = (node(), node());
@@ -438,7 +442,7 @@ mod tests {
     #[tokio::test]
     async fn shared_answers_of_another_key_are_not_used() {
         let store = Arc::<Store>::default();
-        let options = CacheOptions { bytes: 1 << 20, answer_bytes_max: 8 << 10 };
+        let options = CacheOptions { bytes: 1 << 20, answer_bytes_max: 8 << 10, shared_max_age: None };
         let cache = Cache::new(options, Some(Arc::clone(&store) as _)).unwrap();
         keep(cache.find(Digest::default(), &REUSE, None).await.unwrap_err(), "secret of a tenant");
         let stored = store.0.lock()[&shared_key(Digest::default())].clone();

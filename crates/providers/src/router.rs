@@ -335,6 +335,35 @@ impl Router {
         Answer { result: Err(failure), retry_after, asked, report, vacancy: None }
     }
 
+    /// Makes the smallest call that shows whether a provider accepts the key and knows the model: for an answer if
+    /// `is_chat`, and else for a vector. It passes no cache, limit or circuit breaker, and affects none.
+    ///
+    /// # Errors
+    ///
+    /// The provider did not respond, or has refused.
+    pub async fn probe(&self, link: &Link, is_chat: bool) -> Result<(), CallError> {
+        let Some(entry) = self.providers.get(&link.provider) else {
+            let message = format!("provider {} is not configured", link.provider);
+            return Err(CallError::permanent("no_provider", message));
+        };
+        let request = Request {
+            provider: link.provider.clone(),
+            model: link.model.clone(),
+            prompt: "Say OK.".to_owned(),
+            // The least that all vendors accept.
+            max_tokens: 16,
+            ..Request::default()
+        };
+        if !is_chat {
+            return entry.provider.embed(&link.model, std::slice::from_ref(&request.prompt)).await.map(drop);
+        }
+        match entry.provider.complete(&request).await {
+            // A model that reasons uses up its tokens before it answers, but a call that is billed was accepted.
+            Err(error) if error.usage.is_none() => Err(error),
+            _ => Ok(()),
+        }
+    }
+
     /// Turns texts into vectors, one for each. The smaller the angle between two vectors, the more similar are their
     /// texts.
     ///

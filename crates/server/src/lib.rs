@@ -6,6 +6,7 @@
 //! - **Not here:** anything that a request does. It enters in `gateway`, and is carried out in `service`.
 
 pub mod config;
+mod doctor;
 mod error;
 mod startup;
 mod vendors;

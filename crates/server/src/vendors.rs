@@ -58,7 +58,7 @@ pub(crate) fn router(
                 wire: config::Wire::Openai,
                 base_url: vendor.base_url(),
                 api_key_env: None,
-                concurrency: 64,
+                concurrency: config.simulated.concurrency.map_or(64, std::num::NonZeroUsize::get),
                 connect_timeout_ms: 2_000,
                 first_token_timeout_ms: 10_000,
                 idle_timeout_ms: 5_000,

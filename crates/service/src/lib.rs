@@ -6,10 +6,12 @@
 //!   asked for a stale read or an operator has degraded the durability.
 //! - **Not here:** HTTP, gRPC, tokens and the configuration file.
 
+mod archive;
 mod backups;
 mod cache;
 pub mod capacity;
 mod cluster;
+mod demand;
 mod errors;
 mod memory;
 pub mod orphans;
@@ -17,11 +19,13 @@ mod queues;
 mod schedules;
 pub mod sessions;
 mod shards;
+pub mod upkeep;
 mod waits;
 mod workflows;
 
 pub use self::memory::AgentMemory;
-pub use backups::{BackupOptions, Backups};
+pub use archive::{ArchiveMode, Archiver};
+pub use backups::{AffectedSession, BackupOptions, Backups, affected_sessions};
 pub use cache::{Cache, CacheCounts, SharedAnswers};
 pub use cluster::Cluster;
 pub use queues::Queues;

@@ -7,6 +7,7 @@
 //!   counts, because a replica that was down has counted less. What only one node can see, such as the
 //!   latency of its API, is summed.
 //! - An [`Objective`] is a target for an indicator; [`report`] computes whether it was met in a window.
+//! - [`outage`] finds the time in which no node was up to measure anything.
 //! - [`export`] adds up the measurements of several regions.
 //! - [`alert`] evaluates alert rules.
 //! - [`metrics`] declares and encodes the metrics of nodes and routers.
@@ -21,6 +22,7 @@ pub mod maintenance;
 mod merge;
 pub mod metrics;
 mod objective;
+pub mod outage;
 mod packed;
 pub mod prometheus;
 mod recorder;

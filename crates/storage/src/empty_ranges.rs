@@ -10,7 +10,7 @@ use machine::Key;
 
 /// For each queue of a shard, a range without stored rows. Buffered rows do not count.
 #[derive(Default)]
-pub(crate) struct EmptyRanges([Option<Range<Key>>; 3]);
+pub(crate) struct EmptyRanges([Option<Range<Key>>; 4]);
 
 /// The number of the queue that a key belongs to, if its table is one.
 fn queue_of(key: &Key) -> Option<usize> {
@@ -18,6 +18,7 @@ fn queue_of(key: &Key) -> Option<usize> {
         Key::Timer(..) => Some(0),
         Key::MemoryTimer(..) => Some(1),
         Key::ScheduleSlot(..) => Some(2),
+        Key::Expired(..) => Some(3),
         _ => None,
     }
 }

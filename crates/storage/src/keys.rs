@@ -47,6 +47,7 @@ enum Tag {
     QueueLimit = 32,
     InboxCursor = 33,
     Inbox = 34,
+    Expired = 35,
 }
 
 /// Key prefix of one incarnation of a shard.
@@ -151,6 +152,7 @@ pub(crate) fn append_key(out: &mut Vec<u8>, key: &Key) {
             out.tag(Tag::LockPlace).text(tenant).text(key).number(place.0).session(*id)
         }
         Key::QueueLimit(tenant, queue) => out.tag(Tag::QueueLimit).text(tenant).text(queue),
+        Key::Expired(at, id) => out.tag(Tag::Expired).number(at.0).session(*id),
         Key::InboxCursor(id, step) => out.tag(Tag::InboxCursor).session(*id).step(*step),
         Key::Inbox(tenant, since, id, step) => {
             out.tag(Tag::Inbox).text(tenant).number(since.0).session(*id).step(*step)
@@ -218,6 +220,7 @@ pub fn decode_key(bytes: &[u8]) -> Option<Key> {
         32 => Key::QueueLimit(read.text()?, read.text()?),
         33 => Key::InboxCursor(read.session()?, read.step()?),
         34 => Key::Inbox(read.text()?, Timestamp(read.number()?), read.session()?, read.step()?),
+        35 => Key::Expired(Timestamp(read.number()?), read.session()?),
         _ => return None,
     };
     read.0.is_empty().then_some(key)
@@ -386,6 +389,7 @@ mod tests {
                 name
             )),
             session().prop_map(Key::Queued),
+            (0u64..3, session()).prop_map(|(at, id)| Key::Expired(Timestamp(at), id)),
             (session(), step()).prop_map(|(id, step)| Key::InboxCursor(id, step)),
             (text(), 0u64..3, session(), step()).prop_map(|(tenant, since, id, step)| Key::Inbox(
                 tenant,

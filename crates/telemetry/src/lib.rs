@@ -8,9 +8,12 @@
 //! - **Not here:** the arithmetic of objectives and alert rules, which is in [`sla`].
 
 pub mod alerts;
+mod attendance;
 mod attribute;
+pub mod doctor;
 mod exporter;
 mod gen_ai;
+pub mod host;
 mod logs;
 pub mod metrics;
 mod observers;

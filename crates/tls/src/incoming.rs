@@ -58,7 +58,13 @@ impl Incoming {
         let (sender, receiver) = mpsc::channel(1);
         tokio::spawn(async move {
             let mut incoming = self;
-            while let Some((stream, _)) = incoming.streams.recv().await {
+            loop {
+                let accepted = tokio::select! {
+                    accepted = incoming.streams.recv() => accepted,
+                    // The port closes with the stream. Otherwise it would accept a connection that nobody serves.
+                    () = sender.closed() => None,
+                };
+                let Some((stream, _)) = accepted else { return };
                 if sender.send(Ok(stream)).await.is_err() {
                     return;
                 }

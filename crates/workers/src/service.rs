@@ -116,6 +116,7 @@ impl Workers {
             question::Body::Running(_)
             | question::Body::Measured(_)
             | question::Body::Replicas(_)
+            | question::Body::Examine(_)
             | question::Body::Cache(_) => done,
         }
     }

@@ -65,6 +65,7 @@ pub fn compact(text: &[u8]) -> Result<Vec<u8>, Error> {
     if transcoded.is_ok() && !(transcoder.has_float && long_number(text).is_some()) {
         return Ok(transcoder.out);
     }
+    crate::footprint::check(text).map_err(<serde_json::Error as de::Error>::custom)?;
     // Slow path: reports the error, or keeps the last value of a repeated key.
     Ok(serde_json::to_vec(&parse::<serde_json::Value>(text)?)?)
 }

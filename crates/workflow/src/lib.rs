@@ -16,6 +16,7 @@ mod diagnostics;
 mod document;
 pub mod evaluate;
 mod expression;
+pub mod footprint;
 mod inputs;
 pub mod json;
 pub mod plain;

@@ -271,6 +271,8 @@ operations! {
         http(GET "/v1/cluster/replicas", Local, Read, Counted);
     VerifyReplicas: Api, Admin,
         http(POST "/v1/cluster/verify", Local, Never, Counted);
+    DiagnoseCluster: Api, Admin,
+        http(POST "/v1/cluster/doctor", Local, Never, Counted);
     TransferLeader: Api, Admin,
         http(POST "/v1/cluster/transfer-leader", Local, Never, Counted);
     GetActivity: Probe, Public,
@@ -301,6 +303,8 @@ operations! {
         http(GET "/openapi.json", Nearest, Read, Counted);
     ExplainError: Site, Public,
         http(GET "/errors/{code}", Nearest, Read, Counted);
+    GetRunbook: Site, Public,
+        http(GET "/runbooks/{file}", Nearest, Read, Counted);
     GetLogLevels: Api, Admin,
         http(GET "/v1/log", Node, Read, Counted);
     SetLogLevels: Api, Admin,

@@ -105,6 +105,7 @@ pub(crate) async fn node(args: NodeArgs) -> anyhow::Result<ExitCode> {
     }
     if let Some(name) = args.name {
         config.node.name = name;
+        config.origins.overrule("node.name", "--name");
     }
     config.node.quarantine.extend(args.quarantine);
     config.check()?;
@@ -159,10 +160,15 @@ pub(crate) async fn serve(config: &Config, announce: impl AsyncFnOnce(&Server)) 
     let stop = stop_signal()?;
     let redactor = Redactor::default();
     let (logs, log_guard) = init_logging(&config.log, &redactor)?;
-    for variable in Config::unknown_variables() {
+    config.origins.notes().iter().for_each(|note| tracing::info!("{note}"));
+    for variable in config.unread_variables() {
         tracing::warn!(%variable, "ignoring an unknown environment variable");
     }
-    config.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
+    config
+        .warnings()
+        .iter()
+        .chain(&config.ignored_variables())
+        .for_each(|warning| tracing::warn!("{warning}"));
     // Other nodes may only be started once `systemctl start` has returned for this one, so waiting counts as ready.
     let starting = Server::start(config.clone(), redactor, logs, &stop, systemd::ready);
     let Some(server) = Box::pin(starting).await? else {
@@ -216,7 +222,7 @@ pub(super) fn init_logging(
     let filter = filter::parse(&log.level).map_err(|error| anyhow::anyhow!("log.level: {error}"))?;
     let (filter, handle) = reload::Layer::new(filter);
     let (writer, log_guard) = LogWriter::new(redactor.clone(), log)?;
-    let stderr_only = log.directory.is_none() && log.url.is_none();
+    let stderr_only = log.directory.is_none() && log.file.is_none() && log.url.is_none();
     let lines = tracing_subscriber::fmt::layer()
         // A full disk loses log lines, but must not stop the node.
         .log_internal_errors(false)

@@ -6,6 +6,7 @@ use anyhow::bail;
 use clap::Args;
 use serde_json::{Value, json};
 
+use super::affected::{Affected, WebhookArgs};
 use crate::{
     output::{Format, json as print_json, line, table, text},
     progress,
@@ -31,6 +32,8 @@ pub(crate) struct RecoverArgs {
     /// Accept that data may be lost. Without this flag, nothing is changed.
     #[arg(long)]
     i_accept_loss: bool,
+    #[command(flatten)]
+    webhook: WebhookArgs,
     /// Output format.
     #[arg(long, value_enum, default_value_t = Format::Table)]
     output: Format,
@@ -43,9 +46,12 @@ pub(crate) async fn recover(args: RecoverArgs) -> anyhow::Result<ExitCode> {
              the old cluster may return: add --i-accept-loss to confirm, or use `orchestra backup restore`"
         );
     }
+    let notifier = args.webhook.notifier()?;
     let bar = progress::time("reading the data of the survivors");
     let recovering = backup::recover(&args.data_dir, &args.from, &args.name);
     let report = progress::show(bar, || 0, recovering).await?;
+    let affected =
+        Affected::after_recovery(&args.data_dir, (report.old, report.new.cluster), &report.shards)?;
     let shards: Vec<Value> = report.shards.iter().map(shard).collect();
     let warnings: Vec<String> = report.shards.iter().filter_map(backup::Recovered::warning).collect();
     if args.output == Format::Json {
@@ -56,7 +62,9 @@ pub(crate) async fn recover(args: RecoverArgs) -> anyhow::Result<ExitCode> {
             "condemned": report.quarantined,
             "warnings": warnings,
             "shards": shards,
+            "affected_sessions": affected.sessions,
         }));
+        affected.notify(notifier.as_ref()).await?;
         return Ok(ExitCode::SUCCESS);
     }
     let rows = report.shards.iter().map(|shard| {
@@ -73,6 +81,8 @@ pub(crate) async fn recover(args: RecoverArgs) -> anyhow::Result<ExitCode> {
     for warning in &warnings {
         line(format!("warning: {warning}"));
     }
+    line("");
+    affected.print(false);
     line(format!(
         "\nRecovered cluster {:032x} as cluster {:032x}, with node {} in {}.\n\
          Undecided entries are those that no survivor knows to be committed. They are kept; anything after \
@@ -85,6 +95,7 @@ pub(crate) async fn recover(args: RecoverArgs) -> anyhow::Result<ExitCode> {
         args.data_dir.display(),
         args.name
     ));
+    affected.notify(notifier.as_ref()).await?;
     Ok(ExitCode::SUCCESS)
 }
 

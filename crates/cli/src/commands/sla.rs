@@ -9,7 +9,7 @@ use super::merged::{in_region, warn_of_missing};
 use crate::{
     Remote,
     client::Reply,
-    output::{Format, json as print_json, line, table, text},
+    output::{Format, fitted_table, json as print_json, line, table, text},
 };
 
 #[derive(Debug, Subcommand)]
@@ -89,7 +89,13 @@ async fn alerts(active: bool, remote: &Remote) -> anyhow::Result<ExitCode> {
         reply.json["alerts"] = shown.map(|(json, _)| json).collect();
         print_json(&reply.json);
     } else {
-        table(&ALERT_TITLES, shown.map(|(_, alert)| alert_row(alert)));
+        let columns = fitted_table(&ALERT_TITLES, shown.map(|(_, alert)| alert_row(alert)));
+        // A terminal rarely has room for the last column, whose links matter when an alert fires.
+        if columns < ALERT_TITLES.len() {
+            for alert in reply.body.alerts.iter().filter(|alert| alert.state == "firing") {
+                alert.runbook_url.iter().for_each(|url| line(text(url)));
+            }
+        }
         warn_of_missing(&reply.body.missing_regions, "alerts");
     }
     let fires = reply.body.alerts.iter().any(|alert| alert.state == "firing")
@@ -97,10 +103,11 @@ async fn alerts(active: bool, remote: &Remote) -> anyhow::Result<ExitCode> {
     Ok(if fires { ExitCode::from(4) } else { ExitCode::SUCCESS })
 }
 
-const ALERT_TITLES: [&str; 8] = ["alert", "severity", "", "since", "value", "now", "when", "action"];
+const ALERT_TITLES: [&str; 9] =
+    ["alert", "severity", "", "since", "value", "now", "when", "action", "runbook"];
 
 fn alert_row(alert: &Alert) -> [String; ALERT_TITLES.len()] {
-    let Alert { alert, region, severity, state, since, value, now, when, action, .. } = alert;
+    let Alert { alert, region, severity, state, since, value, now, when, action, runbook_url, .. } = alert;
     [
         in_region(alert, region.as_deref()),
         text(severity),
@@ -110,6 +117,7 @@ fn alert_row(alert: &Alert) -> [String; ALERT_TITLES.len()] {
         text(now),
         text(when),
         text(action),
+        text(runbook_url),
     ]
 }
 

@@ -63,6 +63,10 @@ pub(crate) async fn up(args: UpArgs) -> anyhow::Result<ExitCode> {
     let world = World::load(&args.file)?;
     let data_dir = std::path::absolute(&args.data_dir).context("--data-dir")?;
     let machine = world.machine(&args.host, &data_dir).map_err(|error| anyhow!("--host: {error}"))?;
+    if args.print.is_none() {
+        // The nodes find these settings in their files, and cannot tell where they came from.
+        world.shared().origins.notes().iter().for_each(line);
+    }
     world.warnings().iter().for_each(|warning| warn(warning));
     warn_of_unassigned_data(&machine, &data_dir);
     if let Some(directory) = &args.print {

@@ -79,13 +79,14 @@ pub(crate) struct RunWorkerArgs {
     #[arg(long, value_delimiter = ',', default_value = "http://127.0.0.1:7101")]
     endpoints: Vec<String>,
     /// Queue to serve; may be repeated.
-    #[arg(long = "queue", required = true)]
+    #[arg(long = "queue", env = "AGENTEXEC_QUEUE_NAME", required = true)]
     queues: Vec<String>,
     /// Maximum number of concurrent tasks.
+    #[arg(env = "AGENTEXEC_NUM_WORKERS")]
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     capacity: u32,
     /// Seconds to let running tasks finish after the worker is asked to stop.
-    #[arg(long, default_value_t = 300)]
+    #[arg(long, env = "AGENTEXEC_GRACEFUL_SHUTDOWN_TIMEOUT", default_value_t = 300)]
     drain_seconds: u64,
     /// Name of the worker; by default the host name and the process id.
     #[arg(long)]

@@ -191,8 +191,8 @@ async fn scrub_detects_a_flipped_byte_on_disk() {
     let place = bytes.len() / 3;
     bytes[place] ^= 1;
     std::fs::write(&largest, bytes).unwrap();
-    // The flipped byte may also be needed to start: then the node reports the corruption and does not run.
-    if cluster.restart(2).await.is_ok() {
+    // The flipped byte may also be needed to start: then the node reports it, and repairs it or does not run.
+    if cluster.restart(2).await.is_ok() && cluster.count_in_logs("the replica is damaged") == 0 {
         let (code, shown) = verify(&cluster, 0, true);
         assert_eq!(code, 4, "{shown}");
         let problems: Vec<&Value> =
@@ -201,7 +201,11 @@ async fn scrub_detects_a_flipped_byte_on_disk() {
         let problem = problems[0]["problem"].as_str().unwrap();
         assert!(problem.contains("row after") && problem.contains("shard"), "{problem}");
     } else {
-        assert!(cluster.log_tails().to_lowercase().contains("corrupt"), "{}", cluster.log_tails());
+        assert!(
+            cluster.count_in_logs("corrupt") + cluster.count_in_logs("Corrupt") > 0,
+            "{}",
+            cluster.log_tails()
+        );
     }
 }
 

@@ -320,7 +320,7 @@ async fn the_doctor_names_what_endangers_the_data() {
     let (store, archive) = (temp.path().join("store"), temp.path().join("not-mounted"));
     let config = format!(
         "tier = 3\n{SMALL}[backup]\nto = {store:?}\nevery_minutes = 1\nverify_every = '1s'\n\
-         [archive]\nto = {archive:?}\nevery_seconds = 1\n[alerts]\nevery_seconds = 1\n"
+         [archive]\nto = {archive:?}\nevery_ms = 1000\n[alerts]\nevery_seconds = 1\n"
     );
     let node = start_node(&temp.path().join("node"), &config, &[]).await;
     let doctor = Doctor::new(&node.url(), &[]);

@@ -1,9 +1,12 @@
 //! Steps that run blocks: evaluates which block, for which items, or whether once more.
 
 use bytes::Bytes;
-use machine::{Failure, Resolution, StepDetail, limits};
+use machine::{Failure, FailureClass, Resolution, StepDetail, limits};
 
-use crate::work::{Job, check_len};
+use crate::{
+    files::FILES,
+    work::{Job, check_len},
+};
 
 impl Job {
     /// Finds the first case of a branch that holds.
@@ -14,9 +17,14 @@ impl Job {
     }
 
     /// Evaluates the items of a map.
-    pub(super) async fn expand(&self, text: &str) -> Result<Option<Resolution>, Failure> {
+    pub(super) async fn expand(&self, name: &str, text: &str) -> Result<Option<Resolution>, Failure> {
         let Some(variables) = self.variables(&[text])? else { return Ok(None) };
         let items = self.evaluation().list(text, &variables).await?;
+        if name == FILES {
+            let failure =
+                |message: String| Failure::new(FailureClass::Permanent, "capacity_exceeded", message);
+            self.context.services.files.check(items.len()).map_err(failure)?;
+        }
         check_len("the list of items", items.len(), limits::MAP_ITEMS_MAX)?;
         let items: Vec<Bytes> = items.iter().map(|item| Bytes::from(item.to_string())).collect();
         check_len("the list of items", items.iter().map(Bytes::len).sum(), limits::VALUE_BYTES_MAX)?;

@@ -126,7 +126,7 @@ impl Job {
             }
             Task::Value(text) => self.value(text, stored).await?.map(completed).transpose()?.into(),
             Task::Branch(conditions) => self.choose(conditions).await?.into(),
-            Task::Map(text) => self.expand(text).await?.into(),
+            Task::Map(text) => self.expand(&node.name, text).await?.into(),
             Task::Loop(until) => self.repeat(until, detail).await?.into(),
             // On the heap, as only few steps need the space.
             Task::Memory(memory) => Box::pin(self.use_memory(memory, permit)).await?.into(),

@@ -3,13 +3,14 @@
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
 use api::{Operation, Permission};
-use axum::http::Extensions;
+use axum::http::{Extensions, HeaderMap};
 use proto::api::{
     DESCRIPTORS, memory_service_server::MemoryServiceServer, schedule_service_server::ScheduleServiceServer,
     session_service_server::SessionServiceServer, worker_service_server::WorkerServiceServer,
 };
 use tonic::{
     Status,
+    body::Body,
     server::NamedService,
     service::Routes,
     transport::server::{TcpConnectInfo, TlsConnectInfo},
@@ -21,7 +22,11 @@ use super::{
     HttpRequest, HttpResponse, Service,
     measure::{MeasuredCall, SESSIONS},
 };
-use crate::{pipeline::Admission, state::Gateway};
+use crate::{
+    decoding::{self, Metered},
+    pipeline::Admission,
+    state::Gateway,
+};
 
 /// How often the reported health status is updated.
 const HEALTH_INTERVAL: Duration = Duration::from_millis(250);
@@ -63,16 +68,20 @@ impl Services {
         let operation = Operation::from_grpc(request.uri().path());
         let rpc = operation.and_then(Operation::grpc);
         let mut admission = Admission::new(gateway, &request, operation, Permission::Tenant);
-        let address = client_address(request.extensions());
+        let address = client_address(gateway, request.extensions(), request.headers());
         let admitted = admission.admit(gateway, &mut request, address);
         let tenant = admission.tenant().unwrap_or_default();
         let measured = MeasuredCall::begin(gateway, tenant, rpc, &mut request);
+        if rpc.is_some() {
+            // A message exists in the buffer of its call, and decoded.
+            request = request.map(|body| Body::new(Metered::new(body, 2, Status::from)));
+        }
         let Ok(mut response) = match admitted {
             Err(refusal) => Ok(Status::from(refusal).into_http()),
             Ok(()) if rpc.is_some_and(|rpc| rpc.service == SESSIONS) => {
-                self.sessions.clone().oneshot(request).await
+                decoding::scope(self.sessions.clone().oneshot(request)).await
             }
-            Ok(()) => Box::pin(self.others.clone().oneshot(request)).await,
+            Ok(()) => Box::pin(decoding::scope(self.others.clone().oneshot(request))).await,
         };
         admission.add_headers(response.headers_mut());
         if let Some(measured) = measured {
@@ -82,10 +91,14 @@ impl Services {
     }
 }
 
-pub(super) fn client_address(connection: &Extensions) -> Option<IpAddr> {
+pub(super) fn client_address(
+    gateway: &Gateway,
+    connection: &Extensions,
+    headers: &HeaderMap,
+) -> Option<IpAddr> {
     let plain = connection.get::<TcpConnectInfo>();
     let info = plain.or_else(|| connection.get::<TlsConnectInfo<TcpConnectInfo>>().map(|of| of.get_ref()));
-    info.and_then(TcpConnectInfo::remote_addr).map(|address| address.ip())
+    info.and_then(TcpConnectInfo::remote_addr).map(|address| gateway.edge.client(address.ip(), headers))
 }
 
 /// Reports the status of `/health/ready` to the gRPC health service until the node stops.

@@ -27,7 +27,7 @@ use super::{
     measure::{Call, Measurement, Outcome},
     services::client_address,
 };
-use crate::state::Gateway;
+use crate::{decoding, state::Gateway};
 
 /// The streaming method, which names its starts in metrics and traces.
 pub(super) const METHOD: &str = "StartSessions";
@@ -47,10 +47,15 @@ pub(super) async fn start(
     (trace, is_away): (Option<TraceContext>, bool),
     call: &Call,
 ) -> Result<Started, ApiError> {
+    // The message of a streamed start was not charged when it arrived.
+    decoding::charge(request.workflow_source.len())?;
     let wait_ms = request.wait_ms.into();
     let start = Start { is_away, ..parse_start(request, trace)? };
-    let started =
-        gateway.sessions.start_and_wait(tenant, start, wait_ms, |id| call.set_session(id, trace)).await?;
+    let on_commit = |id| {
+        decoding::release();
+        call.set_session(id, trace);
+    };
+    let started = gateway.sessions.start_and_wait(tenant, start, wait_ms, on_commit).await?;
     let (output_json, output_url) = match started.output {
         Some(Output::Inline(json)) => (json, String::new()),
         Some(Output::Url(url)) => (String::new(), url),
@@ -67,9 +72,10 @@ pub(super) fn stream(
     tenant: String,
     request: Request<Streaming<StartSessionsRequest>>,
 ) -> Result<impl Stream<Item = Result<StartSessionsResponse, Status>>, ApiError> {
+    let address = client_address(&gateway, request.extensions(), request.metadata().as_ref());
     let starts = Starts {
         _permit: gateway.wait_limit.acquire(&tenant)?,
-        caller: Arc::new(Caller { gateway, tenant, address: client_address(request.extensions()) }),
+        caller: Arc::new(Caller { gateway, tenant, address }),
         requests: request.into_inner().fuse(),
         running: JoinSet::new(),
         aborts: HashMap::new(),
@@ -168,8 +174,8 @@ impl Caller {
         let trace = optional(traceparent).and_then(|text| text.parse().ok());
         let (measurement, call) = (Measurement::begin(&self.gateway, &self.tenant), Call::default());
         // Boxed, because spawning a task copies its future several times.
-        let started =
-            Box::pin(start(&self.gateway, &self.tenant, request.unwrap_or_default(), (trace, false), &call));
+        let started = start(&self.gateway, &self.tenant, request.unwrap_or_default(), (trace, false), &call);
+        let started = Box::pin(decoding::scope(started));
         let Ok(started) = Abortable::new(started, abort).await else {
             let message = "the client abandoned the start".to_owned();
             let error = StartError { status: Code::Cancelled.into(), message, ..StartError::default() };

@@ -7,6 +7,7 @@ use api::{
     operations::{Placement, Route, ServiceLevel, path_parameter},
 };
 use axum::{
+    body::Body,
     extract::{ConnectInfo, MatchedPath, Request, State},
     http::{Method, StatusCode},
     middleware::Next,
@@ -17,6 +18,7 @@ use telemetry::{metrics::RequestLabels, traces::client_context};
 use tokio::time::Instant;
 
 use crate::{
+    decoding::{self, Metered},
     pipeline::{About, Admission, Waited},
     state::Gateway,
 };
@@ -36,11 +38,11 @@ pub(super) async fn admit_and_measure(
 
     // A request without a row only learns that there is no such route.
     let mut admission = Admission::new(&gateway, &request, operation, Permission::Public);
-    let address = Some(endpoints.client.ip());
+    let address = Some(gateway.edge.client(endpoints.client.ip(), request.headers()));
     let admitted =
         gateway.edge.check(&request).and_then(|()| admission.admit(&gateway, &mut request, address));
     let mut response = match admitted {
-        Ok(()) => next.run(request).await,
+        Ok(()) => decoding::scope(run_metered(next, request, operation)).await,
         Err(refusal) => refusal.into_response(),
     };
     admission.add_headers(response.headers_mut());
@@ -65,6 +67,16 @@ pub(super) async fn admit_and_measure(
     }
     gateway.metrics.requests.get_or_create(&RequestLabels { route, method: method.to_owned(), status }).inc();
     response
+}
+
+/// Runs the handler, and charges the request for its body.
+async fn run_metered(next: Next, request: Request, operation: Option<Operation>) -> Response {
+    // An import is decoded from base64, then as a message, then into events, and is encoded again for the log.
+    let copies = if operation == Some(Operation::ImportSession) { 6 } else { 2 };
+    let metered = |body: Body| Body::new(Metered::new(body, copies, axum::Error::new).json());
+    let response = next.run(request.map(metered)).await;
+    // The handler knows only that its body could not be read.
+    decoding::refusal().map_or(response, |refusal| refusal.into_response())
 }
 
 /// Creates the error counters of a route in advance, because a rate does not see the start of a series.

@@ -6,6 +6,7 @@ pub mod bootstrap;
 mod cache;
 mod changes;
 mod cluster;
+mod doctor;
 mod events;
 mod health;
 mod history;

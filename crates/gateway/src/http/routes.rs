@@ -11,8 +11,8 @@ use axum::{
 };
 
 use super::{
-    approvals, backups, cache, changes, cluster, events, health, history, memory, middleware, schedules,
-    sessions, slos, standby, system, workers, workflows,
+    approvals, backups, cache, changes, cluster, doctor, events, health, history, memory, middleware,
+    schedules, sessions, slos, standby, system, workers, workflows,
 };
 use crate::state::Gateway;
 
@@ -119,6 +119,7 @@ fn handler(operation: Operation, method: MethodFilter) -> Option<MethodRouter<Ar
         Operation::FinalizeUpgrade => on(method, cluster::finalize),
         Operation::ListReplicas => on(method, cluster::replicas),
         Operation::VerifyReplicas => on(method, cluster::verify),
+        Operation::DiagnoseCluster => on(method, doctor::diagnose),
         Operation::TransferLeader => on(method, cluster::transfer),
         Operation::GetActivity => on(method, standby::active),
         Operation::CreateCheckpoint => on(method, backups::create),
@@ -133,6 +134,7 @@ fn handler(operation: Operation, method: MethodFilter) -> Option<MethodRouter<Ar
         Operation::GetReadiness => on(method, health::ready),
         Operation::GetOpenapi => on(method, system::openapi),
         Operation::ExplainError => on(method, system::error_page),
+        Operation::GetRunbook => on(method, doctor::runbook),
         Operation::GetLogLevels => on(method, system::log),
         Operation::SetLogLevels => on(method, system::set_log),
         // The first exists only over gRPC, and the others only at routers.

@@ -31,6 +31,7 @@ use service::{
 
 use super::{Body, Json, Tenant, parse};
 use crate::{
+    decoding,
     pipeline::{About, Waited},
     state::Gateway,
 };
@@ -58,7 +59,14 @@ pub(super) async fn start(
     let Query(query) = query?;
     let start = parse_start(&headers, body)?;
     let trace = start.trace;
-    let started = gateway.sessions.start_and_wait(&tenant, start, query.wait_ms, |_| ()).await?;
+    // A start of a batch never waits, and must not release the memory of the others.
+    let waits = query.wait_ms > 0;
+    let on_commit = move |_| {
+        if waits {
+            decoding::release();
+        }
+    };
+    let started = gateway.sessions.start_and_wait(&tenant, start, query.wait_ms, on_commit).await?;
     let (output, output_url) = match started.output.map(|output| output.parse(started.id)) {
         Some(Output::Inline(output)) => (Some(output), None),
         Some(Output::Url(url)) => (None, Some(url)),
@@ -128,11 +136,12 @@ pub(super) async fn start_batch(
     request: Parts,
     body: Body,
 ) -> Reply<Json<BatchResults<Value>>> {
+    let address = Some(gateway.edge.client(endpoints.client.ip(), &request.headers));
     let (gateway, tenant, is_first) = (&gateway, &tenant, &AtomicBool::new(true));
     let start_one = |headers, body| async move {
         // Each start counts towards the rate limits. The request has paid for the first one.
         if !is_first.swap(false, Ordering::Relaxed)
-            && let Some(refusal) = gateway.limits.take(Some(endpoints.client.ip()), Some(tenant)).refusal()
+            && let Some(refusal) = gateway.limits.take(address, Some(tenant)).refusal()
         {
             return Err(refusal);
         }

@@ -18,7 +18,7 @@ use crate::state::Gateway;
 
 /// Serves `OpenMetrics` to clients that ask for it, as Prometheus does, else the older text format.
 pub(super) async fn metrics(State(gateway): State<Arc<Gateway>>, headers: HeaderMap) -> Response {
-    let text = gateway.exporter.encode();
+    let text = gateway.exporter.encode().await;
     if accepts(&headers, "application/openmetrics-text") {
         let kind = "application/openmetrics-text; version=1.0.0; charset=utf-8";
         return ([(header::CONTENT_TYPE, kind)], text).into_response();

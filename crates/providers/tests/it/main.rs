@@ -200,7 +200,7 @@ fn router(links: &[(&str, &Server)], redactor: &Redactor) -> Router {
         roles: BTreeMap::from([("default".to_owned(), chain.collect())]),
         prices: Prices::default(),
         redactor: redactor.clone(),
-        cache: CacheOptions { bytes: 1 << 20, answer_bytes_max: 64 << 10 },
+        cache: CacheOptions { bytes: 1 << 20, answer_bytes_max: 64 << 10, shared_max_age: None },
         shared: None,
         observer: None,
     };
@@ -288,7 +288,7 @@ async fn calls_respect_the_concurrency_limit_and_free_it_when_cancelled() {
         roles: BTreeMap::from([("default".to_owned(), chain)]),
         prices: Prices::default(),
         redactor: Redactor::default(),
-        cache: CacheOptions { bytes: 0, answer_bytes_max: 0 },
+        cache: CacheOptions { bytes: 0, answer_bytes_max: 0, shared_max_age: None },
         shared: None,
         observer: None,
     };

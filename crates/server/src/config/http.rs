@@ -12,6 +12,10 @@ pub struct Http {
     /// node under a name of its own (DNS rebinding).
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub hosts: Vec<String>,
+    /// Addresses or networks of load balancers, such as `10.0.0.0/24`. They are exempt from `connections_per_address`,
+    /// and a node applies its rate limit per address to the client that their `X-Forwarded-For` header names.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub trusted_proxies: Vec<String>,
     /// Concurrent connections, 16 to 1,000,000, counted separately for HTTP and gRPC. Default: 10,000.
     pub connections: usize,
     /// Concurrent connections per client address (per /64 network for IPv6). Loopback is exempt. Default: 256.
@@ -31,6 +35,7 @@ impl Default for Http {
     fn default() -> Self {
         Self {
             hosts: Vec::new(),
+            trusted_proxies: Vec::new(),
             connections: 10_000,
             connections_per_address: 256,
             head_seconds: 10,
@@ -54,7 +59,14 @@ impl Http {
         }
     }
 
+    /// The trusted proxies; none if `check` refuses them.
+    pub(crate) fn proxies(&self) -> edge::Proxies {
+        edge::Proxies::parse(&self.trusted_proxies).unwrap_or_default()
+    }
+
     pub(super) fn check(&self) -> Result<(), String> {
+        edge::Proxies::parse(&self.trusted_proxies)
+            .map_err(|error| format!("http.trusted_proxies: {error}"))?;
         let seconds = [self.head_seconds, self.body_seconds];
         if !(16..=1_000_000).contains(&self.connections)
             || self.connections_per_address == 0

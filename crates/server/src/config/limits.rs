@@ -14,7 +14,7 @@ pub struct Limits {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub per_tenant_per_minute: Option<NonZeroU32>,
     /// Requests per minute and client address, over HTTP and gRPC together. The address is the one this node sees:
-    /// behind a proxy, the proxy's.
+    /// behind a proxy, the proxy's, unless that is in `http.trusted_proxies`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub per_address_per_minute: Option<NonZeroU32>,
 }

@@ -4,6 +4,7 @@
 //! An unknown key is an error that names its position; an unknown `ORCHESTRA_*` variable is a warning. Secrets are
 //! referenced, never written: `api_key_env = "X"` means the variable `X`, or the file that `X_FILE` names.
 
+mod archive;
 mod backup;
 mod cache;
 mod capacity;
@@ -23,6 +24,7 @@ mod redis;
 #[cfg(test)]
 mod reference;
 mod router;
+mod scrub;
 mod slos;
 mod sources;
 mod tenant;
@@ -36,6 +38,7 @@ use std::{collections::BTreeMap, num::NonZeroUsize, path::PathBuf};
 use providers::simulated;
 use serde::{Deserialize, Serialize};
 
+pub use archive::Archive;
 pub use backup::Backup;
 pub use cache::{Cache, RoleCache};
 pub use capacity::Capacity;
@@ -53,6 +56,7 @@ pub use provider::{Price, Provider, Wire};
 pub(crate) use provider::{default_circuit_failures, default_circuit_seconds};
 pub use redis::Redis;
 pub use router::{Region, Router};
+pub use scrub::Scrub;
 pub use slos::{Alerts, Heartbeat, Sla, Webhook};
 pub use tenant::Tenant;
 pub use tier::Tier;
@@ -104,6 +108,12 @@ pub struct Config {
     /// Scheduled backups.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backup: Option<Backup>,
+    /// The archive of ended sessions. Without one, they are removed when their retention is over.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub archive: Option<Archive>,
+    /// Scheduled scrubs. By default, a node reads all its rows once a week.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub scrub: Option<Scrub>,
     /// Service level objectives.
     pub sla: Sla,
     /// Alert rules and receivers.
@@ -279,6 +289,8 @@ impl Config {
             .try_for_each(|(name, tenant)| tenant.check(name, &self.tokens))
             .map_err(Error::Invalid)?;
         self.backup.as_ref().map_or(Ok(()), |backup| backup.check(self.sla.tier)).map_err(Error::Invalid)?;
+        self.archive.as_ref().map_or(Ok(()), Archive::check).map_err(Error::Invalid)?;
+        Scrub::interval(self.scrub.as_ref()).map_err(Error::Invalid)?;
         self.alerts.check().map_err(Error::Invalid)?;
         self.evaluation.check().map_err(Error::Invalid)?;
         self.cache.check().map_err(Error::Invalid)?;
@@ -335,6 +347,7 @@ impl Config {
         let heartbeat = redacted.alerts.heartbeat.iter_mut().map(|heartbeat| &mut heartbeat.url);
         let traces = redacted.traces.iter_mut().map(|traces| &mut traces.otlp);
         let backup = redacted.backup.iter_mut().map(|backup| &mut backup.to);
+        let backup = backup.chain(redacted.archive.iter_mut().map(|archive| &mut archive.to));
         let redis = redacted.redis.iter_mut().filter_map(|redis| redis.url.as_mut());
         let log = redacted.log.url.iter_mut();
         for url in

@@ -125,6 +125,7 @@ impl Router {
             tls: self.tls.clone().map(|Tls { cert, key, ca, .. }| tls::Files { cert, key, ca }),
             hosts: self.http.hosts.clone(),
             limits: self.http.limits(),
+            proxies: self.http.proxies(),
             clock: || SystemClock.wall(),
         })
     }

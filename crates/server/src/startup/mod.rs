@@ -6,6 +6,7 @@ mod listeners;
 mod parts;
 mod rejoin;
 mod requests;
+mod upkeep;
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -28,7 +29,7 @@ use self::{
     listeners::{into_tokio, listen_quic, serve_grpc},
     parts::Foundation,
 };
-use crate::{Config, error::StartError, vendors};
+use crate::{Config, doctor::Doctor, error::StartError, vendors};
 
 /// How long connections get to close once work has ended.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -113,7 +114,8 @@ impl Server {
         ));
         let Some(identity) = cancel.run_until_cancelled(identity).await.transpose()? else { return Ok(None) };
 
-        let (metrics, slos) = (Arc::new(Metrics::new()), Arc::new(parts::slos(&config, identity.region)?));
+        let (metrics, slos) =
+            (Arc::new(Metrics::new()), Arc::new(parts::slos(&config, identity.region, http)?));
         let observer = ModelObserver::new(&metrics, Arc::clone(&slos));
         let redis = parts::start_redis(&config, &redactor)?;
         let router = Arc::new(vendors::router(&config, vendor.as_ref(), redactor, observer, redis.clone())?);
@@ -130,7 +132,7 @@ impl Server {
         let foundation =
             Foundation { access: &access, partner, redis, metrics, slos, traces, logs, grpc_port, stopping };
         let gateway = Arc::new(parts::gateway(&config, node, &services, foundation));
-        requests::serve(&gateway);
+        requests::serve(&gateway, Arc::new(Doctor::new(&config)));
 
         let Access { tls, http_gate, grpc_gate, .. } = access;
         let routes = http::routes(Arc::clone(&gateway));
@@ -253,6 +255,7 @@ fn spawn_periodic_tasks(
             Arc::clone(&gateway.backups).run(backup.options(config.sla.tier), stopping()),
         ));
     }
+    tasks.extend(upkeep::spawn(config, gateway));
     tasks.push(tokio::spawn(Arc::clone(&gateway.schedules).run(stopping())));
     let alerts = Arc::clone(&gateway.exporter.alerts);
     tasks.push(tokio::spawn(alerts.run(config.alerts.options(), notifier, stopping())));
@@ -264,7 +267,9 @@ fn spawn_periodic_tasks(
 
 /// Waits until every shard has a leader.
 async fn until_led(node: &Node) {
-    for group in node.groups().values() {
+    // A damaged replica may have to wait for a node that is down.
+    let intact: Vec<_> = node.groups().values().filter(|group| group.broken().is_none()).collect();
+    for group in intact {
         let mut leadership = group.leadership();
         // An error means that the node stops before a leader is elected.
         let has_leader = |leadership: &Leadership| *leadership != Leadership::Elsewhere { leader: None };

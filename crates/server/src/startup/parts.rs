@@ -1,6 +1,6 @@
 //! Builds the parts of a node, and gives each the handles that it needs.
 
-use std::{sync::Arc, time::Duration};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use auth::RateLimits;
 use consensus::Node;
@@ -117,9 +117,10 @@ pub(super) fn gateway(
     }
 }
 
-pub(super) fn slos(config: &Config, region: RegionId) -> Result<Slos, StartError> {
+pub(super) fn slos(config: &Config, region: RegionId, http: SocketAddr) -> Result<Slos, StartError> {
     let objectives = config.sla.objectives(config.partner.is_some()).map_err(StartError::Objectives)?;
-    let alerts = config.alerts.rules(&objectives).map_err(StartError::Alerts)?;
+    let mut alerts = config.alerts.rules(&objectives).map_err(StartError::Alerts)?;
+    sla::alert::link_runbooks(&mut alerts, &config.runbooks_url(http));
     let maintenance = config.sla.maintenance().map_err(StartError::Objectives)?;
     Ok(Slos::new(region, objectives, alerts, maintenance))
 }

@@ -7,14 +7,16 @@ use gateway::Gateway;
 use prost::Message as _;
 use proto::peer::{Answer, Empty, Question, answer, question};
 
+use crate::doctor::Doctor;
+
 /// Responds to the requests of all nodes for as long as the gateway exists.
-pub(super) fn serve(gateway: &Arc<Gateway>) {
+pub(super) fn serve(gateway: &Arc<Gateway>, doctor: Arc<Doctor>) {
     let weak = Arc::downgrade(gateway);
     gateway.node.set_request_handler(move |request| {
-        let gateway = weak.upgrade();
+        let (gateway, doctor) = (weak.upgrade(), Arc::clone(&doctor));
         Box::pin(async move {
             match gateway {
-                Some(gateway) => respond(&gateway, request).await,
+                Some(gateway) => respond(&gateway, &doctor, request).await,
                 None => Bytes::new(),
             }
         })
@@ -22,11 +24,14 @@ pub(super) fn serve(gateway: &Arc<Gateway>) {
 }
 
 /// Responds to a request of another node, or of this one.
-async fn respond(gateway: &Gateway, request: Bytes) -> Bytes {
+async fn respond(gateway: &Gateway, doctor: &Doctor, request: Bytes) -> Bytes {
     let body = match Question::decode(request).ok().and_then(|request| request.body) {
         Some(question::Body::Measured(wanted)) => answer::Body::Measured(gateway.exporter.respond(&wanted)),
         Some(question::Body::Cache(_)) => {
             answer::Body::Cache(gateway.cache.local(gateway.metrics.cache_counts()))
+        }
+        Some(question::Body::Examine(probe)) => {
+            answer::Body::Examination(Box::pin(doctor.respond(gateway, probe)).await)
         }
         Some(request) => gateway.cluster.respond(request).await,
         // From a later release, which can tell by this response that the request is unknown here.

@@ -38,6 +38,7 @@ impl Cluster {
             draining: status.draining,
             starts: status.starts,
             backup: self.backups.newest().map(backup),
+            upkeep: self.backups.upkeep().status(),
             refused: status.refused,
             clock_offset_ms: status.clock_offset_ms,
             work_running: self.running_count(),

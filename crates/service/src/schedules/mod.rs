@@ -90,6 +90,7 @@ impl Schedules {
         // What would prevent a start is reported now, and not at the first slot.
         let (definition, start) = self.start_of(tenant, &schedule).await?;
         let declared = self.sessions.workflows.declared(&definition);
+        self.sessions.capacity.check_files(&start.input)?;
         declared.inputs.complete(start.input).map_err(|error| ApiError::invalid(error.to_string()))?;
         self.sessions.check_durability(schedule.durability.unwrap_or(declared.durability))?;
         self.sessions.capacity.bounded(schedule.limits)?;

@@ -230,6 +230,8 @@ fn check_format(format: &str) -> Result<()> {
 
 fn decode(history: &str) -> Result<History> {
     let bytes = STANDARD.decode(history).map_err(|error| invalid(&format!("not base64: {error}")))?;
+    proto::footprint::check_history(&bytes)
+        .map_err(|large| ApiError::new(error::TOO_LARGE, format!("history: {large}")))?;
     let history = decode_history(&bytes).map_err(|error| invalid(&error.to_string()))?;
     check_values(&history)?;
     Ok(history)

@@ -169,6 +169,7 @@ impl Sessions {
         let declared = self.workflows.declared(definition);
         let input = declared.inputs.complete(std::mem::take(&mut start.input));
         let input = input.map_err(|error| ApiError::invalid(error.to_string()))?;
+        self.capacity.check_files(&input)?;
         // A value always serializes. `to_string` is slower, as it writes through a formatter.
         let input = Bytes::from(serde_json::to_vec(&input).unwrap_or_default());
         // In a copy: the trace label is not part of the request's fingerprint.

@@ -58,6 +58,14 @@ fn all_rules() -> String {
     sla::prometheus::rules(&sla::built_in(3), &sla::alert::built_in())
 }
 
+/// The same rules, with links to the runbooks of a node at the default address.
+fn deployed_rules() -> String {
+    let objectives = sla::built_in(3);
+    let mut alerts = [sla::alert::built_in(), sla::alert::burn_rate_rules(&objectives)].concat();
+    sla::alert::link_runbooks(&mut alerts, "http://127.0.0.1:7100/runbooks");
+    sla::prometheus::rules(&objectives, &alerts)
+}
+
 /// Writes the rules to a new directory.
 ///
 /// `None`, with a message on stderr, where `promtool` is missing. In CI it must be installed.
@@ -81,16 +89,10 @@ fn promtool(arguments: &[&str], directory: &Path) {
 }
 
 #[test]
-fn deployed_rules_match_the_built_in_objectives() {
-    let path =
-        Path::new(&std::env::var("CARGO_MANIFEST_DIR").unwrap()).join("../../deploy/observability/rules.yml");
-    let deployed = std::fs::read_to_string(&path).unwrap_or_default();
-    let rules = all_rules();
-    assert!(
-        deployed == rules,
-        "{} differs from the output of `orchestra sla rules` for the built-in objectives",
-        path.display()
-    );
+fn the_reference_of_prometheus_rules_is_up_to_date() {
+    let rules = deployed_rules();
+    assert_eq!(rules.matches("runbook_url: ").count(), rules.matches("- alert: ").count());
+    testkit::expect_file("deploy/observability/rules.yml", &rules);
 }
 
 #[test]
@@ -207,6 +209,29 @@ fn threshold_case(text: &mut String, series: &[(&str, &str)], fire: &[&str]) {
     }
 }
 
+/// The gauges that warn before a node fails or data is lost.
+fn cases_of_risks<'a>() -> Vec<ThresholdCase<'a>> {
+    vec![
+        (vec![("capacity_share{instance=\"a\"}", "0.8x30")], vec!["capacity"]),
+        (vec![("capacity_share{instance=\"a\"}", "0.79x30")], vec![]),
+        (vec![("disk_share{instance=\"a\"}", "0.81x30")], vec!["disk usage"]),
+        (vec![("disk_share{instance=\"a\"}", "0.8x30")], vec![]),
+        (vec![("open_files_share{instance=\"a\"}", "0.81x30")], vec!["open files"]),
+        (vec![("open_files_share{instance=\"a\"}", "0.8x30")], vec![]),
+        (vec![("clock_offset_seconds{instance=\"a\"}", "0.6x30")], vec!["clock offset"]),
+        (vec![("clock_offset_seconds{instance=\"a\"}", "0.5x30")], vec![]),
+        (vec![("providers_down{instance=\"a\"}", "1x30")], vec!["provider down"]),
+        (vec![("replicas_stopped{instance=\"a\"}", "1x30")], vec!["replica stopped"]),
+        (vec![("shards_differing{instance=\"a\"}", "1x30")], vec!["replicas differ"]),
+        (vec![("backup_damaged{instance=\"a\"}", "1x30")], vec!["backup damaged"]),
+        (vec![("backup_unverified{instance=\"a\"}", "1x30")], vec!["backup not verified"]),
+        (vec![("scrub_failed{instance=\"a\"}", "1x30")], vec!["scrub failed"]),
+        (vec![("archive_waiting_seconds{instance=\"a\"}", "901x30")], vec!["archive failing"]),
+        (vec![("archive_waiting_seconds{instance=\"a\"}", "900x30")], vec![]),
+        (vec![("releases{instance=\"a\"}", "2x30")], vec![]),
+    ]
+}
+
 #[test]
 fn exported_thresholds_fire_beyond_their_limit_only() {
     let Some(temp) = with_rules() else { return };
@@ -301,8 +326,10 @@ fn exported_thresholds_fire_beyond_their_limit_only() {
         (vec![("rival_owners{instance=\"a\"}", "1x30")], vec!["two owners"]),
         (vec![("stranded_tasks{instance=\"a\"}", "0x30")], vec![]),
     ];
+    let cases = [cases, cases_of_risks()].concat();
     let fired: std::collections::BTreeSet<&str> = cases.iter().flat_map(|(_, fire)| fire.clone()).collect();
-    assert_eq!(fired.len(), sla::alert::built_in().len(), "each threshold fires in a case");
+    // `version skew` waits for a week, so its case only shows that an upgrade does not fire it.
+    assert_eq!(fired.len(), sla::alert::built_in().len() - 1, "each other threshold fires in a case");
     let mut text = "rule_files: [rules.yml]\nevaluation_interval: 1m\ntests:\n".to_owned();
     for (series, fire) in &cases {
         threshold_case(&mut text, series, fire);

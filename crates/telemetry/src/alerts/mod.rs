@@ -38,6 +38,7 @@ use crate::{
     slos::{Measurements, Slos},
 };
 
+mod delivery;
 mod message;
 mod runbooks;
 mod unrecorded;

@@ -8,11 +8,11 @@ use sla::{
     metrics::Snapshot,
 };
 
-use super::{Exporter, certificates};
+use super::{Exporter, certificates, risks};
 
 /// All gauges whose value is known.
 pub(super) fn read(exporter: &Exporter) -> Gauges {
-    let mut gauges = Gauges::default();
+    let mut gauges = risks::read(exporter);
     let load = exporter.queues.workers().load();
     gauges.add(Gauge::QueueDepth, to_f64(load.waiting));
     gauges.add(Gauge::StrandedTasks, to_f64(exporter.queues.workers().stranded()));
@@ -75,7 +75,7 @@ pub(super) fn collect(snapshot: &mut Snapshot, exporter: Option<&Exporter>) {
         (Gauge::CertificatesExpiring, "Certificates of this node that expire within 30 days; only with TLS"),
         (Gauge::ShardsWithoutQuorum, "Shards whose leader has had no quorum for 3 s, or that have no leader"),
     ];
-    for (gauge, help) in shown {
+    for (gauge, help) in shown.into_iter().chain(risks::HELP) {
         snapshot.single(MetricType::Gauge, &format!("orchestra_{}", gauge.name()), help, gauges.get(gauge));
     }
 }

@@ -8,6 +8,8 @@ mod gauges;
 mod load;
 mod process;
 mod replicas;
+mod risks;
+mod upkeep;
 
 use std::sync::Arc;
 
@@ -77,6 +79,12 @@ impl Exporter {
         self.slos.respond(wanted, || gauges::read(self))
     }
 
+    /// The current values of this node that alert rules refer to.
+    #[must_use]
+    pub fn gauges(&self) -> sla::alert::Gauges {
+        gauges::read(self)
+    }
+
     fn update_metrics(&self) {
         let (status, metrics) = (self.node.status(), &self.metrics);
         let led = self.node.groups().values().filter(|group| group.leads()).count();
@@ -123,6 +131,7 @@ fn snapshot(slos: &Slos, exporter: Option<&Exporter>, desired_workers: Vec<([Str
     load::capacity(&mut snapshot, exporter);
     load::desired_workers(&mut snapshot, desired_workers);
     certificates::collect(&mut snapshot, exporter);
+    upkeep::collect(&mut snapshot, exporter);
     load::evaluations(&mut snapshot, exporter);
     load::connections(&mut snapshot, exporter);
     gauges::collect(&mut snapshot, exporter);

@@ -121,13 +121,19 @@ fn check_this_machine(path: Option<&Path>) -> (Vec<Finding>, Option<Config>) {
             Finding::failed(CONFIGURATION, error.to_string(), "correct it, and run `orchestra config check`")
         }
     }];
-    checks.push(match Config::unknown_variables().as_slice() {
-        [] => Finding::ok("environment", "no unknown variables"),
-        unknown => {
-            let detail = format!("unknown variables: {}", unknown.join(", "));
-            Finding::failed("environment", detail, "correct their names, or unset them")
-        }
-    });
+    checks.push(
+        match config
+            .as_ref()
+            .map_or_else(|_| Config::unknown_variables(), Config::unread_variables)
+            .as_slice()
+        {
+            [] => Finding::ok("environment", "no unknown variables"),
+            unknown => {
+                let detail = format!("unknown variables: {}", unknown.join(", "));
+                Finding::failed("environment", detail, "correct their names, or unset them")
+            }
+        },
+    );
     let Ok(config) = config else { return (checks, None) };
     for warning in config.warnings() {
         checks.push(Finding::warning(CONFIGURATION, warning, "correct it, unless it is meant"));

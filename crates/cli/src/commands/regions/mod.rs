@@ -42,9 +42,12 @@ pub(crate) async fn router(args: RouterArgs) -> anyhow::Result<ExitCode> {
     }
     let config = config::Router::load(&args.config)?;
     let (_logs, _log_guard) = init_logging(&config.log, &Redactor::default())?;
+    config.origins.notes().iter().for_each(|note| tracing::info!("{note}"));
+    config.origins.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
     let stop = stop_signal()?;
     let router = RegionRouter::start(config.options()?).await?;
     tracing::info!(http = %router.address(), "ready");
+    crate::systemd::ready("serving");
     stop.cancelled().await;
     router.stop(STOP_TIMEOUT).await;
     Ok(ExitCode::SUCCESS)
