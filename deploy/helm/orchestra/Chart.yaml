@@ -1,0 +1,7 @@
+apiVersion: v2
+name: orchestra
+description: Durable sessions of AI agents, as one cluster or as one region of a world
+type: application
+version: 0.4.0
+appVersion: 0.4.0
+kubeVersion: ">=1.30.0-0"

@@ -1,0 +1,80 @@
+# shellcheck shell=sh
+# Starts the node of a pod or, with WORLD, all processes of its host. HOSTS has the host of each pod, in their order.
+# With REPLACE_LOST, it brings a node whose volume is empty or outdated back into its cluster.
+volume=/var/lib/orchestra
+
+# Removes the member that had this pod's address before, if there is one. No two pods have the same name, so that
+# member has lost its data. The cluster refuses a removal that would cost it its majority.
+remove_predecessor() { # own address, own status, hosts of the cluster
+  for other in $3; do
+    theirs=$(status "$other:${1##*:}") || continue
+    is_settled "$theirs" || continue
+    [ "$(field cluster "$theirs")" = "$(field cluster "$2")" ] || continue
+    members "$theirs" | while read -r id address; do
+      [ "$address" = "$1" ] || continue
+      [ "$id" != "$(field node "$2")" ] || continue
+      echo "removing node $id, whose volume this pod no longer has"
+      orchestra cluster remove "$id" --url "https://$other:${1##*:}"
+    done
+    return
+  done
+}
+
+# Watches a node until it has been a working member for half a minute, because a removed one can seem so at first.
+watch_node() { # data directory, own address, hosts of the cluster
+  settled=0
+  while [ "$settled" -lt 10 ] && sleep 3; do
+    own=$(status "$2") || continue
+    # A drained node is about to be removed on purpose, and must not come back.
+    [ "$(field draining "$own")" = false ] || return
+    case $(field refused "$own") in
+      *"was removed from the cluster"*)
+        echo "the node in $1 was removed from its cluster; restarting to join as a new one"
+        : >"$1.was-removed"
+        kill $$
+        return
+        ;;
+    esac
+    is_voter "$own" || remove_predecessor "$2" "$own" "$3"
+    if is_settled "$own"; then settled=$((settled + 1)); else settled=0; fi
+  done
+}
+
+for mark in "$volume"/*.was-removed; do
+  [ -e "$mark" ] || continue
+  data=${mark%.was-removed}
+  if [ -d "$data" ]; then
+    echo "moving the data of the removed node to $volume/removed/${data##*/}"
+    mkdir -p "$volume/removed" && rm -rf "$volume/removed/${data##*/}" && mv "$data" "$volume/removed/" || exit
+  fi
+  rm "$mark"
+done
+
+host=$(echo "$HOSTS" | tr ' ' '\n' | sed -n "$((${POD##*-} + 1))p")
+if [ -z "$host" ]; then
+  echo "error: the release has no host for $POD: change the number of nodes with helm upgrade" >&2
+  exit 1
+fi
+
+if [ -z "${WORLD:-}" ]; then
+  if [ -n "${REPLACE_LOST:-}" ]; then
+    (ORCHESTRA_TOKEN=$(printenv "$ADMIN_VARIABLE") && export ORCHESTRA_TOKEN \
+      && watch_node "$volume/data" "$host:7100" "$HOSTS") >&2 &
+  fi
+  exec orchestra node --config node.toml --data-dir "$volume/data" --name "$POD" --advertise "$host" \
+    --join "$(echo "$HOSTS" | sed 's/ /:7102,/g'):7102"
+fi
+
+if [ -n "${REPLACE_LOST:-}" ]; then
+  orchestra up "$WORLD" --host "$host" --data-dir "$volume" --print /tmp/derived >/dev/null || exit
+  for file in /tmp/derived/witness.toml /tmp/derived/sessions-*.toml; do
+    [ -e "$file" ] || continue
+    name=$(basename "$file" .toml) variable=$ADMIN_VARIABLE
+    [ "$name" != witness ] || variable=$WITNESS_VARIABLE
+    port=$(sed -n 's/^http = ".*:\([0-9]*\)"$/\1/p' "$file")
+    others=$(sed -n 's/^join = \[\(.*\)\]$/\1/p' "$file" | sed 's/:[0-9]*"//g; s/[",]//g')
+    (ORCHESTRA_TOKEN=$(printenv "$variable") && export ORCHESTRA_TOKEN \
+      && watch_node "$volume/$name" "$host:$port" "$others") >&2 &
+  done
+fi
+exec orchestra up "$WORLD" --host "$host" --data-dir "$volume"

@@ -1,0 +1,160 @@
+# docs/operate/kubernetes.md explains how to install and operate this chart. values.schema.json refuses unknown keys.
+
+image:
+  # There is no published image: build it, and push it to a registry of your own.
+  repository: orchestra
+  # By default the appVersion of the chart.
+  tag: ""
+  pullPolicy: IfNotPresent
+  # Names of Secrets.
+  pullSecrets: []
+
+# Number of nodes. Change it with `helm upgrade`, which removes nodes from the cluster before their pods stop.
+replicas: 3
+
+# The configuration of the nodes, as TOML: --set-file config=orchestra.toml.
+# The chart sets the addresses, names, membership and data directory in [node], the files of [tls] and metrics.listen,
+# and adds to http.hosts. Without [[tokens]] it adds API_TOKEN (admin) and WORKER_TOKEN, both of the tenant `default`.
+config: ""
+
+# Files that the configuration names, as name: text. They are in /etc/orchestra/config, the nodes' working directory.
+files: {}
+
+# Variables of the nodes, as NAME: value.
+env: {}
+
+# Variables of the nodes that come from existing Secrets. The chart generates each token that is not listed here.
+#   OPENAI_API_KEY: {name: vendors, key: openai}
+secretEnv: {}
+
+# Further names under which clients reach the cluster, for http.hosts and the generated certificate.
+hosts: []
+
+tls:
+  # An existing Secret with tls.crt, tls.key and ca.crt. Without it, the chart generates an authority and a certificate.
+  secretName: ""
+
+resources:
+  requests: {cpu: 500m, memory: 1Gi}
+  limits: {memory: 2Gi}
+
+# The volume of each node. Kubernetes does not let `helm upgrade` change these.
+storage:
+  size: 20Gi
+  # By default the default class of the Kubernetes cluster.
+  className: ""
+
+# Whether a pod whose volume is empty, or belongs to a removed node, joins the cluster as a new node by itself.
+replaceLost: true
+
+rollout:
+  # Only pods with at least this number get a change, so that you can try a release on one node.
+  partition: 0
+  # Seconds between a node being ready and the next one stopping. Cover the time for which DNS answers are cached.
+  minReadySeconds: 30
+  # Seconds for which a pod goes on serving while Services stop sending it connections.
+  preStopSeconds: 5
+
+# Whether nodes must (required) or should (preferred) run on different machines. They are spread over zones if possible.
+antiAffinity: preferred
+nodeSelector: {}
+tolerations: []
+priorityClassName: ""
+podAnnotations: {}
+podLabels: {}
+# Further volumes of the nodes, for example for backups, as in a pod.
+extraVolumes: []
+extraVolumeMounts: []
+clusterDomain: cluster.local
+
+serviceAccount:
+  # For example the cloud role with which nodes write backups.
+  annotations: {}
+
+# The Service for clients.
+service:
+  type: ClusterIP
+  annotations: {}
+
+# Routers in front of the nodes, with the Service RELEASE-router. They repeat requests while a node fails.
+routers:
+  replicas: 0
+  resources:
+    requests: {cpu: 100m, memory: 128Mi}
+    limits: {memory: 512Mi}
+
+# One Deployment for each entry. Whatever an entry leaves out comes from workerDefaults.
+#   thumbnails:                      # part of the Deployment's name: lower-case letters, digits and hyphens
+#     queue: thumbnails              # by default the name of the entry
+#     image: example/thumbnails:1.0
+#     command: [python3, resize.py]  # what `orchestra run-worker` runs for each task
+#     autoscaling: {enabled: true}
+workers: {}
+
+workerDefaults:
+  # By default the image of the nodes. With runWorker, it must have `orchestra` on its path.
+  image: ""
+  command: []
+  # With false, `command` (or the image's own) is a whole worker, written with an SDK.
+  runWorker: true
+  # Tasks at a time in each pod.
+  capacity: 1
+  # Seconds that running tasks get to finish when a pod stops.
+  drainSeconds: 300
+  # The token_env of the token to use. By default the first one without `admin` of the first tenant, or else its first.
+  tokenVariable: ""
+  # Without autoscaling.
+  replicas: 2
+  autoscaling:
+    enabled: false
+    minReplicas: 3
+    maxReplicas: 10
+    cpuPercent: 70
+    # Also follow orchestra_queue_desired_workers, which an adapter must serve as an external metric.
+    desiredWorkers: true
+  env: {}
+  secretEnv: {}
+  resources:
+    requests: {cpu: 100m, memory: 128Mi}
+    limits: {memory: 512Mi}
+  nodeSelector: {}
+  tolerations: []
+  # An existing account. By default one without any rights.
+  serviceAccountName: ""
+
+# One region of a world, instead of one cluster: a pod runs `orchestra up` for each host of the region.
+# The file replaces config, hosts, replicas and routers. It needs tls.secretName, and all its tokens in secretEnv.
+world:
+  # --set-file world.file=world.toml
+  file: ""
+  region: ""
+  # The Service of each host, through which other regions reach it. The name of the host must resolve to it.
+  service:
+    type: LoadBalancer
+    annotations: {}
+
+networkPolicy:
+  enabled: true
+  # Who may reach the API, as the `from` of a NetworkPolicy. By default the pods of this namespace; [] is everybody.
+  clients:
+    - podSelector: {}
+  # Who may read the metrics, which need no token; [] is nobody.
+  monitoring:
+    - namespaceSelector:
+        matchLabels: {kubernetes.io/metadata.name: monitoring}
+  # In a world, the addresses of the other regions; [] is everybody.
+  regions: []
+
+# Both need the Prometheus Operator.
+monitoring:
+  serviceMonitor:
+    enabled: false
+    interval: 15s
+    # In a world, the regions of which this one has a copy. By default all.
+    regions: []
+  prometheusRule:
+    enabled: false
+    # The output of `orchestra sla rules`, if you have changed objectives or alerts. By default the built-in rules.
+    rules: ""
+  # Labels by which your Prometheus selects both.
+  labels: {}
