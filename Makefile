@@ -1,4 +1,4 @@
-# `make` lists the targets. Only `fix` and `reference` edit files.
+# `make` lists the targets. Only `fix`, `manifests` and `reference` edit files.
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
 SEED ?= 1
@@ -19,7 +19,7 @@ OPTIMIZED = env $$(deploy/dev/rocksdb.sh "$(TARGET)") cargo build --locked --rel
 RELEASE = $(OPTIMIZED) --bins
 
 help: ## Lists the targets.
-	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 16
+	@grep -hE '^[a-z0-9-]+:.*## ' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 16
 
 setup: ## Installs missing build dependencies from Debian: g++, libclang and ccache.
 	@deploy/dev/setup.sh
@@ -90,6 +90,16 @@ compat-test: setup ## Checks that nothing of the previous release is gone, and r
 	@deploy/dev/previous.sh
 	$(BUILD)
 	BINARY="$(abspath $(TARGET))/debug/orchestra" crates/cli/compat-test/run.sh
+
+chart-test: build ## Lints and renders the Helm chart, and checks it against the schemas of Kubernetes. Needs micromamba.
+	BINARY="$(abspath $(TARGET))/debug/orchestra" deploy/kube-test/chart.sh
+
+manifests: ## Generates deploy/kubernetes/orchestra.yaml from the chart. `make chart-test` fails while it is out of date.
+	deploy/kube-test/chart.sh --update
+
+kube-test: build ## Builds the image, and runs the chart in a Kubernetes of its own: ONLY=part-of-a-name. Needs root and micromamba.
+	previous=$$(deploy/dev/previous.sh) && \
+	  BINARY="$(abspath $(TARGET))/debug/orchestra" PREVIOUS="$$previous" ONLY="$(ONLY)" deploy/kube-test/run.sh
 
 model-test: build ## Installs Ollama and two small models (3 GB), and runs sessions on them: ONLY=part-of-a-name. Needs micromamba.
 	models=$$(deploy/dev/models.sh "$(abspath $(TARGET))") && \
@@ -213,5 +223,7 @@ bench-memory: setup ## Compares agent memory with that of OrKa, which needs an e
 	$(RELEASE)
 	python=$$(deploy/dev/orka.sh "$(abspath $(TARGET))") && $(TARGET)/release/loadtest memory --orka "$$python" --redis "$(REDIS)" --directory $(TARGET)
 
-.PHONY: help dist dist-test deploy-test setup build release demo cluster regions test reference docs-test ui-test api-test sdk-test compat-test model-test s3-test sim fuzz lint fix crash cluster-test soak chaos-suite redis-suite region-suite majority dr-drill mutants vendor-chaos bench bench-regions bench-previous load bench-peers bench-queues bench-memory
-.PHONY: balancer-test
+.PHONY: help setup build release dist dist-test demo cluster regions test reference docs-test ui-test api-test \
+  sdk-test deploy-test compat-test chart-test manifests kube-test model-test balancer-test s3-test sim fuzz lint fix \
+  crash cluster-test soak chaos-suite redis-suite region-suite majority dr-drill mutants vendor-chaos bench \
+  bench-regions bench-previous load bench-peers bench-queues bench-memory
