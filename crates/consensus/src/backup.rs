@@ -185,6 +185,9 @@ async fn initialize(
     let (state, log_path) = (state.to_owned(), path.join("log"));
     tokio::task::spawn_blocking(move || -> Result<(), Error> {
         let db = StateDb::open(&state, OPTIONS)?;
+        // The other node may have kept running since the copy was made, so that time is no outage of the new one.
+        let key = Bytes::from_static(storage::MetadataEntry::PRESENCE_KEY);
+        db.put_node_metadata(vec![storage::MetadataEntry { key, value: None }])?;
         for shard in (0..shards).map(ShardId) {
             if relation == Relation::Successor {
                 release(&db, shard, &applied)?;

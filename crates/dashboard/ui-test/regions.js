@@ -38,7 +38,8 @@ async function assertSound(page) {
 
 async function checkCopies(page) {
   const world = start('dev', '--regions', '2', '--nodes', '2', '--data-dir', join(directory, 'world'));
-  await until('both regions', () => world.says('is ready'));
+  // Nine nodes start, and most of them wait for another.
+  await until('both regions', () => world.says('is ready'), 4 * TIMEOUT_MS);
   await page.goto(`${ROUTER}/#/regions`);
   await section(page, 'Regions').getByText('eu', { exact: true }).waitFor();
   // Each of the two regions has an owner and a standby.

@@ -18,8 +18,8 @@ export function freePort() {
   });
 }
 
-export async function until(what, look) {
-  const end = Date.now() + TIMEOUT_MS;
+export async function until(what, look, timeout = TIMEOUT_MS) {
+  const end = Date.now() + timeout;
   for (;;) {
     const found = await look();
     if (found) return found;

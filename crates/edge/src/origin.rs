@@ -14,12 +14,15 @@ use api::{ApiError, Operation, error, operations::Surface};
 use axum::{
     body::HttpBody as _,
     extract::{ConnectInfo, Request, State},
-    http::{HeaderMap, Method, header},
+    http::{HeaderMap, HeaderValue, Method, header},
     middleware::Next,
     response::{IntoResponse as _, Response},
 };
 
-use crate::{accept::Endpoints, proxies::Proxies};
+use crate::{
+    accept::Endpoints,
+    proxies::{FORWARDED_FOR, Proxies},
+};
 
 /// Host names that this node accepts, and proxies that it trusts.
 #[derive(Debug, Clone)]
@@ -50,6 +53,20 @@ impl Edge {
     #[must_use]
     pub fn client(&self, peer: IpAddr, headers: &HeaderMap) -> IpAddr {
         self.proxies.client(peer, headers)
+    }
+
+    /// Names the client in a request that will be forwarded. A node that trusts this process believes the header, so
+    /// what the client has written there must not reach it.
+    #[must_use]
+    pub fn name_client(&self, mut request: Request) -> Request {
+        let endpoints = request.extensions().get::<ConnectInfo<Endpoints>>();
+        let client = endpoints.map(|ConnectInfo(of)| self.client(of.client.ip(), request.headers()));
+        let name = client.and_then(|client| HeaderValue::try_from(client.to_canonical().to_string()).ok());
+        match name {
+            Some(name) => request.headers_mut().insert(FORWARDED_FOR, name),
+            None => request.headers_mut().remove(FORWARDED_FOR),
+        };
+        request
     }
 
     fn is_allowed(&self, authority: &str, local: Option<SocketAddr>) -> bool {

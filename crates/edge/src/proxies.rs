@@ -5,6 +5,8 @@ use std::{net::IpAddr, sync::Arc};
 use axum::http::HeaderMap;
 use ipnet::IpNet;
 
+pub(crate) const FORWARDED_FOR: &str = "x-forwarded-for";
+
 /// The addresses of trusted proxies. By default there are none.
 #[derive(Debug, Clone, Default)]
 pub struct Proxies(Arc<[IpNet]>);
@@ -39,7 +41,7 @@ impl Proxies {
         if !self.contains(peer) {
             return peer;
         }
-        let lines = headers.get_all("x-forwarded-for").into_iter().rev();
+        let lines = headers.get_all(FORWARDED_FOR).into_iter().rev();
         let mut client = peer;
         for entry in lines.flat_map(|line| line.as_bytes().rsplit(|byte| *byte == b',')) {
             let Ok(address) = String::from_utf8_lossy(entry).trim().parse::<IpAddr>() else { break };
@@ -54,7 +56,26 @@ impl Proxies {
 
 #[cfg(test)]
 mod tests {
+    use axum::{
+        body::Body,
+        extract::{ConnectInfo, Request},
+    };
+
     use super::*;
+    use crate::{Endpoints, origin::Edge};
+
+    #[test]
+    fn a_forwarded_request_names_its_client_whatever_that_claims() {
+        let edge = Edge::new(&[], "").behind(Proxies::parse(&["10.0.0.5".into()]).unwrap());
+        for (peer, client) in [("192.0.2.1:80", "192.0.2.1"), ("10.0.0.5:80", "198.51.100.7")] {
+            let mut request = Request::new(Body::empty());
+            request.headers_mut().insert(FORWARDED_FOR, "198.51.100.7".parse().unwrap());
+            request
+                .extensions_mut()
+                .insert(ConnectInfo(Endpoints { client: peer.parse().unwrap(), local: None }));
+            assert_eq!(edge.name_client(request).headers()[FORWARDED_FOR], client);
+        }
+    }
 
     #[test]
     fn only_trusted_proxies_name_their_clients() {

@@ -8,17 +8,22 @@ use std::{
     pin::Pin,
     sync::atomic::{AtomicUsize, Ordering},
     task::{Context, Poll, ready},
+    time::Duration,
 };
 
 use api::{ApiError, error};
 use axum::body::Bytes;
 use http_body::{Body, Frame, SizeHint};
+use tokio::time::Instant;
 use workflow::footprint::{self, Footprint};
 
 /// Maximum memory for all requests together.
 const TOTAL_BYTES_MAX: usize = 512 << 20;
 /// Memory of a request that does not count, so that large requests cannot keep small ones out.
 const FREE_BYTES: usize = 64 << 10;
+/// A request that is still arriving after this time goes on only while half of the memory is free. Otherwise a few
+/// clients that send a byte now and then could keep all large requests out.
+const SLOW_AFTER: Duration = Duration::from_secs(30);
 const RETRY_AFTER_MS: u64 = 500;
 
 /// What all requests hold. Memory is a resource of the process, so this is not a part of the gateway.
@@ -33,13 +38,15 @@ tokio::task_local! {
 struct Charge {
     bytes: Cell<usize>,
     is_refused: Cell<bool>,
+    /// From when it is slow. Set once its memory counts, so that small requests never read the clock.
+    slow_at: Cell<Option<Instant>>,
 }
 
 impl Charge {
     fn add(&self, bytes: usize) -> bool {
         let (before, after) = (self.bytes.get(), self.bytes.get() + bytes);
         let more = after.saturating_sub(FREE_BYTES) - before.saturating_sub(FREE_BYTES);
-        let take = |total: usize| Some(total + more).filter(|total| *total <= TOTAL_BYTES_MAX);
+        let take = |total: usize| Some(total + more).filter(|total| *total <= self.limit());
         let fits = more == 0 || TOTAL.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok();
         if fits {
             self.bytes.set(after);
@@ -47,6 +54,14 @@ impl Charge {
             self.is_refused.set(true);
         }
         fits
+    }
+
+    /// The most that all requests may hold for this one to get more.
+    fn limit(&self) -> usize {
+        let now = Instant::now();
+        let slow_at = self.slow_at.get().unwrap_or(now + SLOW_AFTER);
+        self.slow_at.set(Some(slow_at));
+        if now < slow_at { TOTAL_BYTES_MAX } else { TOTAL_BYTES_MAX / 2 }
     }
 
     fn release(&self) {
@@ -166,6 +181,9 @@ mod tests {
             release();
             assert!(scope(async { charge(TOTAL_BYTES_MAX) }).await.is_ok());
             charge(TOTAL_BYTES_MAX).unwrap();
+            charge(1).unwrap();
+            CHARGE.with(|charge| charge.slow_at.set(Some(Instant::now())));
+            assert!(charge(1).is_err(), "a slow request gives way");
         };
         scope(first).await;
         assert_eq!(TOTAL.load(Ordering::Relaxed), 0);

@@ -7,6 +7,9 @@ use tokio::time::Instant;
 /// How long other calls should wait while a probe is running.
 const PROBE_PAUSE: Duration = Duration::from_secs(5);
 
+/// How long a provider counts as down after its breaker is ready for a probe. Without calls, it would forever.
+const DOWN_WITHOUT_CALLS: Duration = Duration::from_secs(600);
+
 /// When a breaker opens, and for how long.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BreakerOptions {
@@ -120,6 +123,17 @@ impl Breaker {
         }
     }
 
+    /// Whether the breaker is not closed, and calls have been tried recently enough for that to say anything.
+    #[must_use]
+    pub fn is_down(&self, now: Instant) -> bool {
+        match self.state {
+            State::Closed { .. } => false,
+            State::Open { until } | State::HalfOpen { probe_until: until } => {
+                now.saturating_duration_since(until) < DOWN_WITHOUT_CALLS
+            }
+        }
+    }
+
     /// The state at a given time.
     #[must_use]
     pub fn state(&self, now: Instant) -> BreakerState {
@@ -152,6 +166,7 @@ mod tests {
         assert_eq!(breaker.admit(start + 61 * SECOND), Err(60 * SECOND));
         assert_eq!(breaker.state(start + 62 * SECOND), BreakerState::Open);
         let later = start + 122 * SECOND;
+        assert!(breaker.is_down(later) && !breaker.is_down(later + DOWN_WITHOUT_CALLS));
         assert!(breaker.admit(later).is_ok(), "one probe");
         assert_eq!(breaker.admit(later), Err(PROBE_PAUSE), "only one probe");
         breaker.failed(later);

@@ -116,6 +116,8 @@ pub struct ProviderStatus {
     pub name: String,
     /// The state of its circuit breaker.
     pub breaker: BreakerState,
+    /// Whether recent calls have kept its circuit from closing.
+    pub is_down: bool,
     /// Calls in flight.
     pub in_flight: usize,
     /// Whether its answers are simulated.
@@ -179,11 +181,11 @@ impl Router {
     #[must_use]
     pub fn status(&self) -> Vec<ProviderStatus> {
         let now = Instant::now();
-        let status = self.providers.iter().map(|(name, entry)| ProviderStatus {
-            name: name.clone(),
-            breaker: entry.breaker.lock().state(now),
-            in_flight: entry.slots.in_flight(),
-            simulated: entry.provider.is_simulated(),
+        let status = self.providers.iter().map(|(name, entry)| {
+            let (in_flight, simulated) = (entry.slots.in_flight(), entry.provider.is_simulated());
+            let breaker = entry.breaker.lock();
+            let (breaker, is_down) = (breaker.state(now), breaker.is_down(now));
+            ProviderStatus { name: name.clone(), breaker, is_down, in_flight, simulated }
         });
         status.collect()
     }

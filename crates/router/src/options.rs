@@ -34,7 +34,7 @@ pub struct Options {
     pub hosts: Vec<String>,
     /// Limits on client connections.
     pub limits: ConnectionLimits,
-    /// Load balancers, which have no limit of connections per address.
+    /// Load balancers, which name their clients and have no limit of connections per address.
     pub proxies: edge::Proxies,
     /// Reads the wall clock, which assigns response times to the windows of the service level.
     pub clock: fn() -> Timestamp,

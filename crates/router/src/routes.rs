@@ -25,7 +25,7 @@ use edge::{
 use proto::api::worker_service_server::WorkerServiceServer;
 use tokio::time::Instant;
 use tonic::Status;
-use tower::ServiceExt as _;
+use tower::{ServiceExt as _, util::MapRequestLayer};
 
 use crate::{
     catalog, dispatch,
@@ -51,8 +51,9 @@ pub(crate) fn routes(shared: Arc<Shared>, edge: Edge) -> Router {
         grpc = grpc.route(&format!("/{service}/{{method}}"), post(call));
     }
     http.fallback(forward)
-        .layer(middleware::from_fn_with_state(edge, origin::check))
+        .layer(middleware::from_fn_with_state(edge.clone(), origin::check))
         .merge(grpc.layer(middleware::from_fn(refuse_pages)))
+        .layer(MapRequestLayer::new(move |request: Request| edge.name_client(request)))
         .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
         .with_state(shared)
 }

@@ -93,9 +93,9 @@ impl RegionRouter {
             clock: options.clock,
             stopping: stopping.clone(),
         });
+        let edge = Edge::new(&options.hosts, "").behind(options.proxies.clone());
         let gate = Gate::behind("http", options.limits, options.proxies);
-        let serving =
-            serve_http(listener, tls, gate, routes(shared, Edge::new(&options.hosts, "")), stopping)?;
+        let serving = serve_http(listener, tls, gate, routes(shared, edge), stopping)?;
         Ok(Self { address, stop, serving, watching })
     }
 

@@ -236,6 +236,8 @@ fn count_rows(view: &impl Read, first: impl Fn(SessionId) -> Key, end: &Key, lim
 fn bytes_below(directory: &Path) -> u64 {
     let Ok(entries) = std::fs::read_dir(directory) else { return 0 };
     let bytes = |entry: std::fs::DirEntry| match entry.metadata() {
+        // The copy of a backup would double the usage, and starts would be refused during every verification.
+        Ok(_) if entry.file_name() == crate::backups::SCRATCH_DIRECTORY => 0,
         Ok(of) if of.is_dir() => bytes_below(&entry.path()),
         Ok(of) => of.len(),
         Err(_) => 0,

@@ -21,6 +21,11 @@ pub struct MetadataEntry {
     pub value: Option<Bytes>,
 }
 
+impl MetadataEntry {
+    /// Key of the record of when this node was running. The keys of measurements begin with another letter.
+    pub const PRESENCE_KEY: &[u8] = b"presence";
+}
+
 impl StateDb {
     /// Writes and deletes metadata entries atomically.
     ///

@@ -7,8 +7,8 @@ use proto::envelope::{self, Kind};
 use sla::{message::Presence, outage};
 use storage::MetadataEntry;
 
-/// Key of the presence in the node's metadata. Those of slots begin with another letter.
-pub(crate) const KEY: &[u8] = b"presence";
+/// Key of the presence in the node's metadata.
+pub(crate) const KEY: &[u8] = MetadataEntry::PRESENCE_KEY;
 /// The feature level from which the presence is stored. An earlier release would take it for a damaged slot.
 const FEATURE_LEVEL: u32 = 4;
 

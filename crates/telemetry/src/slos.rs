@@ -41,6 +41,7 @@ pub struct Slos {
     alerts: Vec<Rule>,
     maintenance: Vec<Maintenance>,
     attendance: Attendance,
+    ignores_outages: bool,
 }
 
 /// Measurements of all nodes.
@@ -64,7 +65,22 @@ impl Slos {
         let recorder = Arc::new(recorder.in_region(&region));
         let session_events = SessionEvents::new(Arc::clone(&recorder));
         let attendance = Attendance::default();
-        Self { region, session_events, recorder, objectives, alerts, maintenance, attendance }
+        Self {
+            region,
+            session_events,
+            recorder,
+            objectives,
+            alerts,
+            maintenance,
+            attendance,
+            ignores_outages: false,
+        }
+    }
+
+    /// Sets whether this node keeps its downtime to itself, so that no outage of the whole cluster is counted.
+    #[must_use]
+    pub fn ignoring_outages(self, ignores_outages: bool) -> Self {
+        Self { ignores_outages, ..self }
     }
 
     /// Starts a task that records that the node is running. A single node has no peer to probe it, so the task does.
@@ -138,7 +154,7 @@ impl Slos {
         let Ok(wanted) = message::Wanted::decode(wanted) else { return Bytes::new() };
         let slots = Level::of_seconds(wanted.seconds).map(|level| self.recorder.read(level, wanted.from));
         let gauges = if wanted.gauges { collect_gauges().encode() } else { HashMap::new() };
-        let presence = self.attendance.presence();
+        let presence = self.attendance.presence().filter(|_| !self.ignores_outages);
         message::Slots { slots: slots.unwrap_or_default(), gauges, presence }.encode_to_vec().into()
     }
 

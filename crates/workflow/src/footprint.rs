@@ -1,8 +1,8 @@
 //! How much memory JSON takes once it is parsed, estimated before it is. Two bytes of text can become a list with room
 //! for four values, so a limit on the text alone is not enough.
 
-/// Maximum memory for one text.
-pub const BYTES_MAX: usize = 48 << 20;
+/// Maximum memory for one text: enough for a whole HTTP body of small numbers or objects.
+pub const BYTES_MAX: usize = 100 << 20;
 /// Maximum memory for each byte of a text, beyond [`ALLOWANCE_BYTES`].
 const FACTOR_MAX: usize = 99;
 /// Memory that any text may take.
@@ -20,6 +20,8 @@ const OBJECT_BYTES: usize = 380;
 const FIELD_BYTES: usize = 100;
 /// The smallest allocation.
 const STRING_BYTES: usize = 16;
+/// How much of a string is skipped at a time.
+const BLOCK_BYTES: usize = 128;
 
 /// Parsing a text would take too much memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -36,6 +38,8 @@ pub struct TooLarge {
 #[derive(Debug, Default)]
 pub struct Footprint {
     bytes: usize,
+    /// What the list or object that has just begun will take, unless it is empty: then it allocates nothing.
+    opened: usize,
     is_in_string: bool,
     is_escaped: bool,
 }
@@ -44,21 +48,33 @@ impl Footprint {
     /// Continues with the next piece.
     pub fn push(&mut self, piece: &[u8]) {
         self.bytes += piece.len();
-        for &byte in piece {
+        for block in piece.chunks(BLOCK_BYTES) {
+            // Large requests are mostly text, and a search is much faster than a look at each byte.
+            if !self.is_in_string || self.is_escaped || block.contains(&b'"') || block.contains(&b'\\') {
+                self.push_bytes(block);
+            }
+        }
+    }
+
+    fn push_bytes(&mut self, block: &[u8]) {
+        for &byte in block {
             if self.is_in_string {
                 self.is_in_string = self.is_escaped || byte != b'"';
                 self.is_escaped = !self.is_escaped && byte == b'\\';
                 continue;
             }
-            self.is_in_string = byte == b'"';
-            self.bytes += match byte {
-                b',' => ELEMENT_BYTES,
-                b'[' => LIST_BYTES,
-                b'{' => OBJECT_BYTES,
-                b':' => FIELD_BYTES,
-                b'"' => STRING_BYTES,
-                _ => 0,
-            };
+            let opened = std::mem::take(&mut self.opened);
+            if !matches!(byte, b']' | b'}') {
+                self.bytes += opened;
+            }
+            match byte {
+                b',' => self.bytes += ELEMENT_BYTES,
+                b'[' => self.opened = LIST_BYTES,
+                b'{' => self.opened = OBJECT_BYTES,
+                b':' => self.bytes += FIELD_BYTES,
+                b'"' => (self.bytes, self.is_in_string) = (self.bytes + STRING_BYTES, true),
+                _ => {}
+            }
         }
     }
 
@@ -96,11 +112,14 @@ mod tests {
 
     #[test]
     fn values_at_their_limit_pass_unless_they_are_nearly_all_brackets() {
-        for element in ["0", r#""""#, "[0]", "[0,0]", r#"{"a":0}"#] {
+        for element in ["0", r#""""#, "[]", "{}", "[0]", "[0,0]", r#"{"a":0}"#] {
             assert!(check(&list(element, VALUE_BYTES_MAX)).is_ok(), "{element}");
         }
         assert!(check(&list("[[[[0]]]]", VALUE_BYTES_MAX)).is_err());
-        assert!(check(&list("0", 1 << 20)).is_err());
+        for element in ["0", "[1,2]", r#"{"x":1,"y":2}"#] {
+            assert!(check(&list(element, 1 << 20)).is_ok(), "a batch of {element}");
+        }
+        assert!(check(&list("0", 4 << 20)).is_err());
     }
 
     #[test]
@@ -110,7 +129,7 @@ mod tests {
             let mut footprint = Footprint::default();
             footprint.push(&text[..at]);
             footprint.push(&text[at..]);
-            assert_eq!(footprint.bytes(), text.len() + 2 * LIST_BYTES + STRING_BYTES + ELEMENT_BYTES);
+            assert_eq!(footprint.bytes(), text.len() + LIST_BYTES + STRING_BYTES + ELEMENT_BYTES);
         }
     }
 }

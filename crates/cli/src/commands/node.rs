@@ -57,6 +57,9 @@ pub(crate) struct NodeArgs {
     /// Exit when standard input closes, so that the node never outlives its parent process.
     #[arg(long, hide = true)]
     until_stdin_closes: bool,
+    /// Do not count the time in which every node was down, because nobody promises that `dev` runs overnight.
+    #[arg(long, hide = true)]
+    ignore_outages: bool,
     #[command(flatten)]
     common: CommonArgs,
 }
@@ -100,6 +103,7 @@ pub(crate) async fn node(args: NodeArgs) -> anyhow::Result<ExitCode> {
     config.node.peers.extend(args.peers);
     config.node.found |= args.found;
     config.node.standby |= args.standby;
+    config.sla.ignores_outages = args.ignore_outages;
     if let Some(advertise) = args.advertise {
         config.node.advertise = advertise;
     }

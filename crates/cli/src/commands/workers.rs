@@ -1,6 +1,6 @@
 //! `workers` and `run-worker`.
 
-use std::{process::ExitCode, sync::Arc, time::Duration};
+use std::{ops::RangeInclusive, process::ExitCode, sync::Arc, time::Duration};
 
 use anyhow::Context as _;
 use api::queues::{self, QueueList, SetQueueRequest};
@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     Remote,
-    output::{Format, json, line, table, text},
+    output::{Format, json, line, table, text, warn},
     process::{Commands, Sink},
 };
 
@@ -81,13 +81,13 @@ pub(crate) struct RunWorkerArgs {
     /// Queue to serve; may be repeated.
     #[arg(long = "queue", env = "AGENTEXEC_QUEUE_NAME", required = true)]
     queues: Vec<String>,
-    /// Maximum number of concurrent tasks.
-    #[arg(env = "AGENTEXEC_NUM_WORKERS")]
-    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=10_000))]
-    capacity: u32,
-    /// Seconds to let running tasks finish after the worker is asked to stop.
-    #[arg(long, env = "AGENTEXEC_GRACEFUL_SHUTDOWN_TIMEOUT", default_value_t = 300)]
-    drain_seconds: u64,
+    /// Maximum number of concurrent tasks; by default `AGENTEXEC_NUM_WORKERS`, or 1.
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=10_000))]
+    capacity: Option<u32>,
+    /// Seconds to let running tasks finish after the worker is asked to stop; by default
+    /// `AGENTEXEC_GRACEFUL_SHUTDOWN_TIMEOUT`, or 300.
+    #[arg(long)]
+    drain_seconds: Option<u64>,
     /// Name of the worker; by default the host name and the process id.
     #[arg(long)]
     name: Option<String>,
@@ -187,7 +187,16 @@ async fn list(remote: &Remote) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
+/// The number in a variable of a similar system. It may be meant for another program, so no value stops the worker.
+fn fallback(name: &str, range: &RangeInclusive<u32>, unit: &str) -> Option<u32> {
+    server::config::number_variable(name, range, unit).inspect_err(|warning| warn(warning)).ok().flatten()
+}
+
 pub(crate) async fn run_worker(args: RunWorkerArgs) -> anyhow::Result<ExitCode> {
+    let capacity = args.capacity.or_else(|| fallback("AGENTEXEC_NUM_WORKERS", &(1..=10_000), "tasks"));
+    let timeout =
+        || fallback("AGENTEXEC_GRACEFUL_SHUTDOWN_TIMEOUT", &(0..=u32::MAX), "seconds").map(u64::from);
+    let drain_seconds = args.drain_seconds.or_else(timeout).unwrap_or(300);
     let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_else(|_| "worker".into());
     let name = args.name.unwrap_or_else(|| format!("{}-{}", host.trim(), std::process::id()));
     let ca = match &args.ca {
@@ -199,7 +208,7 @@ pub(crate) async fn run_worker(args: RunWorkerArgs) -> anyhow::Result<ExitCode> 
         endpoints: args.endpoints,
         name,
         queues: args.queues,
-        capacity: args.capacity,
+        capacity: capacity.unwrap_or(1),
         token: args.token,
     };
     // Shows what the worker logs about its connections.
@@ -228,7 +237,7 @@ pub(crate) async fn run_worker(args: RunWorkerArgs) -> anyhow::Result<ExitCode> 
     let abandon = async move {
         let _ = abandon.wait_for(|count| *count > 0).await;
         let again = abandon.wait_for(|count| *count > 1);
-        let _ = tokio::time::timeout(Duration::from_secs(args.drain_seconds), again).await;
+        let _ = tokio::time::timeout(Duration::from_secs(drain_seconds), again).await;
     };
     let (command, commands) = (Arc::new(args.command), Commands::default());
     let handler = {

@@ -130,13 +130,15 @@ fn secrets_are_referred_to_or_refused_but_never_copied() {
     let provider = "[roles]\ndefault = ['p/m']\n[providers.p]\nwire = 'openai'\n";
     let temp = directory(&format!(
         "# canary\n{provider}base_url = 'https://v/?api-version=1'\napi_key_env = 'VENDOR_KEY'\n\
-         [redis]\nurl = 'redis://:canary@cache'\n"
+         [redis]\nurl = 'redis://:canary@cache'\n[alerts.webhook]\nurl = 'https://chat/hooks/canary'\n\
+         [alerts.heartbeat]\nurl = 'https://switch/canary'\n"
     ));
     for target in TARGETS {
         let arguments = format!("deploy generate --target {target} --output {target} --config in.toml");
         let printed = run(orchestra(temp.path(), &arguments).env("VENDOR_KEY", "canary")).unwrap();
         let written: String = files(&temp.path().join(target)).into_values().collect();
         assert!(!written.contains("canary") && !printed.contains("canary"), "{target}");
+        assert!(written.contains("url_env = \"ALERTS_WEBHOOK_URL\""), "{target}");
         assert!(written.contains("VENDOR_KEY") && written.contains("url_env = \"REDIS_URL\""), "{target}");
     }
     for (lines, setting) in [

@@ -94,7 +94,8 @@ fn conclude(me: NodeId, answers: &BTreeMap<NodeId, Recalled>) -> Result<Promises
         let others = || config.voters.iter().map(|node| NodeId(*node)).filter(|node| *node != me);
         if let Some(node) = others().find(|node| !answers.contains_key(node)) {
             return Err(format!(
-                "waiting for node {node}, which may hold a vote of this one: start or remove it"
+                "waiting for node {node}, which may hold a vote of this one: start it, or remove it if the intact \
+                 replicas that are up are a majority"
             ));
         }
         let intact = others().filter(|node| answers.get(node).is_some_and(|answer| !answer.damaged)).count();
@@ -210,7 +211,7 @@ impl Group {
                         self.set_phase(Phase::Silent(obstacle));
                     }
                 },
-                Phase::CatchingUp(last) if self.applied().id >= Some(last) => {
+                Phase::CatchingUp(last) if self.has_reached(last, &damage).await => {
                     if let Err(error) = self.finish_repair(&directory).await {
                         tracing::debug!(%shard, %error, "cannot store the repaired replica; retrying");
                     }
@@ -225,6 +226,17 @@ impl Group {
             }
             tokio::time::sleep(PAUSE_HEARTBEATS * self.links.heartbeat()).await;
         }
+    }
+
+    /// Whether the replica has everything that it may have confirmed.
+    async fn has_reached(&self, last: LogId, damage: &Damage) -> bool {
+        if self.applied().id >= Some(last) {
+            return true;
+        }
+        // With a log that goes further than all others, it refuses every candidate. If they need its vote, nothing is
+        // applied until it campaigns itself.
+        let own = self.recall().await.and_then(|recalled| recalled.last).map(records::to_log_id);
+        !damage.is_unreadable && own.is_some_and(|own| own > last && self.log.durable() >= own.index())
     }
 
     /// Prepares the replica for following a leader. Returns the entry that it has to reach. Safe to repeat.

@@ -79,6 +79,10 @@ fn leaving(groups: &BTreeMap<ShardId, Group>) -> BTreeSet<NodeId> {
     let mut nodes: BTreeSet<NodeId> =
         groups.values().skip(1).flat_map(|group| group.applied_members().into_keys()).collect();
     let first = groups.values().next().map(Group::applied_members).unwrap_or_default();
+    // A replica that is new or being repaired knows no members, which does not mean that all of them are leaving.
+    if first.is_empty() {
+        return BTreeSet::new();
+    }
     nodes.retain(|node| !first.get(node).is_some_and(|member| member.voter));
     nodes
 }

@@ -12,7 +12,7 @@ use crate::{
         repair::Damage,
         start::{Halted, Host, StartError},
     },
-    raft::LogStore,
+    raft::{LogStore, records},
     versions,
 };
 
@@ -26,6 +26,21 @@ fn beyond_repair(shard: ShardId, reason: &str) -> Error {
     Error::Raft { shard, reason: format!("{reason}: {advice}") }
 }
 
+/// Whether an error comes from the machine and not from the data, which must then not be discarded. `RocksDB` and
+/// openraft pass on only the text of a cause.
+fn is_transient(error: &str) -> bool {
+    const CAUSES: [&str; 7] = [
+        "No space left on device",
+        "NoSpace",
+        "quota exceeded",
+        "Too many open files",
+        "Cannot allocate memory",
+        "Permission denied",
+        "Read-only file system",
+    ];
+    CAUSES.iter().any(|cause| error.contains(cause))
+}
+
 impl Node {
     /// Starts a replica of every shard.
     pub(super) async fn start_groups(&mut self, host: &Host) -> Result<(), Error> {
@@ -37,7 +52,9 @@ impl Node {
             let damage = reason.map(|reason| Damage { reason, is_unreadable: false, log_end });
             let group = match self.start_group(shard, host, damage).await {
                 Ok(group) => group,
-                Err(error) if error.is::<Halted>() => return Err(failed(error)),
+                Err(error) if error.is::<Halted>() || is_transient(&error.to_string()) => {
+                    return Err(failed(error));
+                }
                 Err(error) => {
                     let damage = Damage { reason: error.to_string(), is_unreadable: true, log_end };
                     self.start_group(shard, host, Some(damage)).await.map_err(failed)?
@@ -79,7 +96,15 @@ impl Node {
             let row = self.state.latest(shard).shard();
             row.position > Position::default() && row.machine_version < REPAIR_LEVEL
         };
-        if shards.clone().any(is_older) {
+        // Only a repair removes the marks below. A node without peers could not start even once its log is back.
+        let is_alone = |shard: ShardId| {
+            let record = self.state.applied(shard).ok().flatten();
+            let applied = record.and_then(|record| records::open_applied(&record).ok());
+            applied.is_some_and(|(_, stored)| {
+                stored.membership().nodes().map(|(node, _)| *node).eq([host.identity.node.0])
+            })
+        };
+        if shards.clone().any(is_older) || shards.clone().all(is_alone) {
             return Err(beyond_repair(first, &reason));
         }
         // Before Raft starts, which may move the end of a log. The shard that shows the loss comes last, so that an
@@ -101,5 +126,17 @@ impl Node {
         let log = if is_unreadable { self.log.unchecked_shard(shard)? } else { self.log.shard(shard)? };
         let Some(runtime) = self.runtime.as_ref() else { return Err("the node is stopping".into()) };
         runtime.spawn(Group::start(shard, log, host.clone(), damage)).await?
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_shortage_on_the_machine_is_no_damage() {
+        assert!(is_transient("RocksDB: IO error: 7.sst: Too many open files"));
+        assert!(is_transient("when Write Logs: No space left on device (os error 28)"));
+        assert!(!is_transient("RocksDB: Corruption: block checksum mismatch"));
     }
 }

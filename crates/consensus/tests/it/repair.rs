@@ -1,10 +1,10 @@
 //! Nodes that start with a damaged replica.
 
-use std::{path::Path, sync::mpsc};
+use std::{path::Path, sync::mpsc, time::Duration};
 
 use bytes::Bytes;
 use ids::ShardId;
-use machine::Read as _;
+use machine::{Command, Read as _};
 use storage::{Done, LogDb, LogOptions, ShardLog, StateDb, StateOptions};
 
 use crate::restartable::{Cluster, until};
@@ -106,4 +106,22 @@ async fn the_only_replica_of_a_shard_is_kept() {
     open_state(&cluster.path(0)).reset_applied(DAMAGED, &applied).unwrap();
     cluster.restart(0).await;
     assert!(cluster.write(0, 1).await > acknowledged);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_suspect_replica_with_the_furthest_log_does_not_block_elections() {
+    let mut cluster = Cluster::start(2, 2).await;
+    let acknowledged = cluster.write(0, 1).await;
+    let leader = usize::from(cluster.replica(1, 1).leads());
+    cluster.stop(1 - leader).await;
+    // The entry reaches only the leader's log.
+    let proposed = cluster.node(leader).propose(cluster.replica(leader, 1), Command::FireTimers);
+    drop(tokio::time::timeout(Duration::from_millis(500), proposed).await);
+    cluster.stop(leader).await;
+    std::fs::write(cluster.path(leader).join("repair-1"), "another log has lost its end").unwrap();
+
+    cluster.restart(0).await;
+    cluster.restart(1).await;
+    until("the replica is repaired", || cluster.node(leader).status().broken.is_empty()).await;
+    assert!(cluster.write(leader, 1).await > acknowledged);
 }

@@ -38,6 +38,12 @@ impl Origins {
         &self.warnings
     }
 
+    /// Whether a setting has its value from a variable of a similar system, or from the tier.
+    #[must_use]
+    pub fn is_filled_in(&self, setting: &str) -> bool {
+        self.offers.iter().any(|offer| offer.setting == setting && offer.winner.is_none())
+    }
+
     /// Records that `winner`, such as a flag, has replaced the value of a setting.
     pub fn overrule(&mut self, setting: &str, winner: &str) {
         for offer in self.offers.iter_mut().filter(|offer| offer.setting == setting) {

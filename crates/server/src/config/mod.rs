@@ -58,10 +58,12 @@ pub use redis::Redis;
 pub use router::{Region, Router};
 pub use scrub::Scrub;
 pub use slos::{Alerts, Heartbeat, Sla, Webhook};
+pub use sources::is_secret_name;
 pub use tenant::Tenant;
 pub use tier::Tier;
 pub use traces::Traces;
 use variables::Environment;
+pub use variables::number_variable;
 pub use world::{Holders, Machine, WITNESS_TOKEN_VARIABLE, World};
 
 /// The whole configuration of a node.
@@ -343,8 +345,8 @@ impl Config {
     pub(crate) fn redacted(&self) -> Self {
         let mut redacted = Self { traces: self.effective_traces(), ..self.clone() };
         let providers = redacted.providers.values_mut().map(|provider| &mut provider.base_url);
-        let webhook = redacted.alerts.webhook.iter_mut().map(|webhook| &mut webhook.url);
-        let heartbeat = redacted.alerts.heartbeat.iter_mut().map(|heartbeat| &mut heartbeat.url);
+        let webhook = redacted.alerts.webhook.iter_mut().filter_map(|webhook| webhook.url.as_mut());
+        let heartbeat = redacted.alerts.heartbeat.iter_mut().filter_map(|heartbeat| heartbeat.url.as_mut());
         let traces = redacted.traces.iter_mut().map(|traces| &mut traces.otlp);
         let backup = redacted.backup.iter_mut().map(|backup| &mut backup.to);
         let backup = backup.chain(redacted.archive.iter_mut().map(|archive| &mut archive.to));

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use providers::Redactor;
+use providers::{Redactor, Secret};
 use serde::{Deserialize, Serialize};
 use telemetry::alerts::{self, HeartbeatOptions, Notifier};
 
@@ -24,11 +24,14 @@ pub struct Sla {
     /// against the objectives.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub maintenance: Vec<sla::maintenance::MaintenanceConfig>,
+    /// Whether the time in which every node was down is left out of the uptime, as it is for `dev`.
+    #[serde(skip)]
+    pub ignores_outages: bool,
 }
 
 impl Default for Sla {
     fn default() -> Self {
-        Self { tier: 3, objectives: None, maintenance: Vec::new() }
+        Self { tier: 3, objectives: None, maintenance: Vec::new(), ignores_outages: false }
     }
 }
 
@@ -109,8 +112,12 @@ impl Default for Alerts {
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Webhook {
-    /// URL, `http://` or `https://`.
-    pub url: String,
+    /// URL, `http://` or `https://`. Required unless `url_env` is set.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub url: Option<String>,
+    /// Environment variable with the URL, if any part of it is secret.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub url_env: Option<String>,
     /// Environment variable with the secret that signs requests (Standard Webhooks: `webhook-id`,
     /// `webhook-timestamp`, `webhook-signature`). Without one, requests are not signed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -126,8 +133,12 @@ pub struct Webhook {
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Heartbeat {
-    /// URL, `http://` or `https://`.
-    pub url: String,
+    /// URL, `http://` or `https://`. Required unless `url_env` is set.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub url: Option<String>,
+    /// Environment variable with the URL, if any part of it is secret.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub url_env: Option<String>,
     /// Seconds between two requests, 5 to 3,600. Default: 60.
     #[serde(default = "default_heartbeat_seconds")]
     pub every_seconds: u64,
@@ -137,19 +148,65 @@ fn default_heartbeat_seconds() -> u64 {
     60
 }
 
+impl Webhook {
+    pub(crate) fn receiver(&self) -> Receiver<'_> {
+        Receiver { table: "alerts.webhook", url: self.url.as_deref(), url_env: self.url_env.as_deref() }
+    }
+}
+
+impl Heartbeat {
+    pub(crate) fn receiver(&self) -> Receiver<'_> {
+        Receiver { table: "alerts.heartbeat", url: self.url.as_deref(), url_env: self.url_env.as_deref() }
+    }
+}
+
+/// The settings of a table that say where its requests go.
+pub(crate) struct Receiver<'a> {
+    table: &'static str,
+    url: Option<&'a str>,
+    url_env: Option<&'a str>,
+}
+
+impl Receiver<'_> {
+    fn check(&self) -> Result<(), String> {
+        let table = self.table;
+        match (self.url, self.url_env) {
+            (Some(url), None) if !is_http(url) => {
+                Err(format!("{table}.url: expected http:// or https://, found {url:?}"))
+            }
+            (Some(_), None) | (None, Some(_)) => Ok(()),
+            _ => Err(format!("[{table}] needs either url or url_env")),
+        }
+    }
+
+    /// Reads the URL. One from a variable is a secret, so `redactor` learns it, and no error repeats it.
+    pub(crate) fn url(&self, redactor: &Redactor) -> Result<String, String> {
+        let table = self.table;
+        let Some(variable) = self.url_env else { return Ok(self.url.unwrap_or_default().to_owned()) };
+        let url = Secret::from_env(variable).read().map_err(|error| format!("{table}.url_env: {error}"))?;
+        if !is_http(&url) {
+            return Err(format!("{table}.url_env: expected a URL with http:// or https:// in {variable}"));
+        }
+        redactor.learn(&url);
+        Ok(url)
+    }
+}
+
+fn is_http(url: &str) -> bool {
+    url.starts_with("http://") || url.starts_with("https://")
+}
+
 impl Alerts {
     pub(super) fn check(&self) -> Result<(), String> {
         if !(1..=300).contains(&self.every_seconds) {
             return Err(format!("alerts.every_seconds must be 1 to 300; found {}", self.every_seconds));
         }
-        if let Some(Heartbeat { url, every_seconds }) = &self.heartbeat
-            && (!url.starts_with("http://") && !url.starts_with("https://")
-                || !(5..=3_600).contains(every_seconds))
-        {
-            return Err(format!(
-                "alerts.heartbeat needs an http:// or https:// url and every_seconds from 5 to 3600; found \
-                 {url:?} and {every_seconds}"
-            ));
+        if let Some(heartbeat) = &self.heartbeat {
+            heartbeat.receiver().check()?;
+            let seconds = heartbeat.every_seconds;
+            if !(5..=3_600).contains(&seconds) {
+                return Err(format!("alerts.heartbeat.every_seconds must be 5 to 3600; found {seconds}"));
+            }
         }
         if let Some(url) = &self.runbooks_url
             && !is_runbooks_url(url)
@@ -160,26 +217,25 @@ impl Alerts {
                     .into(),
             );
         }
-        match &self.webhook {
-            Some(webhook) if !webhook.url.starts_with("http://") && !webhook.url.starts_with("https://") => {
-                Err(format!("alerts.webhook.url: expected http:// or https://, found {:?}", webhook.url))
-            }
-            _ => Ok(()),
-        }
+        self.webhook.as_ref().map_or(Ok(()), |webhook| webhook.receiver().check())
     }
 
-    pub(crate) fn options(&self) -> alerts::Options {
-        let heartbeat = self.heartbeat.as_ref().map(|heartbeat| HeartbeatOptions {
-            url: heartbeat.url.clone(),
-            interval: Duration::from_secs(heartbeat.every_seconds),
-        });
-        alerts::Options { interval: Duration::from_secs(self.every_seconds), heartbeat }
+    /// How alerts are evaluated. `redactor` learns the URL of the heartbeat, if that is a secret.
+    pub(crate) fn options(&self, redactor: &Redactor) -> Result<alerts::Options, String> {
+        let heartbeat = match &self.heartbeat {
+            Some(heartbeat) => Some(HeartbeatOptions {
+                url: heartbeat.receiver().url(redactor)?,
+                interval: Duration::from_secs(heartbeat.every_seconds),
+            }),
+            None => None,
+        };
+        Ok(alerts::Options { interval: Duration::from_secs(self.every_seconds), heartbeat })
     }
 
     /// The client of the webhook, if there is one. `redactor` learns its secret.
     pub(crate) fn notifier(&self, redactor: &Redactor) -> Result<Option<Notifier>, String> {
-        let Some(Webhook { url, secret_env }) = &self.webhook else { return Ok(None) };
-        Notifier::new(url, secret_env.as_deref(), redactor)
+        let Some(webhook) = &self.webhook else { return Ok(None) };
+        Notifier::new(&webhook.receiver().url(redactor)?, webhook.secret_env.as_deref(), redactor)
             .map(Some)
             .map_err(|error| format!("alerts.webhook: {error}"))
     }
@@ -239,6 +295,7 @@ mod tests {
         assert!(refused("[alerts]\nevery_seconds = 0").contains("1 to 300"));
         assert!(refused("[[sla.maintenance]]\nreason = \"r\"").contains("from and until"));
         assert!(refused("[alerts.webhook]\nurl = \"pager\"").contains("http://"));
+        assert!(refused("[alerts.heartbeat]\nevery_seconds = 9").contains("either url or url_env"));
         for url in ["wiki", "ftp://wiki", "https://wiki/?page=", "https://user:secret@wiki"] {
             assert!(refused(&format!("[alerts]\nrunbooks_url = {url:?}")).contains("runbooks_url"), "{url}");
         }

@@ -155,12 +155,23 @@ impl Config {
     }
 }
 
+/// Whether a parameter of a URL, or a field of a provider's `body`, is named like a secret.
+#[must_use]
+pub fn is_secret_name(name: &str) -> bool {
+    const ENDINGS: [&str; 9] =
+        ["key", "token", "secret", "password", "authorization", "auth", "credential", "signature", "sig"];
+    let name = name.to_ascii_lowercase();
+    ENDINGS.iter().any(|ending| name.ends_with(ending)) && !name.ends_with("cache_key")
+}
+
 fn collect_variables(value: &Value, names: &mut Vec<String>) {
     match value {
         Value::Object(settings) => {
             for (key, value) in settings {
                 match value {
                     Value::String(name) if key.ends_with("_env") => names.push(name.clone()),
+                    // The fields of a provider's `body` are the vendor's, unlike those of a provider with that name.
+                    _ if key == "body" && settings.contains_key("base_url") => {}
                     value => collect_variables(value, names),
                 }
             }

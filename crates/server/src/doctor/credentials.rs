@@ -1,6 +1,6 @@
 //! Certificates and secrets: those in use, and those that the node would find at its next start.
 
-use std::{collections::BTreeSet, fs, os::unix::fs::PermissionsExt as _};
+use std::{fs, os::unix::fs::PermissionsExt as _};
 
 use api::doctor::Finding;
 use providers::Secret;
@@ -54,7 +54,7 @@ fn check_expiry(expiry: &Expiry, now_seconds: i64) -> Finding {
     }
 }
 
-pub(super) fn check_secrets(variables: &BTreeSet<String>) -> Vec<Finding> {
+pub(super) fn check_secrets(variables: &[String]) -> Vec<Finding> {
     let check = |variable: &String| {
         let remedy = format!(
             "set {variable} in the node's environment, or {variable}_FILE to a file that it can read"

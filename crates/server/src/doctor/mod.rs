@@ -60,7 +60,7 @@ impl Doctor {
 
     async fn run_checks(&self, gateway: &Gateway, probe: bool) -> Vec<Finding> {
         let now_seconds = i64::try_from(gateway.node.clock().wall().0 / 1_000_000).unwrap_or(i64::MAX);
-        let (tls, variables) = (gateway.exporter.tls.clone(), settings::secret_variables(&self.shown));
+        let (tls, variables) = (gateway.exporter.tls.clone(), self.config.secret_variables());
         let (membership, disk, sync, certificates, secrets, services, stores) = tokio::join!(
             membership::check(gateway),
             self.read_files("disk", host::check_disk),

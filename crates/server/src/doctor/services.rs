@@ -18,8 +18,11 @@ pub(super) async fn check(config: &Config, gateway: &Gateway, probe: bool) -> Ve
             probes.push(probe_provider(config, router, name));
         }
     }
-    let webhook = config.alerts.webhook.as_ref().map(|webhook| webhook.url.as_str());
-    let heartbeat = config.alerts.heartbeat.as_ref().map(|heartbeat| heartbeat.url.as_str());
+    // The check of secrets reports a variable that cannot be read.
+    let (alerts, redactor) = (&config.alerts, router.redactor());
+    let webhook = alerts.webhook.as_ref().and_then(|webhook| webhook.receiver().url(redactor).ok());
+    let heartbeat = alerts.heartbeat.as_ref().and_then(|heartbeat| heartbeat.receiver().url(redactor).ok());
+    let (webhook, heartbeat) = (webhook.as_deref(), heartbeat.as_deref());
     let (providers, probes, webhook, heartbeat, logs, traces) = tokio::join!(
         join_all(providers),
         join_all(probes),

@@ -1,10 +1,10 @@
 //! What the doctor shows and compares of a configuration.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use crate::Config;
+use crate::{Config, config::is_secret_name};
 
 /// Settings and tables that rightly differ between nodes: addresses, paths, and what depends on the machine.
 const PER_NODE: [&str; 15] = [
@@ -42,7 +42,11 @@ const RECEIVERS: [&str; 3] = ["/alerts/webhook/url", "/alerts/heartbeat/url", "/
 
 /// The configuration as it may be given to others.
 pub(super) fn shown(config: &Config) -> Value {
-    let mut shown = serde_json::to_value(config.redacted()).unwrap_or_default();
+    let mut redacted = config.redacted();
+    for (name, field) in redacted.providers.values_mut().flat_map(|provider| provider.body.iter_mut()) {
+        redact_field(name, field);
+    }
+    let mut shown = serde_json::to_value(redacted).unwrap_or_default();
     for pointer in RECEIVERS {
         if let Some(Value::String(url)) = shown.pointer_mut(pointer)
             && let Some((slash, _)) = url.match_indices('/').nth(2)
@@ -51,6 +55,16 @@ pub(super) fn shown(config: &Config) -> Value {
         }
     }
     shown
+}
+
+/// Redacts the texts in a field of a provider's `body` that are named like secrets. Some gateways take a key there.
+fn redact_field(name: &str, field: &mut Value) {
+    match field {
+        Value::String(text) if is_secret_name(name) => "[redacted]".clone_into(text),
+        Value::Array(items) => items.iter_mut().for_each(|item| redact_field(name, item)),
+        Value::Object(fields) => fields.iter_mut().for_each(|(name, field)| redact_field(name, field)),
+        _ => {}
+    }
 }
 
 /// The settings that should be the same on every node, by their path. Files of rules count by what they say.
@@ -86,23 +100,6 @@ fn flatten(path: &str, value: &Value, settings: &mut BTreeMap<String, String>) {
     }
 }
 
-/// The variables that hold secrets. Every setting that names one ends in `_env`.
-pub(super) fn secret_variables(value: &Value) -> BTreeSet<String> {
-    match value {
-        Value::Array(items) => items.iter().flat_map(secret_variables).collect(),
-        Value::Object(fields) => {
-            let variables = fields.iter().flat_map(|(name, field)| match field {
-                Value::String(variable) if name.ends_with("_env") => BTreeSet::from([variable.clone()]),
-                // The fields of a provider's `body` are the vendor's, unlike those of a provider with that name.
-                _ if name == "body" && fields.contains_key("base_url") => BTreeSet::new(),
-                _ => secret_variables(field),
-            });
-            variables.collect()
-        }
-        _ => BTreeSet::new(),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -130,7 +127,9 @@ mod tests {
     #[test]
     fn secrets_are_found_in_tables_and_lists() {
         let text = "[[tokens]]\ntenant = \"a\"\ntoken_env = \"A\"\n[providers.body]\nwire = \"openai\"\n\
-                    base_url = \"http://h\"\napi_key_env = \"B\"\nbody = {run_env = \"C\"}\n";
-        assert_eq!(Vec::from_iter(secret_variables(&shown(&Config::parse(text).unwrap()))), ["A", "B"]);
+                    base_url = \"http://h\"\napi_key_env = \"B\"\nbody = {run_env = \"C\", up = {api_key = \"canary\"}}\n";
+        let config = Config::parse(text).unwrap();
+        assert_eq!(config.secret_variables(), ["A", "B"]);
+        assert!(!shown(&config).to_string().contains("canary"));
     }
 }

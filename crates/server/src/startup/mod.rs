@@ -101,6 +101,7 @@ impl Server {
         let (quic, losses) = listen_quic(&config, access.tls.as_ref())?;
         let vendor = vendors::start_simulated(&config).await?;
         let notifier = config.alerts.notifier(&redactor).map_err(StartError::Secret)?;
+        let alerting = (config.alerts.options(&redactor).map_err(StartError::Secret)?, notifier);
         let partner = config.partner.as_ref().map(|partner| partner.connect(&redactor)).transpose();
         let partner = partner.map_err(StartError::Partner)?;
         let partner = partner.map(|partner| Arc::new(Partner::new(partner, losses, Arc::new(SystemClock))));
@@ -143,7 +144,7 @@ impl Server {
                 (Gate::new("metrics", config.http.limits()), http::metrics_only(Arc::clone(&gateway)));
             tasks.push(tokio::spawn(accept::serve(into_tokio(listener)?, gate, routes, stop.subscribe())));
         }
-        tasks.extend(spawn_periodic_tasks(&config, &gateway, notifier, tls.clone()));
+        tasks.extend(spawn_periodic_tasks(&config, &gateway, alerting, tls.clone()));
         tasks.push(serve_grpc(grpc_listener, tls.clone(), grpc_gate, Arc::clone(&gateway))?);
         let serve_partner = |streams| gateway.regions.clone().serve_quic(streams, config.http.limits());
         tasks.extend(quic.map(serve_partner).map(tokio::spawn));
@@ -245,7 +246,7 @@ impl std::fmt::Debug for Server {
 fn spawn_periodic_tasks(
     config: &Config,
     gateway: &Gateway,
-    notifier: Option<Notifier>,
+    (options, notifier): (telemetry::alerts::Options, Option<Notifier>),
     tls: Option<Tls>,
 ) -> Vec<JoinHandle<()>> {
     let stopping = || gateway.stopping.clone();
@@ -258,7 +259,7 @@ fn spawn_periodic_tasks(
     tasks.extend(upkeep::spawn(config, gateway));
     tasks.push(tokio::spawn(Arc::clone(&gateway.schedules).run(stopping())));
     let alerts = Arc::clone(&gateway.exporter.alerts);
-    tasks.push(tokio::spawn(alerts.run(config.alerts.options(), notifier, stopping())));
+    tasks.push(tokio::spawn(alerts.run(options, notifier, stopping())));
     if let Some(tls) = tls {
         tasks.push(tokio::spawn(telemetry::warn_of_certificates(tls, gateway.node.clock(), stopping())));
     }

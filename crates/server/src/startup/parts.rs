@@ -122,7 +122,7 @@ pub(super) fn slos(config: &Config, region: RegionId, http: SocketAddr) -> Resul
     let mut alerts = config.alerts.rules(&objectives).map_err(StartError::Alerts)?;
     sla::alert::link_runbooks(&mut alerts, &config.runbooks_url(http));
     let maintenance = config.sla.maintenance().map_err(StartError::Objectives)?;
-    Ok(Slos::new(region, objectives, alerts, maintenance))
+    Ok(Slos::new(region, objectives, alerts, maintenance).ignoring_outages(config.sla.ignores_outages))
 }
 
 pub(super) fn start_redis(config: &Config, redactor: &Redactor) -> Result<Option<Arc<Redis>>, StartError> {

@@ -26,6 +26,9 @@ use self::{
 };
 use crate::{shards::Shards, upkeep::Upkeep};
 
+/// Where in the data directory a backup is copied to be verified.
+pub(crate) const SCRATCH_DIRECTORY: &str = "verifying";
+
 /// Makes checkpoints and backups of this node.
 #[derive(Debug)]
 pub struct Backups {

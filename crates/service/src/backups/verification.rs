@@ -112,7 +112,7 @@ impl Backups {
     }
 
     fn scratch(&self) -> PathBuf {
-        self.shards.node().data_directory().join("verifying")
+        self.shards.node().data_directory().join(super::SCRATCH_DIRECTORY)
     }
 
     async fn remove_scratch(&self) {

@@ -45,7 +45,7 @@ pub enum Gauge {
     OpenFilesShare,
     /// How far the worst clock is from that of the majority; unknown if no majority agrees.
     ClockOffsetSeconds,
-    /// Providers whose circuit is not closed, on the node that has most.
+    /// Providers whose circuit recent calls have kept from closing, on the node that has most.
     ProvidersDown,
     /// Replicas that have stopped, for good or for a repair.
     ReplicasStopped,

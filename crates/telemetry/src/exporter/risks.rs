@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use consensus::{Node, Verdict};
-use providers::BreakerState;
 use sla::alert::{Gauge, Gauges};
 
 use super::Exporter;
@@ -15,7 +14,10 @@ pub(super) const HELP: [(Gauge, &str); 12] = [
     (Gauge::DiskShare, "Used space on the disk of the data directory, as a share"),
     (Gauge::OpenFilesShare, "Open files and sockets, as a share of their limit"),
     (Gauge::ClockOffsetSeconds, "Distance of this node's clock from the majority's; absent if none agrees"),
-    (Gauge::ProvidersDown, "Providers whose circuit is not closed on this node"),
+    (
+        Gauge::ProvidersDown,
+        "Providers whose circuit on this node is not closed, unless no call was tried lately",
+    ),
     (Gauge::ReplicasStopped, "Replicas on this node that have stopped, for good or for a repair"),
     (Gauge::ShardsDiffering, "Shards led by this node whose replicas differed in the last comparison"),
     (Gauge::Releases, "Different releases that the members run, as far as this node knows"),
@@ -45,7 +47,7 @@ pub(super) fn read(exporter: &Exporter) -> Gauges {
         gauges.add(Gauge::ClockOffsetSeconds, offset_ms.unsigned_abs() as f64 / 1e3);
     }
     let providers = exporter.cluster.providers();
-    let down = providers.iter().filter(|provider| provider.breaker != BreakerState::Closed);
+    let down = providers.iter().filter(|provider| provider.is_down);
     gauges.add(Gauge::ProvidersDown, down.count() as f64);
     gauges.add(Gauge::ReplicasStopped, status.broken.len() as f64);
     gauges.add(Gauge::ShardsDiffering, shards_differing(node) as f64);

@@ -1,21 +1,37 @@
 //! Keeps secrets that are written in a configuration out of the generated files. No error repeats one.
 
 use anyhow::bail;
+use server::config::is_secret_name;
 use toml::{Table, Value};
 
-/// What the names of settings and of parameters in URLs end with, if they hold secrets.
-const ENDINGS: [&str; 9] =
-    ["key", "token", "secret", "password", "authorization", "auth", "credential", "signature", "sig"];
+/// The tables in `[alerts]` with a URL, and the variable that replaces it.
+const RECEIVERS: [(&str, &str); 2] =
+    [("webhook", "ALERTS_WEBHOOK_URL"), ("heartbeat", "ALERTS_HEARTBEAT_URL")];
 
-/// Replaces the URL of Redis by a reference if it has a password, and refuses all other secrets.
+/// Replaces the URLs of Redis and of the receivers of alerts by references if they may hold a secret, and refuses all
+/// other secrets.
 pub(super) fn remove(settings: &mut Table) -> anyhow::Result<()> {
-    if let Some(Value::Table(redis)) = settings.get_mut("redis")
-        && redis.get("url").and_then(Value::as_str).is_some_and(has_secret)
-    {
-        redis.remove("url");
-        redis.insert("url_env".into(), "REDIS_URL".into());
+    refer(settings.get_mut("redis"), "REDIS_URL", has_secret);
+    for (table, variable) in RECEIVERS {
+        let receiver = settings.get_mut("alerts").and_then(|alerts| alerts.get_mut(table));
+        // The path is the only secret of many receivers, and nothing tells such a path from another.
+        refer(receiver, variable, |url| has_secret(url) || has_path(url));
     }
     settings.iter().try_for_each(|(key, value)| refuse(key, value))
+}
+
+/// Replaces the `url` of a table by a `url_env` that names `variable`, if it is secret.
+fn refer(table: Option<&mut Value>, variable: &str, is_secret: fn(&str) -> bool) {
+    if let Some(Value::Table(table)) = table
+        && table.get("url").and_then(Value::as_str).is_some_and(is_secret)
+    {
+        table.remove("url");
+        table.insert("url_env".into(), variable.into());
+    }
+}
+
+fn has_path(url: &str) -> bool {
+    url.split_once("://").is_some_and(|(_, rest)| rest.trim_end_matches('/').contains(['/', '?']))
 }
 
 fn refuse(path: &str, value: &Value) -> anyhow::Result<()> {
@@ -47,11 +63,6 @@ fn has_secret(text: &str) -> bool {
     let authority = location.split_once('/').map_or(location, |(authority, _)| authority);
     let mut names = query.split('&').filter_map(|parameter| Some(parameter.split_once('=')?.0));
     authority.contains('@') || names.any(is_secret_name)
-}
-
-fn is_secret_name(name: &str) -> bool {
-    let name = name.to_ascii_lowercase();
-    ENDINGS.iter().any(|ending| name.ends_with(ending)) && !name.ends_with("cache_key")
 }
 
 fn is_variable(name: &str) -> bool {

@@ -86,6 +86,7 @@ async fn run_one(args: DevArgs) -> anyhow::Result<ExitCode> {
     let mut config = load(&args.common)?;
     config.node.data_dir = node_directory(&args.data_dir, 0);
     config.node.found = true;
+    config.sla.ignores_outages = true;
     serve(&config, async |server| announce(server, &config).await).await
 }
 
@@ -136,7 +137,7 @@ fn member(args: &DevArgs, number: u16) -> Process {
         |number: u16, offset| SocketAddr::from(([127, 0, 0, 1], HTTP + number * PORTS_PER_NODE + offset));
     let (directory, name) = (node_directory(&args.data_dir, number), format!("node-{number}"));
     let addresses = [0, 1, 2].map(|offset| address(number, offset));
-    let mut arguments = vec!["node".into(), "--name".into(), name.clone().into()];
+    let mut arguments = vec!["node".into(), "--ignore-outages".into(), "--name".into(), name.clone().into()];
     let mut add = |option: &str, value: OsString| arguments.extend([option.into(), value]);
     add("--data-dir", directory.clone().into());
     for (option, address) in ["--http", "--grpc", "--peer"].into_iter().zip(addresses) {

@@ -51,7 +51,7 @@ fn node(directory: &Path, name: &str, config: &Config) -> anyhow::Result<Process
     let parent = directory.parent().unwrap_or(directory);
     std::fs::create_dir_all(parent).with_context(|| parent.display().to_string())?;
     std::fs::write(&file, toml::to_string(config)?).with_context(|| file.display().to_string())?;
-    let args = vec!["node".into(), "--config".into(), file.into()];
+    let args = vec!["node".into(), "--ignore-outages".into(), "--config".into(), file.into()];
     let addresses = vec![config.node.http, config.node.grpc, config.node.peer];
     Ok(Process::new(name.to_owned(), args, addresses, Some(directory.with_extension("log"))))
 }
@@ -127,8 +127,23 @@ fn router(data: &Path, size: Size, place: usize) -> anyhow::Result<Process> {
     Ok(Process::new(format!("{name}/router"), args, vec![address], Some(log)))
 }
 
+/// Takes out the settings from variables that do not belong into the file of every node.
+fn shareable(mut config: Config) -> Config {
+    // A cluster refuses a second member of the same name.
+    if config.origins.is_filled_in("node.name") {
+        config.node.name.clear();
+    }
+    // The URL may contain a password, and the nodes inherit the variables that it is made of.
+    if config.origins.is_filled_in("redis.url")
+        && let Some(redis) = &mut config.redis
+    {
+        redis.url = None;
+    }
+    config
+}
+
 pub(super) async fn run(args: &DevArgs, count: usize) -> anyhow::Result<ExitCode> {
-    let base = load(&args.common)?;
+    let base = shareable(load(&args.common)?);
     if args.common.sets_an_address() || base.partner.is_some() {
         bail!("--regions does not work with --http, --grpc, --peer or [partner]");
     }

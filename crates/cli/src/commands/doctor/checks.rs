@@ -59,7 +59,8 @@ pub(super) async fn run(client: &Client, options: &Options) -> Report {
         Ok(cluster) => checks.extend(check_circuits(&cluster.body)),
         Err(error) => checks.push(not_checked("circuits of providers", error)),
     }
-    let has_redis = config.is_some_and(|config| config.redis.is_some());
+    // Without a file, a REDIS_URL in this shell may well be meant for another program.
+    let has_redis = options.config.is_some() && config.is_some_and(|config| config.redis.is_some());
     match caches {
         Ok(caches) => {
             checks.extend(check_redis(&caches.body, cluster.as_ref().ok().map(|reply| &reply.body)))
@@ -130,7 +131,10 @@ fn check_this_machine(path: Option<&Path>) -> (Vec<Finding>, Option<Config>) {
             [] => Finding::ok("environment", "no unknown variables"),
             unknown => {
                 let detail = format!("unknown variables: {}", unknown.join(", "));
-                Finding::failed("environment", detail, "correct their names, or unset them")
+                // The other prefix belongs to another program, which may well know them.
+                let is_ours = unknown.iter().any(|name| name.starts_with("ORCHESTRA_"));
+                let finding = if is_ours { Finding::failed } else { Finding::warning };
+                finding("environment", detail, "correct their names, or unset them")
             }
         },
     );

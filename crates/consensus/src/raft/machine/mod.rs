@@ -173,8 +173,10 @@ impl StateMachine {
     }
 
     fn set_applied(&self, applied: Applied) {
-        self.next.send_replace(next_index(&applied));
+        let next = next_index(&applied);
         *self.applied.lock() = applied;
+        // Last, because whoever has waited for an entry goes on to read the members, and may remove a node by them.
+        self.next.send_replace(next);
     }
 
     /// Waits until the entry at `index` is applied.

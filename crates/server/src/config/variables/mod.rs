@@ -8,7 +8,7 @@ mod redis;
 mod tests;
 mod unread;
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, ops::RangeInclusive};
 
 pub(super) use self::unread::{ignored, unknown};
 use super::draft::Draft;
@@ -149,16 +149,39 @@ impl Environment {
 
     /// The whole number in a variable. Anything else is ignored with a warning.
     fn number(&self, draft: &mut Draft, name: &str, least: u32, unit: &str) -> Option<i64> {
-        let value = self.get(name)?;
+        match self.parse_number(name, &(least..=u32::MAX), unit) {
+            Ok(number) => number.map(i64::from),
+            Err(warning) => {
+                draft.warn(warning);
+                None
+            }
+        }
+    }
+
+    fn parse_number(
+        &self,
+        name: &str,
+        range: &RangeInclusive<u32>,
+        unit: &str,
+    ) -> Result<Option<u32>, String> {
+        let Some(value) = self.get(name) else { return Ok(None) };
         // `docker run --env-file` and systemd take a comment after the value for a part of it.
         let digits = value.split_once('#').map_or(value, |(digits, _)| digits.trim_end());
-        let number = digits.parse::<u32>().ok().filter(|number| *number >= least);
-        if number.is_none() {
-            let most = u32::MAX;
-            draft.warn(format!(
-                "ignoring {name}={value:?}: expected a number of {unit} from {least} to {most}"
-            ));
+        let (least, most) = (range.start(), range.end());
+        match digits.parse::<u32>() {
+            Ok(number) if range.contains(&number) => Ok(Some(number)),
+            _ => {
+                Err(format!("ignoring {name}={value:?}: expected a number of {unit} from {least} to {most}"))
+            }
         }
-        number.map(i64::from)
     }
+}
+
+/// The whole number in a variable of a similar system; `None` if it is not set, or empty.
+///
+/// # Errors
+///
+/// It holds something else. The error is the warning with which to ignore it.
+pub fn number_variable(name: &str, range: &RangeInclusive<u32>, unit: &str) -> Result<Option<u32>, String> {
+    Environment::current().parse_number(name, range, unit)
 }
