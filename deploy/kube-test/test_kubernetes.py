@@ -28,7 +28,7 @@ def member_ids(client):
     return {node["name"]: node["id"] for node in client.call("GET", "/v1/cluster")["nodes"]}
 
 
-def await_members(client, names):
+def await_members(client, names, copies=()):
     """Waits until exactly these nodes vote in every shard, and their replicas are equal. Returns their ids."""
 
     def voters():
@@ -38,6 +38,9 @@ def await_members(client, names):
         return sorted(ids) == names and all_vote and ids
 
     def are_equal():
+        # A standby compares where its owner last did, and forgets that when it restarts.
+        for copy in copies:
+            copy.call("POST", "/v1/cluster/verify", {})
         verified = client.call("POST", "/v1/cluster/verify", {})
         if not verified["equal"]:
             raise OSError(f"{client.host}:{client.port}: {verified}")
@@ -252,7 +255,11 @@ class World(unittest.TestCase):
 
     def clusters_in_eu(self, count):
         """The ids of the members of the three clusters in eu: its own, and two standbys."""
-        return [await_members(self.space.client("eu-1", port), self.hosts["eu"][:count]) for port in (7100, 7200, 7300)]
+        ids = []
+        for port in 7100, 7200, 7300:
+            eu, *copies = (self.space.client(host, port) for host in ("eu-1", "us-0", "ap-0"))
+            ids.append(await_members(eu, self.hosts["eu"][:count], copies))
+        return ids
 
     def test_1_workers_run_sessions_in_every_region(self):
         self.await_protection()
