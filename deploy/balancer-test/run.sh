@@ -21,6 +21,6 @@ if [ "$(cat "$root/installed" 2>/dev/null)" != "${wanted[*]}" ]; then
   echo "${wanted[*]}" >"$root/installed"
 fi
 tools=$(deploy/dev/python.sh balancers grpcio==1.86.1 protobuf==7.37.1)
-libraries=$(uname -m)-linux-gnu
-PATH="$root/usr/sbin:$root/usr/bin:$root/bin:$PATH" LD_LIBRARY_PATH="$root/usr/lib/$libraries:$root/lib/$libraries" \
+triplet=$(uname -m)-linux-gnu
+PATH="$root/usr/sbin:$root/usr/bin:$root/bin:$PATH" LD_LIBRARY_PATH="$root/usr/lib/$triplet:$root/lib/$triplet" \
   PYTHONPATH=crates/testkit/python "$tools/python" -B -m unittest discover --verbose -s deploy/balancer-test "$@"
