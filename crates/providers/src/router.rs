@@ -116,6 +116,8 @@ pub struct ProviderStatus {
     pub name: String,
     /// The state of its circuit breaker.
     pub breaker: BreakerState,
+    /// Whether recent calls have kept its circuit from closing.
+    pub is_down: bool,
     /// Calls in flight.
     pub in_flight: usize,
     /// Whether its answers are simulated.
@@ -179,11 +181,11 @@ impl Router {
     #[must_use]
     pub fn status(&self) -> Vec<ProviderStatus> {
         let now = Instant::now();
-        let status = self.providers.iter().map(|(name, entry)| ProviderStatus {
-            name: name.clone(),
-            breaker: entry.breaker.lock().state(now),
-            in_flight: entry.slots.in_flight(),
-            simulated: entry.provider.is_simulated(),
+        let status = self.providers.iter().map(|(name, entry)| {
+            let (in_flight, simulated) = (entry.slots.in_flight(), entry.provider.is_simulated());
+            let breaker = entry.breaker.lock();
+            let (breaker, is_down) = (breaker.state(now), breaker.is_down(now));
+            ProviderStatus { name: name.clone(), breaker, is_down, in_flight, simulated }
         });
         status.collect()
     }
@@ -333,6 +335,35 @@ impl Router {
         let asked = asked || retry_after.is_none();
         let retry_after = retry_after.unwrap_or_default();
         Answer { result: Err(failure), retry_after, asked, report, vacancy: None }
+    }
+
+    /// Makes the smallest call that shows whether a provider accepts the key and knows the model: for an answer if
+    /// `is_chat`, and else for a vector. It passes no cache, limit or circuit breaker, and affects none.
+    ///
+    /// # Errors
+    ///
+    /// The provider did not respond, or has refused.
+    pub async fn probe(&self, link: &Link, is_chat: bool) -> Result<(), CallError> {
+        let Some(entry) = self.providers.get(&link.provider) else {
+            let message = format!("provider {} is not configured", link.provider);
+            return Err(CallError::permanent("no_provider", message));
+        };
+        let request = Request {
+            provider: link.provider.clone(),
+            model: link.model.clone(),
+            prompt: "Say OK.".to_owned(),
+            // The least that all vendors accept.
+            max_tokens: 16,
+            ..Request::default()
+        };
+        if !is_chat {
+            return entry.provider.embed(&link.model, std::slice::from_ref(&request.prompt)).await.map(drop);
+        }
+        match entry.provider.complete(&request).await {
+            // A model that reasons uses up its tokens before it answers, but a call that is billed was accepted.
+            Err(error) if error.usage.is_none() => Err(error),
+            _ => Ok(()),
+        }
     }
 
     /// Turns texts into vectors, one for each. The smaller the angle between two vectors, the more similar are their

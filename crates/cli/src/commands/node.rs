@@ -17,7 +17,10 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 use tracing_subscriber::{Layer as _, layer::SubscriberExt as _, reload, util::SubscriberInitExt as _};
 
-use crate::log::{EscapedFields, FlushGuard, LogWriter, filter};
+use crate::{
+    log::{EscapedFields, FlushGuard, LogWriter, filter},
+    systemd,
+};
 
 /// How long a node that leaves its cluster waits for work in flight. As part of a standby, it has none.
 const RESTART_DRAIN: Duration = Duration::from_secs(1);
@@ -54,6 +57,9 @@ pub(crate) struct NodeArgs {
     /// Exit when standard input closes, so that the node never outlives its parent process.
     #[arg(long, hide = true)]
     until_stdin_closes: bool,
+    /// Do not count the time in which every node was down, because nobody promises that `dev` runs overnight.
+    #[arg(long, hide = true)]
+    ignore_outages: bool,
     #[command(flatten)]
     common: CommonArgs,
 }
@@ -97,11 +103,13 @@ pub(crate) async fn node(args: NodeArgs) -> anyhow::Result<ExitCode> {
     config.node.peers.extend(args.peers);
     config.node.found |= args.found;
     config.node.standby |= args.standby;
+    config.sla.ignores_outages = args.ignore_outages;
     if let Some(advertise) = args.advertise {
         config.node.advertise = advertise;
     }
     if let Some(name) = args.name {
         config.node.name = name;
+        config.origins.overrule("node.name", "--name");
     }
     config.node.quarantine.extend(args.quarantine);
     config.check()?;
@@ -156,11 +164,18 @@ pub(crate) async fn serve(config: &Config, announce: impl AsyncFnOnce(&Server)) 
     let stop = stop_signal()?;
     let redactor = Redactor::default();
     let (logs, log_guard) = init_logging(&config.log, &redactor)?;
-    for variable in Config::unknown_variables() {
+    config.origins.notes().iter().for_each(|note| tracing::info!("{note}"));
+    for variable in config.unread_variables() {
         tracing::warn!(%variable, "ignoring an unknown environment variable");
     }
-    config.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
-    let Some(server) = Box::pin(Server::start(config.clone(), redactor, logs, &stop)).await? else {
+    config
+        .warnings()
+        .iter()
+        .chain(&config.ignored_variables())
+        .for_each(|warning| tracing::warn!("{warning}"));
+    // Other nodes may only be started once `systemctl start` has returned for this one, so waiting counts as ready.
+    let starting = Server::start(config.clone(), redactor, logs, &stop, systemd::ready);
+    let Some(server) = Box::pin(starting).await? else {
         tracing::info!("stopped before becoming ready");
         return Ok(ExitCode::SUCCESS);
     };
@@ -169,8 +184,10 @@ pub(crate) async fn serve(config: &Config, announce: impl AsyncFnOnce(&Server)) 
         .with_context(|| pid_file.display().to_string())?;
     if !server.restart().is_cancelled() {
         announce(&server).await;
+        systemd::ready("serving");
     }
     let drain = if server.restart().run_until_cancelled(stop.cancelled()).await.is_some() {
+        server.lame_duck(Duration::from_secs(config.node.lame_duck_seconds)).await;
         tracing::info!("stopping: waiting for running work to finish");
         Duration::from_secs(config.node.drain_seconds)
     } else {
@@ -209,7 +226,7 @@ pub(super) fn init_logging(
     let filter = filter::parse(&log.level).map_err(|error| anyhow::anyhow!("log.level: {error}"))?;
     let (filter, handle) = reload::Layer::new(filter);
     let (writer, log_guard) = LogWriter::new(redactor.clone(), log)?;
-    let stderr_only = log.directory.is_none() && log.url.is_none();
+    let stderr_only = log.directory.is_none() && log.file.is_none() && log.url.is_none();
     let lines = tracing_subscriber::fmt::layer()
         // A full disk loses log lines, but must not stop the node.
         .log_internal_errors(false)
@@ -227,7 +244,7 @@ pub(super) fn init_logging(
     Ok((Logs::new(&log.level, change), log_guard))
 }
 
-/// A token that is cancelled by the first SIGTERM or SIGINT from now on.
+/// A token that is cancelled by the first SIGTERM or SIGINT from now on. Also tells systemd of the signal.
 pub(super) fn stop_signal() -> std::io::Result<CancellationToken> {
     let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
     let stop = CancellationToken::new();
@@ -237,6 +254,7 @@ pub(super) fn stop_signal() -> std::io::Result<CancellationToken> {
             _ = terminate.recv() => {}
             _ = interrupt.recv() => {}
         }
+        systemd::stopping();
         cancel.cancel();
     });
     Ok(stop)

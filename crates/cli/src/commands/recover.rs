@@ -6,6 +6,7 @@ use anyhow::bail;
 use clap::Args;
 use serde_json::{Value, json};
 
+use super::affected::{Affected, WebhookArgs};
 use crate::{
     output::{Format, json as print_json, line, table, text},
     progress,
@@ -31,6 +32,8 @@ pub(crate) struct RecoverArgs {
     /// Accept that data may be lost. Without this flag, nothing is changed.
     #[arg(long)]
     i_accept_loss: bool,
+    #[command(flatten)]
+    webhook: WebhookArgs,
     /// Output format.
     #[arg(long, value_enum, default_value_t = Format::Table)]
     output: Format,
@@ -43,18 +46,25 @@ pub(crate) async fn recover(args: RecoverArgs) -> anyhow::Result<ExitCode> {
              the old cluster may return: add --i-accept-loss to confirm, or use `orchestra backup restore`"
         );
     }
+    let notifier = args.webhook.notifier()?;
     let bar = progress::time("reading the data of the survivors");
     let recovering = backup::recover(&args.data_dir, &args.from, &args.name);
     let report = progress::show(bar, || 0, recovering).await?;
+    let affected =
+        Affected::after_recovery(&args.data_dir, (report.old, report.new.cluster), &report.shards)?;
     let shards: Vec<Value> = report.shards.iter().map(shard).collect();
+    let warnings: Vec<String> = report.shards.iter().filter_map(backup::Recovered::warning).collect();
     if args.output == Format::Json {
         print_json(&json!({
             "old_cluster": format!("{:032x}", report.old),
             "cluster": format!("{:032x}", report.new.cluster),
             "node": report.new.node.0,
             "condemned": report.quarantined,
+            "warnings": warnings,
             "shards": shards,
+            "affected_sessions": affected.sessions,
         }));
+        affected.notify(notifier.as_ref()).await?;
         return Ok(ExitCode::SUCCESS);
     }
     let rows = report.shards.iter().map(|shard| {
@@ -68,6 +78,11 @@ pub(crate) async fn recover(args: RecoverArgs) -> anyhow::Result<ExitCode> {
         ]
     });
     table(&["shard", "replica of", "position", "undecided entries", "undecided sessions"], rows);
+    for warning in &warnings {
+        line(format!("warning: {warning}"));
+    }
+    line("");
+    affected.print(false);
     line(format!(
         "\nRecovered cluster {:032x} as cluster {:032x}, with node {} in {}.\n\
          Undecided entries are those that no survivor knows to be committed. They are kept; anything after \
@@ -80,6 +95,7 @@ pub(crate) async fn recover(args: RecoverArgs) -> anyhow::Result<ExitCode> {
         args.data_dir.display(),
         args.name
     ));
+    affected.notify(notifier.as_ref()).await?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -89,6 +105,7 @@ fn shard(of: &backup::Recovered) -> Value {
     json!({
         "shard": of.shard.0,
         "from": of.from,
+        "incomplete": of.warning().is_some(),
         "position": of.position.0,
         "last_index": of.last,
         "committed_index": of.committed,

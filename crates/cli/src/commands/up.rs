@@ -33,7 +33,7 @@ const OVERRIDES: [&str; 8] = [
     "ORCHESTRA_JOIN",
     "ORCHESTRA_FOUND",
 ];
-/// How long the processes get to stop beyond `node.drain_seconds`. A router takes up to 30 seconds.
+/// How long the processes get to stop beyond the times in `[node]`. A router takes up to 30 seconds.
 const STOP_MARGIN: Duration = Duration::from_secs(35);
 
 #[derive(Debug, Args)]
@@ -63,6 +63,10 @@ pub(crate) async fn up(args: UpArgs) -> anyhow::Result<ExitCode> {
     let world = World::load(&args.file)?;
     let data_dir = std::path::absolute(&args.data_dir).context("--data-dir")?;
     let machine = world.machine(&args.host, &data_dir).map_err(|error| anyhow!("--host: {error}"))?;
+    if args.print.is_none() {
+        // The nodes find these settings in their files, and cannot tell where they came from.
+        world.shared().origins.notes().iter().for_each(line);
+    }
     world.warnings().iter().for_each(|warning| warn(warning));
     warn_of_unassigned_data(&machine, &data_dir);
     if let Some(directory) = &args.print {
@@ -85,7 +89,9 @@ pub(crate) async fn up(args: UpArgs) -> anyhow::Result<ExitCode> {
         line(format!("{} runs {name} at {address}, pid {pid}", machine.name));
     }
     supervise(&mut processes, true, &stop).await?;
-    let grace = Duration::from_secs(world.shared().node.drain_seconds.min(u32::MAX.into())) + STOP_MARGIN;
+    let node = &world.shared().node;
+    let seconds = node.drain_seconds.min(u32::MAX.into()) + node.lame_duck_seconds;
+    let grace = Duration::from_secs(seconds) + STOP_MARGIN;
     let killed = stop_all(&mut processes, grace).await?;
     if !killed.is_empty() {
         bail!("killed {}, which had not stopped yet", killed.join(", "));

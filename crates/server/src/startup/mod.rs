@@ -6,6 +6,7 @@ mod listeners;
 mod parts;
 mod rejoin;
 mod requests;
+mod upkeep;
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -28,7 +29,7 @@ use self::{
     listeners::{into_tokio, listen_quic, serve_grpc},
     parts::Foundation,
 };
-use crate::{Config, error::StartError, vendors};
+use crate::{Config, doctor::Doctor, error::StartError, vendors};
 
 /// How long connections get to close once work has ended.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -51,7 +52,8 @@ impl Server {
     /// Starts a node, and waits until its shards have leaders or it needs a [`Server::restart`].
     ///
     /// `redactor` learns every secret that the node reads. A node may wait for its peers indefinitely; if `cancel` is
-    /// cancelled meanwhile, the node stops gracefully and the result is `None`.
+    /// cancelled meanwhile, the node stops gracefully and the result is `None`. `on_wait` is called whenever such a
+    /// wait begins, with what it is for.
     ///
     /// # Errors
     ///
@@ -61,10 +63,14 @@ impl Server {
         redactor: Redactor,
         logs: Logs,
         cancel: &CancellationToken,
+        on_wait: fn(&str),
     ) -> Result<Option<Self>, StartError> {
         config.check()?;
         let drain = Duration::from_secs(config.node.drain_seconds);
-        let Some(server) = Self::launch(config, redactor, logs, cancel).await? else { return Ok(None) };
+        let Some(server) = Self::launch(config, redactor, logs, cancel, on_wait).await? else {
+            return Ok(None);
+        };
+        on_wait("waiting for every shard to have a leader");
         // The last nodes of a cluster that the others have left never get a leader.
         let led = server.restart.run_until_cancelled(until_led(&server.gateway.node));
         if cancel.run_until_cancelled(led).await.is_none() {
@@ -80,6 +86,7 @@ impl Server {
         redactor: Redactor,
         logs: Logs,
         cancel: &CancellationToken,
+        on_wait: fn(&str),
     ) -> Result<Option<Self>, StartError> {
         // Bind first: a port in use must be reported before any data is touched.
         let (http_listener, http) = listen("http", config.node.http).await?;
@@ -94,14 +101,22 @@ impl Server {
         let (quic, losses) = listen_quic(&config, access.tls.as_ref())?;
         let vendor = vendors::start_simulated(&config).await?;
         let notifier = config.alerts.notifier(&redactor).map_err(StartError::Secret)?;
+        let alerting = (config.alerts.options(&redactor).map_err(StartError::Secret)?, notifier);
         let partner = config.partner.as_ref().map(|partner| partner.connect(&redactor)).transpose();
         let partner = partner.map_err(StartError::Partner)?;
         let partner = partner.map(|partner| Arc::new(Partner::new(partner, losses, Arc::new(SystemClock))));
-        let identity =
-            Box::pin(identify(&config, &http_listener, &access, partner.as_deref(), rejoin.as_ref()));
+        let identity = Box::pin(identify(
+            &config,
+            &http_listener,
+            &access,
+            partner.as_deref(),
+            rejoin.as_ref(),
+            on_wait,
+        ));
         let Some(identity) = cancel.run_until_cancelled(identity).await.transpose()? else { return Ok(None) };
 
-        let (metrics, slos) = (Arc::new(Metrics::new()), Arc::new(parts::slos(&config, identity.region)?));
+        let (metrics, slos) =
+            (Arc::new(Metrics::new()), Arc::new(parts::slos(&config, identity.region, http)?));
         let observer = ModelObserver::new(&metrics, Arc::clone(&slos));
         let redis = parts::start_redis(&config, &redactor)?;
         let router = Arc::new(vendors::router(&config, vendor.as_ref(), redactor, observer, redis.clone())?);
@@ -118,7 +133,7 @@ impl Server {
         let foundation =
             Foundation { access: &access, partner, redis, metrics, slos, traces, logs, grpc_port, stopping };
         let gateway = Arc::new(parts::gateway(&config, node, &services, foundation));
-        requests::serve(&gateway);
+        requests::serve(&gateway, Arc::new(Doctor::new(&config)));
 
         let Access { tls, http_gate, grpc_gate, .. } = access;
         let routes = http::routes(Arc::clone(&gateway));
@@ -129,12 +144,13 @@ impl Server {
                 (Gate::new("metrics", config.http.limits()), http::metrics_only(Arc::clone(&gateway)));
             tasks.push(tokio::spawn(accept::serve(into_tokio(listener)?, gate, routes, stop.subscribe())));
         }
-        tasks.extend(spawn_periodic_tasks(&config, &gateway, notifier, tls.clone()));
+        tasks.extend(spawn_periodic_tasks(&config, &gateway, alerting, tls.clone()));
         tasks.push(serve_grpc(grpc_listener, tls.clone(), grpc_gate, Arc::clone(&gateway))?);
         let serve_partner = |streams| gateway.regions.clone().serve_quic(streams, config.http.limits());
         tasks.extend(quic.map(serve_partner).map(tokio::spawn));
         let mut listeners = gateway.sessions.watch_ended(&gateway.metrics.sessions_ended);
         listeners.push(guard_task);
+        listeners.push(gateway.slos.attend(&gateway.node));
         let slos = Arc::clone(&gateway.slos);
         listeners.extend(gateway.regions.start(move |at, age| slos.record_recovery_point(at, age)));
         let restart = CancellationToken::new();
@@ -168,6 +184,19 @@ impl Server {
     #[must_use]
     pub fn vendor(&self) -> Option<SocketAddr> {
         self.vendor.as_ref().map(simulated::Server::address)
+    }
+
+    /// Reports that the node is not ready, but keeps serving for a while, so that load balancers notice in time.
+    pub async fn lame_duck(&self, duration: Duration) {
+        if duration.is_zero() {
+            return;
+        }
+        tracing::info!(
+            seconds = duration.as_secs(),
+            "not ready any more; serving until load balancers notice"
+        );
+        self.gateway.node.begin_draining();
+        tokio::time::sleep(duration).await;
     }
 
     /// Stops the node gracefully.
@@ -217,7 +246,7 @@ impl std::fmt::Debug for Server {
 fn spawn_periodic_tasks(
     config: &Config,
     gateway: &Gateway,
-    notifier: Option<Notifier>,
+    (options, notifier): (telemetry::alerts::Options, Option<Notifier>),
     tls: Option<Tls>,
 ) -> Vec<JoinHandle<()>> {
     let stopping = || gateway.stopping.clone();
@@ -227,9 +256,10 @@ fn spawn_periodic_tasks(
             Arc::clone(&gateway.backups).run(backup.options(config.sla.tier), stopping()),
         ));
     }
+    tasks.extend(upkeep::spawn(config, gateway));
     tasks.push(tokio::spawn(Arc::clone(&gateway.schedules).run(stopping())));
     let alerts = Arc::clone(&gateway.exporter.alerts);
-    tasks.push(tokio::spawn(alerts.run(config.alerts.options(), notifier, stopping())));
+    tasks.push(tokio::spawn(alerts.run(options, notifier, stopping())));
     if let Some(tls) = tls {
         tasks.push(tokio::spawn(telemetry::warn_of_certificates(tls, gateway.node.clock(), stopping())));
     }
@@ -238,7 +268,9 @@ fn spawn_periodic_tasks(
 
 /// Waits until every shard has a leader.
 async fn until_led(node: &Node) {
-    for group in node.groups().values() {
+    // A damaged replica may have to wait for a node that is down.
+    let intact: Vec<_> = node.groups().values().filter(|group| group.broken().is_none()).collect();
+    for group in intact {
         let mut leadership = group.leadership();
         // An error means that the node stops before a leader is elected.
         let has_leader = |leadership: &Leadership| *leadership != Leadership::Elsewhere { leader: None };
