@@ -141,7 +141,8 @@ mod tests {
         let mut apply = |number: u8, revision| {
             let (hash, limits) = (Digest([number; 32]), SessionLimits::default());
             let (name, source, blocks, nodes) = (String::new(), String::new(), Vec::new(), Vec::new());
-            let definition = Definition { hash, name, source, blocks, nodes, limits, retention_ms: 0 };
+            let definition =
+                Definition { hash, name, source, blocks, nodes, limits, retention_ms: 0, level_min: 0 };
             tables.put(Key::Definition(hash), Row::Definition(Arc::new(definition)));
             apply_workflow(&mut tables, Timestamp(1), ("t", "w"), hash, revision).unwrap();
             let Some(Row::Workflow(row)) = tables.get(&Key::Workflow("t".into(), "w".into())) else {

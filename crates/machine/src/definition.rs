@@ -26,6 +26,9 @@ pub struct Definition {
     pub limits: SessionLimits,
     /// Retention of ended sessions, in milliseconds.
     pub retention_ms: u64,
+    /// Feature level that its keys need, beyond what the kinds of its nodes show; 0 for none. A leader of an older
+    /// release would ignore them.
+    pub level_min: u32,
 }
 
 /// A group of steps that is activated as a unit.
@@ -252,7 +255,7 @@ impl Definition {
             NodeKind::Memory => Some(Feature::Memory.level()),
             _ => None,
         };
-        self.nodes.iter().filter_map(level).max().unwrap_or(crate::MACHINE_VERSION_FIRST)
+        self.nodes.iter().filter_map(level).fold(crate::MACHINE_VERSION_FIRST.max(self.level_min), u32::max)
     }
 
     /// Blocks that a node runs, including its recovery block.

@@ -80,6 +80,7 @@ pub(crate) fn definition_of(kind: NodeKind) -> Arc<Definition> {
         nodes: vec![step],
         limits: SessionLimits::default(),
         retention_ms: 1000,
+        level_min: 0,
     })
 }
 

@@ -20,6 +20,7 @@ pub(super) fn encode(definition: &Definition) -> storage::Definition {
         nodes: definition.nodes.iter().map(encode_node).collect(),
         limits: Some(limits(&definition.limits)),
         retention_ms: definition.retention_ms,
+        level_min: definition.level_min,
     }
 }
 
@@ -36,6 +37,7 @@ pub(super) fn decode(definition: storage::Definition) -> Result<Definition, Erro
         nodes: definition.nodes.into_iter().map(decode_node).collect::<Result<_, Error>>()?,
         limits: to_limits(definition.limits),
         retention_ms: definition.retention_ms,
+        level_min: definition.level_min,
     })
 }
 

@@ -94,6 +94,7 @@ fn definition() -> Definition {
         nodes: kinds.into_iter().map(node).collect(),
         limits: limits(),
         retention_ms: 25,
+        level_min: 0,
     }
 }
 

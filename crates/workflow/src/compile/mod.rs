@@ -104,6 +104,7 @@ fn compile_with(file: &str, source: &str, warnings: Option<&Diagnostics<'_>>) ->
             },
             blocks: Vec::new(),
             nodes: Vec::new(),
+            level_min: 0,
             inputs: document.inputs.as_ref().map(|inputs| inputs.keys().map(String::as_str).collect()),
         };
         compiler.document(source, &document)
@@ -119,11 +120,17 @@ pub(crate) struct Compiler<'a> {
     default_retry: Retry,
     blocks: Vec<Block>,
     nodes: Vec<Node>,
+    level_min: u32,
     /// The names of the workflow's inputs, if it declares any.
     inputs: Option<Vec<&'a str>>,
 }
 
 impl Compiler<'_> {
+    /// Notes that the workflow uses a key that an older release does not know.
+    pub(crate) fn requires(&mut self, feature: machine::Feature) {
+        self.level_min = self.level_min.max(feature.level());
+    }
+
     fn document(mut self, source: &str, document: &Document) -> Definition {
         self.name(&document.name, "the workflow's name");
         for (name, input) in document.inputs.iter().flatten() {
@@ -162,6 +169,7 @@ impl Compiler<'_> {
                 duration_ms: self.duration_or(limits.duration.as_ref(), 0),
             },
             retention_ms: self.duration_or(document.retention.as_ref(), limits::RETENTION_MS_DEFAULT),
+            level_min: self.level_min,
             blocks: self.blocks,
             nodes: self.nodes,
         };
