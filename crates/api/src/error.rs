@@ -206,6 +206,10 @@ impl From<Refusal> for ApiError {
             Refusal::OtherVersion { key, version } => {
                 Self::new(CONFLICT, format!("record {key:?} has version {version}"))
             }
+            Refusal::MissingChunk(_) => Self::new(
+                UNAVAILABLE,
+                "a part of a large value was removed before it was used; retry the request",
+            ),
             Refusal::SignalsFull => {
                 Self::new(SIGNALS_FULL, "too many signals are queued that no step has received yet")
             }

@@ -222,7 +222,7 @@ pub struct ScheduleBudget {
 
 impl From<SessionLimits> for ScheduleBudget {
     fn from(limits: SessionLimits) -> Self {
-        let SessionLimits { steps, tokens, cost_microusd, iterations, duration_ms } = limits;
+        let SessionLimits { steps, tokens, cost_microusd, iterations, duration_ms, .. } = limits;
         Self { steps, iterations, tokens, cost_microusd, duration_ms }
     }
 }

@@ -255,6 +255,7 @@ fn sessions_of(command: &Command) -> Vec<SessionId> {
         Command::PutDefinition(_)
         | Command::ApplyWorkflow { .. }
         | Command::Unreferenced { .. }
+        | Command::PutChunk(_)
         | Command::FireTimers
         | Command::CheckDigest { .. }
         | Command::LimitQueue { .. }

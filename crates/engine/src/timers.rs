@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use consensus::{Group, ProposeError};
 use futures_util::future::BoxFuture;
-use ids::{NamespaceId, SessionId, Timestamp};
+use ids::{Digest, NamespaceId, SessionId, Timestamp};
 use machine::{Command, Key, MemoryTimerKind, Outcome, Read, TimerKind};
 use tokio::time::Instant;
 
@@ -93,15 +93,17 @@ fn next_firing(tables: &impl Read, horizon: Timestamp) -> Option<Timestamp> {
     let scan = |key: fn(Timestamp) -> Key, limit| tables.scan(&key(Timestamp(0)), &key(horizon), limit);
     let of_sessions = scan(|at| Key::Timer(at, SessionId::default(), TimerKind::Deadline), REMOVAL_BATCH);
     let of_memory = scan(|at| Key::MemoryTimer(at, NamespaceId(0), MemoryTimerKind::Change(0)), 1);
-    let times =
-        (1..).zip(of_sessions.into_iter().chain(of_memory)).filter_map(|(count, (key, _))| match key {
+    let of_chunks = scan(|at| Key::ChunkTimer(at, Digest::default()), 1);
+    let times = (1..).zip(of_sessions.into_iter().chain(of_memory).chain(of_chunks)).filter_map(
+        |(count, (key, _))| match key {
             // The last of a full batch must not wait: any kind of timer may follow it.
             Key::Timer(at, _, TimerKind::Retention) if count < REMOVAL_BATCH => {
                 Some(at.plus_millis(REMOVAL_DELAY_MS))
             }
-            Key::Timer(at, ..) | Key::MemoryTimer(at, ..) => Some(at),
+            Key::Timer(at, ..) | Key::MemoryTimer(at, ..) | Key::ChunkTimer(at, _) => Some(at),
             _ => None,
-        });
+        },
+    );
     times.min()
 }
 
@@ -143,6 +145,13 @@ mod tests {
     fn expired_sessions_delay_no_other_timer() {
         assert_eq!(fired_at(1..=10, Some(20)), Some(20));
         assert_eq!(fired_at(1..=200, Some(70)), Some(64));
+    }
+
+    #[test]
+    fn the_timers_of_chunks_are_fired() {
+        let (mut tables, at) = (MemoryTables::default(), Timestamp::from_millis(7));
+        tables.put(Key::ChunkTimer(at, Digest([1; 32])), Row::Present);
+        assert_eq!(next_firing(&tables, Timestamp::from_millis(5_000)), Some(at));
     }
 
     #[test]

@@ -8,20 +8,23 @@ use ids::{SessionId, StepId, Timestamp};
 
 use crate::{
     Command, Effect, Feature, Input, Key, Outcome, Output, PendingRow, Read, Refusal, Row, ShardRow, Tables,
-    Value, Work, alert, cache, catalog, inbox, limits, memory, origin, queue, schedule,
+    Value, Work, alert, cache, catalog, chunk, inbox, is_chunked, limits, memory, origin, queue, schedule,
     session::{
         approve, cancel, expiry, import, once, redispatch, resolve, retry, signal, start, suspect, timers,
     },
+    value_len,
 };
 
 /// Applies a command. Total: every input has an outcome, identical on every replica.
 pub fn apply(tables: &mut impl Tables, input: &Input) -> Output {
     let mut effects = Vec::new();
-    let result = apply_one(tables, input.now, &input.command, &mut effects);
+    let result = chunk::lifetime::check_command(&*tables, &input.command)
+        .and_then(|()| apply_one(tables, input.now, &input.command, &mut effects));
     debug_assert!(result.is_ok() || effects.is_empty(), "a refused command has effects");
     Output { outcome: result.unwrap_or_else(Outcome::Refused), effects }
 }
 
+/// Applies a command without checking that its chunks are stored.
 pub(crate) fn apply_one<T: Tables>(
     tables: &mut T,
     now: Timestamp,
@@ -52,6 +55,7 @@ pub(crate) fn apply_one<T: Tables>(
         Command::ImportSession { session, tenant, history, durability } => {
             import::import(tables, now, *session, (tenant, *durability), history, effects)
         }
+        Command::PutChunk(put) => chunk::lifetime::put(tables, now, put),
         Command::FireTimers => timers::fire(tables, now, effects),
         // The replica's apply loop compares the digests; no row changes here.
         Command::CheckDigest { .. } => Ok(Outcome::Done),
@@ -129,7 +133,11 @@ pub fn pending_effects(
 
 pub(crate) type Result = core::result::Result<Outcome, Refusal>;
 
+/// Checks the size of a value. [`apply`] has refused manifests if the feature level has none.
 pub(crate) fn check_value(what: &str, value: &Value) -> core::result::Result<(), Refusal> {
+    if is_chunked(value) {
+        check_len(what, value_len(value), limits::LARGE_VALUE_BYTES_MAX)?;
+    }
     check_len(what, value.len(), limits::VALUE_BYTES_MAX)
 }
 

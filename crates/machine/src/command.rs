@@ -5,7 +5,7 @@ use alloc::{boxed::Box, collections::BTreeMap, string::String, sync::Arc, vec::V
 use ids::{Digest, Dispatch, Epoch, Position, SessionId, StepId, Timestamp};
 
 use crate::{
-    Admission, AlertState, Definition, Durability, Event, EventData, Failure, Feature, MemoryUpdate,
+    Admission, AlertState, Chunk, Definition, Durability, Event, EventData, Failure, Feature, MemoryUpdate,
     OwnershipRow, QueueLimit, Report, ScheduleUpdate, SessionLimits, UncleanEnd, Value, limits,
 };
 
@@ -182,6 +182,9 @@ pub enum Command {
         /// The record.
         ownership: OwnershipRow,
     },
+    /// Stores a chunk for the commands that will refer to it; since feature level 4. Unless a session comes to hold it,
+    /// it is removed [`crate::limits::CHUNK_GRACE_MS`] after the last such command.
+    PutChunk(Chunk),
     /// Updates an alert. Alerts live in shard 0.
     Alert {
         /// The rule's name.
@@ -286,7 +289,11 @@ impl History {
             | EventData::TaskResumed { .. } => Some(Feature::SavedParts),
             _ => None,
         };
-        self.events.iter().filter_map(feature).map(Feature::level).fold(Feature::Import.level(), u32::max)
+        let values = self.events.iter().filter_map(|event| event.data.value());
+        let has_chunks = values.chain(self.items.values().flatten()).any(crate::is_chunked);
+        let features =
+            self.events.iter().filter_map(feature).chain(has_chunks.then_some(Feature::LargeValues));
+        features.map(Feature::level).fold(Feature::Import.level(), u32::max)
     }
 }
 

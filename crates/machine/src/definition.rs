@@ -207,6 +207,8 @@ pub struct SessionLimits {
     pub iterations: u32,
     /// Milliseconds from start to end.
     pub duration_ms: u64,
+    /// Bytes of all values; since feature level 4. Here 0 means [`crate::limits::SESSION_BYTES_DEFAULT`].
+    pub bytes: u64,
 }
 
 impl Retry {

@@ -73,6 +73,8 @@ pub enum Feature {
     WorkflowRevisions,
     /// Expired sessions can wait for an archive. The retention of an ended session starts over when it is imported.
     Archive,
+    /// Large values are stored in chunks, and a session counts the bytes that it stores.
+    LargeValues,
 }
 
 impl Feature {
@@ -105,6 +107,7 @@ impl Feature {
             | Self::CronSpellings
             | Self::Origins
             | Self::WorkflowRevisions
+            | Self::LargeValues
             | Self::Archive => 4,
         }
     }
@@ -121,6 +124,12 @@ impl ShardRow {
     #[must_use]
     pub const fn has(&self, feature: Feature) -> bool {
         feature.is_in(self.machine_version)
+    }
+
+    /// Maximum size of the JSON text of a value at the feature level in effect, in bytes.
+    #[must_use]
+    pub const fn value_bytes_max(&self) -> usize {
+        if self.has(Feature::LargeValues) { limits::LARGE_VALUE_BYTES_MAX } else { limits::VALUE_BYTES_MAX }
     }
 
     /// Maximum size of a turn of an agent at the feature level in effect, in bytes.

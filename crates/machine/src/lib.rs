@@ -22,6 +22,7 @@ mod alert;
 mod apply;
 mod cache;
 mod catalog;
+mod chunk;
 mod command;
 mod definition;
 mod event;
@@ -46,6 +47,13 @@ pub use alert::{AlertRow, AlertState};
 pub use apply::{apply, pending_effects};
 pub use cache::cache_cleared;
 pub use catalog::DefinitionSearch;
+pub use chunk::{
+    Chunk, ChunkHoldersRow,
+    check::check_chunks,
+    chunk_digest,
+    manifest::{chunk_digests, is_chunked, value_len},
+    split::{Split, split_value},
+};
 pub use command::{
     AlertChange, Approval, Command, Decision, History, Idempotency, Input, Pause, Resolution, ResolveStep,
     Revision, SavedResult, StartSession, TaskWait,
@@ -83,5 +91,5 @@ pub use tables::{
     Key, MemoryTables, MemoryTimerKind, Observation, ObservedSession, Read, Row, Tables, TimerKind,
 };
 
-/// JSON text, stored but never parsed by the machine.
+/// JSON text, stored but never parsed by the machine, or the manifest of a large one: see [`is_chunked`].
 pub type Value = bytes::Bytes;

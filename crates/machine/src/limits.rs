@@ -6,8 +6,26 @@ pub const NODES_MAX: usize = 10_000;
 /// Nesting depth of blocks. Bounds the walk from a failed step to the container that tolerates the failure.
 pub const NESTING_MAX: usize = 16;
 
-/// Bytes per value: an input, an output, a signal's payload, a map's list of items.
+/// Bytes of a value that a command or row holds itself. Below feature level 4, no value is larger.
 pub const VALUE_BYTES_MAX: usize = 256 * 1024;
+
+/// Bytes of JSON text per value, since feature level 4: an input, an output, a signal's payload, a map's list of items.
+pub const LARGE_VALUE_BYTES_MAX: usize = 64 << 20;
+
+/// Bytes that a session may store, unless its limits say otherwise. Since feature level 4.
+pub const SESSION_BYTES_DEFAULT: u64 = 1 << 30;
+
+/// Bytes of text per chunk of a large value.
+pub const CHUNK_BYTES_MAX: usize = 256 * 1024;
+
+/// How long a chunk waits for a session to hold it, in milliseconds: an hour.
+pub const CHUNK_GRACE_MS: u64 = 3_600_000;
+
+/// Timers of chunks fired per command. Removing a chunk reads its bytes.
+pub const CHUNK_TIMERS_PER_COMMAND: usize = 16;
+
+/// Bytes of a map's items in their stored form, since feature level 4: each is a short text or a manifest.
+pub const STORED_ITEMS_BYTES_MAX: usize = 1 << 20;
 
 /// Items per map. They all arrive in one command.
 pub const MAP_ITEMS_MAX: usize = 10_000;
@@ -30,7 +48,7 @@ pub const TURN_BYTES_MAX: usize = 1 << 20;
 /// Tool calls per turn.
 pub const CALLS_MAX: usize = 32;
 
-/// Bytes of all results that a task has saved.
+/// Bytes of all results that a task has saved, below feature level 4.
 pub const SAVED_BYTES_MAX: usize = 1 << 20;
 
 /// Bytes per name: of a workflow, a step, a signal, a label's key, a tenant.

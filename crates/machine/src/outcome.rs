@@ -86,6 +86,8 @@ pub enum Refusal {
     },
     /// Replaying the session's events did not reproduce the event with this number.
     NotReplayable(Seq),
+    /// A value refers to a chunk that the shard does not have: store it, then retry.
+    MissingChunk(Digest),
     /// The session has too many buffered signals.
     SignalsFull,
     /// A record of agent memory does not have the version that the request expects.

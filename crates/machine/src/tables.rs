@@ -6,9 +6,9 @@ use core::ops::Range;
 use ids::{Digest, NamespaceId, Position, ScopeId, Seq, SessionId, StepId, Timestamp};
 
 use crate::{
-    AlertRow, Definition, Event, IdempotencyRow, LockRow, MemoryChangeRow, MemoryRow, MemoryUsageRow,
-    NamespaceRow, OwnershipRow, PendingRow, QueueLimit, QueuedRow, ScheduleRow, ScopeRow, SessionRow,
-    ShardRow, StepRow, UnreferencedRow, Value, WorkflowRow,
+    AlertRow, Chunk, ChunkHoldersRow, Definition, Event, IdempotencyRow, LockRow, MemoryChangeRow, MemoryRow,
+    MemoryUsageRow, NamespaceRow, OwnershipRow, PendingRow, QueueLimit, QueuedRow, ScheduleRow, ScopeRow,
+    SessionRow, ShardRow, StepRow, UnreferencedRow, Value, WorkflowRow, chunk::manifest,
 };
 
 /// A key of a table. Keys sort in the same order as their stored bytes.
@@ -85,12 +85,22 @@ pub enum Key {
     Inbox(String, Timestamp, SessionId, StepId),
     /// A session that waits for the archive, by the end of its retention.
     Expired(Timestamp, SessionId),
+    /// A chunk that a session holds.
+    Holding(SessionId, Digest),
+    /// A chunk of large values, by the digest of its text.
+    Chunk(Digest),
+    /// What keeps a chunk.
+    ChunkHolders(Digest),
+    /// When a chunk is removed, unless it has holders.
+    ChunkTimer(Timestamp, Digest),
 }
 
 impl Key {
     /// The details of a session, in key order: the rows of which it keeps any number until it is removed.
+    ///
+    /// The last are its holdings. Whoever deletes one must also release its chunk.
     #[must_use]
-    pub fn details(session: SessionId) -> [Range<Self>; 6] {
+    pub fn details(session: SessionId) -> [Range<Self>; 7] {
         let range = |first: fn(SessionId) -> Self| first(session)..first(session.successor());
         [
             range(|id| Self::Scope(id, ScopeId(0))),
@@ -99,6 +109,7 @@ impl Key {
             range(|id| Self::Event(id, Seq(0))),
             range(|id| Self::Signal(id, String::new(), Seq(0))),
             range(|id| Self::SignalId(id, 0)),
+            range(|id| Self::Holding(id, Digest::default())),
         ]
     }
 
@@ -111,6 +122,7 @@ impl Key {
             | Self::Item(id, ..)
             | Self::Event(id, _)
             | Self::Signal(id, ..)
+            | Self::Holding(id, _)
             | Self::SignalId(id, _) => Some(*id),
             _ => None,
         }
@@ -193,6 +205,12 @@ pub enum Row {
     Lock(Box<LockRow>),
     /// Of [`Key::QueueLimit`].
     QueueLimit(QueueLimit),
+    /// Of [`Key::Holding`]: the bytes of the chunk that count against the session's limit.
+    Holding(u32),
+    /// Of [`Key::Chunk`].
+    Chunk(Chunk),
+    /// Of [`Key::ChunkHolders`].
+    ChunkHolders(ChunkHoldersRow),
     /// Of keys that carry all their information themselves.
     Present,
 }
@@ -252,12 +270,31 @@ pub trait Read {
         }
     }
 
-    /// The value in an event, without a copy of the rest.
+    /// The value in an event, without a copy of the rest. It is in its stored form: see [`Read::content`].
     fn value(&self, session: SessionId, seq: Seq) -> Option<Value> {
         match self.get(&Key::Event(session, seq)) {
             Some(Row::Event(event, _)) => event.data.value().cloned(),
             _ => None,
         }
+    }
+
+    /// The text of a chunk.
+    fn chunk(&self, digest: Digest) -> Option<Value> {
+        match self.get(&Key::Chunk(digest)) {
+            Some(Row::Chunk(chunk)) => Some(chunk.text()),
+            _ => None,
+        }
+    }
+
+    /// The whole JSON text of a stored value; `None` if a chunk is missing. May read and copy megabytes.
+    fn content(&self, value: &Value) -> Option<Value> {
+        manifest::content(self, value)
+    }
+
+    /// Passes the JSON text of a stored value to `sink` for as long as that returns true, in pieces that may end within
+    /// a character. Returns whether the sink always did; `None` if a chunk is missing.
+    fn write_content(&self, value: &Value, sink: &mut dyn FnMut(&[u8]) -> bool) -> Option<bool> {
+        manifest::write_content(self, value, sink)
     }
 
     /// The shard's own row.

@@ -48,6 +48,10 @@ enum Tag {
     InboxCursor = 33,
     Inbox = 34,
     Expired = 35,
+    Holding = 36,
+    Chunk = 37,
+    ChunkHolders = 38,
+    ChunkTimer = 39,
 }
 
 /// Key prefix of one incarnation of a shard.
@@ -153,6 +157,10 @@ pub(crate) fn append_key(out: &mut Vec<u8>, key: &Key) {
         }
         Key::QueueLimit(tenant, queue) => out.tag(Tag::QueueLimit).text(tenant).text(queue),
         Key::Expired(at, id) => out.tag(Tag::Expired).number(at.0).session(*id),
+        Key::Holding(id, digest) => out.tag(Tag::Holding).session(*id).raw(&digest.0),
+        Key::Chunk(digest) => out.tag(Tag::Chunk).raw(&digest.0),
+        Key::ChunkHolders(digest) => out.tag(Tag::ChunkHolders).raw(&digest.0),
+        Key::ChunkTimer(at, digest) => out.tag(Tag::ChunkTimer).number(at.0).raw(&digest.0),
         Key::InboxCursor(id, step) => out.tag(Tag::InboxCursor).session(*id).step(*step),
         Key::Inbox(tenant, since, id, step) => {
             out.tag(Tag::Inbox).text(tenant).number(since.0).session(*id).step(*step)
@@ -221,6 +229,10 @@ pub fn decode_key(bytes: &[u8]) -> Option<Key> {
         33 => Key::InboxCursor(read.session()?, read.step()?),
         34 => Key::Inbox(read.text()?, Timestamp(read.number()?), read.session()?, read.step()?),
         35 => Key::Expired(Timestamp(read.number()?), read.session()?),
+        36 => Key::Holding(read.session()?, Digest(read.take()?)),
+        37 => Key::Chunk(Digest(read.take()?)),
+        38 => Key::ChunkHolders(Digest(read.take()?)),
+        39 => Key::ChunkTimer(Timestamp(read.number()?), Digest(read.take()?)),
         _ => return None,
     };
     read.0.is_empty().then_some(key)
@@ -353,8 +365,19 @@ mod tests {
         ]
     }
 
+    fn chunk_key() -> impl Strategy<Value = Key> {
+        let digest = || any::<[u8; 32]>().prop_map(Digest);
+        prop_oneof![
+            (session(), digest()).prop_map(|(id, digest)| Key::Holding(id, digest)),
+            digest().prop_map(Key::Chunk),
+            digest().prop_map(Key::ChunkHolders),
+            (0u64..3, digest()).prop_map(|(at, digest)| Key::ChunkTimer(Timestamp(at), digest)),
+        ]
+    }
+
     fn key() -> impl Strategy<Value = Key> {
         prop_oneof![
+            4 => chunk_key(),
             7 => memory_key(),
             20 => session_key(),
         ]

@@ -87,6 +87,7 @@ pub(crate) struct Limits {
     pub(crate) cost_usd: f64,
     pub(crate) iterations: u32,
     pub(crate) duration: Option<Text>,
+    pub(crate) size: Option<Text>,
 }
 
 impl Read for Limits {
@@ -98,6 +99,7 @@ impl Read for Limits {
             cost_usd: fields.optional("cost_usd").unwrap_or_default(),
             iterations: fields.optional("iterations").unwrap_or_default(),
             duration: fields.optional("duration"),
+            size: fields.optional("size"),
         };
         if !(0.0..1e9).contains(&limits.cost_usd) {
             let message = "cost_usd must be between 0 and 1e9 US dollars";

@@ -45,6 +45,7 @@ impl Budget {
             tokens: self.tokens.read("budget.tokens")?,
             cost_microusd: self.cost_microusd.read("budget.cost_microusd")?,
             duration_ms: self.duration_ms.read("budget.duration_ms")?,
+            bytes: 0,
         })
     }
 

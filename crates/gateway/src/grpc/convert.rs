@@ -76,7 +76,7 @@ pub(super) fn page_size(limit: u32) -> usize {
 
 pub(super) fn to_limits(budget: api::Budget) -> SessionLimits {
     let api::Budget { steps, iterations, tokens, cost_microusd, duration_ms } = budget;
-    SessionLimits { steps, tokens, cost_microusd, iterations, duration_ms }
+    SessionLimits { steps, tokens, cost_microusd, iterations, duration_ms, bytes: 0 }
 }
 
 /// A value as the JSON that the HTTP API returns.

@@ -45,6 +45,10 @@ pub struct ShardRow {
     pub first_start_at: Timestamp,
     /// Whether sessions wait for the archive when their retention is over. Since feature level 4.
     pub archives: bool,
+    /// Number of its chunks. Since feature level 4.
+    pub chunks: u64,
+    /// Their size as they are stored, in bytes.
+    pub chunk_bytes: u64,
 }
 
 /// A session. Every command copies it, so large parts are on the heap.
@@ -164,6 +168,10 @@ pub struct SessionUsage {
     pub iterations: u32,
     /// Tokens and cost of all model calls.
     pub models: Usage,
+    /// Bytes of the values that it has stored since feature level 4. A chunk counts once.
+    pub bytes: u64,
+    /// Number of chunks that it has come to hold.
+    pub chunks: u64,
 }
 
 /// What must have a session's state before anybody learns of it.

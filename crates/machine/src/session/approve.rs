@@ -52,6 +52,7 @@ pub(crate) fn approve<T: Tables>(
             update.complete(step, row, output, None, None);
         }
         Decision::Edit(value) => {
+            update.check_room(core::iter::once(value), 0)?;
             let seq = update.event(Some(step), decided("edit", Some(value.clone()), ""));
             update.complete(step, row, OutputRef::Event(seq), None, None);
         }

@@ -9,9 +9,11 @@ use crate::{
     SessionLimits, SessionRow, StartSession, Tables, TimerKind, Work,
     apply::{Result, check_len, check_value},
     catalog::reference_definition,
+    chunk::lifetime::add_holder,
     limits::{IMPORT_EVENTS_MAX, IMPORT_RETRIES_MAX},
     replay,
     session::update::Update,
+    value_len,
 };
 
 pub(crate) fn import<T: Tables>(
@@ -37,7 +39,7 @@ pub(crate) fn import<T: Tables>(
     for event in &history.events {
         match &event.data {
             EventData::ToolsCalled { answer, .. } => {
-                check_len("value", answer.len(), tables.shard().turn_bytes_max())?
+                check_len("value", value_len(answer), tables.shard().turn_bytes_max())?
             }
             data => data.value().map_or(Ok(()), |value| check_value("value", value))?,
         }
@@ -89,6 +91,7 @@ pub(crate) fn import<T: Tables>(
                 tables.put(Key::Timer(at, id, TimerKind::Retention), Row::Present);
                 continue;
             }
+            (Key::Holding(_, digest), _) => add_holder(tables, *digest),
             (Key::Timer(at, ..), _) => effects.push(Effect::Timer { at: *at }),
             _ => {}
         }

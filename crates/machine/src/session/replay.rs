@@ -9,11 +9,11 @@ use alloc::{boxed::Box, collections::BTreeMap, sync::Arc, vec, vec::Vec};
 use ids::{Seq, SessionId, StepId, Timestamp};
 
 use crate::{
-    Admission, Approval, Command, Decision, Definition, Event, EventData, Failure, Feature, IfLocked, Input,
-    Key, Lock, MemoryTables, NodeKind, Outcome, Pause, Read as _, Refusal, Resolution, ResolveStep, Row,
-    SessionLimits, SessionRow, ShardRow, StartSession, StepDetail, StepRow, StepStatus, Tables as _,
-    TaskWait, TimerKind, Value, Wait,
-    apply::{apply, check_len},
+    Admission, Approval, Command, Decision, Definition, Event, EventData, Failure, Feature, IfLocked, Key,
+    Lock, MemoryTables, NodeKind, Pause, Read as _, Refusal, Resolution, ResolveStep, Row, SessionLimits,
+    SessionRow, ShardRow, StartSession, StepDetail, StepRow, StepStatus, Tables as _, TaskWait, TimerKind,
+    Value, Wait,
+    apply::{apply_one, check_len},
     limits::IMPORT_ROWS_MAX,
     session::{
         admission::begin_without_lock,
@@ -106,8 +106,8 @@ struct Replay<'a> {
 
 impl Replay<'_> {
     fn apply(&mut self, now: Timestamp, command: Command) -> Option<()> {
-        let output = apply(&mut self.tables, &Input { now, command });
-        (!matches!(output.outcome, Outcome::Refused(_))).then_some(())
+        // These tables have no chunks. Whoever imports the rows checks that the shard has them.
+        apply_one(&mut self.tables, now, &command, &mut Vec::new()).ok().map(drop)
     }
 
     /// Compares the events produced since `from` with the expected ones. Returns how many events there are now.

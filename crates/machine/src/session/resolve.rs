@@ -9,7 +9,7 @@ use crate::{
     apply::{Result, check_len, check_value},
     limits,
     session::update::Update,
-    steps,
+    steps, value_len,
 };
 
 pub(crate) fn resolve<T: Tables>(
@@ -30,6 +30,10 @@ pub(crate) fn resolve<T: Tables>(
         return Err(Refusal::WrongResolution);
     }
     check_size(&*update.tables, &row, resolution)?;
+    match resolution {
+        Resolution::Saved { after, results } => update.check_room_for_results(&row, *after, results)?,
+        _ => update.check_room(resolution.values(), 0)?,
+    }
 
     let mut row = row;
     row.started_at = Some(*started_at);
@@ -70,15 +74,17 @@ fn check_size(
         Resolution::Renewed(input) => check_value("input", input),
         Resolution::Called { answer, calls } => {
             check_len("calls", calls.len(), limits::CALLS_MAX)?;
-            check_len("answer", answer.len(), tables.shard().turn_bytes_max())
+            check_len("answer", value_len(answer).max(answer.len()), tables.shard().turn_bytes_max())
         }
         Resolution::Items(items) => {
             check_len("items", items.len(), limits::MAP_ITEMS_MAX)?;
-            check_len("items", items.iter().map(|item| item.len()).sum(), limits::VALUE_BYTES_MAX)
+            check_len("items", items.iter().map(value_len).sum(), tables.shard().value_bytes_max())?;
+            check_len("items", items.iter().map(|item| item.len()).sum(), limits::STORED_ITEMS_BYTES_MAX)?;
+            items.iter().try_for_each(|item| check_value("item", item))
         }
-        Resolution::Saved { after, results } => steps::check_results(row, *after, results),
+        Resolution::Saved { after, results } => steps::check_results(tables, row, *after, results),
         Resolution::Suspended(wait) => {
-            steps::check_results(row, 0, &[])?;
+            steps::check_results(tables, row, 0, &[])?;
             check_len("name", wait.name.len(), limits::NAME_BYTES_MAX)?;
             check_len("signal name", wait.signal.as_ref().map_or(0, String::len), limits::NAME_BYTES_MAX)
         }

@@ -32,6 +32,7 @@ pub(crate) fn signal<T: Tables>(
     if listener.is_none() && update.row.buffered_signals >= limits::BUFFERED_SIGNALS_MAX {
         return Err(Refusal::SignalsFull);
     }
+    update.check_room(core::iter::once(payload), 0)?;
     update.tables.put(Key::SignalId(session, id), Row::Present);
     let data = EventData::SignalReceived { name: name.clone(), payload: payload.clone(), id };
     let seq = update.event(listener, data);

@@ -9,7 +9,8 @@ use crate::{
     SessionUsage, StartSession, Tables,
     apply::{Result, check_len, check_value},
     catalog::reference_definition,
-    limits, origin,
+    chunk::holding::check_room,
+    is_chunked, limits, origin,
     session::{
         admission::{IfLocked, held_by, replace},
         update::Update,
@@ -47,6 +48,13 @@ pub(crate) fn start<T: Tables>(
         && let Some(holder) = held_by(tables, &start.tenant, lock)
     {
         return Err(Refusal::Locked(holder));
+    }
+    // No workflow has a limit below the size of a value without chunks.
+    if is_chunked(&start.input)
+        && let Some(definition) = tables.definition(start.definition)
+    {
+        let limits = definition.limits.tightened(&start.limits);
+        check_room(&*tables, (id, &limits, 0), core::iter::once(&start.input))?;
     }
     let definition =
         reference_definition(tables, start.definition).ok_or(Refusal::UnknownDefinition(start.definition))?;
@@ -139,6 +147,7 @@ impl SessionLimits {
             cost_microusd: tighter(self.cost_microusd, other.cost_microusd),
             iterations: tighter(self.iterations, other.iterations),
             duration_ms: tighter(self.duration_ms, other.duration_ms),
+            bytes: tighter(self.bytes, other.bytes),
         }
     }
 }

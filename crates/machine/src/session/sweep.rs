@@ -4,7 +4,9 @@ use alloc::{sync::Arc, vec::Vec};
 
 use ids::{SessionId, Timestamp};
 
-use crate::{Effect, Key, Row, Tables, TimerKind, limits, session::admission::unlock};
+use crate::{
+    Effect, Key, Row, Tables, TimerKind, chunk::holding::remove_details, limits, session::admission::unlock,
+};
 
 /// Removes rows of a session. If some remain, a timer is due at once, and the result is true.
 pub(crate) fn sweep<T: Tables>(
@@ -15,7 +17,8 @@ pub(crate) fn sweep<T: Tables>(
 ) -> bool {
     let Some(row) = tables.session(id).filter(|row| row.status.is_ended()) else { return false };
     unlock(tables, now, (id, &row), effects);
-    if tables.delete_details(id, limits::SWEEP_ROWS_PER_COMMAND) == limits::SWEEP_ROWS_PER_COMMAND {
+    let limit = limits::SWEEP_ROWS_PER_COMMAND;
+    if remove_details(tables, now, (id, &row.usage), limit, effects) == limit {
         // The session's own row goes last, because the next sweep needs it.
         tables.put(Key::Timer(now, id, TimerKind::Retention), Row::Present);
         return true;

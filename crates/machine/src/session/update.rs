@@ -126,6 +126,9 @@ impl<'a, T: Tables> Update<'a, T> {
         step: Option<StepId>,
         data: EventData,
     ) -> Seq {
+        if let Some(value) = data.value() {
+            self.hold(value);
+        }
         let seq = self.row.next_seq;
         let event = Event { seq, at: self.now, step, data };
         self.row.head = event_digest(self.row.head, &event);

@@ -19,6 +19,7 @@ impl<T: Tables> Update<'_, T> {
             return;
         }
         for (index, item) in (0u32..).zip(items) {
+            self.hold(item);
             self.tables.put(Key::Item(self.id, step, index), Row::Item(item.clone()));
         }
         let started = count.min(u32::from(parallel.max(1)));

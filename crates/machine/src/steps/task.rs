@@ -8,10 +8,11 @@ use alloc::string::String;
 use ids::{Dispatch, Seq, StepId};
 
 use crate::{
-    EventData, Refusal, SavedResult, StepDetail, StepRow, Tables, TaskWait, Value,
+    EventData, Feature, Read, Refusal, SavedResult, StepDetail, StepRow, Tables, TaskWait, Value,
     apply::{check_len, check_value},
     limits,
     session::update::Update,
+    value_len,
 };
 
 /// What an event takes beside its texts, roughly. Bounds the number of results.
@@ -26,11 +27,12 @@ pub(super) fn saved(row: &StepRow) -> (u32, u32, Option<Seq>) {
 }
 
 fn size(saved: &SavedResult) -> usize {
-    let result = match &saved.result {
-        Ok(output) => output.len(),
-        Err(failure) => failure.code.len() + failure.message.len(),
-    };
-    RESULT_BYTES + saved.name.len() + result
+    size_without_output(saved) + saved.result.as_ref().map_or(0, value_len)
+}
+
+fn size_without_output(saved: &SavedResult) -> usize {
+    let failure = saved.result.as_ref().err().map_or(0, |failure| failure.code.len() + failure.message.len());
+    RESULT_BYTES + saved.name.len() + failure
 }
 
 /// Those results of a request that are not saved yet: workers repeat a request that was not answered.
@@ -40,7 +42,12 @@ fn new_results<'a>(row: &StepRow, after: u32, results: &'a [SavedResult]) -> &'a
 }
 
 /// Checks that a task may save these results too.
-pub(crate) fn check_results(row: &StepRow, after: u32, results: &[SavedResult]) -> Result<(), Refusal> {
+pub(crate) fn check_results(
+    tables: &impl Read,
+    row: &StepRow,
+    after: u32,
+    results: &[SavedResult],
+) -> Result<(), Refusal> {
     let results = new_results(row, after, results);
     for saved in results {
         check_len("name", saved.name.len(), limits::NAME_BYTES_MAX)?;
@@ -48,11 +55,27 @@ pub(crate) fn check_results(row: &StepRow, after: u32, results: &[SavedResult]) 
             check_value("result", output)?;
         }
     }
+    // The limit of the session applies instead.
+    if tables.shard().has(Feature::LargeValues) {
+        return Ok(());
+    }
     let bytes = saved(row).1 as usize + results.iter().map(size).sum::<usize>();
     check_len("total size of the task's results", bytes, limits::SAVED_BYTES_MAX)
 }
 
 impl<T: Tables> Update<'_, T> {
+    /// Checks that the session has room for those results that are not saved yet.
+    pub(crate) fn check_room_for_results(
+        &self,
+        row: &StepRow,
+        after: u32,
+        results: &[SavedResult],
+    ) -> Result<(), Refusal> {
+        let results = new_results(row, after, results);
+        let outputs = results.iter().filter_map(|saved| saved.result.as_ref().ok());
+        self.check_room(outputs, results.iter().map(size_without_output).sum())
+    }
+
     /// Saves results of a task that its worker goes on with.
     pub(crate) fn save_results(
         &mut self,
@@ -64,6 +87,7 @@ impl<T: Tables> Update<'_, T> {
         for result in new_results(&row, after, results) {
             let (_, _, previous) = saved(&row);
             let event = self.event(Some(step), EventData::ResultSaved { previous, saved: result.clone() });
+            self.count_bytes(size_without_output(result));
             add_result(&mut row, size(result), event);
         }
         self.put_step(step, row);
@@ -92,7 +116,7 @@ impl<T: Tables> Update<'_, T> {
             _ => String::new(),
         };
         let payload = signal.and_then(|seq| self.tables.event(self.id, seq));
-        let payload = payload.as_ref().and_then(|event| event.data.value()).map_or(0, |value| value.len());
+        let payload = payload.as_ref().and_then(|event| event.data.value()).map_or(0, value_len);
         let bytes = RESULT_BYTES + name.len() + payload;
         let event = self.event(Some(step), EventData::TaskResumed { previous, name, signal });
         add_result(&mut row, bytes, event);

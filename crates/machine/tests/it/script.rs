@@ -121,6 +121,7 @@ impl Script {
                     iterations: u32::try_from(number("iterations=")).unwrap(),
                     duration_ms: number("duration="),
                     cost_microusd: number("cost="),
+                    bytes: 0,
                 },
                 durability: Durability::Local,
                 idempotency: option("key=").map(|key| Idempotency {

@@ -8,7 +8,7 @@ use machine::{
 };
 
 use super::{
-    admission, alert,
+    admission, alert, chunk,
     common::{
         self, digest, durability, failure, idempotency, labels, limits, report, saved_result, session, step,
         to_digest, to_durability, to_failure, to_idempotency, to_labels, to_limits, to_ownership, to_report,
@@ -81,6 +81,7 @@ pub(super) fn encode(command: &Command) -> storage::Command {
         })),
         Command::SetArchiving(archives) => Kind::SetArchiving(*archives),
         Command::Archived(sessions) => Kind::Archived(encode_archived(sessions)),
+        Command::PutChunk(put) => Kind::PutChunk(chunk::encode(put)),
         Command::FireTimers => Kind::FireTimers(Empty {}),
         Command::CheckDigest { agreed } => Kind::CheckDigest(storage::CheckDigest {
             position: agreed.map(|(position, _)| position.0),
@@ -269,6 +270,7 @@ pub(super) fn decode(command: storage::Command) -> Result<Command, Error> {
             id: to_u128(&once.id)?,
             command: once.command.map(|command| decode(*command).map(Box::new)).transpose()?,
         },
+        Kind::PutChunk(put) => Command::PutChunk(chunk::decode(put)?),
         Kind::FireTimers(_) => Command::FireTimers,
         Kind::CheckDigest(of) => Command::CheckDigest {
             agreed: match of.position {

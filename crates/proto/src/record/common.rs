@@ -178,6 +178,7 @@ pub(super) fn limits(limits: &SessionLimits) -> storage::Limits {
         cost_microusd: limits.cost_microusd,
         iterations: limits.iterations,
         duration_ms: limits.duration_ms,
+        bytes: limits.bytes,
     }
 }
 
@@ -189,6 +190,7 @@ pub(super) fn to_limits(limits: Option<storage::Limits>) -> SessionLimits {
         cost_microusd: limits.cost_microusd,
         iterations: limits.iterations,
         duration_ms: limits.duration_ms,
+        bytes: limits.bytes,
     }
 }
 

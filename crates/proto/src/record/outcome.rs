@@ -46,6 +46,7 @@ fn encode_refusal(refusal: &Refusal) -> storage::Refusal {
         Refusal::TooLarge { what, limit } => {
             Kind::TooLarge(refusal::Limit { what: what.clone(), limit: *limit })
         }
+        Refusal::MissingChunk(hash) => Kind::MissingChunk(digest(*hash)),
         Refusal::SignalsFull => Kind::SignalsFull(Empty {}),
         Refusal::Locked(id) => Kind::Locked(session(*id)),
         Refusal::OtherVersion { key, version } => {
@@ -88,6 +89,7 @@ fn decode_refusal(refusal: storage::Refusal) -> Result<Refusal, Error> {
         Kind::NotEnded(id) => Refusal::NotEnded(to_session(&id)?),
         Kind::NotAwaitingApproval(waiting) => Refusal::NotAwaitingApproval { waiting },
         Kind::TooLarge(limit) => Refusal::TooLarge { what: limit.what, limit: limit.limit },
+        Kind::MissingChunk(hash) => Refusal::MissingChunk(to_digest(&hash)?),
         Kind::SignalsFull(_) => Refusal::SignalsFull,
         Kind::Locked(id) => Refusal::Locked(to_session(&id)?),
         Kind::OtherVersion(of) => Refusal::OtherVersion { key: of.key, version: of.version },

@@ -11,7 +11,7 @@ use machine::{
 use prost::Message;
 
 use super::{
-    admission, alert,
+    admission, alert, chunk,
     common::{
         self, digest, durability, failure, idempotency, labels, limits, optional_u128, session, step,
         to_digest, to_durability, to_failure, to_idempotency, to_labels, to_limits, to_optional_u128,
@@ -43,6 +43,8 @@ pub(super) fn encode(row: &Row, out: &mut Vec<u8>) {
                 founded_at: row.founded_at.0,
                 first_start_at: row.first_start_at.0,
                 archives: row.archives,
+                chunks: row.chunks,
+                chunk_bytes: row.chunk_bytes,
             },
         ),
         Row::Definition(row) => seal(out, &definition::encode(row)),
@@ -90,6 +92,9 @@ pub(super) fn encode(row: &Row, out: &mut Vec<u8>) {
         Row::Schedule(row) => seal(out, &schedule::encode_row(row)),
         Row::Queued(row) => seal(out, &admission::encode_queued(*row)),
         Row::Lock(row) => seal(out, &admission::encode_lock(**row)),
+        Row::Holding(bytes) => seal(out, &storage::HoldingRow { bytes: *bytes }),
+        Row::Chunk(row) => seal(out, &chunk::encode(row)),
+        Row::ChunkHolders(row) => seal(out, &chunk::encode_holders(row)),
         Row::Present => seal(out, &Empty {}),
     }
 }
@@ -162,7 +167,11 @@ pub(super) fn decode(key: &Key, bytes: &[u8]) -> Result<Row, Error> {
         Key::Schedule(..) => Row::Schedule(Box::new(schedule::decode_row(unseal(bytes)?)?)),
         Key::Queued(_) => Row::Queued(admission::decode_queued(unseal(bytes)?)),
         Key::Lock(..) => Row::Lock(Box::new(admission::decode_lock(&unseal(bytes)?)?)),
+        Key::Holding(..) => Row::Holding(unseal::<storage::HoldingRow>(bytes)?.bytes),
+        Key::Chunk(_) => Row::Chunk(chunk::decode(unseal(bytes)?)?),
+        Key::ChunkHolders(_) => Row::ChunkHolders(chunk::decode_holders(unseal(bytes)?)),
         Key::Listener(..)
+        | Key::ChunkTimer(..)
         | Key::Signal(..)
         | Key::SignalId(..)
         | Key::Timer(..)
@@ -196,6 +205,8 @@ fn decode_shard(row: &storage::ShardRow) -> Result<ShardRow, Error> {
         founded_at: Timestamp(row.founded_at),
         first_start_at: Timestamp(row.first_start_at),
         archives: row.archives,
+        chunks: row.chunks,
+        chunk_bytes: row.chunk_bytes,
     })
 }
 
@@ -228,6 +239,8 @@ fn encode_session(row: &SessionRow) -> storage::SessionRow {
         next_scope: row.next_scope.0,
         spent_steps: row.usage.steps,
         spent_iterations: row.usage.iterations,
+        stored_bytes: row.usage.bytes,
+        held_chunks: row.usage.chunks,
         spent_usage: Some(usage(row.usage.models)),
         limits: Some(limits(&row.limits)),
         active: row.active,
@@ -276,6 +289,8 @@ fn decode_session(row: storage::SessionRow) -> Result<SessionRow, Error> {
             steps: row.spent_steps,
             iterations: row.spent_iterations,
             models: to_usage(row.spent_usage),
+            bytes: row.stored_bytes,
+            chunks: row.held_chunks,
         },
         limits: to_limits(row.limits),
         active: row.active,

@@ -42,7 +42,9 @@ pub(super) fn start(definition: &Digest, input: &[u8], start: &Start) -> Digest 
     Digest(hash.finalize().into())
 }
 
-fn budget(SessionLimits { steps, tokens, cost_microusd, iterations, duration_ms }: &SessionLimits) -> String {
+fn budget(limits: &SessionLimits) -> String {
+    // No request sets a limit of bytes.
+    let SessionLimits { steps, tokens, cost_microusd, iterations, duration_ms, bytes: _ } = limits;
     format!(
         "SessionLimits {{ steps: {steps}, tokens: {tokens}, cost_microusd: {cost_microusd}, \
          iterations: {iterations}, duration_ms: {duration_ms} }}"
@@ -162,7 +164,14 @@ mod tests {
             id: Some(SessionId::new(RegionId(0), ShardId(1), 2)),
             begin: BeginFields { lock_limit: Some(2), ..locked() }.parse().unwrap(),
             labels: [("team".into(), "ö".into())].into(),
-            limits: SessionLimits { steps: 1, tokens: 2, cost_microusd: 3, iterations: 4, duration_ms: 5 },
+            limits: SessionLimits {
+                steps: 1,
+                tokens: 2,
+                cost_microusd: 3,
+                iterations: 4,
+                duration_ms: 5,
+                bytes: 0,
+            },
             durability: Some(Durability::Geo),
             ..plain.clone()
         };

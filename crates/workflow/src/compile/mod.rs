@@ -1,6 +1,7 @@
 //! Compiles a document to a definition.
 
 pub(crate) mod scope;
+mod size;
 mod unedited;
 mod width;
 
@@ -157,6 +158,7 @@ impl Compiler<'_> {
             reason = "checked to be in 0..1e9"
         )]
         let cost_microusd = (limits.cost_usd * 1e6).ceil() as u64;
+        let bytes = limits.size.as_ref().map_or(0, |size| self.session_size(size));
         let definition = Definition {
             hash: digest(source),
             name: document.name.value.clone(),
@@ -167,6 +169,7 @@ impl Compiler<'_> {
                 cost_microusd,
                 iterations: limits.iterations,
                 duration_ms: self.duration_or(limits.duration.as_ref(), 0),
+                bytes,
             },
             retention_ms: self.duration_or(document.retention.as_ref(), limits::RETENTION_MS_DEFAULT),
             level_min: self.level_min,

@@ -1,0 +1,116 @@
+//! The values of a command that may be large.
+
+use alloc::{sync::Arc, vec, vec::Vec};
+
+use ids::SessionId;
+
+use super::manifest::MANIFEST_BYTES_MIN;
+use crate::{Approval, Command, Decision, Resolution, SavedResult, Value, is_chunked, limits};
+
+impl Resolution {
+    /// Its values.
+    pub fn values(&self) -> impl Iterator<Item = &Value> {
+        let (values, results): (&[Value], &[SavedResult]) = match self {
+            Self::Completed(value) | Self::Renewed(value) | Self::Called { answer: value, .. } => {
+                (core::slice::from_ref(value), &[])
+            }
+            Self::Items(items) => (items, &[]),
+            Self::Saved { results, .. } => (&[], results),
+            Self::Failed { .. }
+            | Self::Skipped
+            | Self::Entered
+            | Self::Chosen(_)
+            | Self::Again(_)
+            | Self::Suspended(_) => (&[], &[]),
+        };
+        values.iter().chain(results.iter().filter_map(|saved| saved.result.as_ref().ok()))
+    }
+
+    fn values_mut(&mut self) -> Vec<&mut Value> {
+        match self {
+            Self::Completed(value) | Self::Renewed(value) | Self::Called { answer: value, .. } => vec![value],
+            Self::Items(items) => items.iter_mut().collect(),
+            Self::Saved { results, .. } => {
+                results.iter_mut().filter_map(|saved| saved.result.as_mut().ok()).collect()
+            }
+            Self::Failed { .. }
+            | Self::Skipped
+            | Self::Entered
+            | Self::Chosen(_)
+            | Self::Again(_)
+            | Self::Suspended(_) => Vec::new(),
+        }
+    }
+}
+
+impl Command {
+    /// The values that a proposer replaces with manifests if they are too large.
+    ///
+    /// A schedule's input is always small. The values of a history are in their stored form already.
+    pub fn values_mut(&mut self) -> Vec<&mut Value> {
+        match self {
+            Self::StartSession(start) => vec![&mut Arc::make_mut(start).input],
+            Self::ResolveStep(resolve) => resolve.resolution.values_mut(),
+            Self::Signal { payload: value, .. }
+            | Self::Approve { approval: Approval { decision: Decision::Edit(value), .. }, .. } => vec![value],
+            Self::Once { command: Some(command), .. } => command.values_mut(),
+            _ => Vec::new(),
+        }
+    }
+
+    /// Passes the values of [`Command::values_mut`] to `visit`, and returns the session that they are for.
+    pub fn visit_values(&self, visit: &mut dyn FnMut(&Value)) -> Option<SessionId> {
+        match self {
+            Self::StartSession(start) => {
+                visit(&start.input);
+                Some(start.session)
+            }
+            Self::ResolveStep(resolve) => {
+                resolve.resolution.values().for_each(visit);
+                Some(resolve.session)
+            }
+            Self::Signal { session, payload: value, .. }
+            | Self::Approve { session, approval: Approval { decision: Decision::Edit(value), .. }, .. } => {
+                visit(value);
+                Some(*session)
+            }
+            Self::Once { command, .. } => command.as_ref()?.visit_values(visit),
+            Self::PutDefinition(_)
+            | Self::ApplyWorkflow { .. }
+            | Self::Unreferenced { .. }
+            | Self::Redispatch(_)
+            | Self::Suspect { .. }
+            | Self::Approve { .. }
+            | Self::Cancel { .. }
+            | Self::Retry { .. }
+            | Self::Delete { .. }
+            | Self::SetArchiving(_)
+            | Self::Archived(_)
+            | Self::ImportSession { .. }
+            | Self::FireTimers
+            | Self::CheckDigest { .. }
+            | Self::ClearCache { .. }
+            | Self::Memory { .. }
+            | Self::Schedule { .. }
+            | Self::LimitQueue { .. }
+            | Self::Finalize { .. }
+            | Self::BeginEpoch { .. }
+            | Self::SetDegraded(_)
+            | Self::RecordOwnership { .. }
+            | Self::PutChunk(_)
+            | Self::Alert { .. } => None,
+        }
+    }
+
+    /// Whether the texts in the command are, together, more than it should hold itself.
+    #[must_use]
+    pub fn needs_chunks(&self) -> bool {
+        let mut bytes = 0;
+        self.visit_values(&mut |value| {
+            if value.len() > MANIFEST_BYTES_MIN && !is_chunked(value) {
+                bytes += value.len();
+            }
+        });
+        bytes > limits::VALUE_BYTES_MAX
+    }
+}
