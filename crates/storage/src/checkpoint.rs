@@ -1,6 +1,6 @@
 //! Checkpoints: consistent copies of the state database on the same disk.
 //!
-//! Table files are immutable, so a checkpoint shares them through hard links.
+//! Table and blob files are immutable, so a checkpoint shares them through hard links.
 
 use std::{fs, path::Path};
 
@@ -35,7 +35,9 @@ impl StateDb {
             let entry = entry.map_err(Error::io(to))?;
             let name = entry.file_name().to_string_lossy().into_owned();
             let bytes = entry.metadata().map_err(Error::io(to))?.len();
-            let immutable = Path::new(&name).extension().is_some_and(|extension| extension == "sst");
+            let immutable = Path::new(&name)
+                .extension()
+                .is_some_and(|extension| extension == "sst" || extension == "blob");
             files.push(CheckpointFile { name, bytes, immutable });
         }
         files.sort_by(|a, b| a.name.cmp(&b.name));

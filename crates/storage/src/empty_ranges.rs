@@ -10,7 +10,7 @@ use machine::Key;
 
 /// For each queue of a shard, a range without stored rows. Buffered rows do not count.
 #[derive(Default)]
-pub(crate) struct EmptyRanges([Option<Range<Key>>; 4]);
+pub(crate) struct EmptyRanges([Option<Range<Key>>; 5]);
 
 /// The number of the queue that a key belongs to, if its table is one.
 fn queue_of(key: &Key) -> Option<usize> {
@@ -19,6 +19,7 @@ fn queue_of(key: &Key) -> Option<usize> {
         Key::MemoryTimer(..) => Some(1),
         Key::ScheduleSlot(..) => Some(2),
         Key::Expired(..) => Some(3),
+        Key::ChunkTimer(..) => Some(4),
         _ => None,
     }
 }

@@ -11,6 +11,7 @@
 //! - **Not here:** Raft, tokio, the semantics of rows.
 
 mod batch;
+mod blobs;
 mod buffer;
 mod cache;
 mod checkpoint;

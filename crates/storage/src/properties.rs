@@ -3,7 +3,9 @@
 use rocksdb::DB;
 
 /// Metric names with the matching `RocksDB` properties.
-pub const PROPERTIES: [(&str, &str); 10] = [
+pub const PROPERTIES: [(&str, &str); 12] = [
+    ("blob_bytes", "rocksdb.total-blob-file-size"),
+    ("blob_garbage_bytes", "rocksdb.live-blob-file-garbage-size"),
     ("block_cache_bytes", "rocksdb.block-cache-usage"),
     ("compaction_pending_bytes", "rocksdb.estimate-pending-compaction-bytes"),
     ("compactions_running", "rocksdb.num-running-compactions"),

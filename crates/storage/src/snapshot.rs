@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use ids::ShardId;
+use machine::Key;
 use rocksdb::{Direction, IteratorMode, ReadOptions, WriteBatch};
 
 use crate::{
@@ -130,6 +131,7 @@ impl StateDb {
                 batch.delete_range(&keys::prefix(shard, incarnation)[..], &after[..]);
                 batch.delete(applied_key(shard, incarnation));
                 batch.delete(digest_key(shard, incarnation));
+                self.chunks_deleted(keys::prefix(shard, incarnation));
             }
             next = after.to_vec();
         }
@@ -145,7 +147,9 @@ impl StateDb {
         batch.delete_range(&keys::prefix(shard, incarnation)[..], &keys::after(shard, incarnation)[..]);
         batch.delete(applied_key(shard, incarnation));
         batch.delete(digest_key(shard, incarnation));
-        self.write_ranges(batch)
+        self.write_ranges(batch)?;
+        self.chunks_deleted(keys::prefix(shard, incarnation));
+        Ok(())
     }
 }
 
@@ -192,6 +196,9 @@ impl Import {
                 .ok_or_else(|| Error::corrupt(format!("snapshot, key {key:02x?}"), "invalid key"))?;
             proto::record::decode_row(&decoded, &value)
                 .map_err(|error| Error::corrupt(format!("snapshot, {decoded:?}"), error))?;
+            if matches!(decoded, Key::Chunk(_)) {
+                self.db.enable_blobs();
+            }
             batch.put([&prefix[..], &key].concat(), &value);
             self.rows += 1;
             self.digest.add(RowDigest::row(&key, &value));
@@ -265,7 +272,7 @@ mod tests {
     use std::time::Duration;
 
     use ids::{SessionId, StepId};
-    use machine::{Key, Row};
+    use machine::Row;
     use testkit::SmallDisk;
 
     use super::*;

@@ -12,6 +12,7 @@ use std::{fmt, path::Path, sync::OnceLock};
 use bytes::Bytes;
 use hashbrown::HashMap;
 use ids::ShardId;
+use machine::Key;
 use parking_lot::{Mutex, RwLock};
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, DB, DBCompressionType, FlushOptions, IteratorMode,
@@ -20,6 +21,7 @@ use rocksdb::{
 
 use crate::{
     Batch, Error, Latest, RowDigest, View,
+    blobs::{self, Blobs},
     buffer::{Frozen, Memory, StoredRow, Written, cache_updates},
     digest::digest_key,
     keys,
@@ -59,6 +61,7 @@ pub struct StateDb {
     pub(crate) last_imports: Mutex<HashMap<ShardId, u32>>,
     /// Incarnations whose rows the next flush removes.
     pub(crate) leftovers: Mutex<Vec<Leftover>>,
+    pub(crate) blobs: Blobs,
     /// A slot for every shard id, so that readers find theirs without a lock.
     memories: Box<[OnceLock<Box<RwLock<Memory>>>]>,
     options: StateOptions,
@@ -103,6 +106,7 @@ impl StateDb {
             incarnations: Mutex::new(incarnations),
             last_imports: Mutex::default(),
             leftovers: Mutex::default(),
+            blobs: Blobs::default(),
             memories: (0..=u16::MAX).map(|_| OnceLock::new()).collect(),
             options,
         })
@@ -186,8 +190,13 @@ impl StateDb {
     }
 
     fn write_out_all(&self) -> Result<(), Error> {
-        let mut used = (0..=u16::MAX).zip(&self.memories).filter(|(_, memory)| memory.get().is_some());
-        used.try_for_each(|(shard, _)| self.write_out(ShardId(shard)))
+        self.used_shards().try_for_each(|shard| self.write_out(shard))
+    }
+
+    /// The shards that were read or written since the database was opened.
+    pub(crate) fn used_shards(&self) -> impl Iterator<Item = ShardId> {
+        let used = (0..=u16::MAX).zip(&self.memories).filter(|(_, memory)| memory.get().is_some());
+        used.map(|(shard, _)| ShardId(shard))
     }
 
     /// Writes the buffered rows. If this fails, they stay in the buffer.
@@ -218,7 +227,8 @@ impl StateDb {
         let mut batch = WriteBatch::with_capacity_bytes(rows.len() * ROW_BYTES);
         let mut digest = self.stored_digest(shard, incarnation)?;
         let (mut full, mut scratch) = (prefix.to_vec(), Vec::new());
-        for Written { place, buffered, hash: written, .. } in rows {
+        let mut deletes_chunks = false;
+        for Written { key, place, buffered, hash: written, .. } in rows {
             full.truncate(prefix.len());
             full.extend_from_slice(&encoded[place.clone()]);
             match buffered.before {
@@ -229,6 +239,10 @@ impl StateDb {
                         digest.remove(RowDigest::row(&full[prefix.len()..], &before));
                     }
                 }
+            }
+            if matches!(**key, Key::Chunk(_)) {
+                self.enable_blobs();
+                deletes_chunks |= buffered.row.is_none();
             }
             let Some(row) = &buffered.row else {
                 batch.delete(&full);
@@ -242,7 +256,11 @@ impl StateDb {
         }
         batch.put(digest_key(shard, incarnation), digest.0.to_be_bytes());
         batch.put(applied_key(shard, incarnation), applied);
-        self.write(batch)
+        self.write(batch)?;
+        if deletes_chunks {
+            self.chunks_deleted(prefix);
+        }
+        Ok(())
     }
 
     /// Makes everything applied so far durable, and removes the rows that interrupted imports have left.
@@ -301,10 +319,11 @@ impl StateDb {
         crate::properties::read(&self.db)
     }
 
-    /// Total size of the table files in bytes.
+    /// Total size of the table and blob files in bytes.
     #[must_use]
     pub fn disk_bytes(&self) -> u64 {
         self.db.property_int_value("rocksdb.total-sst-files-size").ok().flatten().unwrap_or(0)
+            + self.blob_bytes()
     }
 
     pub(crate) fn write(&self, batch: WriteBatch) -> Result<(), Error> {
@@ -360,7 +379,9 @@ fn db_options(options: &StateOptions) -> Options {
     db_options.set_memtable_prefix_bloom_ratio(0.005);
     db_options.set_memtable_whole_key_filtering(true);
     let mut table = BlockBasedOptions::default();
-    table.set_block_cache(&Cache::new_lru_cache(options.block_cache_bytes));
+    let cache = Cache::new_lru_cache(options.block_cache_bytes);
+    blobs::configure(&mut db_options, &cache);
+    table.set_block_cache(&cache);
     table.set_block_size(BLOCK_BYTES);
     table.set_bloom_filter(10.0, false);
     // Partitioned: the single filter of a large table would not fit into one shard of the block cache, and would
@@ -401,7 +422,7 @@ impl Drop for StateDb {
 mod tests {
     use std::{sync::Arc, time::Duration};
 
-    use machine::{Key, Row, Tables as _};
+    use machine::{Row, Tables as _};
 
     use super::*;
 

@@ -1,0 +1,117 @@
+//! Blob files, which keep the bytes of chunks out of the tables, so that compactions do not rewrite them.
+//!
+//! They are turned on by the first chunk that is written, so a directory without chunks stays as earlier releases know
+//! it. From then on, other large rows go there too.
+//!
+//! A blob is garbage once a compaction has met its deletion, and a file is deleted once it has only garbage.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use hashbrown::HashSet;
+use ids::Digest;
+use machine::Key;
+use parking_lot::Mutex;
+use rocksdb::{Cache, DBCompressionType, Options};
+
+use crate::{Error, StateDb, keys};
+
+/// Size in bytes from which a row is a blob: less than the smallest chunk, when that is packed.
+const BLOB_BYTES_MIN: u64 = 20 << 10;
+/// Size of a blob file in bytes. The chunks of a small one are more likely to be removed together.
+const FILE_BYTES: u64 = 32 << 20;
+/// Live blobs are moved to new files while more than one in this many bytes is garbage.
+const GARBAGE_DIVISOR: u64 = 4;
+/// The share of garbage at which `RocksDB` schedules those moves. Lower than the above, so that it always does.
+const FORCED_SHARE: f64 = 0.2;
+
+/// What the database has been told about blob files since it was opened, and what is left to do.
+#[derive(Default)]
+pub(crate) struct Blobs {
+    is_enabled: AtomicBool,
+    is_collecting: AtomicBool,
+    /// Whether [`StateDb::reclaim`] has run.
+    has_reclaimed: AtomicBool,
+    /// Prefixes of the incarnations with deleted chunks that no compaction may have met yet.
+    deleted: Mutex<HashSet<[u8; 6]>>,
+}
+
+/// Sets the options that have no effect until blob files are turned on.
+pub(crate) fn configure(options: &mut Options, cache: &Cache) {
+    options.set_min_blob_size(BLOB_BYTES_MIN);
+    options.set_blob_file_size(FILE_BYTES);
+    options.set_blob_compression_type(DBCompressionType::Lz4);
+    options.set_blob_gc_age_cutoff(1.0);
+    options.set_blob_gc_force_threshold(FORCED_SHARE);
+    // The items of a map read the same chunk one after another.
+    options.set_blob_cache(cache);
+}
+
+impl StateDb {
+    /// Turns blob files on. Called before a chunk is written.
+    pub(crate) fn enable_blobs(&self) {
+        if self.blobs.is_enabled.load(Ordering::SeqCst) {
+            return;
+        }
+        match self.db.set_options(&[("enable_blob_files", "true")]) {
+            Ok(()) => self.blobs.is_enabled.store(true, Ordering::SeqCst),
+            // Tables can hold chunks as well, and the next chunk tries again.
+            Err(error) => tracing::debug!(%error, "cannot turn blob files on"),
+        }
+    }
+
+    /// Records that a deletion of chunks of an incarnation has been written.
+    pub(crate) fn chunks_deleted(&self, prefix: [u8; 6]) {
+        self.blobs.deleted.lock().insert(prefix);
+    }
+
+    /// Total size of the blob files in bytes.
+    pub(crate) fn blob_bytes(&self) -> u64 {
+        self.number("rocksdb.total-blob-file-size")
+    }
+
+    fn number(&self, property: &str) -> u64 {
+        self.db.property_int_value(property).ok().flatten().unwrap_or(0)
+    }
+
+    /// Frees the space of removed chunks, which ordinary compactions may not get to for as long as little is written.
+    ///
+    /// Call it regularly, and not from async code: it waits for compactions. Files that also have live chunks go in the
+    /// background, until at most a quarter of all is garbage.
+    ///
+    /// # Errors
+    ///
+    /// The options cannot be stored.
+    pub fn reclaim(&self) -> Result<(), Error> {
+        let is_first = !self.blobs.has_reclaimed.swap(true, Ordering::SeqCst);
+        if self.blob_bytes() == 0 && !self.blobs.is_enabled.load(Ordering::SeqCst) {
+            return Ok(());
+        }
+        // Otherwise collecting garbage after a restart would move blobs back into tables.
+        self.enable_blobs();
+        let mut prefixes = std::mem::take(&mut *self.blobs.deleted.lock());
+        if is_first {
+            // Nothing records what was deleted before the database was opened.
+            prefixes.extend(self.used_shards().map(|shard| keys::prefix(shard, self.incarnation(shard))));
+        }
+        for prefix in prefixes {
+            let tables = [Key::Chunk(Digest::default()), Key::ChunkHolders(Digest::default())];
+            let [from, to] = tables.map(|key| keys::stored_key(prefix, &key));
+            self.db.compact_range(Some(from), Some(to));
+        }
+        let total = self.number("rocksdb.live-blob-file-size");
+        let garbage = self.number("rocksdb.live-blob-file-garbage-size");
+        // One compaction may move all live blobs before it deletes a file.
+        let has_room =
+            crate::free_bytes(self.db.path()).is_ok_and(|free| free / 2 > total.saturating_sub(garbage));
+        // Not always, because every compaction then rewrites the blobs of its tables.
+        let collects = has_room && garbage > total / GARBAGE_DIVISOR;
+        if collects != self.blobs.is_collecting.load(Ordering::SeqCst) {
+            self.db.set_options(&[(
+                "enable_blob_garbage_collection",
+                if collects { "true" } else { "false" },
+            )])?;
+            self.blobs.is_collecting.store(collects, Ordering::SeqCst);
+        }
+        Ok(())
+    }
+}
