@@ -28,6 +28,7 @@ mod versions;
 pub use clock::{Clock, ClusterClock, SystemClock};
 pub use group::{
     Group, Leadership, Progress, ProposeError, ReadError,
+    chunks::StoreError,
     consistency::{ConsistencyCheck, ScrubReport, Verdict},
     copies::Copied,
     effects::Effects,

@@ -1,5 +1,8 @@
 //! A replica's part in the disk maintenance of its node.
 
+use ids::Position;
+use machine::Read as _;
+
 use crate::{Group, raft::Applied};
 
 impl Group {
@@ -34,6 +37,20 @@ impl Group {
         self.machine.flushed(applied);
         // The replica may have stopped.
         let _ = self.raft.trigger().snapshot().await;
+    }
+
+    /// How many of the last applied entries take about `bytes_max` bytes, but at most `entries_max`.
+    pub(crate) fn entries_within(&self, entries_max: u64, bytes_max: u64) -> u64 {
+        let last = self.latest().shard().position.0;
+        let bytes = |entries: u64| {
+            let mean = self.machine.mean_entry_bytes(Position(last.saturating_sub(entries)));
+            mean.unwrap_or(0).saturating_mul(entries.min(last))
+        };
+        let mut entries = entries_max;
+        while bytes(entries) > bytes_max {
+            entries -= entries.div_ceil(8);
+        }
+        entries
     }
 
     /// Purges the log up to and including a flushed entry.

@@ -2,6 +2,7 @@
 
 mod batcher;
 pub(crate) mod catch_up;
+pub(crate) mod chunks;
 pub(crate) mod consistency;
 pub(crate) mod copies;
 mod disk;
@@ -17,18 +18,20 @@ pub(crate) mod watchers;
 
 use std::{sync::Arc, time::Duration};
 
+use futures_util::future::{BoxFuture, Either};
 use ids::{NodeId, ShardId, Timestamp};
 use machine::{Command, Effect, Outcome};
 use openraft::async_runtime::watch::WatchReceiver as _;
 use parking_lot::Mutex;
 use proto::peer::request;
 use storage::{Latest, ShardLog, StateDb, View};
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
 use crate::{
     Clock as _, ClusterClock, ConsistencyCheck, Effects, Permission,
     group::{
         batcher::{Proposal, ProposalResult, Proposed, ShardTime, TransferRequest},
+        chunks::Route,
         copies::Copies,
         failover::Suspicion,
         reads::Rounds,
@@ -134,6 +137,8 @@ pub struct Group {
     links: Links,
     proposals: mpsc::Sender<Proposal>,
     transfers: mpsc::Sender<TransferRequest>,
+    /// A permit for each chunk that may be in flight.
+    chunk_window: Arc<Semaphore>,
     leadership: watch::Receiver<Leadership>,
     rounds: Arc<Rounds>,
     commits: Commits,
@@ -243,18 +248,29 @@ impl Group {
     }
 
     /// Proposes a command through the shard's leader. Returns its outcome once it is applied here. Dropping the
-    /// future does not withdraw the command.
+    /// future does not withdraw the command, once the chunks of its large values are replicated.
     ///
     /// # Errors
     ///
     /// The outcome is unavailable. The error says whether the command may have been proposed nevertheless.
     pub async fn propose(&self, command: Command) -> Result<Outcome, ProposeError> {
+        if !command.needs_chunks() {
+            return self.propose_stored(command).await;
+        }
+        let propose = move |stored: Command| async move {
+            self.propose_stored(stored).await.map(|outcome| (outcome, 0))
+        };
+        Box::pin(self.with_chunks(Route::Leader, command, propose)).await.map(|(outcome, _)| outcome)
+    }
+
+    /// Like [`Group::propose`], for a command whose values are in their stored form.
+    pub(crate) async fn propose_stored(&self, command: Command) -> Result<Outcome, ProposeError> {
         let leadership = self.current_leadership();
         let leader = match leadership {
             Leadership::Here { .. } | Leadership::Standby { .. } => {
                 return tokio::select! {
                     biased;
-                    result = self.propose_here(command) => result.map(|(outcome, _)| outcome),
+                    result = self.propose_stored_here(command) => result.map(|(outcome, _)| outcome),
                     () = self.until_cut_off() => Err(ProposeError::Unknown),
                 };
             }
@@ -279,7 +295,8 @@ impl Group {
     }
 
     /// Proposes a command if this node leads. Returns its outcome and the index of its entry. The command is queued
-    /// by the call, whether or not the future is polled.
+    /// by the call, whether or not the future is polled, unless it has large values: then the future first replicates
+    /// their chunks. The index is 0 if they are refused without an entry.
     ///
     /// Unlike [`Group::propose`], this waits for as long as the entry may still be committed in this term, even without
     /// a quorum. So a caller that retries after reading the tables never has two attempts in flight.
@@ -291,6 +308,18 @@ impl Group {
         &self,
         command: Command,
     ) -> impl Future<Output = Result<(Outcome, u64), ProposeError>> + use<> {
+        if !command.needs_chunks() {
+            return Either::Left(self.propose_stored_here(command));
+        }
+        let group = self.clone();
+        let chunked: BoxFuture<'static, ProposalResult> = Box::pin(async move {
+            group.with_chunks(Route::Here, command, |stored: Command| group.propose_stored_here(stored)).await
+        });
+        Either::Right(chunked)
+    }
+
+    /// Like [`Group::propose_here`], for a command whose values are in their stored form.
+    fn propose_stored_here(&self, command: Command) -> impl Future<Output = ProposalResult> + use<> {
         let urgent = is_urgent(&command).then(|| self.commits.clone());
         // At once, or the command would take up room in the future of every caller.
         let queued = self.queue_command(command);

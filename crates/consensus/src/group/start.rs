@@ -6,10 +6,11 @@ use ids::ShardId;
 use machine::Read as _;
 use openraft::{Config, SnapshotPolicy};
 use storage::{Identity, ShardLog, StateDb};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Semaphore, mpsc, watch};
 
 use super::{
     batcher::{Batcher, ShardTime},
+    chunks::WINDOW_CHUNKS,
     leadership,
     repair::{Damage, Repair},
 };
@@ -158,6 +159,7 @@ impl Group {
             links,
             proposals,
             transfers,
+            chunk_window: Arc::new(Semaphore::new(WINDOW_CHUNKS)),
             leadership,
             rounds: Arc::default(),
             commits,

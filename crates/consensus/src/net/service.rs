@@ -216,6 +216,9 @@ impl Service {
             }
             request::Body::Propose(command) => {
                 let command = proto::record::decode_command(&command).map_err(records::invalid)?;
+                // The chunks of all nodes share the leader's window.
+                let is_chunk = matches!(command, machine::Command::PutChunk(_));
+                let _turn = if is_chunk && group.leads() { group.chunk_turn().await.ok() } else { None };
                 match group.propose_here(command).await {
                     Ok((outcome, index)) => {
                         group.commits().expedite(index);

@@ -22,6 +22,9 @@ use crate::{
 
 /// How often free disk space is checked and the clock's anchor written.
 const WATCH_INTERVAL: Duration = Duration::from_millis(500);
+/// Approximate bytes of flushed entries that are kept per shard for followers that are behind. Entries with chunks are
+/// so large that their number alone would keep a second copy of much of the state.
+const SHARD_LOG_BYTES_KEPT: u64 = 128 << 20;
 const ANCHOR_FILE: &str = "clock";
 const LOG_ENDS_FILE: &str = "log-ends";
 const LOG_WINDOW_FILE: &str = "log-window";
@@ -257,8 +260,14 @@ pub(crate) async fn flush_loop(watcher: Watcher) {
         let mut flushed = BTreeMap::new();
         for (group, applied) in captured {
             if let Some(id) = applied.id {
-                flushed.insert(group.shard(), id.index().saturating_sub(watcher.log_entries_kept));
+                let kept = group.entries_within(watcher.log_entries_kept, SHARD_LOG_BYTES_KEPT);
+                let upto = id.index().saturating_sub(kept);
+                flushed.insert(group.shard(), upto);
                 group.flushed(applied).await;
+                // Raft itself purges only by the number of entries. If its snapshot is late, the next round catches up.
+                if window.is_none() && kept < watcher.log_entries_kept && upto > 0 {
+                    group.purge_log(upto).await;
+                }
             }
         }
         let written = watcher.log.written_bytes();
@@ -267,6 +276,17 @@ pub(crate) async fn flush_loop(watcher: Watcher) {
             if let Some(group) = watcher.groups.get(&shard) {
                 group.purge_log(upto).await;
             }
+        }
+    }
+}
+
+/// Frees the disk space of removed chunks. Apart from the flushes, which must not wait for its compactions.
+pub(crate) async fn reclaim_loop(watcher: Watcher) {
+    loop {
+        tokio::time::sleep(watcher.flush_interval).await;
+        let state = Arc::clone(&watcher.state);
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || state.reclaim()).await {
+            tracing::warn!(%error, "cannot free the space of removed chunks; retrying");
         }
     }
 }

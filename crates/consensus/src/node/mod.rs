@@ -70,7 +70,7 @@ pub struct NodeOptions {
     /// How often the state is flushed and the log purged. Happens earlier once 64 MiB are unflushed.
     pub flush_interval: Duration,
     /// Number of flushed log entries kept per shard for followers that are behind. A follower further behind gets
-    /// a snapshot instead.
+    /// a snapshot instead. Fewer are kept if they exceed 128 MiB.
     pub log_entries_kept: u64,
     /// Approximate number of bytes of all logs kept for other clusters; `None` if none hold the shards.
     pub log_bytes_kept: Option<u64>,
@@ -157,7 +157,7 @@ pub struct Status {
     pub log_syncs: u64,
     /// Bytes of applied state that are not flushed yet. After a crash, they are applied again.
     pub unflushed_bytes: u64,
-    /// Size of the state database's table files, in bytes.
+    /// Size of the state database's table and blob files, in bytes.
     pub state_bytes: u64,
 }
 

@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
-use machine::{Command, Outcome, Read as _};
+use bytes::Bytes;
+use ids::{Digest, ShardId};
+use machine::{Command, Outcome, Read as _, Value};
 
 use super::Node;
-use crate::{Group, ProposeError};
+use crate::{Group, ProposeError, StoreError, group::chunks::Route};
 
 /// How long a request is retried while its shard has no reachable leader, in heartbeats: several elections. A node that
 /// is cut off must not hold on to a client that could ask another one.
@@ -42,11 +44,40 @@ impl Node {
     ///
     /// The command has no outcome. The error says whether it may have been applied.
     pub async fn propose(&self, group: &Group, command: Command) -> Result<Outcome, RequestError> {
+        if !command.needs_chunks() {
+            return self.propose_stored(group, command).await;
+        }
+        // The time limit begins when the chunks are stored.
+        let propose = move |stored: Command| async move {
+            self.propose_stored(group, stored).await.map(|outcome| (outcome, 0))
+        };
+        Box::pin(group.with_chunks(Route::Leader, command, propose)).await.map(|(outcome, _)| outcome)
+    }
+
+    /// See [`Group::store_value`].
+    ///
+    /// # Errors
+    ///
+    /// The text is too large, or the shard is unknown or takes no commands.
+    pub async fn store_value(&self, shard: ShardId, text: Bytes) -> Result<Value, StoreError> {
+        self.groups().get(&shard).ok_or(ProposeError::NotOwner)?.store_value(text).await
+    }
+
+    /// See [`Group::put_chunk`].
+    ///
+    /// # Errors
+    ///
+    /// As for [`Node::store_value`].
+    pub async fn put_chunk(&self, shard: ShardId, text: Bytes) -> Result<Digest, StoreError> {
+        self.groups().get(&shard).ok_or(ProposeError::NotOwner)?.put_chunk(text).await
+    }
+
+    async fn propose_stored(&self, group: &Group, command: Command) -> Result<Outcome, RequestError> {
         // Whether an earlier attempt may have been applied. Then a refusal of a later one proves nothing.
         let mut unknown = false;
         let attempt = async {
             loop {
-                match group.propose(command.clone()).await {
+                match group.propose_stored(command.clone()).await {
                     Err(ProposeError::NotLeader { .. }) => await_leader(group).await,
                     Err(ProposeError::Unknown) => {
                         unknown = true;

@@ -137,6 +137,7 @@ impl Node {
             state: Arc::clone(&self.state),
         };
         self.tasks.push(tokio::spawn(disk::watch(watcher.clone(), self.clock(), stop)));
+        self.tasks.push(tokio::spawn(disk::reclaim_loop(watcher.clone())));
         self.tasks.push(tokio::spawn(disk::flush_loop(watcher)));
         let probes = probe::run(
             self.groups.clone(),

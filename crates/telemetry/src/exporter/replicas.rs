@@ -1,6 +1,7 @@
 //! Metrics of this node's replicas and databases.
 
 use consensus::{Group, Node};
+use machine::Read as _;
 use prometheus_client::metrics::MetricType::Gauge;
 use regions::Lag;
 use sla::metrics::Snapshot;
@@ -22,6 +23,12 @@ pub(super) fn shards(snapshot: &mut Snapshot, node: Option<&Node>) {
     add("log_from", "First entry in the log of the replica", |group| Some(group.progress().log_from));
     add("committed", "Last entry that the replica knows to be committed", |group| group.progress().committed);
     add("applied", "Last entry that the replica has applied", |group| group.progress().applied);
+    add("chunks", "Chunks of large values that the replica stores", |group| {
+        Some(group.latest().shard().chunks)
+    });
+    add("chunk_bytes", "Size of the replica's chunks before compression", |group| {
+        Some(group.latest().shard().chunk_bytes)
+    });
     add("commands_waiting", "Commands waiting to be proposed by this node", |group| {
         u64::try_from(group.waiting()).ok()
     });
