@@ -1,7 +1,7 @@
 //! Backups of a running cluster, in a directory or an object store.
 //!
 //! A store holds `backups/<id>/manifest.json`, beside it the files that only this backup has, and
-//! `files/<database>/<name>`, the table files shared by all backups of a database. Shared files never change, so a
+//! `files/<database>/<name>`, the table and blob files shared by all backups of a database. They never change, so a
 //! backup uploads only those that are new since the last one. The manifest is written last: without a manifest
 //! there is no backup. While a backup is being written, `backups/<id>/begun` exists, and no files are deleted.
 //!

@@ -102,3 +102,88 @@ pub fn free_bytes(directory: &Path) -> Result<u64, Error> {
         rustix::fs::statvfs(directory).map_err(|error| Error::io(directory.display())(error.into()))?;
     Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
 }
+
+#[cfg(test)]
+mod tests {
+    use std::{net::TcpListener, path::PathBuf, sync::Arc};
+
+    use bytes::Bytes;
+    use consensus::{Node, NodeOptions, SystemClock, backup::Checkpoint};
+    use futures_util::{Stream, stream};
+    use ids::ShardId;
+
+    use super::*;
+    use crate::{FORMAT, File, Source, Throttle, create};
+
+    struct Files(PathBuf);
+
+    impl Source for Files {
+        async fn open(
+            &self,
+            name: &str,
+        ) -> Result<impl Stream<Item = Result<Bytes, String>> + Send + Unpin, String> {
+            let bytes = std::fs::read(self.0.join(name)).map_err(|error| error.to_string())?;
+            Ok(stream::iter(vec![Ok(Bytes::from(bytes))]))
+        }
+    }
+
+    fn describe(checkpoint: Checkpoint) -> Manifest {
+        let shard = |at: consensus::backup::CheckpointShard| Shard {
+            shard: at.shard.0,
+            position: at.position.0,
+            digest: at.digest.to_string(),
+        };
+        let file = |file: storage::CheckpointFile| File {
+            name: file.name,
+            bytes: file.bytes,
+            shared: file.immutable,
+            path: String::new(),
+            sha256: String::new(),
+        };
+        Manifest {
+            format: FORMAT,
+            id: "1".into(),
+            created_at: String::new(),
+            version: String::new(),
+            cluster: "c".into(),
+            region: 0,
+            database: checkpoint.database,
+            shards: checkpoint.shards.into_iter().map(shard).collect(),
+            files: checkpoint.files.into_iter().map(file).collect(),
+            config: serde_json::Value::Null,
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_backup_carries_and_verifies_the_blob_files_of_large_values() {
+        let temp = tempfile::tempdir().unwrap();
+        let path = |name: &str| temp.path().join(name);
+        let (options, listener) =
+            (NodeOptions::standalone(&path("node"), 1), TcpListener::bind("127.0.0.1:0").unwrap());
+        let node = Node::start(options, listener, Arc::new(SystemClock)).await.unwrap();
+        let text = format!("{:?}", (0..200_000).collect::<Vec<u32>>());
+        node.store_value(ShardId(0), text.into()).await.unwrap();
+        let checkpoint = node.checkpoint(&path("checkpoint")).await.unwrap();
+        node.stop().await;
+
+        for name in ["store", "sound", "damaged"] {
+            std::fs::create_dir(path(name)).unwrap();
+        }
+        let (store, files) =
+            (Store::open(path("store").to_str().unwrap()).unwrap(), Files(path("checkpoint")));
+        let (manifest, _) =
+            create(&store, &files, describe(checkpoint), &Throttle::new(1 << 30)).await.unwrap();
+        let blob = manifest.files.iter().find(|file| file.name.contains(".blob")).unwrap();
+        assert!(blob.shared, "every backup would upload it again");
+        let verified = verify(&store, &manifest, &path("sound")).await.unwrap();
+        assert!(verified.problems.is_empty() && verified.rows > 10, "{verified:?}");
+
+        restore(&store, &manifest, &path("restored"), "new").await.unwrap();
+        let restored = scrub_checkpoint(&path("restored").join("state"), 1).unwrap().remove(0);
+        assert_eq!(restored.rows.unwrap(), verified.rows);
+
+        std::fs::write(path("store").join(&blob.path), "other").unwrap();
+        let problems = verify(&store, &manifest, &path("damaged")).await.unwrap().problems;
+        assert!(problems.iter().any(|problem| problem.contains(&blob.name)), "{problems:?}");
+    }
+}

@@ -32,7 +32,7 @@ async fn start(path: &std::path::Path) -> Node {
     start_with(options(path)).await
 }
 
-async fn start_with(options: NodeOptions) -> Node {
+pub(crate) async fn start_with(options: NodeOptions) -> Node {
     let node = Node::start(options, listener(), Arc::new(SystemClock)).await.unwrap();
     for group in node.groups().values() {
         let mut leadership = group.leadership();

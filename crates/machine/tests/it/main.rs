@@ -4,6 +4,7 @@
 
 mod admission;
 mod archive;
+mod chunks;
 mod cost;
 mod definitions;
 mod golden;

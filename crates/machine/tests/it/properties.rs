@@ -18,7 +18,7 @@ use machine::{
 };
 use proptest::{prelude::*, test_runner::TestRunner};
 
-use self::ops::{Op, admission, memory_update, op, session};
+use self::ops::{Op, admission, chunked, memory_update, op, put_chunk, session};
 use crate::{
     invariants::{Change, INVARIANTS},
     schedules::schedule,
@@ -126,7 +126,7 @@ impl World {
             Op::Signal(id, signal) => Command::Signal {
                 session: session(*id),
                 name: if signal % 2 == 0 { "go" } else { "other" }.into(),
-                payload: Value::from_static(b"2"),
+                payload: if *signal > 5 { chunked(*signal) } else { Value::from_static(b"2") },
                 id: u128::from(*signal),
             },
             Op::Approve(id, decision) => {
@@ -149,6 +149,7 @@ impl World {
                 self.command(&of)?.once(session(*id), 1 + u64::from(*key), u64::from(*signal) << 1)
             }
             Op::Put(workflow) => Command::PutDefinition(Arc::clone(&self.definitions[*workflow])),
+            Op::Chunk(number) => put_chunk(*number),
             Op::Scan => return None,
             Op::Unreferenced => {
                 let (definitions, at) = self.scanned.clone();
@@ -228,6 +229,7 @@ impl World {
                         results: vec![saved; usize::from(how % 4)],
                     }
                 }
+                NodeKind::Work if how > 200 => Resolution::Completed(chunked(how / 8)),
                 NodeKind::Work | NodeKind::Memory | NodeKind::Task { .. } => {
                     Resolution::Completed(Value::from_static(b"4"))
                 }
@@ -237,6 +239,7 @@ impl World {
                 }
                 NodeKind::Agent { .. } => Resolution::Completed(Value::from_static(b"4")),
                 NodeKind::Branch { .. } => Resolution::Chosen((how > 100).then_some(0)),
+                NodeKind::Map { .. } if how > 200 => Resolution::Items((0..how % 3).map(chunked).collect()),
                 NodeKind::Map { .. } => {
                     Resolution::Items(vec![Value::from_static(b"5"); usize::from(how % 5)])
                 }
@@ -318,6 +321,7 @@ impl World {
         }
         self.check_orphans(&sessions);
         crate::inbox::check_index(&self.tables);
+        assert_eq!(machine::check_chunks(&self.tables), Ok(()));
     }
 
     fn steps(&self, id: SessionId) -> Vec<(StepId, machine::StepRow)> {
@@ -375,6 +379,7 @@ impl World {
                 | Key::SignalId(id, _)
                 | Key::Timer(_, id, _)
                 | Key::ByTenant(_, _, id)
+                | Key::Holding(id, _)
                 | Key::Queued(id)
                 | Key::Expired(_, id)
                 | Key::LockPlace(_, _, _, id)
@@ -396,6 +401,9 @@ impl World {
                 | Key::MemoryRequest(..)
                 | Key::MemoryTimer(..)
                 | Key::MemoryUsage(..)
+                | Key::Chunk(_)
+                | Key::ChunkHolders(_)
+                | Key::ChunkTimer(..)
                 | Key::Ownership(_)
                 | Key::Schedule(..)
                 | Key::ScheduleSlot(..)

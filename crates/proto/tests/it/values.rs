@@ -16,7 +16,7 @@ use machine::{
 };
 
 use crate::{
-    admission,
+    admission, chunks,
     events::{cached, events, newer_events, saved_results},
     memory, schedules,
 };
@@ -52,7 +52,7 @@ pub(crate) fn report() -> Report {
 }
 
 fn limits() -> SessionLimits {
-    SessionLimits { steps: 9, tokens: 10, cost_microusd: 11, iterations: 12, duration_ms: 13 }
+    SessionLimits { steps: 9, tokens: 10, cost_microusd: 11, iterations: 12, duration_ms: 13, bytes: 0 }
 }
 
 fn idempotency() -> Idempotency {
@@ -219,6 +219,7 @@ pub(crate) fn commands() -> Vec<(String, Command)> {
         }
     }));
     all.extend([Command::SetArchiving(true), Command::Archived(vec![(Timestamp(306), session())])]);
+    all.extend(chunks::chunks().map(Command::PutChunk));
     all.into_iter().map(|command| (command_name(&command).to_owned(), command)).collect()
 }
 
@@ -247,6 +248,7 @@ fn command_name(command: &Command) -> &'static str {
         Command::Delete { .. } => "Delete",
         Command::SetArchiving(_) => "SetArchiving",
         Command::Archived(_) => "Archived",
+        Command::PutChunk(_) => "PutChunk",
         Command::Once { .. } => "Once",
         Command::ImportSession { .. } => "ImportSession",
         Command::FireTimers => "FireTimers",
@@ -299,7 +301,7 @@ pub(crate) fn rows() -> Vec<(String, Key, Row)> {
         next_seq: Seq(52),
         head: Digest([53; 32]),
         next_scope: ScopeId(54),
-        usage: SessionUsage { steps: 55, iterations: 56, models: usage() },
+        usage: SessionUsage { steps: 55, iterations: 56, models: usage(), ..SessionUsage::default() },
         limits: limits(),
         active: 57,
         waiting: 58,
@@ -461,6 +463,7 @@ pub(crate) fn rows() -> Vec<(String, Key, Row)> {
     all.extend(memory::rows());
     all.extend(schedules::rows());
     all.extend(admission::rows(&session_row));
+    all.extend(chunks::rows(session(), &session_row));
     let named = |(key, row): (Key, Row)| {
         let name = match &row {
             Row::Shard(_) => "Shard".to_owned(),
@@ -486,6 +489,9 @@ pub(crate) fn rows() -> Vec<(String, Key, Row)> {
             Row::Queued(_) => "Queued".to_owned(),
             Row::Lock(_) => "Lock".to_owned(),
             Row::QueueLimit(_) => "QueueLimit".to_owned(),
+            Row::Holding(_) => "Holding".to_owned(),
+            Row::Chunk(_) => "Chunk".to_owned(),
+            Row::ChunkHolders(_) => "ChunkHolders".to_owned(),
             Row::Present => "Present".to_owned(),
         };
         (name, key, row)
@@ -512,6 +518,7 @@ pub(crate) fn outcomes() -> Vec<(String, Outcome)> {
         Refusal::Locked(session()),
         Refusal::OtherVersion { key: "k".into(), version: 158 },
         Refusal::NotEnded(session()),
+        Refusal::MissingChunk(Digest([24; 32])),
     ];
     let mut all = vec![
         ("Done".to_owned(), Outcome::Done),

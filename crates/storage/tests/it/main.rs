@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
+mod chunks;
 mod directory;
 mod full_disk;
 mod log;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use ids::{NamespaceId, ShardId, Timestamp};
+use ids::{Digest, NamespaceId, ShardId, Timestamp};
 use machine::{Key, MemoryTables, MemoryTimerKind, Read as _, Row, Tables as _, TimerKind};
 use proptest::prelude::*;
 
@@ -11,10 +11,11 @@ use crate::state::{open, session};
 
 const SHARD: ShardId = ShardId(0);
 /// The key for a time, in each of the queues.
-const QUEUES: [fn(u64) -> Key; 3] = [
+const QUEUES: [fn(u64) -> Key; 4] = [
     |at| Key::Timer(Timestamp(at), session(1), TimerKind::Retention),
     |at| Key::MemoryTimer(Timestamp(at), NamespaceId(1), MemoryTimerKind::Deleted),
     |at| Key::ScheduleSlot(Timestamp(at), "tenant".into(), "name".into()),
+    |at| Key::ChunkTimer(Timestamp(at), Digest([1; 32])),
 ];
 
 #[test]

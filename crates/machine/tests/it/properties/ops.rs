@@ -2,7 +2,8 @@
 
 use ids::{RegionId, SessionId, ShardId, Timestamp};
 use machine::{
-    Admission, IfLocked, Lock, MemoryPolicy, MemoryRequest, MemoryUpdate, NewMemory, Priority, Value,
+    Admission, Chunk, Command, IfLocked, Lock, MemoryPolicy, MemoryRequest, MemoryUpdate, NewMemory,
+    Priority, Value, split_value,
 };
 use proptest::prelude::*;
 
@@ -31,6 +32,8 @@ pub(super) enum Op {
     /// Schedule, how to update it, and the session that a slot starts.
     Schedule(u8, u8, u8),
     Put(usize),
+    /// Stores the chunk of a value of [`chunked`].
+    Chunk(u8),
     /// Scans for unreferenced definitions.
     Scan,
     /// Submits the result of the last scan, which may be outdated.
@@ -56,6 +59,7 @@ pub(super) fn op() -> impl Strategy<Value = Op> {
         2 => (0u8..2, 0u8..4, 0u8..12).prop_map(|(namespace, record, how)| Op::Memory(namespace, record, how)),
         2 => (0u8..2, 0u8..12, 0u8..6).prop_map(|(name, how, id)| Op::Schedule(name, how, id)),
         1 => (0usize..6).prop_map(Op::Put),
+        2 => (0u8..2).prop_map(Op::Chunk),
         1 => Just(Op::Scan),
         1 => Just(Op::Unreferenced),
         3 => (1u16..2000).prop_map(Op::Advance),
@@ -120,4 +124,17 @@ pub(super) fn memory_update(request: u128, record: u8, how: u8) -> MemoryUpdate 
             MemoryUpdate::Write { request, records: vec![new(record), new(how % 4)] }
         }
     }
+}
+
+fn chunk_text(number: u8) -> Value {
+    format!("\"{:064}\"", number % 2).into()
+}
+
+/// One of two manifests. Its chunk may not be stored.
+pub(super) fn chunked(number: u8) -> Value {
+    split_value(&chunk_text(number)).0
+}
+
+pub(super) fn put_chunk(number: u8) -> Command {
+    Command::PutChunk(Chunk::new(chunk_text(number)))
 }
