@@ -14,8 +14,8 @@ pub(crate) use self::{
     usage::{Counts, Cutting, count_at, tokens},
 };
 use crate::{
-    CallError, Completion, EMPTY_ANSWER, MALFORMED_OUTPUT, Part, Request, ToolCall, Turn, Usage, Wire,
-    dialect, error,
+    CallError, Completion, Delta, DeltaSink, EMPTY_ANSWER, MALFORMED_OUTPUT, Part, Request, ToolCall, Turn,
+    Usage, Wire, dialect, error,
 };
 
 /// Maximum size of an answer, in bytes. Reading stops as soon as it is exceeded.
@@ -114,6 +114,10 @@ pub(crate) struct Answer {
     vendor_data_bytes: usize,
     /// Size of the text of the model's reasoning, which is billed.
     pub(crate) reasoning_bytes: usize,
+    /// Reasoning that has not been passed on yet.
+    new_reasoning: String,
+    /// Size of the text that has been passed on.
+    passed_bytes: usize,
     /// The finished items of a stream, in case its last event does not repeat them.
     pub(crate) items: Vec<Value>,
     pub(crate) items_bytes: usize,
@@ -171,6 +175,25 @@ impl Answer {
             _ if text.is_empty() => {}
             Some(Part::Text { bytes, signature: None, .. }) => *bytes += text.len(),
             _ => self.parts.push(Part::Text { bytes: text.len(), phase: None, signature: None }),
+        }
+    }
+
+    /// Counts a piece of the model's reasoning, and keeps it until it is passed on.
+    pub(crate) fn note_reasoning(&mut self, text: &str) {
+        self.reasoning_bytes += text.len();
+        self.new_reasoning.push_str(text);
+    }
+
+    /// Passes on what has arrived since the last call.
+    pub(crate) fn pass_on(&mut self, on_delta: Option<DeltaSink<'_>>) {
+        let reasoning = std::mem::take(&mut self.new_reasoning);
+        let Some(on_delta) = on_delta else { return };
+        if !reasoning.is_empty() {
+            on_delta(Delta::Reasoning(&reasoning));
+        }
+        if let Some(text) = self.text.get(self.passed_bytes..).filter(|text| !text.is_empty()) {
+            on_delta(Delta::Text(text));
+            self.passed_bytes = self.text.len();
         }
     }
 

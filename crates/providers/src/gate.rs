@@ -22,6 +22,8 @@ pub struct Caller<'a> {
     pub timeout: Option<Duration>,
     /// Is told when the request begins to wait for a slot, and when it has one.
     pub on_wait: Option<&'a (dyn Fn(bool) + Sync)>,
+    /// Receives the pieces of the answer as they arrive.
+    pub on_delta: Option<crate::DeltaSink<'a>>,
 }
 
 impl std::fmt::Debug for Caller<'_> {

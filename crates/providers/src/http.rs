@@ -18,7 +18,8 @@ use tokio::time::{Instant, timeout_at};
 
 use self::body::Body;
 use crate::{
-    CallError, CallFuture, Completion, EmbedFuture, Provider, Redactor, Request, Route, Secret, Wire,
+    CallError, CallFuture, Completion, Delta, DeltaSink, EmbedFuture, Provider, Redactor, Request, Route,
+    Secret, Wire,
     answer::{Answer, Cutting},
     dialect::{Dialect, KnownDialects},
     error,
@@ -145,13 +146,18 @@ impl HttpProvider {
     }
 
     /// Sends a request until the vendor accepts its form, or no change is left that its refusal calls for.
-    async fn call(&self, request: &Request, timeout: Option<Duration>) -> Result<Completion, CallError> {
+    async fn call(
+        &self,
+        request: &Request,
+        timeout: Option<Duration>,
+        on_delta: Option<DeltaSink<'_>>,
+    ) -> Result<Completion, CallError> {
         let limit = timeout.map(|timeout| Instant::now() + (timeout - TIMEOUT_MARGIN.min(timeout / 10)));
         let wire = self.options.wire;
         let mut dialect = self.dialects.find(request);
         let (mut last_change, mut is_lasting) = (None, true);
         let result = loop {
-            let Rejected { error, refusal } = match self.ask(request, dialect, limit).await {
+            let Rejected { error, refusal } = match self.ask(request, dialect, limit, on_delta).await {
                 Ok(completion) => break Ok(completion),
                 Err(rejected) => rejected,
             };
@@ -164,6 +170,7 @@ impl HttpProvider {
                 reason = error.message,
                 "vendor refused part of a request"
             );
+            on_delta.inspect(|on_delta| on_delta(Delta::Restart));
             // What makes room for one long prompt says nothing about the next, and a status 500 may have been chance.
             is_lasting &= error.code == "refused";
             (dialect, last_change) = (dialect.with(change), Some(change));
@@ -191,6 +198,7 @@ impl HttpProvider {
         request: &Request,
         dialect: Dialect,
         limit: Option<Instant>,
+        on_delta: Option<DeltaSink<'_>>,
     ) -> Result<Completion, Rejected> {
         let wire = self.options.wire;
         let started = Instant::now();
@@ -210,9 +218,10 @@ impl HttpProvider {
         } else if wire != Wire::Ollama && self.base.port() == Some(OLLAMA_PORT) {
             answer.cutting = Cutting::Known;
         }
-        if let Err(error) = self.read(response, started, limit, &mut answer).await {
+        if let Err(error) = self.read(response, started, limit, &mut answer, on_delta).await {
             answer.error.get_or_insert(error);
         }
+        answer.pass_on(on_delta);
         // Gateways report a refusal in the stream, after status 200.
         answer.finish(wire, request).map_err(|error| Rejected::new(error, |error| error.message.clone()))
     }
@@ -267,6 +276,7 @@ impl HttpProvider {
         started: Instant,
         limit: Option<Instant>,
         answer: &mut Answer,
+        on_delta: Option<DeltaSink<'_>>,
     ) -> Result<(), CallError> {
         let (wire, idle) = (self.options.wire, self.options.idle_timeout);
         let mut body = Body::Unknown;
@@ -286,6 +296,7 @@ impl HttpProvider {
                 }
             };
             body.push(wire, &piece, answer)?;
+            answer.pass_on(on_delta);
             if body.is_stream() {
                 answer.first_chunk.get_or_insert_with(|| started.elapsed());
             }
@@ -393,7 +404,16 @@ impl Provider for HttpProvider {
     }
 
     fn complete_within<'a>(&'a self, request: &'a Request, timeout: Option<Duration>) -> CallFuture<'a> {
-        Box::pin(self.call(request, timeout))
+        self.complete_streaming(request, timeout, None)
+    }
+
+    fn complete_streaming<'a>(
+        &'a self,
+        request: &'a Request,
+        timeout: Option<Duration>,
+        on_delta: Option<DeltaSink<'a>>,
+    ) -> CallFuture<'a> {
+        Box::pin(self.call(request, timeout, on_delta))
     }
 
     fn embed<'a>(&'a self, model: &'a str, texts: &'a [String]) -> EmbedFuture<'a> {

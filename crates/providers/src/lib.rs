@@ -11,6 +11,7 @@
 mod answer;
 mod breaker;
 mod cache;
+mod delta;
 mod dialect;
 mod error;
 mod events;
@@ -32,6 +33,7 @@ use serde_json::Value;
 
 pub use breaker::{Breaker, BreakerOptions, BreakerState};
 pub use cache::{CacheOptions, CacheStatus, Reuse, SharedFuture, SharedStore, SharedValue, Vacancy};
+pub use delta::{Delta, DeltaSink};
 pub use error::retry_after;
 pub use gate::Caller;
 pub use http::{HttpOptions, HttpProvider, check_body};
@@ -262,6 +264,17 @@ pub trait Provider: Send + Sync + 'static {
     fn complete_within<'a>(&'a self, request: &'a Request, timeout: Option<Duration>) -> CallFuture<'a> {
         let _ = timeout;
         self.complete(request)
+    }
+
+    /// Like [`Provider::complete_within`], and passes the pieces of the answer on as they arrive, if there are any.
+    fn complete_streaming<'a>(
+        &'a self,
+        request: &'a Request,
+        timeout: Option<Duration>,
+        on_delta: Option<DeltaSink<'a>>,
+    ) -> CallFuture<'a> {
+        let _ = on_delta;
+        self.complete_within(request, timeout)
     }
 
     /// Turns texts into vectors, one for each. The smaller the angle between two vectors, the more similar are their

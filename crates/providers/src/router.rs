@@ -257,6 +257,7 @@ impl Router {
             let Some(entry) = self.providers.get(&link.provider) else { continue };
             request.provider.clone_from(&link.provider);
             request.model.clone_from(&link.model);
+            caller.on_delta.inspect(|on_delta| on_delta(crate::Delta::Restart));
             let mut vacancy = None;
             if let Some((cache, reuse)) = reuse {
                 let key = cache::key(&reuse.scope, entry.provider.endpoint(), &request);
@@ -273,7 +274,7 @@ impl Router {
                     Err(place) => vacancy = Some(place),
                 }
             }
-            let completing = entry.provider.complete_within(&request, caller.timeout);
+            let completing = entry.provider.complete_streaming(&request, caller.timeout, caller.on_delta);
             let (result, took) = entry.complete(caller, completing).await;
             if let Some((observer, took)) = self.options.observer.as_ref().zip(took) {
                 let (provider, model) = (&link.provider, &link.model);

@@ -68,10 +68,44 @@ impl Redactor {
             if text.contains(secret) { text.replace(secret, "[redacted]") } else { text }
         })
     }
+
+    /// Takes the beginning of a text that goes on, without any known secret. Leaves an end that may become one.
+    #[must_use]
+    pub fn take_redacted(&self, text: &mut String) -> String {
+        let mut redacted = self.redact(text);
+        let beginning = |secret: &String| {
+            let earliest = redacted.len().saturating_sub(secret.len());
+            (earliest..redacted.len())
+                .find(|&at| redacted.get(at..).is_some_and(|end| secret.starts_with(end)))
+        };
+        let held_from = self.known.lock().iter().filter_map(beginning).min();
+        *text = redacted.split_off(held_from.unwrap_or(redacted.len()));
+        redacted
+    }
 }
 
 impl fmt::Debug for Redactor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Redactor({} secrets)", self.known.lock().len())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_secret_is_removed_however_its_text_is_split() {
+        let redactor = Redactor::default();
+        redactor.learn("sk-sk-ünique");
+        let whole: Vec<char> = "a sk-sk-sk-ünique, sk-sk-ün and sk-sk-ünique.".chars().collect();
+        for size in 1..=whole.len() {
+            let (mut held, mut shown) = (String::new(), String::new());
+            for piece in whole.chunks(size) {
+                held.extend(piece);
+                shown += &redactor.take_redacted(&mut held);
+            }
+            assert_eq!((shown.as_str(), held.as_str()), ("a sk-[redacted], sk-sk-ün and [redacted].", ""));
+        }
     }
 }

@@ -7,6 +7,7 @@
 //! vendor calls one before it answers. Faults depend on the seed, the request and how often it was made. Embeddings are
 //! similar for texts with similar words.
 
+mod hold;
 mod reply;
 mod wire;
 
@@ -23,7 +24,7 @@ use std::{
 use axum::serve::ListenerExt as _;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use tokio::net::TcpListener;
+use tokio::{net::TcpListener, sync::watch};
 
 /// How the vendor behaves. Rates are fractions of calls, between 0 and 1.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
@@ -133,6 +134,7 @@ pub enum Outage {
 struct Vendor {
     options: Options,
     outage: Arc<Mutex<Option<Outage>>>,
+    is_holding: watch::Receiver<bool>,
     rules: Vec<Rule>,
     counters: Counters,
     /// How often each request was made, by its hash, so that a retry may have another result.
@@ -146,6 +148,7 @@ struct Vendor {
 pub struct Server {
     address: SocketAddr,
     outage: Arc<Mutex<Option<Outage>>>,
+    is_holding: watch::Sender<bool>,
     task: tokio::task::JoinHandle<()>,
 }
 
@@ -166,6 +169,11 @@ impl Server {
     pub fn set_outage(&self, outage: Option<Outage>) {
         *self.outage.lock() = outage;
     }
+
+    /// While this is set, streamed answers pause after half of their bytes.
+    pub fn hold_streams(&self, is_holding: bool) {
+        self.is_holding.send_replace(is_holding);
+    }
 }
 
 impl Drop for Server {
@@ -183,9 +191,11 @@ pub async fn serve(address: SocketAddr, options: Options, rules: Vec<Rule>) -> s
     let listener = TcpListener::bind(address).await?;
     let address = listener.local_addr()?;
     let outage = Arc::new(Mutex::new(None));
+    let is_holding = watch::Sender::new(false);
     let vendor = Arc::new(Vendor {
         options,
         outage: Arc::clone(&outage),
+        is_holding: is_holding.subscribe(),
         rules,
         counters: Counters::default(),
         seen: Mutex::new(HashMap::new()),
@@ -200,7 +210,7 @@ pub async fn serve(address: SocketAddr, options: Options, rules: Vec<Rule>) -> s
             tracing::error!(%error, "the simulated vendor stopped");
         }
     });
-    Ok(Server { address, outage, task })
+    Ok(Server { address, outage, is_holding, task })
 }
 
 impl Vendor {

@@ -84,7 +84,7 @@ async fn answer(State(vendor): State<Arc<Vendor>>, body: Bytes, format: Format) 
     (if cut { &counters.truncated } else { &counters.completed }).fetch_add(1, Ordering::Relaxed);
     let tokens = (tokens(&prompt), tokens(&reply.text));
     if request.get("stream").and_then(Value::as_bool) == Some(true) {
-        stream_answer(format, &reply, tokens, cut)
+        super::hold::halfway(stream_answer(format, &reply, tokens, cut), &vendor.is_holding).await
     } else {
         whole_answer(format, &reply, tokens)
     }

@@ -119,7 +119,7 @@ fn read_block(index: Option<u64>, mut block: Value, answer: &mut Answer) {
             ..Call::default()
         });
     } else if block["type"] == "thinking" || block["thinking"].is_string() {
-        answer.reasoning_bytes += block["thinking"].as_str().map_or(0, str::len);
+        answer.note_reasoning(block["thinking"].as_str().unwrap_or_default());
         block["type"] = "thinking".into();
         for field in ["thinking", "signature"] {
             if block[field].is_null() {
@@ -148,7 +148,7 @@ pub(super) fn read(name: &str, piece: Piece, answer: &mut Answer) {
             None => answer.add_call(arguments),
         }
     }
-    answer.reasoning_bytes += delta.thinking.as_ref().map_or(0, String::len);
+    answer.note_reasoning(delta.thinking.as_deref().unwrap_or_default());
     for (field, text) in [("thinking", delta.thinking), ("signature", delta.signature)] {
         if let Some(text) = text {
             answer.keep_in_item(THOUGHTS, field, &text);

@@ -217,7 +217,7 @@ fn read_part(part: Part, answer: &mut Answer) {
         answer.add_text(&text.filter(|_| !thought).unwrap_or_default());
         answer.add_call(call.read(signature));
     } else if thought {
-        answer.reasoning_bytes += text.as_ref().map_or(0, String::len);
+        answer.note_reasoning(text.as_deref().unwrap_or_default());
         let part = fields([
             ("text", text.map(Value::from)),
             ("thought", Some(true.into())),

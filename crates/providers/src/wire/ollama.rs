@@ -83,7 +83,7 @@ pub(super) fn read(line: Line, answer: &mut Answer) {
     if let Some(message) = line.message {
         answer.add_text(&message.content.unwrap_or_default());
         if let Some(thought) = message.thinking {
-            answer.reasoning_bytes += thought.len();
+            answer.note_reasoning(&thought);
             answer.keep_text("thinking", &thought);
         }
         // Calls are never split across lines.

@@ -176,7 +176,7 @@ fn read_part(part: Value, answer: &mut Answer) {
         answer.add_text(part["text"].as_str().unwrap_or_default());
     } else if let Some(pieces) = part["thinking"].as_array() {
         let text: String = pieces.iter().filter_map(|piece| piece["text"].as_str()).collect();
-        answer.reasoning_bytes += text.len();
+        answer.note_reasoning(&text);
         if answer.last_kept("content").is_none() {
             answer.keep_item(
                 "content",
@@ -221,7 +221,8 @@ fn read_delta(delta: Delta, answer: &mut Answer) {
         ("reasoning", delta.reasoning.as_ref().and_then(Value::as_str)),
     ];
     // Some servers send the same text under both names.
-    answer.reasoning_bytes += thoughts.iter().filter_map(|(_, text)| text.map(str::len)).max().unwrap_or(0);
+    let longest = thoughts.iter().filter_map(|(_, text)| *text).max_by_key(|text| text.len());
+    answer.note_reasoning(longest.unwrap_or_default());
     for (name, text) in thoughts {
         if let Some(text) = text {
             answer.keep_text(name, text);

@@ -108,7 +108,7 @@ pub(super) fn read(name: &str, mut data: Value, answer: &mut Answer) -> Result<(
         "response.output_text.delta" => answer.add_text(delta),
         "response.refusal.delta" => answer.refusal.push_str(delta),
         "response.reasoning_text.delta" | "response.reasoning_summary_text.delta" => {
-            answer.reasoning_bytes += delta.len();
+            answer.note_reasoning(delta);
         }
         "response.output_item.done" if data["item"].is_object() => {
             let item = data["item"].take();
