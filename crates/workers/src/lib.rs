@@ -21,6 +21,7 @@ mod matching;
 mod pool;
 mod request;
 mod service;
+mod streams;
 mod task;
 mod timeouts;
 
@@ -30,5 +31,6 @@ pub use listing::{Listing, QueueEntry, WorkerEntry};
 pub use matching::{Ended, Lease, Matching, OfferResult, Placement, Rank, Slot, Start, resolution};
 pub use pool::{Connection, Hello, Pool, ToWorker};
 pub use service::{Load, Workers};
+pub use streams::{LIVE_STEPS_MAX, StreamCounts, StreamPermit, StreamWriter, Streams, TextKind};
 pub use task::{Assignment, QueueKey, TaskId, TaskResult, short_text};
 pub use timeouts::Timeouts;

@@ -17,10 +17,20 @@ pub(crate) fn request(
     node: NodeId,
     body: question::Body,
 ) -> BoxFuture<'_, Result<answer::Body, AskError>> {
+    request_within(peers, node, body, REQUEST_TIMEOUT)
+}
+
+/// Like [`request`], with a timeout of its own.
+pub(crate) fn request_within(
+    peers: &Peers,
+    node: NodeId,
+    body: question::Body,
+    timeout: Duration,
+) -> BoxFuture<'_, Result<answer::Body, AskError>> {
     let message = Question { body: Some(body) }.encode_to_vec();
     // On the heap: most tasks stay on one node, and their futures are copied several times.
     Box::pin(async move {
-        let answer = peers.ask(node, message.into(), REQUEST_TIMEOUT).await?;
+        let answer = peers.ask(node, message.into(), timeout).await?;
         Answer::decode(answer).ok().and_then(|answer| answer.body).ok_or(AskError::NoResponse)
     })
 }

@@ -7,8 +7,9 @@ use ids::{Dispatch, NodeId, SessionId, Timestamp};
 use proto::peer::{self, Empty, answer, question, running::Piece};
 
 use crate::{
-    Listing, Matching, Pool, Running, Timeouts, matching, pool,
-    request::{REQUEST_TIMEOUT, request, request_leader},
+    Listing, Matching, Pool, Running, Streams, Timeouts, matching, pool,
+    request::{REQUEST_TIMEOUT, request, request_leader, request_within},
+    streams::POLL_WAIT,
 };
 
 /// Load from external workers on this node.
@@ -50,6 +51,7 @@ impl Workers {
             tokio::spawn(pool::expire_workers(Arc::clone(&pool))),
             tokio::spawn(pool::share_limits(Arc::clone(&pool), Arc::clone(&matching))),
             tokio::spawn(matching::expire_leases(Arc::clone(&matching))),
+            tokio::spawn(Arc::clone(&matching.streams).expire()),
         ];
         Self { peers, matching, pool, tasks }
     }
@@ -58,6 +60,29 @@ impl Workers {
     #[must_use]
     pub fn pool(&self) -> &Arc<Pool> {
         &self.pool
+    }
+
+    /// What agents and workers write in the shards that this node leads.
+    #[must_use]
+    pub fn streams(&self) -> &Arc<Streams> {
+        &self.matching.streams
+    }
+
+    /// Asks the leader what a session's steps have written. `None` if it cannot be reached, or runs release 0.3.
+    pub async fn poll_stream(
+        &self,
+        session: SessionId,
+        poll: peer::StreamPoll,
+    ) -> Option<peer::StreamPieces> {
+        let leader = self.peers.leader(session.shard())?;
+        if leader == self.peers.me() {
+            return Some(self.streams().poll(&poll).await);
+        }
+        let timeout = if poll.is_final { REQUEST_TIMEOUT } else { POLL_WAIT + REQUEST_TIMEOUT };
+        match request_within(&self.peers, leader, question::Body::Stream(poll), timeout).await {
+            Ok(answer::Body::Stream(pieces)) => Some(pieces),
+            _ => None,
+        }
     }
 
     /// Handles a request from another node, or from this one. `running` returns the work of a session on this
@@ -108,6 +133,10 @@ impl Workers {
                 self.matching.progress(progress);
                 done
             }
+            question::Body::Output(output) => {
+                self.matching.output(&output);
+                done
+            }
             question::Body::List(_) => {
                 let listing = Listing { workers: self.pool.list(), queues: self.matching.list() };
                 answer::Body::List(serde_json::to_vec(&listing).unwrap_or_default().into())
@@ -117,6 +146,7 @@ impl Workers {
             | question::Body::Measured(_)
             | question::Body::Replicas(_)
             | question::Body::Examine(_)
+            | question::Body::Stream(_)
             | question::Body::Cache(_) => done,
         }
     }

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use ids::TraceContext;
+use ids::{Seq, TraceContext};
 use machine::{Failure, Report, Resolution};
-use providers::Caller;
+use providers::{Caller, Delta};
 use tokio::sync::OwnedSemaphorePermit;
+use workers::TextKind;
 use workflow::Agent;
 
 use super::agent::ModelRequest;
@@ -19,6 +20,8 @@ pub(crate) struct ModelCall {
     agent: Agent,
     request: ModelRequest,
     tenant: String,
+    /// The number of the session's next event when the step began.
+    since: Seq,
     timeout_ms: u64,
     pub(crate) trace: TraceContext,
     /// The room that the request takes in its tenant's line.
@@ -34,14 +37,23 @@ impl Job {
         trace: TraceContext,
         permit: &mut Permit<'_>,
     ) -> Result<Option<Box<ModelCall>>, Failure> {
-        let Some(tenant) = self.read(|rows| Ok(rows.session.tenant.clone()))? else { return Ok(None) };
+        let found = self.read(|rows| Ok((rows.session.tenant.clone(), rows.session.next_seq)))?;
+        let Some((tenant, since)) = found else { return Ok(None) };
         let (role, concurrency) = self.context.services.router.capacity(&agent.role);
         let flag = self.context.permits.wait_flag(self.work.session, self.work.step);
         let line = Line::Role(role.to_owned(), concurrency);
         let _room = permit.enter(tenant.clone(), line, || flag.set(true)).await;
         drop(flag);
         let Some(request) = Box::pin(self.request(agent)).await? else { return Ok(None) };
-        Ok(Some(Box::new(ModelCall { agent: agent.clone(), request, tenant, timeout_ms, trace, _room })))
+        Ok(Some(Box::new(ModelCall {
+            agent: agent.clone(),
+            request,
+            tenant,
+            since,
+            timeout_ms,
+            trace,
+            _room,
+        })))
     }
 
     pub(crate) async fn ask_model(
@@ -51,8 +63,18 @@ impl Job {
     ) -> (Resolution, Option<Box<Report>>) {
         let flag = self.context.permits.wait_flag(self.work.session, self.work.step);
         let timeout = (call.timeout_ms > 0).then(|| Duration::from_millis(call.timeout_ms));
-        let caller =
-            Caller { tenant: &call.tenant, timeout, on_wait: Some(&|is_waiting| flag.set(is_waiting)) };
+        let writer = self.context.services.workers.streams().writer(self.work.into(), call.since);
+        let on_delta = |delta: Delta<'_>| match delta {
+            Delta::Text(text) => writer.write(TextKind::Answer, text),
+            Delta::Reasoning(text) => writer.write(TextKind::Reasoning, text),
+            Delta::Restart => writer.restart(),
+        };
+        let caller = Caller {
+            tenant: &call.tenant,
+            timeout,
+            on_wait: Some(&|is_waiting| flag.set(is_waiting)),
+            on_delta: Some(&on_delta),
+        };
         self.call_model(&call.agent, call.request, caller, permit).await
     }
 }

@@ -160,6 +160,10 @@ async fn listen(
                 text.truncate(text.floor_char_boundary(PROGRESS_BYTES_MAX));
                 connection.progress(id, text);
             }
+            Some(from_worker::Message::Output(output)) => {
+                let Ok(id) = output.task.parse() else { return };
+                connection.output(id, &output.text);
+            }
             Some(from_worker::Message::Save(save)) => {
                 let Ok(id) = save.task.parse() else { return };
                 connection.save(id, save);

@@ -71,6 +71,14 @@ impl Link {
         Self { id, capacity: 0, is_leaving: false, sender, task: task.abort_handle() }
     }
 
+    /// Whether the queue is short enough for a message that may be dropped.
+    pub(super) fn has_room(&self) -> bool {
+        /// Such messages may be large, so this also limits their memory.
+        const QUEUED_MAX: usize = 256;
+        let len = self.sender.max_capacity();
+        len - self.sender.capacity() < QUEUED_MAX.min(len / 2)
+    }
+
     /// Queues a message. Returns `false` if the node does not keep up.
     pub(super) fn send(&self, message: from_worker::Message) -> bool {
         // The end of a stream is reported as an event, after the refusal that may have caused it.

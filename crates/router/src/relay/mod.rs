@@ -234,6 +234,11 @@ impl Relay {
         use from_worker::Message;
         let region = match &message {
             Some(Message::Progress(progress)) => self.ledger.region(&progress.task),
+            // Output is dropped rather than fill a link, which would end it.
+            Some(Message::Output(output)) => self
+                .ledger
+                .region(&output.task)
+                .filter(|region| self.links.get(region).is_some_and(Link::has_room)),
             Some(Message::Save(save)) => {
                 self.ledger.set_unsaved(&save.task, Some(save.clone()));
                 self.ledger.region(&save.task)

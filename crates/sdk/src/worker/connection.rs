@@ -201,6 +201,7 @@ where
     fn outgoing(&mut self, message: HandlerMessage) -> Option<from_worker::Message> {
         match message {
             HandlerMessage::Progress(progress) => Some(from_worker::Message::Progress(progress)),
+            HandlerMessage::Output(parts) => parts.take_output(),
             HandlerMessage::Outcome(outcome) => {
                 // Drop the outcome of a revoked task.
                 let (id, _) = self.running.remove_entry(&outcome.task)?;
@@ -379,6 +380,7 @@ where
                 Ok(Ok(Err(failure))) => failure.into_outcome(),
                 Err(panic) => Failure::panicked(panic.as_ref()).into_outcome(),
             };
+            parts.flush_output().await;
             // Fails only if the worker has ended.
             let outcome = Outcome { task: parts.task.clone(), result: Some(result) };
             let _ = parts.sender.send(HandlerMessage::Outcome(outcome)).await;

@@ -38,6 +38,7 @@ pub(super) struct Parts {
     /// Number of the results that came with the task.
     count: usize,
     replay: Mutex<Replay>,
+    pub(super) output: Mutex<super::output::Unsent>,
 }
 
 /// Calls a function when it is dropped.
@@ -95,7 +96,13 @@ impl Parts {
         timeout: Option<Duration>,
         sender: mpsc::Sender<HandlerMessage>,
     ) -> Self {
-        Self { task, sender, count: saved.len(), replay: Mutex::new(Replay::new(saved, timeout)) }
+        Self {
+            task,
+            sender,
+            count: saved.len(),
+            replay: Mutex::new(Replay::new(saved, timeout)),
+            output: Mutex::default(),
+        }
     }
 
     /// Runs a handler until it returns, or until the outcome no longer depends on it.

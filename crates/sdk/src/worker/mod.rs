@@ -15,6 +15,7 @@
 mod connection;
 mod driver;
 mod journal;
+mod output;
 mod parts;
 mod replay;
 #[cfg(test)]
@@ -158,6 +159,8 @@ impl Failure {
 enum HandlerMessage {
     Outcome(Outcome),
     Progress(Progress),
+    /// This run of a handler has output to send.
+    Output(Arc<Parts>),
     /// Answered with why the results cannot be saved, if so.
     Save(Save, oneshot::Sender<Option<TaskFailure>>),
 }

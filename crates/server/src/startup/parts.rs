@@ -155,6 +155,8 @@ pub(super) async fn services(
     };
     let groups = node.groups().values().cloned();
     let workers = Arc::new(Workers::start(node.peers(), groups, node.clock(), timeouts));
+    let redactor = router.redactor().clone();
+    workers.streams().redact_with(move |text| redactor.take_redacted(text));
     let evaluator = Arc::new(Evaluator::new(config.evaluation.options()));
     let result = evaluator.evaluate(&EvalRequest::Value("1 + 1".to_owned()), b"{}", || ()).await;
     result.map_err(StartError::Evaluation)?;

@@ -33,6 +33,15 @@ async fn respond(gateway: &Gateway, doctor: &Doctor, request: Bytes) -> Bytes {
         Some(question::Body::Examine(probe)) => {
             answer::Body::Examination(Box::pin(doctor.respond(gateway, probe)).await)
         }
+        Some(question::Body::Stream(poll)) => {
+            // A poll that waits must not keep the node from stopping.
+            let mut stopping = gateway.stopping.clone();
+            tokio::select! {
+                biased;
+                pieces = gateway.queues.workers().streams().poll(&poll) => answer::Body::Stream(pieces),
+                _ = stopping.wait_for(|stopping| *stopping) => answer::Body::NotLeader(Empty {}),
+            }
+        }
         Some(request) => gateway.cluster.respond(request).await,
         // From a later release, which can tell by this response that the request is unknown here.
         None => answer::Body::Done(Empty {}),

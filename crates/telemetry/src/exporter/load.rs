@@ -41,6 +41,29 @@ pub(super) fn connections(snapshot: &mut Snapshot, exporter: Option<&Exporter>) 
     add(Counter, "orchestra_connections_refused", "Refused client connections", Gate::refused);
 }
 
+/// The streams of tokens and output.
+pub(super) fn streams(snapshot: &mut Snapshot, exporter: Option<&Exporter>) {
+    let counts = exporter.map(|exporter| exporter.queues.workers().streams().counts());
+    let all = counts.unwrap_or_default();
+    let mut add =
+        |kind, name: &str, help: &str, value: u64| snapshot.single(kind, name, help, counts.map(|_| value));
+    add(Gauge, "orchestra_streams", "Open streams of tokens and output", all.readers as u64);
+    add(
+        Counter,
+        "orchestra_streams_refused",
+        "Streams beyond the limit of the node or of a session",
+        all.refused,
+    );
+    add(
+        Gauge,
+        "orchestra_stream_buffer_bytes",
+        "Memory of the tokens and output that are kept",
+        all.bytes as u64,
+    );
+    add(Counter, "orchestra_stream_written_bytes", "Tokens and output that reached this leader", all.written);
+    add(Counter, "orchestra_stream_dropped_bytes", "Tokens and output that found no room there", all.dropped);
+}
+
 /// Queue and worker metrics, under the names used by the systems that this one replaces.
 pub(super) fn aliases(snapshot: &mut Snapshot, exporter: Option<&Exporter>) {
     let load = exporter.map(|exporter| exporter.queues.workers().load());

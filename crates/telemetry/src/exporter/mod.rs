@@ -134,6 +134,7 @@ fn snapshot(slos: &Slos, exporter: Option<&Exporter>, desired_workers: Vec<([Str
     upkeep::collect(&mut snapshot, exporter);
     load::evaluations(&mut snapshot, exporter);
     load::connections(&mut snapshot, exporter);
+    load::streams(&mut snapshot, exporter);
     gauges::collect(&mut snapshot, exporter);
     alerts::collect_metrics(&mut snapshot, exporter.map(|exporter| &*exporter.alerts));
     snapshot

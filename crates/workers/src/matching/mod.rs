@@ -5,6 +5,7 @@ mod line;
 mod nodes;
 mod offer;
 mod outcome;
+mod output;
 mod save;
 mod show;
 
@@ -47,6 +48,7 @@ pub struct Matching {
     clock: Arc<dyn Clock>,
     timeouts: Timeouts,
     state: Mutex<State>,
+    pub(crate) streams: Arc<crate::Streams>,
 }
 
 #[derive(Default)]
@@ -101,6 +103,8 @@ struct Leased {
     incarnation: u64,
     worker: Arc<str>,
     progress: String,
+    /// Set once the worker has written output.
+    output: Option<Arc<crate::StreamWriter>>,
     since: ids::Timestamp,
     /// When the task counts as lost unless a worker claims it first. Set when its node restarted.
     lost_at: Option<Instant>,
@@ -270,7 +274,7 @@ impl Matching {
         timeouts: Timeouts,
     ) -> Self {
         let groups = groups.into_iter().map(|group| (group.shard(), group)).collect();
-        Self { peers, pool, groups, clock, timeouts, state: Mutex::default() }
+        Self { peers, pool, groups, clock, timeouts, state: Mutex::default(), streams: Arc::default() }
     }
 
     /// Starts assigning the tasks of a shard that this node now leads.
@@ -358,6 +362,7 @@ impl Matching {
             incarnation: 0,
             worker: Arc::default(),
             progress: String::new(),
+            output: None,
             since: self.clock.wall(),
             lost_at: None,
             ended: Some(sender),

@@ -103,6 +103,15 @@ impl Connection {
         }
     }
 
+    /// Passes output of a task on to its leader.
+    pub fn output(&self, id: TaskId, text: &str) {
+        self.keep_alive();
+        let is_own = self.pool.registry.lock().has(self.worker, id);
+        if is_own && !text.is_empty() {
+            self.pool.send_output(id, text);
+        }
+    }
+
     /// Saves results of parts of a task.
     pub fn save(&self, id: TaskId, save: api::Save) {
         self.keep_alive();
@@ -119,7 +128,7 @@ impl Connection {
         registry.keep_alive(self.worker);
         let Some((tenant, freed)) = registry.finish(self.worker, id) else { return };
         drop(registry);
-        self.pool.deliver(id, tenant, result);
+        self.pool.deliver_after_output(id, tenant, result);
         self.pool.notify_leaders(freed);
     }
 }

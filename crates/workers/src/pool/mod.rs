@@ -6,6 +6,7 @@
 mod connection;
 mod delivery;
 mod limits;
+mod output;
 mod registry;
 mod shares;
 
@@ -51,6 +52,7 @@ pub struct Pool {
     /// When the limits of queues that the registry has were set.
     limited_at: Mutex<Position>,
     changed: Notify,
+    outboxes: Mutex<output::Outboxes>,
 }
 
 impl std::fmt::Debug for Pool {
@@ -70,6 +72,7 @@ impl Pool {
             registry: Mutex::default(),
             limited_at: Mutex::default(),
             changed: Notify::new(),
+            outboxes: Mutex::default(),
         }
     }
 
