@@ -31,6 +31,7 @@ pub mod schedules;
 pub mod sessions;
 pub mod slos;
 pub mod standby;
+pub mod stream;
 pub mod system;
 mod text;
 #[cfg(feature = "transport")]

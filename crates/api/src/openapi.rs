@@ -9,7 +9,7 @@ use crate::{
     endpoint::{Describe, Schemas},
     events, health, history, memory,
     operations::{Operation, Placement},
-    queues, router, schedules, sessions, slos, standby, system, workflows,
+    queues, router, schedules, sessions, slos, standby, stream, system, workflows,
 };
 
 /// [`document`] as the text that nodes serve at `/openapi.json`. A test keeps the file of that name equal to it.
@@ -22,6 +22,7 @@ const INTRODUCTION: &str = "Durable AI-agent sessions. Times are RFC 3339 in UTC
 const RESOURCES: &[(&str, &[&dyn Describe])] = &[
     ("Sessions", sessions::ENDPOINTS),
     ("Events", events::ENDPOINTS),
+    ("Streams", stream::ENDPOINTS),
     ("Approvals", approvals::ENDPOINTS),
     ("Forks, exports and imports", history::ENDPOINTS),
     ("Workflows", workflows::ENDPOINTS),

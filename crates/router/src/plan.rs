@@ -153,7 +153,9 @@ impl Plan {
                     [lock_key, idempotency_key].map(|key| (!key.is_empty()).then(|| Bytes::from(key)));
                 plan.subject = Subject::Start(StartKeys { lock, idempotency });
             }
-            Some(Operation::ListSessionEvents) => plan.transport = Transport::DedicatedChannel,
+            Some(Operation::ListSessionEvents | Operation::StreamSession) => {
+                plan.transport = Transport::DedicatedChannel
+            }
             Some(Operation::GetSession)
                 if GetSessionRequest::decode(message).is_ok_and(|call| call.stale) =>
             {

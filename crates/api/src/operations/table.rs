@@ -117,6 +117,9 @@ operations! {
     ListSessionEvents: Api, Tenant,
         http(GET "/v1/sessions/{id}/events", Session, Read, Counted)
         grpc(SessionService.StreamEvents, Session, Read, Unmeasured);
+    StreamSession: Api, Tenant,
+        http(GET "/v1/sessions/{id}/stream", Session, Read, Counted)
+        grpc(SessionService.StreamSession, Session, Read, Unmeasured);
     DescribeSession: Api, Tenant,
         http(GET "/v1/sessions/{id}/describe", Session, Read, Timed)
         grpc(SessionService.DescribeSession, Session, Read, Timed);

@@ -65,6 +65,8 @@ const DIFFERENCES: &[(&[Operation], Difference)] = &[
     (&[ListSessionEvents], Renamed { http: "response.events", grpc: "response" }),
     (&[ListSessionEvents], HttpOnly(&["request.limit", "response.next", "response.ended"])),
     (&[ListSessionEvents], GrpcOnly(&["request.follow"])),
+    // HTTP has the items as JSON within server-sent events, whose fields OpenAPI cannot describe.
+    (&[StreamSession], GrpcOnly(&["response"])),
     // HTTP has a list of starts and one of responses, where gRPC has streams of tagged messages. Each start is that of
     // `StartSession`, and each error has the form that is usual in its protocol.
     (&[StartSessions], Renamed { http: "response.results.body", grpc: "response.started" }),

@@ -118,3 +118,33 @@ pub(super) fn parse_decision(
 ) -> Result<machine::Decision, ApiError> {
     approvals::decision(if decision.is_empty() { "approve" } else { decision }, value, reason)
 }
+
+pub(super) fn to_stream_item(item: ::api::stream::StreamItem) -> api::StreamItem {
+    let ::api::stream::StreamItem {
+        id,
+        r#type,
+        step,
+        dispatch,
+        kind,
+        offset,
+        text,
+        reason,
+        seq,
+        turn,
+        status,
+    } = item;
+    let [kind, reason, status] = [kind, reason, status].map(|word| word.map(String::from));
+    api::StreamItem {
+        id,
+        r#type: r#type.into(),
+        step,
+        dispatch,
+        kind,
+        offset,
+        text,
+        reason,
+        seq,
+        turn,
+        status,
+    }
+}

@@ -14,7 +14,10 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::{
     Reply, Service,
-    convert::{optional, page_size, parse_decision, parse_json, to_event, to_json, to_session, to_text},
+    convert::{
+        optional, page_size, parse_decision, parse_json, to_event, to_json, to_session, to_stream_item,
+        to_text,
+    },
     measure::Call,
     starts, workflows,
 };
@@ -121,6 +124,19 @@ impl SessionService for Service {
         let from = Seq(if is_reset { 0 } else { request.from_seq });
         let events = sessions.stream_events(tenant, id, from, request.follow).await?;
         Ok(Response::new(stream::iter(reset).chain(events.encode(to_event).map_err(Status::from)).boxed()))
+    }
+
+    type StreamSessionStream = BoxStream<'static, Result<api::StreamItem, Status>>;
+
+    async fn stream_session(
+        &self,
+        request: Request<api::StreamSessionRequest>,
+    ) -> Reply<Self::StreamSessionStream> {
+        let tenant = self.tenant(&request)?;
+        let request = request.into_inner();
+        let after = Some(request.after.as_str());
+        let items = self.gateway.sessions.stream(tenant, parse_id(&request.id)?, after).await?;
+        Ok(Response::new(items.items().map_ok(to_stream_item).map_err(Status::from).boxed()))
     }
 
     async fn signal_session(

@@ -19,7 +19,7 @@ use super::{Json, Tenant, UNBUFFERED, accepts};
 use crate::state::Gateway;
 
 /// Keep-alive interval of an idle stream.
-const KEEP_ALIVE: Duration = Duration::from_secs(15);
+pub(super) const KEEP_ALIVE: Duration = Duration::from_secs(15);
 /// Number of hexadecimal digits of the hash in the id of an event.
 const HASH_DIGITS: usize = 8;
 

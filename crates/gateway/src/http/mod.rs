@@ -17,6 +17,7 @@ mod schedules;
 mod sessions;
 mod slos;
 mod standby;
+mod stream;
 mod system;
 mod workers;
 mod workflows;

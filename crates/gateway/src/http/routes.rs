@@ -12,7 +12,7 @@ use axum::{
 
 use super::{
     approvals, backups, cache, changes, cluster, doctor, events, health, history, memory, middleware,
-    schedules, sessions, slos, standby, system, workers, workflows,
+    schedules, sessions, slos, standby, stream, system, workers, workflows,
 };
 use crate::state::Gateway;
 
@@ -61,6 +61,7 @@ fn handler(operation: Operation, method: MethodFilter) -> Option<MethodRouter<Ar
         Operation::DeleteSession => on(method, sessions::delete),
         Operation::GetSessionOutput => on(method, sessions::output),
         Operation::ListSessionEvents => on(method, events::events),
+        Operation::StreamSession => on(method, stream::follow),
         Operation::DescribeSession => on(method, sessions::describe),
         Operation::AuditSession => on(method, sessions::audit),
         Operation::GetResultFile => on(method, sessions::file),

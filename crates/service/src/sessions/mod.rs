@@ -13,6 +13,7 @@ mod read;
 mod show;
 mod start;
 mod steer;
+mod stream;
 mod types;
 mod updates;
 
@@ -32,6 +33,7 @@ pub use self::{
     filter::Filter,
     history::check_export,
     output::{Chunks, Output},
+    stream::SessionStream,
     types::{Start, Started},
     updates::EventStream,
 };
