@@ -54,10 +54,14 @@ pub(crate) fn content(text: &str) {
     if std::io::stdout().is_terminal() { line(text) } else { write_line(text) }
 }
 
+fn write_line(text: &str) {
+    check_written(writeln!(std::io::stdout(), "{text}"));
+}
+
 /// Like other tools, exits quietly if the pipe is closed. Any other error ends the program with 1, so that no script
 /// mistakes a truncated file for the whole output.
-fn write_line(text: &str) {
-    match writeln!(std::io::stdout(), "{text}") {
+fn check_written(result: std::io::Result<()>) {
+    match result {
         Ok(()) => {}
         Err(cause) if cause.kind() == ErrorKind::BrokenPipe => std::process::exit(0),
         Err(cause) => {
@@ -65,6 +69,12 @@ fn write_line(text: &str) {
             std::process::exit(1);
         }
     }
+}
+
+/// Prints text at once, and does not end the line.
+pub(crate) fn fragment(text: &str) {
+    let mut stdout = std::io::stdout();
+    check_written(stdout.write_all(escape::controls(text).as_bytes()).and_then(|()| stdout.flush()));
 }
 
 /// Prints text to standard error, and does not end the line.

@@ -13,7 +13,7 @@ use super::{Client, Problem, RECONNECT_DELAY, RECONNECT_TIMEOUT};
 use crate::output::warn;
 
 /// A node sends a comment every 15 seconds, and a router answers within 20. One that is silent for longer is frozen.
-const SILENCE_MAX: Duration = Duration::from_secs(25);
+pub(super) const SILENCE_MAX: Duration = Duration::from_secs(25);
 const CONNECTED_AFTER: Duration = Duration::from_secs(1);
 
 /// An item in a stream of events.

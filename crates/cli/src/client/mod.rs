@@ -2,6 +2,7 @@
 
 mod call;
 mod events;
+mod stream;
 
 use std::{
     path::Path,

@@ -7,14 +7,18 @@ use api::{
     events::Event,
     sessions::{DESCRIBE, PendingStep},
 };
+use futures_util::{FutureExt as _, future::FusedFuture as _};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use tokio::sync::{mpsc, oneshot};
 
-use super::inbox::whole_value;
+use super::{inbox::whole_value, stream::show_tokens};
 use crate::{
     client::{Client, Problem, Streamed},
     output::{escape, line, prompt, text, warn},
 };
+
+/// How long the last tokens may take, once the session has ended.
+const TOKENS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Why it is time to look at what a session is waiting for.
 #[derive(Debug, PartialEq, Eq)]
@@ -26,7 +30,7 @@ enum Change {
 }
 
 /// Follows a session until it ends. On a terminal, asks the user to decide pending approvals. Prints no progress
-/// unless `shown`, so that programs can parse the output.
+/// and no tokens unless `shown`, so that programs can parse the output.
 pub(super) async fn follow(client: &Client, id: &str, shown: bool) -> anyhow::Result<()> {
     let mut progress = Progress::new(shown);
     let bar = progress.bar.clone();
@@ -49,9 +53,19 @@ pub(super) async fn follow(client: &Client, id: &str, shown: bool) -> anyhow::Re
         // The receiver may be gone.
         let _ = waits.send(change);
     });
+    let tokens = async {
+        if shown {
+            show_tokens(client, id, bar.as_ref()).await;
+        }
+    };
+    let mut tokens = Box::pin(tokens.fuse());
     tokio::select! {
         ended = following => ended?,
         () = handle_waits(client, id, waiting, bar.as_ref()) => {}
+        () = tokens.as_mut().then(|()| std::future::pending::<()>()) => {}
+    }
+    if !tokens.is_terminated() && tokio::time::timeout(TOKENS_TIMEOUT, tokens).await.is_err() {
+        prompt("\n");
     }
     progress.end();
     Ok(())
@@ -188,7 +202,7 @@ impl Progress {
         let terminal = std::io::stderr().is_terminal();
         let bar = (shown && terminal).then(|| {
             let bar = ProgressBar::new_spinner();
-            if let Ok(style) = ProgressStyle::with_template("{spinner} {elapsed} {msg}") {
+            if let Ok(style) = ProgressStyle::with_template("{prefix}{spinner} {elapsed} {msg}") {
                 bar.set_style(style);
             }
             bar.enable_steady_tick(Duration::from_millis(100));

@@ -29,6 +29,7 @@ pub(crate) mod sessions;
 pub(crate) mod sla;
 pub(crate) mod standby;
 pub(crate) mod start;
+mod stream;
 mod supervisor;
 pub(crate) mod up;
 mod vendors;

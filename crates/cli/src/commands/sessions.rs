@@ -77,6 +77,16 @@ pub(crate) enum Command {
         #[command(flatten)]
         remote: Remote,
     },
+    /// Print what a session's agents and workers write, until it ends. With `--output json`, one item per line.
+    Stream {
+        /// Session id.
+        id: String,
+        /// Resume after the item with this id, instead of beginning with the first step.
+        #[arg(long, value_name = "ID")]
+        after: Option<String>,
+        #[command(flatten)]
+        remote: Remote,
+    },
     /// Send a signal to a session.
     Signal {
         /// Session id.
@@ -159,6 +169,7 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
         }
         Command::Describe { id, remote } => describe(&id, &remote).await?,
         Command::Events { id, follow, from, remote } => events(&id, follow, from, &remote).await?,
+        Command::Stream { id, after, remote } => super::stream::run(&id, after, &remote).await?,
         Command::Signal { id, name, payload, remote } => {
             let payload: Value =
                 workflow::json::parse(payload.as_bytes()).context("payload: expected JSON")?;

@@ -67,7 +67,7 @@ pub(crate) struct StartArgs {
     /// Former name of --ask-approval.
     #[arg(long, hide = true)]
     approve: bool,
-    /// Wait until the session ends, and show its progress and its output.
+    /// Wait until the session ends, and show its progress, its tokens and its output.
     #[arg(long)]
     wait: bool,
     /// Label to find the session by, as key=value. May be repeated. The label `task` defaults to the first

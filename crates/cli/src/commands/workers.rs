@@ -18,6 +18,7 @@ use crate::{
     Remote,
     output::{Format, json, line, table, text, warn},
     process::{Commands, Sink},
+    utf8::Decoder,
 };
 
 /// Maximum bytes kept of a command's output. The limit for stored values is lower; the node enforces it.
@@ -66,8 +67,9 @@ pub(crate) enum Command {
 ///
 /// Exit code 0 completes the step with that output. 65 reports a permanent failure. Any other code is a
 /// failure that is retried according to the step's `retry`. Lines on standard error are shown as progress,
-/// and their last 4 KiB become the error message. The command's environment contains ORCHESTRA_SESSION,
-/// ORCHESTRA_STEP, ORCHESTRA_QUEUE, ORCHESTRA_ATTEMPT, ORCHESTRA_IDEMPOTENCY_KEY and TRACEPARENT.
+/// appear in the session's stream, and their last 4 KiB become the error message. The command's environment
+/// contains ORCHESTRA_SESSION, ORCHESTRA_STEP, ORCHESTRA_QUEUE, ORCHESTRA_ATTEMPT,
+/// ORCHESTRA_IDEMPOTENCY_KEY and TRACEPARENT.
 ///
 /// Each command runs in its own process group. Processes that it leaves running are terminated when it exits.
 /// The whole group is terminated when its task is canceled or times out: with SIGTERM, and with SIGKILL 5 s
@@ -271,8 +273,10 @@ impl Sink for Stdout {
     }
 }
 
-/// Standard error of a command: reports lines as progress, and keeps the last bytes for the error message.
+/// Standard error of a command: streams it, reports lines as progress, and keeps the last bytes for the error message.
 struct Stderr {
+    task: Task,
+    decoder: Decoder,
     latest: watch::Sender<String>,
     kept: Vec<u8>,
     line: Vec<u8>,
@@ -280,6 +284,7 @@ struct Stderr {
 
 impl Sink for Stderr {
     fn push(&mut self, chunk: &[u8]) {
+        self.task.output(self.decoder.decode(chunk));
         for line in chunk.split_inclusive(|byte| *byte == b'\n') {
             let room = STDERR_BYTES_MAX.saturating_sub(self.line.len());
             self.line.extend_from_slice(&line[..line.len().min(room)]);
@@ -308,7 +313,13 @@ async fn run_command(commands: Commands, command: Arc<Vec<String>>, task: Task) 
     let mut output = Stdout::default();
     let (latest, lines) = watch::channel(String::new());
     tokio::spawn(report(task.clone(), lines));
-    let mut errors = Stderr { latest, kept: Vec::new(), line: Vec::new() };
+    let mut errors = Stderr {
+        task: task.clone(),
+        decoder: Decoder::default(),
+        latest,
+        kept: Vec::new(),
+        line: Vec::new(),
+    };
     let mut process = Process::new(&command[0]);
     process
         .args(&command[1..])

@@ -60,6 +60,7 @@ mod tasks;
 mod tenants;
 mod terminal;
 mod tls;
+mod tokens;
 mod tools;
 mod traces;
 mod upkeep;
