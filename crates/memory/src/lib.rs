@@ -13,6 +13,7 @@ mod backlog;
 mod coarse;
 mod embedding;
 mod index;
+mod indexes;
 mod rank;
 mod record;
 mod search;

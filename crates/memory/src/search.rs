@@ -6,10 +6,9 @@ use std::sync::{
 };
 
 use consensus::Group;
-use ids::{NamespaceId, ShardId};
+use ids::NamespaceId;
 use machine::{Key, MemoryRow, Read as _, Row};
 use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
-use quick_cache::{DefaultHashBuilder, Weighter, sync, sync::DefaultLifecycle};
 use redis_tier::Position;
 use storage::View;
 
@@ -18,14 +17,11 @@ use crate::{
     backlog::Backlog,
     embedding,
     index::{self, Index},
+    indexes::{Indexes, Shortage},
     rank::Meaning,
     vector,
 };
 
-/// Smallest memory that an index counts for, in bytes, so that their number is limited as well.
-const INDEX_BYTES_MIN: usize = 1_024;
-/// So few that the cache does not divide its memory into parts, of which each would only have room for small indexes.
-const INDEXES_EXPECTED: usize = 32;
 /// Why a search of a large namespace was by words.
 const WITHOUT_REDIS: &str = "Redis does not respond, so most records were searched by words only";
 
@@ -106,7 +102,7 @@ pub struct Namespace {
 
 /// Searches namespaces, with the indexes of this node.
 pub struct Memory {
-    pub(crate) indexes: sync::Cache<(ShardId, NamespaceId), Held, Size>,
+    pub(crate) indexes: Indexes<Held>,
     pub(crate) embedder: Option<Arc<dyn Embedder>>,
     pub(crate) shared: Option<SharedVectors>,
     /// Length of the embedder's vectors; 0 until there was one.
@@ -167,15 +163,6 @@ impl SharedIndex {
     }
 }
 
-#[derive(Debug, Clone)]
-pub(crate) struct Size;
-
-impl Weighter<(ShardId, NamespaceId), Held> for Size {
-    fn weight(&self, _: &(ShardId, NamespaceId), held: &Held) -> u64 {
-        held.bytes.max(INDEX_BYTES_MIN) as u64
-    }
-}
-
 /// Records selected from an index.
 pub(crate) struct Selected {
     pub(crate) id: NamespaceId,
@@ -194,13 +181,12 @@ pub(crate) struct Selected {
 }
 
 impl Memory {
-    /// `index_bytes` is about what all indexes together may take. An index that does not fit is built anew for every
-    /// search. Without an embedder, searches are by words only. Without `shared`, all vectors are part of the indexes.
+    /// `index_bytes` is about what all indexes together may take. The two large ones that were searched last are kept
+    /// even beyond that. Without an embedder, searches are by words only. Without `shared`, all vectors are part of the
+    /// indexes.
     #[must_use]
     pub fn new(index_bytes: u64, embedder: Option<Arc<dyn Embedder>>, shared: Option<SharedVectors>) -> Self {
-        let (hashes, lifecycle) = (DefaultHashBuilder::default(), DefaultLifecycle::default());
-        let indexes = sync::Cache::with(INDEXES_EXPECTED, index_bytes, Size, hashes, lifecycle);
-        Self { indexes, embedder, shared, vector_len: AtomicUsize::new(0) }
+        Self { indexes: Indexes::new(index_bytes), embedder, shared, vector_len: AtomicUsize::new(0) }
     }
 
     /// Searches a namespace as of this node's replica of its shard. A namespace that does not exist has no records.
@@ -276,7 +262,7 @@ impl Memory {
         let key = (group.shard(), id);
         let Held { shared, bytes: bytes_before } = self.indexes.get(&key).unwrap_or_else(|| {
             let new = Held::default();
-            self.indexes.insert(key, new.clone());
+            self.indexes.insert(key, new.clone(), (0, 0));
             new
         });
         let model = self.embedder.as_deref().map(Embedder::model);
@@ -292,7 +278,15 @@ impl Memory {
         let set_aside = shared.backlog.prune(change, |change| index.lacks_vector(change));
         drop(index);
         if bytes != bytes_before {
-            self.indexes.insert(key, Held { shared: Arc::clone(&shared), bytes });
+            let held = Held { shared: Arc::clone(&shared), bytes };
+            if let Some(shortage) = self.indexes.insert(key, held, (bytes_before as u64, bytes as u64)) {
+                let problem = match shortage {
+                    Shortage::Exceeds => "is larger than the limit of all indexes",
+                    Shortage::Rebuilt => "was built anew, because other large indexes had displaced it",
+                };
+                let (namespace, mib) = (name.as_str(), bytes.div_ceil(1 << 20));
+                tracing::warn!(%tenant, namespace, mib, "the index of a namespace {problem}; raise `memory.index_mib`");
+            }
         }
         let matches = selected.into_iter().filter_map(|(key, score)| {
             let key = key.to_string();
@@ -309,6 +303,6 @@ impl Memory {
 
 impl std::fmt::Debug for Memory {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Memory").field("indexes", &self.indexes.len()).finish_non_exhaustive()
+        f.debug_struct("Memory").finish_non_exhaustive()
     }
 }

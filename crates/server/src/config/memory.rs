@@ -12,7 +12,7 @@ use super::{Provider, Wire};
 #[serde(deny_unknown_fields, default)]
 pub struct Memory {
     /// Memory for the indexes of the namespaces searched last, in MiB. An index takes about as much as the texts in it;
-    /// one that does not fit is built anew for every search. Default: 256.
+    /// the two large ones searched last are kept even if they do not fit. Default: 256.
     pub index_mib: u64,
     /// `provider/model` that turns texts into vectors, for searches by meaning. Without it, searches are by words.
     #[serde(skip_serializing_if = "Option::is_none")]
