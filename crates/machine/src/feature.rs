@@ -73,6 +73,11 @@ pub enum Feature {
     WorkflowRevisions,
     /// Expired sessions can wait for an archive. The retention of an ended session starts over when it is imported.
     Archive,
+    /// The steps of a recovery read the failure as `error`.
+    RecoveryErrors,
+    /// A workflow declares the lock, priority and fairness of its sessions. So a schedule may start a session in
+    /// another shard.
+    DeclaredAdmission,
 }
 
 impl Feature {
@@ -105,6 +110,8 @@ impl Feature {
             | Self::CronSpellings
             | Self::Origins
             | Self::WorkflowRevisions
+            | Self::RecoveryErrors
+            | Self::DeclaredAdmission
             | Self::Archive => 4,
         }
     }

@@ -122,6 +122,9 @@ pub enum SlotAction {
     Miss,
     /// Skip the slot, because no session can be started: the reason.
     Fail(String),
+    /// Note the session that was started for the slot in the shard of its lock; `None` if the previous session had not
+    /// ended. Since feature level 4.
+    Record(Option<SessionId>),
 }
 
 pub(crate) fn update<T: Tables>(
@@ -240,6 +243,11 @@ fn fire<T: Tables>(
             let (last, session) = (Some((slot, Fired::Started)), Some(start.session));
             return Ok((ScheduleRow { last, session, started: row.started + 1, ..row }, outcome));
         }
+        SlotAction::Record(Some(id)) => {
+            let (last, session) = (Some((slot, Fired::Started)), Some(*id));
+            return Ok((ScheduleRow { last, session, started: row.started + 1, ..row }, Outcome::Done));
+        }
+        SlotAction::Record(None) => Fired::Overlapped,
         SlotAction::Miss => Fired::Missed,
         SlotAction::Fail(reason) => {
             check_len("reason", reason.len(), limits::MESSAGE_BYTES_MAX)?;

@@ -1,5 +1,5 @@
 # The main job: an architect plans which files to write, executors write them in parallel, an auditor reviews each one,
-# and recovery repairs those that the auditor rejected.
+# and recovery repairs those that the auditor rejected. A file that three repairs did not save is reverted.
 name: code
 description: Plan, write, audit and repair the files of a coding task.
 inputs:
@@ -87,6 +87,7 @@ steps:
                     File: {{ item.path }}
                     Purpose: {{ item.purpose }}
                   output: code
+                timeout: 10m
 
         - id: audit
           agent:
@@ -126,6 +127,7 @@ steps:
                     The file as it is:
                     {{ last.content if last else steps.write.output }}
                   output: code
+                timeout: 10m
               - id: check
                 agent:
                   role: auditor
@@ -139,14 +141,23 @@ steps:
 
                     Answer with a JSON object {"approved": true or false, "issues": ["..."]}.
                   output: *verdict
+                timeout: 10m
               - id: state
                 value: >-
                   {"content": steps.fix.output, "approved": steps.check.output.approved,
                   "issues": has(steps.check.output.issues) ? steps.check.output.issues : []}
 
+        # A reverted file has the content that it had before, or none if it was not among the input's files.
         - id: result
           value: >-
-            {"path": item.path,
+            steps.audit.output.approved || steps.repair.output.approved
+            ? {"path": item.path,
             "content": steps.audit.output.approved ? steps.write.output : steps.repair.output.content,
-            "approved": steps.audit.output.approved || steps.repair.output.approved,
+            "approved": true,
             "repaired": !steps.audit.output.approved}
+            : {"path": item.path,
+            "content": (input.files.filter(file, file.path == item.path).map(file, file.content) + [null])[0],
+            "approved": false,
+            "repaired": false,
+            "reverted": true,
+            "rejected": steps.repair.output.content}

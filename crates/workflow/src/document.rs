@@ -6,6 +6,7 @@ use machine::Durability;
 use serde_json::Value;
 
 use crate::{
+    admission::Admission,
     diagnostics::Position,
     inputs::Type,
     steps::{self, Action, Task},
@@ -19,6 +20,7 @@ pub(crate) struct Document {
     pub(crate) limits: Limits,
     pub(crate) retention: Option<Text>,
     pub(crate) retry: Option<Retry>,
+    pub(crate) admission: Admission,
     pub(crate) steps: Steps,
 }
 
@@ -38,8 +40,9 @@ impl Read for Document {
         let (retention, retry) = (fields.optional("retention"), fields.optional("retry"));
         // Read when a session starts.
         let _ = fields.optional::<Durability>("durability");
+        let admission = Admission::read(&mut fields);
         fields.deny_unknown();
-        Some(Self { name: name?, inputs, limits, retention, retry, steps: steps? })
+        Some(Self { name: name?, inputs, limits, retention, retry, admission, steps: steps? })
     }
 }
 

@@ -7,7 +7,13 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 pub use crate::template::RENDERED_BYTES_MAX;
-use crate::{expression::Expression, plain, references::VARIABLES, template};
+use crate::{
+    expression::Expression,
+    plain,
+    references::{ERROR, VARIABLES},
+    selection::Path,
+    template,
+};
 
 /// Maximum number of items that nested macros of an expression may visit: about a second of work.
 const VISITS_MAX: u64 = 1_000_000;
@@ -81,10 +87,30 @@ pub(crate) fn render_with_minijinja(text: &str, variables: &Value) -> Result<Str
     })
 }
 
+/// The parts of its variables that a template reads; `None` if it needs all of them.
+///
+/// ```
+/// let paths = workflow::evaluate::template_paths("{{ input.items | length }}").unwrap();
+/// assert_eq!((paths[0].keys.len(), paths[0].is_whole), (2, false));
+/// ```
+#[must_use]
+pub fn template_paths(template: &str) -> Option<Vec<Path>> {
+    template::selection(template).map(|selection| selection.paths())
+}
+
+/// The parts of its variables that an expression reads; `None` if it needs all of them.
+#[must_use]
+pub fn expression_paths(text: &str) -> Option<Vec<Path>> {
+    // The limit of nested macros depends on the longest list in all variables.
+    let expression = Expression::parse(text).ok().filter(|expression| expression.macro_depth() < 2)?;
+    Some(expression.selection().paths())
+}
+
 /// Finds a path in the text that does not exist, and lists the fields that do.
 fn missing(text: &str, variables: &Value) -> Option<String> {
     let is_path_char = |char: char| char.is_alphanumeric() || char == '_' || char == '.';
-    for name in VARIABLES {
+    // Outside of a recovery, `error` is just a word.
+    for name in VARIABLES.into_iter().filter(|name| *name != ERROR || variables.get(ERROR).is_some()) {
         for (at, _) in text.match_indices(name) {
             let rest = &text[at..];
             let end = rest.find(|char: char| !is_path_char(char)).unwrap_or(rest.len());
@@ -302,6 +328,16 @@ mod tests {
         let whole = "{% for i in range(20) %}{{ input.text }}{% endfor %}";
         assert_eq!(render(whole, &long).unwrap().len(), 4_000_000);
         assert!(render("{% set n = namespace(text='x') %}", &long).is_err(), "it allows unlimited growth");
+    }
+
+    #[test]
+    fn the_limits_of_templates_grow_with_their_variables() {
+        let document = json!({"input": {"text": "x".repeat(5 << 20)}});
+        assert_eq!(render("{{ input.text | trim }}", &document).unwrap().len(), 5 << 20);
+        let error = render("{% for i in range(3) %}{{ input.text }}{% endfor %}", &document).unwrap_err();
+        assert!(error.to_string().contains("renders to more than"), "{error}");
+        let rows = json!({"input": vec!["row"; 100_000]});
+        assert_eq!(render("{% for row in input %}{{ row }}{% endfor %}", &rows).unwrap().len(), 300_000);
     }
 
     #[test]

@@ -6,11 +6,13 @@ use machine::Durability;
 use serde_json::{Map, Value};
 
 use crate::{
+    admission::{Admission, DeclaredAdmission},
     builtin::BUILTIN,
+    compile::duration_ms,
     diagnostics::Diagnostics,
     document,
     suggestion::unknown,
-    tree::{Reader, Tree},
+    tree::{Fields, Reader, Tree},
 };
 
 /// Maximum length of a value that an error quotes, in characters.
@@ -170,6 +172,8 @@ pub struct Declared {
     pub inputs: Inputs,
     /// The durability of its sessions, unless a request says otherwise.
     pub durability: Durability,
+    /// The lock, priority and fairness of its sessions, unless a request says otherwise.
+    pub admission: DeclaredAdmission,
 }
 
 /// What a workflow declares; nothing if the source is not a workflow.
@@ -194,7 +198,11 @@ pub fn declared(source: &str) -> Declared {
     let takes_others = BUILTIN.iter().any(|(_, builtin)| *builtin == source);
     let inputs =
         Inputs { declared: inputs.map(|inputs| inputs.into_iter().map(input).collect()), takes_others };
-    Declared { inputs, durability: document::field(&tree, reader, "durability").unwrap_or_default() }
+    let fields = Fields::of(&tree, "a workflow", reader);
+    let admission = fields.map(|mut fields| Admission::read(&mut fields)).unwrap_or_default();
+    let hold_ms = admission.hold().and_then(|hold| duration_ms(&hold.value)).unwrap_or_default();
+    let durability = document::field(&tree, reader, "durability").unwrap_or_default();
+    Declared { inputs, durability, admission: admission.declared(hold_ms) }
 }
 
 #[cfg(test)]

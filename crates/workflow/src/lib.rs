@@ -10,6 +10,7 @@
 //!   results are logged as data, so replicas never evaluate anything.
 //! - **Not here:** network, storage, clocks.
 
+mod admission;
 mod builtin;
 mod compile;
 mod diagnostics;
@@ -21,6 +22,7 @@ mod inputs;
 pub mod json;
 pub mod plain;
 mod references;
+pub mod selection;
 mod spec;
 mod spec_cache;
 mod steps;
@@ -28,11 +30,12 @@ mod suggestion;
 mod template;
 mod tree;
 
+pub use admission::DeclaredAdmission;
 pub use builtin::{BUILTIN, builtin, task};
 pub use compile::{compile, digest, duration_ms, warnings};
 pub use diagnostics::{Error, Errors};
 pub use inputs::{Declared, Inputs, Mismatch, Type, declared};
-pub use references::steps_used;
+pub use references::{VARIABLES, steps_used};
 pub use spec::{
     Agent, CacheUse, Format, Memory, MemoryLife, MemoryOperation, MemoryReason, Spec, Task, Tool,
 };

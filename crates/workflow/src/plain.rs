@@ -5,7 +5,7 @@
 
 use serde_json::Value;
 
-use crate::template::RENDERED_BYTES_MAX;
+use crate::template::rendered_bytes_max;
 
 /// The names in an expression that is only a path, such as `steps.plan.output.files`. `None` for any other
 /// expression.
@@ -84,6 +84,23 @@ fn literal(text: &str) -> Option<Value> {
 /// ```
 #[must_use]
 pub fn render(template: &str, variables: &Value) -> Option<String> {
+    render_with(template, |text, rendered| {
+        match at_path(text, variables)? {
+            Value::String(text) => rendered.push_str(text),
+            Value::Number(number) if number.is_i64() => rendered.push_str(&number.to_string()),
+            _ => return None,
+        }
+        Some(())
+    })
+}
+
+/// Renders like [`render`], without parsed variables. `append` gets what stands between two pairs of braces, and adds
+/// its value to the text so far, or returns `None`.
+pub fn render_with(
+    template: &str,
+    mut append: impl FnMut(&str, &mut String) -> Option<()>,
+) -> Option<String> {
+    let mut longest = 0;
     // Like the template library, ignore one trailing newline.
     let mut rest =
         template.strip_suffix('\n').map_or(template, |text| text.strip_suffix('\r').unwrap_or(text));
@@ -100,18 +117,16 @@ pub fn render(template: &str, variables: &Value) -> Option<String> {
             continue;
         };
         let end = inside.find("}}")?;
-        match at_path(&inside[..end], variables)? {
-            Value::String(text) => rendered.push_str(text),
-            Value::Number(number) if number.is_i64() => rendered.push_str(&number.to_string()),
-            _ => return None,
-        }
-        if rendered.len() > RENDERED_BYTES_MAX {
+        let before = rendered.len();
+        append(&inside[..end], &mut rendered)?;
+        longest = longest.max(rendered.len() - before);
+        if rendered.len() > rendered_bytes_max(longest) {
             return None;
         }
         rest = &inside[end + 2..];
     }
     rendered.push_str(rest);
-    (rendered.len() <= RENDERED_BYTES_MAX).then_some(rendered)
+    (rendered.len() <= rendered_bytes_max(longest)).then_some(rendered)
 }
 
 #[cfg(test)]

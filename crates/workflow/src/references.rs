@@ -3,8 +3,10 @@
 use crate::suggestion::unknown;
 
 /// The variables that templates and expressions can use.
-pub(crate) const VARIABLES: [&str; 8] =
-    ["input", "steps", "item", "index", "iteration", "last", "arguments", "session"];
+pub const VARIABLES: [&str; 9] =
+    ["input", "steps", "item", "index", "iteration", "last", "arguments", "session", ERROR];
+/// The variable that only the steps of a recovery have.
+pub(crate) const ERROR: &str = "error";
 
 /// How a variable is accessed.
 pub(crate) enum Field<'a> {
@@ -31,6 +33,10 @@ pub(crate) struct References {
     pub(crate) iteration: bool,
     /// Whether `arguments` is used.
     pub(crate) arguments: bool,
+    /// Whether `error` is used.
+    pub(crate) error: bool,
+    /// Whether any variable other than `input` is used.
+    pub(crate) beyond_input: bool,
     pub(crate) errors: Vec<String>,
 }
 
@@ -42,6 +48,7 @@ impl References {
                 names.push(name.to_owned());
             }
         };
+        self.beyond_input |= name != "input" && VARIABLES.contains(&name);
         match (name, field) {
             ("steps", Field::Named(step)) => add(&mut self.steps, step),
             // The leader loads only steps that are written as `steps.ID`.
@@ -55,6 +62,7 @@ impl References {
             ("item" | "index", _) => self.item = true,
             ("iteration" | "last", _) => self.iteration = true,
             ("arguments", _) => self.arguments = true,
+            (ERROR, _) => self.error = true,
             ("input" | "session", _) => {}
             _ => {
                 let unknown = unknown("variable", name, VARIABLES.into_iter());

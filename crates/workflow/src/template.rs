@@ -1,5 +1,7 @@
 //! Templates in the language of Jinja (<https://docs.rs/minijinja/latest/minijinja/syntax/>): checking and rendering.
 
+mod paths;
+
 use std::{io, sync::LazyLock};
 
 use minijinja::{
@@ -13,13 +15,16 @@ use serde_json::Value;
 
 use crate::{
     references::{Field, References},
+    selection::{Selection, Shape},
     suggestion::unknown,
 };
 
-/// Maximum size of a rendered template, in bytes.
+/// Maximum size of a rendered template, in bytes, beyond twice the size of large variables.
 pub const RENDERED_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Fuel for rendering one template: about one unit per output token or iteration.
 const TEMPLATE_FUEL: u64 = 200_000;
+/// Size from which variables raise the limits of a template, in bytes.
+const LARGE_BYTES: usize = machine::limits::VALUE_BYTES_MAX;
 
 /// Filters to suggest for a misspelt name.
 const FILTERS: [&str; 24] = [
@@ -86,41 +91,75 @@ pub(crate) fn references(template: &str) -> Result<References, String> {
     let fail = |error: minijinja::Error| Failure::new(&error).reason;
     ENVIRONMENT.template_from_str(template).map_err(fail)?;
     let parsed = machinery::parse(template, "", minijinja::syntax::SyntaxConfig::default()).map_err(fail)?;
-    let mut walk = Walk { found: References::default(), bound: Vec::new() };
+    let mut walk = Walk { found: References::default(), bound: Vec::new(), selection: None };
     walk.statement(&parsed);
     Ok(walk.found)
 }
 
+/// The parts of the variables that a template reads; `None` if that is unknown.
+pub(crate) fn selection(template: &str) -> Option<Selection> {
+    let parsed = machinery::parse(template, "", minijinja::syntax::SyntaxConfig::default()).ok()?;
+    let selection = Some(Selection::default());
+    let mut walk = Walk { found: References::default(), bound: Vec::new(), selection };
+    walk.statement(&parsed);
+    walk.selection
+}
+
+/// Maximum size of a template that is rendered from variables of this size, in bytes.
+pub(crate) fn rendered_bytes_max(variables_bytes: usize) -> usize {
+    RENDERED_BYTES_MAX + if variables_bytes > LARGE_BYTES { 2 * variables_bytes } else { 0 }
+}
+
+/// The size of a value's texts and names, and a byte for each value.
+fn size(value: &Value) -> usize {
+    1 + match value {
+        Value::String(text) => text.len(),
+        Value::Array(items) => items.iter().map(size).sum(),
+        Value::Object(fields) => fields.iter().map(|(name, field)| name.len() + size(field)).sum(),
+        Value::Null | Value::Bool(_) | Value::Number(_) => 0,
+    }
+}
+
 pub(crate) fn render(template: &str, variables: &Value) -> Result<String, Failure> {
-    let mut rendered = Rendered(Vec::new());
-    let parsed = ENVIRONMENT.template_from_str(template).map_err(|error| Failure::new(&error))?;
-    let variables = minijinja::Value::from(minijinja::value::Serde(variables));
+    let bytes = size(variables);
+    let mut rendered = Rendered { text: Vec::new(), bytes_max: rendered_bytes_max(bytes) };
+    let with_more_fuel = (bytes > LARGE_BYTES).then(|| {
+        let mut environment = environment();
+        environment.set_fuel(Some(TEMPLATE_FUEL + 4 * bytes as u64));
+        environment
+    });
+    let environment: &Environment<'static> = with_more_fuel.as_ref().unwrap_or(&ENVIRONMENT);
+    let parsed = environment.template_from_str(template).map_err(|error| Failure::new(&error))?;
+    let variables = paths::to_minijinja(variables, Shape::read(variables).as_ref());
     if let Err(error) = parsed.render_captured_to(variables, &mut rendered) {
         let failure = Failure::new(&error);
-        let is_too_large = rendered.0.len() >= RENDERED_BYTES_MAX;
+        let is_too_large = rendered.text.len() >= rendered.bytes_max;
         return Err(if is_too_large {
-            Failure { reason: Rendered::too_large().to_string(), ..failure }
+            Failure { reason: rendered.too_large().to_string(), ..failure }
         } else {
             failure
         });
     }
-    String::from_utf8(rendered.0).map_err(|error| Failure { reason: error.to_string(), line: 0 })
+    String::from_utf8(rendered.text).map_err(|error| Failure { reason: error.to_string(), line: 0 })
 }
 
 /// The output of a template so far. Fuel limits the steps of a template, but not how much each step writes.
-struct Rendered(Vec<u8>);
+struct Rendered {
+    text: Vec<u8>,
+    bytes_max: usize,
+}
 
 impl Rendered {
-    fn too_large() -> io::Error {
-        io::Error::other(format!("renders to more than {RENDERED_BYTES_MAX} bytes"))
+    fn too_large(&self) -> io::Error {
+        io::Error::other(format!("renders to more than {} bytes", self.bytes_max))
     }
 }
 
 impl io::Write for Rendered {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let room = RENDERED_BYTES_MAX - self.0.len();
-        self.0.extend_from_slice(&bytes[..bytes.len().min(room)]);
-        if bytes.len() > room { Err(Self::too_large()) } else { Ok(bytes.len()) }
+        let room = self.bytes_max - self.text.len();
+        self.text.extend_from_slice(&bytes[..bytes.len().min(room)]);
+        if bytes.len() > room { Err(self.too_large()) } else { Ok(bytes.len()) }
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -133,6 +172,8 @@ struct Walk<'t> {
     found: References,
     /// The variables that the template itself binds in the current scope.
     bound: Vec<&'t str>,
+    /// Set if the walk collects paths instead of references, as long as these cover what the template reads.
+    selection: Option<Selection>,
 }
 
 impl<'t> Walk<'t> {
@@ -196,7 +237,12 @@ impl<'t> Walk<'t> {
 
     fn bind(&mut self, target: &Expr<'t>) {
         match target {
-            Expr::Var(name) => self.bound.push(name.id),
+            Expr::Var(name) => {
+                self.bound.push(name.id);
+                if let Some(selection) = &mut self.selection {
+                    selection.bind(name.id);
+                }
+            }
             Expr::List(node) => node.items.iter().for_each(|target| self.bind(target)),
             Expr::Tuple(node) => node.items.iter().for_each(|target| self.bind(target)),
             other => self.expression(other),
@@ -204,12 +250,28 @@ impl<'t> Walk<'t> {
     }
 
     fn variable(&mut self, name: &str, field: &Field<'_>) {
+        if let Some(selection) = &mut self.selection
+            && let Some(keys) = crate::selection::root(name)
+        {
+            selection.add(keys, true);
+        }
+        self.note_debug(name);
         if !self.bound.contains(&name) && !ENVIRONMENT.globals().any(|(global, _)| global == name) {
             self.found.variable(name, field);
         }
     }
 
+    /// The function `debug` shows all variables.
+    fn note_debug(&mut self, name: &str) {
+        if name == "debug" {
+            self.selection = None;
+        }
+    }
+
     fn expression(&mut self, expr: &Expr<'t>) {
+        if self.selection.as_mut().is_some_and(|selection| paths::select(expr, selection)) {
+            return;
+        }
         match expr {
             Expr::Var(name) => self.variable(name.id, &Field::Whole),
             Expr::GetAttr(node) => match &node.expr {
@@ -269,6 +331,7 @@ impl<'t> Walk<'t> {
     fn call(&mut self, call: &Call<'t>) {
         match call.identify_call() {
             CallType::Function(name) => {
+                self.note_debug(name);
                 let is_known =
                     self.bound.contains(&name) || ENVIRONMENT.globals().any(|(global, _)| global == name);
                 if !is_known {

@@ -317,6 +317,10 @@ fn finish(args: &StartArgs, reply: &Reply<Session>) -> anyhow::Result<ExitCode> 
         let output = &session.output;
         let files = output.get("files").unwrap_or(output).as_array().cloned().unwrap_or_default();
         for file in &files {
+            if is_reverted(file) {
+                warn(&format!("reverted {}: it was not approved, so it is not written", text(&file["path"])));
+                continue;
+            }
             let (Some(path), Some(content)) = (file["path"].as_str(), file["content"].as_str()) else {
                 if !file["error"].is_null() {
                     refused += 1;
@@ -374,10 +378,18 @@ fn finish(args: &StartArgs, reply: &Reply<Session>) -> anyhow::Result<ExitCode> 
     })
 }
 
+/// Whether the workflow has given up its changes to a file.
+fn is_reverted(file: &Value) -> bool {
+    file["path"].is_string() && file["reverted"] == true && file["approved"] == false
+}
+
 /// What there is to print of an output: with --out, not the files, which have been written or reported.
 fn answer(output: &Value, has_out: bool) -> Option<Value> {
-    let is_file =
-        |file: &Value| file["path"].is_string() && file["content"].is_string() || !file["error"].is_null();
+    let is_file = |file: &Value| {
+        file["path"].is_string() && file["content"].is_string()
+            || !file["error"].is_null()
+            || is_reverted(file)
+    };
     let are_written =
         |files: &Value| has_out && files.as_array().is_some_and(|files| files.iter().all(is_file));
     match output {

@@ -221,3 +221,15 @@ fn a_tenant_has_a_limited_number_of_schedules() {
     assert!(matches!(set("t", 0), Outcome::Refused(Refusal::TooLarge { .. })));
     assert_eq!((set("t", 1), set("u", 0)), (Outcome::Done, Outcome::Done));
 }
+
+#[test]
+fn a_session_of_another_shard_is_recorded_once() {
+    let mut world = World::new();
+    for _ in 0..2 {
+        world.fire(10, [10, 20], SlotAction::Record(Some(id(7))));
+    }
+    assert_eq!((world.row().session, world.row().last), (Some(id(7)), Some((at(10), Fired::Started))));
+    world.fire(20, [20, 30], SlotAction::Record(None));
+    assert_eq!((world.row().session, world.row().last), (Some(id(7)), Some((at(20), Fired::Overlapped))));
+    assert_eq!((world.row().started, world.row().skipped), (1, 1));
+}

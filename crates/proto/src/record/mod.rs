@@ -172,7 +172,7 @@ pub fn command_len(command: &Command) -> usize {
             ScheduleUpdate::Pause
             | ScheduleUpdate::Resume { .. }
             | ScheduleUpdate::Remove
-            | ScheduleUpdate::Fire { action: SlotAction::Miss, .. } => 0,
+            | ScheduleUpdate::Fire { action: SlotAction::Miss | SlotAction::Record(_), .. } => 0,
         },
         Command::ApplyWorkflow { .. }
         | Command::Retry { .. }

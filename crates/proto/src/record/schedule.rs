@@ -29,6 +29,7 @@ pub(super) fn encode_update(update: &ScheduleUpdate) -> update_schedule::Update 
                 SlotAction::Start(start) => Action::Start(encode_start(start)),
                 SlotAction::Miss => Action::Miss(Empty {}),
                 SlotAction::Fail(reason) => Action::Fail(reason.clone()),
+                SlotAction::Record(id) => Action::Record(id.map(session).unwrap_or_default()),
             }),
         }),
     }
@@ -50,6 +51,9 @@ pub(super) fn decode_update(update: update_schedule::Update) -> Result<ScheduleU
                 Action::Start(start) => SlotAction::Start(Box::new(decode_start(start)?)),
                 Action::Miss(_) => SlotAction::Miss,
                 Action::Fail(reason) => SlotAction::Fail(reason),
+                Action::Record(id) => {
+                    SlotAction::Record((!id.is_empty()).then(|| to_session(&id)).transpose()?)
+                }
             },
         },
     })

@@ -43,6 +43,8 @@ pub(crate) fn updates() -> Vec<ScheduleUpdate> {
         fire(SlotAction::Miss),
         fire(SlotAction::Fail("why".into())),
         ScheduleUpdate::Set { schedule: Box::new(Schedule { max_runs: 3, ..schedule() }), next },
+        fire(SlotAction::Record(Some(session()))),
+        fire(SlotAction::Record(None)),
     ]
 }
 

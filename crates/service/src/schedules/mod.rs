@@ -1,6 +1,7 @@
 //! Schedules: what starts sessions at certain times.
 //!
-//! A schedule and its sessions are in one shard, so that a slot and the session that it starts are one command.
+//! A schedule and its sessions are in one shard, so that a slot and the session that it starts are one command. Only a
+//! session with a lock is in the shard of that lock. It is started first, under an idempotency key for its slot.
 
 mod cron;
 mod firing;
@@ -15,7 +16,7 @@ use consensus::Group;
 use ids::{SessionId, Timestamp};
 use machine::{
     Command, Definition, Feature, Key, Outcome, Read as _, Row, Schedule, ScheduleRow, ScheduleUpdate,
-    SlotAction, StartSession, hash, limits,
+    SlotAction, hash, limits,
 };
 
 use self::cron::Cron;
@@ -88,7 +89,8 @@ impl Schedules {
             return Err(invalid(format!("cron: {:?} matches no time", schedule.cron)));
         }
         // What would prevent a start is reported now, and not at the first slot.
-        let (definition, start) = self.start_of(tenant, &schedule).await?;
+        let (definition, mut start) = self.start_of(tenant, &schedule).await?;
+        self.sessions.declared_begin(&definition, &mut start).await?;
         let declared = self.sessions.workflows.declared(&definition);
         self.sessions.capacity.check_files(&start.input)?;
         declared.inputs.complete(start.input).map_err(|error| ApiError::invalid(error.to_string()))?;
@@ -167,7 +169,7 @@ impl Schedules {
                 if schedule.skip_missed && slot < missed {
                     return self.shards.propose(group, command(next, SlotAction::Miss)).await.map(|_| false);
                 }
-                let start = |start| command(next, SlotAction::Start(Box::new(start)));
+                let start = |action| command(next, action);
                 (next, self.start_scheduled(group, (tenant, name), (&schedule, slot), start).await)
             }
         };
@@ -187,21 +189,52 @@ impl Schedules {
         group: &Group,
         (tenant, name): (&str, &str),
         (schedule, slot): (&Schedule, Timestamp),
-        command: impl FnOnce(StartSession) -> Command,
+        command: impl FnOnce(SlotAction) -> Command,
     ) -> Result<bool> {
         let (definition, mut start) = self.start_of(tenant, schedule).await?;
         let values = [name.to_owned(), slot.to_string()];
         start.labels.extend(LABELS.map(str::to_owned).into_iter().zip(values));
+        let begin = self.sessions.declared_begin(&definition, &mut start).await?.unwrap_or_default();
+        if !begin.lock_key().is_empty() {
+            start.idempotency_key = Some(format!("schedule/{:032x}", hash(&[name, &slot.to_string()])));
+            let session = Box::pin(self.start_locked(group, (tenant, name), start)).await?;
+            // The start has counted the session.
+            return self.shards.propose(group, command(SlotAction::Record(session))).await.map(|_| false);
+        }
         let region = self.shards.node().identity().region;
         let id = SessionId::mint(region, group.shard(), self.shards.node().clock().wall(), random::any());
         // Only the log can tell of them: nobody waits for a response.
         self.sessions.workflows.roles.check(&definition);
-        let prepared =
+        let mut prepared =
             self.sessions.prepare(tenant, id, (schedule.workflow.clone(), &definition), &mut start)?;
+        prepared.admission = self.sessions.admission(group, &begin).await?;
         self.sessions.capacity.admit(self.shards.node())?;
         self.sessions.check_durability(prepared.durability)?;
-        let outcome = self.sessions.propose_start(group, definition, command(prepared)).await?;
+        let command = command(SlotAction::Start(Box::new(prepared)));
+        let outcome = self.sessions.propose_start(group, definition, command).await?;
         Ok(matches!(outcome, Outcome::Started { created: true, .. }))
+    }
+
+    /// Starts a session in the shard of its lock. Returns `None` if it must not overlap with the previous one.
+    async fn start_locked(
+        &self,
+        group: &Group,
+        (tenant, name): (&str, &str),
+        start: Start,
+    ) -> Result<Option<SessionId>> {
+        self.shards.check_level(group, Feature::DeclaredAdmission.level(), "this workflow needs").await?;
+        let row = find(group, tenant, name)?;
+        if let Some(previous) = row.session.filter(|_| !row.schedule.overlap) {
+            let other = self.shards.group(previous.shard())?;
+            self.shards.read(other).await?;
+            let view = other.latest();
+            let is_running = view.session(previous).is_some_and(|session| !session.status.is_ended());
+            view.check().map_err(errors::storage)?;
+            if is_running {
+                return Ok(None);
+            }
+        }
+        Ok(Some(self.sessions.start_and_wait(tenant, start, 0, |_| ()).await?.id))
     }
 
     /// The workflow of a schedule, and the request that starts one of its sessions.

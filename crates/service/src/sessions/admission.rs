@@ -17,6 +17,8 @@ const WEIGHT_MAX: usize = 100;
 pub struct Begin {
     pub(super) lock: Option<Lock>,
     pub(super) priority: Priority,
+    /// Whether the client has named the priority, so that the workflow's does not count.
+    pub(super) has_priority: bool,
     pub(super) delay: Delay,
     pub(super) fairness_key: String,
     pub(super) fairness_weight: Option<u32>,
@@ -78,7 +80,8 @@ impl BeginFields {
         if weight.is_some() && fairness_key.is_empty() {
             return Err(invalid("fairness_weight: it needs a fairness_key"));
         }
-        Ok(Begin { lock, priority, delay, fairness_key, fairness_weight: weight })
+        let has_priority = self.priority.is_some();
+        Ok(Begin { lock, priority, has_priority, delay, fairness_key, fairness_weight: weight })
     }
 }
 
@@ -124,7 +127,7 @@ fn parse_time(text: &str) -> Result<Timestamp> {
 
 impl Begin {
     /// The lock key, which is also the scope of the idempotency key; empty for none.
-    pub(super) fn lock_key(&self) -> &str {
+    pub(crate) fn lock_key(&self) -> &str {
         self.lock.as_ref().map_or("", |lock| &lock.key)
     }
 
@@ -141,7 +144,7 @@ impl Begin {
 
 impl Sessions {
     /// What a session needs before it may begin.
-    pub(super) async fn admission(&self, group: &Group, begin: &Begin) -> Result<Admission> {
+    pub(crate) async fn admission(&self, group: &Group, begin: &Begin) -> Result<Admission> {
         if begin.lock.is_none() && begin.is_simple() {
             return Ok(Admission::default());
         }

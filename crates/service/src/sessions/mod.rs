@@ -2,6 +2,7 @@
 
 mod admission;
 mod approvals;
+mod declared;
 mod durable;
 mod ended;
 mod filter;

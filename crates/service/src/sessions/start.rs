@@ -74,6 +74,10 @@ impl Sessions {
             .roles
             .check(&definition)
             .filter(|_| workflow::builtin(&workflow) != Some(definition.source.as_str()));
+        let declared = self.declared_begin(&definition, start).await?;
+        let lock = declared.as_ref().unwrap_or(&start.begin).lock_key();
+        let has_declared_lock = lock != start.begin.lock_key();
+        let earlier = has_declared_lock.then(|| self.shard_of_earlier(tenant, start)).flatten();
         let identity = self.shards.node().identity();
         let id = match start.id {
             Some(id) if id.region() != identity.region || id.shard().0 >= identity.shards => {
@@ -83,16 +87,18 @@ impl Sessions {
             Some(id) if id.successor() == id => {
                 return Err(ApiError::invalid(format!("id: {id} is reserved; choose a lower one")));
             }
+            Some(id) if earlier == Some(id.shard()) => id,
             Some(id) => {
-                self.check_lock_shard(tenant, id, start.begin.lock_key())?;
+                self.check_lock_shard(tenant, id, lock)?;
                 id
             }
             None => {
-                let shard = match (start.begin.lock_key(), &start.idempotency_key) {
+                let shard = match (lock, &start.idempotency_key) {
                     (lock, _) if !lock.is_empty() => self.shards.shard_of(hash(&[tenant, lock])),
                     (_, Some(key)) => self.shards.shard_of(hash(&[tenant, key])),
                     _ => self.pick_shard(),
                 };
+                let shard = earlier.unwrap_or(shard);
                 SessionId::mint(identity.region, shard, self.shards.node().clock().wall(), random::any())
             }
         };
@@ -100,8 +106,15 @@ impl Sessions {
         if start.is_away && definition.nodes.iter().any(|node| node.kind == NodeKind::Memory) {
             Box::pin(self.check_memory(group, tenant, id, start)).await?;
         }
+        if start.is_away && has_declared_lock && earlier.is_none() {
+            // The router then starts the session in the home region.
+            return Err(ApiError::new(
+                error::WRONG_REGION,
+                "the workflow has a lock, which is in the home region",
+            ));
+        }
         let mut prepared = self.prepare(tenant, id, (workflow, &definition), start)?;
-        prepared.admission = self.admission(group, &start.begin).await?;
+        prepared.admission = self.admission(group, declared.as_ref().unwrap_or(&start.begin)).await?;
         let (input, durability) = (prepared.input.clone(), prepared.durability);
         match self.capacity.admit(self.shards.node()).and_then(|()| self.check_durability(durability)) {
             Err(refused) if !is_retry(group, tenant, id, start) => return Err(refused),

@@ -32,7 +32,7 @@ pub enum WorkflowRef {
 /// Compiles workflows, and keeps them under their names in shard 0.
 pub struct Workflows {
     shards: Shards,
-    evaluator: Arc<Evaluator>,
+    pub(crate) evaluator: Arc<Evaluator>,
     specs: Arc<SpecCache>,
     pub(crate) roles: Roles,
 }

@@ -1,10 +1,11 @@
 //! Compiles a document to a definition.
 
+mod admission;
 pub(crate) mod scope;
 mod unedited;
 mod width;
 
-use std::collections::HashMap;
+use std::{cell::Cell, collections::HashMap};
 
 use ids::Digest;
 use machine::{Backoff, Block, Definition, Node, NodeKind, Recover, Retry, SessionLimits, limits};
@@ -105,6 +106,7 @@ fn compile_with(file: &str, source: &str, warnings: Option<&Diagnostics<'_>>) ->
             blocks: Vec::new(),
             nodes: Vec::new(),
             level_min: 0,
+            reads_error: Cell::new(false),
             inputs: document.inputs.as_ref().map(|inputs| inputs.keys().map(String::as_str).collect()),
         };
         compiler.document(source, &document)
@@ -121,6 +123,8 @@ pub(crate) struct Compiler<'a> {
     blocks: Vec<Block>,
     nodes: Vec<Node>,
     level_min: u32,
+    /// Whether a text uses the variable `error`.
+    reads_error: Cell<bool>,
     /// The names of the workflow's inputs, if it declares any.
     inputs: Option<Vec<&'a str>>,
 }
@@ -150,6 +154,10 @@ impl Compiler<'_> {
             self.default_retry = self.retry(retry);
         }
         self.block(&document.steps, &Scope::default(), 1);
+        self.admission(&document.admission);
+        if self.reads_error.get() {
+            self.requires(machine::Feature::RecoveryErrors);
+        }
         let limits = &document.limits;
         #[expect(
             clippy::cast_possible_truncation,
@@ -288,7 +296,7 @@ impl Compiler<'_> {
         let (kind, task) = action.compile(self, scope, depth);
         let retry = step.retry.as_ref().map_or(self.default_retry, |retry| self.retry(retry));
         let recover = step.recover.as_ref().map(|recover| Recover {
-            block: self.block(&recover.steps, scope, depth + 1),
+            block: self.block(&recover.steps, &scope.of_recovery(), depth + 1),
             attempts_max: recover.max_attempts,
         });
         let default_timeout = if matches!(task, Task::Agent(_)) { AGENT_TIMEOUT_MS } else { 0 };
@@ -324,6 +332,7 @@ impl Compiler<'_> {
         self.warn_of_unedited(&text.value, text.at, what == "template", scope);
         let errors = match found {
             Ok(found) => {
+                self.reads_error.set(self.reads_error.get() || found.error);
                 // The leader finds the steps with a text search.
                 let used = steps_used(&text.value);
                 let missed = found.steps.iter().find(|step| !used.contains(&step.as_str()));

@@ -101,6 +101,7 @@ pub(crate) struct Scope<'a> {
     /// The number of maps around it.
     pub(super) maps: usize,
     in_loop: bool,
+    in_recovery: bool,
     /// The number of tools around it.
     pub(super) tools: usize,
 }
@@ -116,6 +117,10 @@ impl<'a> Scope<'a> {
 
     pub(crate) fn of_loop(self) -> Self {
         Self { in_loop: true, ..self }
+    }
+
+    pub(crate) fn of_recovery(self) -> Self {
+        Self { in_recovery: true, ..self }
     }
 
     pub(crate) fn of_tool(self) -> Self {
@@ -135,6 +140,9 @@ impl<'a> Scope<'a> {
         }
         if references.iteration && !self.in_loop {
             errors.push("`iteration` and `last` are only available in a loop".to_owned());
+        }
+        if references.error && !self.in_recovery {
+            errors.push("`error` is only available in the steps of `recover`".to_owned());
         }
         if references.arguments && self.tools == 0 {
             errors.push("`arguments` is only available in a tool".to_owned());

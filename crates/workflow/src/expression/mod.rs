@@ -3,6 +3,7 @@
 //! [`number`] replaces CEL's arithmetic, so that integers and other JSON numbers mix freely.
 
 mod number;
+mod paths;
 
 use std::{
     collections::HashMap,
@@ -18,6 +19,7 @@ use serde_json::Value;
 
 use crate::{
     references::{Field, References},
+    selection::{SHAPE, Selection, Shape},
     suggestion::unknown,
 };
 
@@ -81,6 +83,13 @@ impl Expression {
         walk.found
     }
 
+    /// The parts of the variables that it reads.
+    pub(crate) fn selection(&self) -> Selection {
+        let mut selection = Selection::default();
+        paths::select(&self.0.expr, &mut selection);
+        selection
+    }
+
     /// How deeply macros that visit every item of a list are nested.
     pub(crate) fn macro_depth(&self) -> u32 {
         macro_depth(&self.0.expr)
@@ -88,10 +97,16 @@ impl Expression {
 
     /// Evaluates the expression with the fields of `variables`, an object.
     pub(crate) fn evaluate(mut self, variables: &Value) -> Result<Value, String> {
+        let shape = Shape::read(variables);
+        if let Some(shape) = &shape {
+            let selection = self.selection();
+            paths::replace_sizes(&mut self.0.expr, &selection, shape, variables);
+        }
         number::replace_operators(&mut self.0);
         let mut context = CONTEXT.new_inner_scope();
-        for (name, value) in variables.as_object().into_iter().flatten() {
-            context.add_variable_from_value(name.clone(), to_cel(value));
+        for (name, value) in variables.as_object().into_iter().flatten().filter(|(name, _)| *name != SHAPE) {
+            let shape = shape.as_ref().and_then(|shape| shape.narrowed.get(name));
+            context.add_variable_from_value(name.clone(), paths::narrowed_to_cel(value, shape));
         }
         let value = cel::Value::resolve(&self.0, &context).map_err(|error| error.to_string())?;
         value.json().map_err(|error| error.to_string())

@@ -234,3 +234,41 @@ fn an_unknown_field_names_each_accepted_field_once() {
     let distinct: std::collections::BTreeSet<_> = names.iter().collect();
     assert!(names.contains(&"tools") && distinct.len() == names.len(), "{names:?}");
 }
+
+#[test]
+fn locks_priorities_and_error_need_feature_level_4_and_are_checked() {
+    let with = |fields: &str| format!("{fields}\n{HEAD}  - {{id: a, value: '1'}}\n");
+    let source = with(
+        "lock: {key: '{{ input.id }}', limit: 2, hold: 1s}\npriority: high\nfairness: {key: f, weight: 3}",
+    );
+    assert_eq!(compile("w", &source).unwrap().machine_version(), 4);
+    let declared = workflow::declared(&source).admission;
+    assert_eq!(declared.lock.map(|lock| (lock.limit, lock.hold_ms)), Some((2, 1_000)));
+    assert_eq!(
+        (declared.priority, declared.fairness),
+        (Some(machine::Priority::High), Some(("f".into(), Some(3))))
+    );
+    for (fields, expected) in [
+        ("lock: {key: '{{ session.id }}'}", "only `input` is known"),
+        ("lock: {key: input.id}", "expected a template, such as \"{{ input.id }}\""),
+        ("lock: {key: k, limit: 0}", "between 1 and 1000"),
+        ("lock: {key: k, hold: 2d}", "at most 1d"),
+        ("lock: {key: k, if_locked: skip}", "one of wait, refuse"),
+        ("priority: 1", "one of highest"),
+        ("fairness: {key: '', weight: 1}", "1 to 128 bytes"),
+    ] {
+        let errors = errors_of(&with(fields));
+        assert!(errors.contains(expected), "{fields}: {errors}");
+    }
+    let level = |text: &str| {
+        let source = format!(
+            "{HEAD}  - {{id: a, value: '1', recover: {{steps: [{{id: error, value: '{text}'}}]}}}}\n"
+        );
+        compile("w", &source).unwrap().machine_version()
+    };
+    assert_eq!((level("error.code"), level("[1].map(error, error)")), (4, 1));
+    assert!(
+        errors_of(&format!("{HEAD}  - {{id: a, value: error}}\n")).contains("only available in the steps of")
+    );
+    assert!(BUILTIN.iter().all(|(name, source)| compile(name, source).unwrap().machine_version() < 4));
+}

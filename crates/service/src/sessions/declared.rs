@@ -1,0 +1,96 @@
+//! The lock, priority and fairness key that a workflow declares, where a start says nothing about them.
+//!
+//! They are no part of the request: its fingerprint and the scope of its idempotency key stay what the client sent.
+
+use api::{ApiError, Result, error};
+use consensus::Group;
+use evaluator::{EvalRequest, EvalResponse};
+use ids::ShardId;
+use machine::{Definition, Feature, IfLocked, Key, Lock, Read as _, limits};
+use serde_json::Value;
+use tokio::task::block_in_place;
+
+use super::{Begin, Sessions, Start, admission::Delay};
+
+impl Sessions {
+    /// When a session may begin, by its start and its workflow. `None` if the workflow adds nothing.
+    pub(crate) async fn declared_begin(
+        &self,
+        definition: &Definition,
+        start: &mut Start,
+    ) -> Result<Option<Begin>> {
+        if !Feature::DeclaredAdmission.is_in(definition.level_min) {
+            return Ok(None);
+        }
+        // On the heap, as only few starts need the space.
+        Box::pin(self.merge_declared(definition, start)).await.map(Some)
+    }
+
+    async fn merge_declared(&self, definition: &Definition, start: &mut Start) -> Result<Begin> {
+        let declared = self.workflows.declared(definition);
+        let (admission, mut begin) = (&declared.admission, start.begin.clone());
+        if let Some(priority) = admission.priority.filter(|_| !begin.has_priority) {
+            begin.priority = priority;
+        }
+        let input = declared.inputs.complete(std::mem::take(&mut start.input));
+        let input = input.map_err(|error| ApiError::invalid(error.to_string()))?;
+        // The input may be large, so it is lent to the variables instead of being copied.
+        let mut variables = Value::Object([("input".to_owned(), input)].into_iter().collect());
+        if let Some(lock) = admission.lock.as_ref().filter(|_| begin.lock.is_none()) {
+            if lock.if_locked == IfLocked::Refuse && begin.delay != Delay::None {
+                let detail =
+                    "a session that starts later cannot be refused, as the workflow's `if_locked` demands";
+                return Err(ApiError::new(error::INVALID_START, detail));
+            }
+            let key = self.render_key("lock", &lock.key, &variables).await?;
+            begin.lock = Some(Lock { key, ..lock.clone() });
+        }
+        if let Some((key, weight)) = admission.fairness.as_ref().filter(|_| begin.fairness_key.is_empty()) {
+            begin.fairness_key = self.render_key("fairness", key, &variables).await?;
+            begin.fairness_weight = *weight;
+        }
+        start.input = variables["input"].take();
+        Ok(begin)
+    }
+
+    async fn render_key(&self, field: &str, template: &str, variables: &Value) -> Result<String> {
+        let invalid = |reason: &str| {
+            ApiError::new(error::INVALID_START, format!("the workflow's {field}.key: {reason}"))
+        };
+        let key = match workflow::plain::render(template, variables) {
+            Some(key) => key,
+            None => {
+                let request = EvalRequest::Render(vec![template.to_owned()]);
+                let payload = block_in_place(|| serde_json::to_vec(variables)).unwrap_or_default();
+                match self.workflows.evaluator.evaluate(&request, &payload, || ()).await {
+                    Ok(EvalResponse::Texts(mut texts)) => texts.pop().unwrap_or_default(),
+                    Ok(_) => {
+                        return Err(ApiError::new(error::INTERNAL, "unexpected response from the evaluator"));
+                    }
+                    Err(busy @ (evaluator::Error::Unavailable(_) | evaluator::Error::Overloaded)) => {
+                        return Err(ApiError::new(error::UNAVAILABLE, busy.to_string()));
+                    }
+                    Err(failed) => return Err(invalid(&failed.to_string())),
+                }
+            }
+        };
+        if key.is_empty() || key.len() > limits::NAME_BYTES_MAX {
+            return Err(invalid(&format!(
+                "expected 1 to {} bytes; found {}",
+                limits::NAME_BYTES_MAX,
+                key.len()
+            )));
+        }
+        Ok(key)
+    }
+
+    /// The shard that already knows a start whose lock is the workflow's, as far as this node's replicas tell. The lock
+    /// does not lead there if the workflow has changed since, or if the key is used again for another input.
+    pub(super) fn shard_of_earlier(&self, tenant: &str, start: &Start) -> Option<ShardId> {
+        let key =
+            start.idempotency_key.clone().map(|key| Key::Idempotency(tenant.into(), String::new(), key));
+        let key = key.or_else(|| start.id.map(Key::Session))?;
+        let mut groups = self.shards.node().groups().values();
+        groups.find(|group| group.latest().get(&key).is_some()).map(Group::shard)
+    }
+}
