@@ -69,11 +69,6 @@ impl Evaluation<'_> {
         }
     }
 
-    /// Returns whether a condition is true.
-    pub(crate) async fn condition(&self, text: &str, variables: &[u8]) -> Result<bool, Failure> {
-        Ok(self.choose(&[text.to_owned()], variables).await?.is_some())
-    }
-
     /// Evaluates an expression to the items of a list.
     pub(crate) async fn list(&self, text: &str, variables: &[u8]) -> Result<Vec<Value>, Failure> {
         if let Some(Value::Array(items)) = parse(variables).and_then(|parsed| plain::value(text, &parsed)) {
@@ -101,6 +96,20 @@ impl Evaluation<'_> {
         }
     }
 
+    /// Responds to a request whose variables may be narrowed.
+    pub(crate) async fn respond(
+        &self,
+        request: &EvalRequest,
+        variables: &[u8],
+    ) -> Result<EvalResponse, Error> {
+        if let EvalRequest::Choose(conditions) = request
+            && let Some(chosen) = parse(variables).and_then(|parsed| choose_plain(conditions, &parsed))
+        {
+            return Ok(EvalResponse::Chosen(chosen));
+        }
+        self.evaluate(request, variables).await
+    }
+
     async fn ask(&self, request: &EvalRequest, variables: &[u8]) -> Result<EvalResponse, Failure> {
         // On the heap, as most texts are plain and never need the space.
         Box::pin(self.evaluate(request, variables)).await.map_err(|error| failed(&error))
@@ -124,11 +133,11 @@ impl Evaluation<'_> {
     }
 }
 
-fn failed(error: &Error) -> Failure {
+pub(crate) fn failed(error: &Error) -> Failure {
     Failure::new(FailureClass::Permanent, "evaluation_failed", error.to_string())
 }
 
-fn unexpected(answer: &EvalResponse) -> Failure {
+pub(crate) fn unexpected(answer: &EvalResponse) -> Failure {
     let message = format!("unexpected response from the evaluator: {answer:?}");
     Failure::new(FailureClass::Permanent, "evaluation_failed", message)
 }

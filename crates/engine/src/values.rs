@@ -1,32 +1,57 @@
 //! The values of a session: resolves references to stored outputs and builds the variables of a step.
 
 mod approval;
+mod indexed;
+pub(crate) mod narrow;
 pub(crate) mod saved;
 mod turns;
+mod variables;
 
-use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use ids::{ScopeId, Seq, SessionId, StepId};
-use machine::{
-    Definition, EventData, Key, NodeKind, OutputRef, Read, Row, ScopeKind, ScopeRow, StepDetail, StepRow,
-    StepStatus,
-};
+use machine::{Definition, EventData, NodeKind, OutputRef, Read, ScopeKind, ScopeRow, limits};
 use serde_json::{Value, json};
 
-pub(crate) use self::turns::truncated_results;
+use self::indexed::Indexed;
+pub(crate) use self::turns::{forget_conversations, truncated_results};
+use crate::offload::offload;
 
-/// Maximum size of a value's JSON text in memory, in bytes. A larger value is an error or is streamed.
+/// Maximum size of a session's output in a response, in bytes. A larger one is streamed.
 pub const OUTPUT_BYTES_MAX: usize = 8 << 20;
+/// Maximum size of the JSON text that is read into memory at once, in bytes: two of the largest values, and some more.
+pub const READ_BYTES_MAX: usize = 2 * limits::LARGE_VALUE_BYTES_MAX + (1 << 20);
+/// Maximum size of an agent's turns, with the results that its model sees, in bytes.
+const CONVERSATION_BYTES_MAX: usize = 64 << 20;
+/// Size up to which a value is scanned anew whenever a step looks into it, in bytes.
+const UNCACHED_BYTES_MAX: usize = 16 << 10;
+/// What reading the output of a map's item costs, as the bytes that could be copied meanwhile.
+const ITEM_COST_BYTES: usize = 4 << 10;
+/// The size that is assumed for the output of a map's item before it is read, in bytes.
+const ITEM_BYTES_ASSUMED: usize = 256;
+const NULL: Bytes = Bytes::from_static(b"null");
 /// Size at which a chunk of a streamed value is passed on, in bytes.
 const CHUNK_BYTES: usize = 64 << 10;
 
 /// Why a value is unavailable.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// The value is too large.
+    /// The value is too large for a response.
     #[error("the value is larger than {OUTPUT_BYTES_MAX} bytes")]
     TooLarge,
+    /// The values are too large to be read into memory.
+    #[error("the values are larger than {READ_BYTES_MAX} bytes together")]
+    ReadLimit,
+    /// The turns of an agent are too large.
+    #[error("the conversation is larger than {CONVERSATION_BYTES_MAX} bytes")]
+    LongConversation,
+    /// A list has this many elements, which is too many for a map.
+    #[error("the list of items is too large: {0}, the limit is {max}", max = limits::MAP_ITEMS_MAX)]
+    TooManyItems(usize),
+    /// A chunk of a large value is missing.
+    #[error("a part of a large value is missing")]
+    MissingChunk,
     /// The value is nested too deeply to be parsed. Forks and maps add levels to the outputs of their steps.
     #[error("the value is nested more than 127 levels deep")]
     TooDeep,
@@ -47,12 +72,34 @@ pub struct Values<'a, R> {
     view: &'a R,
     session: SessionId,
     definition: &'a Definition,
+    /// Maximum size of a text that it builds, and of a value that it loads, in bytes.
+    bytes_max: usize,
+}
+
+/// A value that has not been read any further than it had to be.
+#[derive(Debug, Clone)]
+enum Part<'a> {
+    /// JSON text, or the manifest of its chunks.
+    Stored(Bytes),
+    /// What begins at this offset of a text.
+    Inside(Arc<Indexed>, usize),
+    /// An output whose rows have not been read.
+    Output(OutputRef),
+    /// A list of the outputs of consecutive scopes.
+    Items { first: ScopeId, count: u32 },
+    /// An object.
+    Fields(Vec<(&'a str, Part<'a>)>),
 }
 
 impl<'a, R: Read> Values<'a, R> {
     /// Reads values of a session that runs `definition`.
     pub fn new(view: &'a R, session: SessionId, definition: &'a Definition) -> Self {
-        Self { view, session, definition }
+        Self { view, session, definition, bytes_max: READ_BYTES_MAX }
+    }
+
+    /// The same values, but whatever takes more than `bytes_max` is [`Error::TooLarge`].
+    pub(crate) fn within(&self, bytes_max: usize) -> Self {
+        Self { bytes_max, ..*self }
     }
 
     /// The session's input.
@@ -79,7 +126,7 @@ impl<'a, R: Read> Values<'a, R> {
     ///
     /// The value is too large or too deep, or part of it is missing.
     pub fn session_output(&self) -> Result<Value, Error> {
-        self.parsed(OutputRef::Scope(ScopeId(0)))
+        self.within(OUTPUT_BYTES_MAX).parsed(OutputRef::Scope(ScopeId(0)))
     }
 
     /// The output of the session as JSON text, at any depth.
@@ -88,7 +135,7 @@ impl<'a, R: Read> Values<'a, R> {
     ///
     /// The value is too large, or part of it is missing.
     pub fn session_output_text(&self) -> Result<String, Error> {
-        self.text(OutputRef::Scope(ScopeId(0)))
+        self.within(OUTPUT_BYTES_MAX).text(OutputRef::Scope(ScopeId(0)))
     }
 
     /// Streams an output as JSON text of any size, until `sink` returns false.
@@ -97,55 +144,75 @@ impl<'a, R: Read> Values<'a, R> {
     ///
     /// Part of the value is missing, or `sink` returned false.
     pub fn stream(&self, output: OutputRef, sink: &mut dyn FnMut(Vec<u8>) -> bool) -> Result<(), Error> {
-        let mut json = JsonWriter { text: Vec::new(), sink: Some(sink) };
+        let mut json = JsonWriter { sink: Some(sink), ..JsonWriter::default() };
         self.write(output, &mut json)?;
         json.flush()
     }
 
     fn parsed(&self, output: OutputRef) -> Result<Value, Error> {
         // Every part of it was parsed before it was stored, so only the depth of the whole can be wrong.
-        self.text(output)?.parse().map_err(|_| Error::TooDeep)
+        let text = self.text(output)?;
+        offload(text.len(), || text.parse::<Value>()).map_err(|_| Error::TooDeep)
     }
 
-    fn text(&self, output: OutputRef) -> Result<String, Error> {
-        let mut json = JsonWriter::default();
+    /// An output as JSON text, at any depth.
+    ///
+    /// # Errors
+    ///
+    /// The value is too large, or part of it is missing.
+    pub fn text(&self, output: OutputRef) -> Result<String, Error> {
+        let mut json = self.writer();
         self.write(output, &mut json)?;
-        String::from_utf8(json.text).map_err(|_| Error::NotJson)
+        json.into_string()
     }
 
-    fn write_event(&self, seq: Seq, json: &mut JsonWriter<'_>) -> Result<(), Error> {
-        json.push(&self.view.value(self.session, seq).ok_or(Error::Missing(seq))?)
+    /// The JSON text of a stored value. Those who ask for the same large one share its memory.
+    ///
+    /// # Errors
+    ///
+    /// Part of the value is missing.
+    pub fn content(&self, stored: &Bytes) -> Result<Bytes, Error> {
+        if machine::is_chunked(stored) { Ok(self.indexed(stored)?.text.clone()) } else { Ok(stored.clone()) }
     }
 
-    /// Writes an output as JSON text. Stored JSON is copied without being parsed.
-    fn write(&self, output: OutputRef, json: &mut JsonWriter<'_>) -> Result<(), Error> {
+    fn indexed(&self, stored: &Bytes) -> Result<Arc<Indexed>, Error> {
+        let len = machine::value_len(stored);
+        if len <= UNCACHED_BYTES_MAX {
+            return self.view.content(stored).map(Indexed::new).ok_or(Error::MissingChunk);
+        }
+        if let Some(indexed) = Indexed::cached(stored) {
+            return Ok(indexed);
+        }
+        check_len(len, self.bytes_max)?;
+        offload(len, || Indexed::load(stored, |stored| self.view.content(stored))).ok_or(Error::MissingChunk)
+    }
+
+    fn writer(&self) -> JsonWriter<'static> {
+        JsonWriter::bounded(self.bytes_max)
+    }
+
+    /// Follows an output to what it consists of. The result is never a [`Part::Output`].
+    fn resolve(&self, output: OutputRef) -> Result<Part<'a>, Error> {
         match output {
-            OutputRef::None => json.push(b"null"),
-            OutputRef::Event(seq) => self.write_event(seq, json),
-            OutputRef::Scope(scope) => self.write_scope(scope, json),
-            OutputRef::Branches { first } => self.write_branches(first, json),
-            OutputRef::Items { first, count } => {
-                json.push(b"[")?;
-                for index in 0..count {
-                    json.separate(index == 0)?;
-                    self.write_scope(ScopeId(first.0 + index), json)?;
-                }
-                json.push(b"]")
+            OutputRef::None => Ok(Part::Stored(NULL)),
+            OutputRef::Event(seq) => {
+                self.view.value(self.session, seq).map(Part::Stored).ok_or(Error::Missing(seq))
             }
+            OutputRef::Scope(scope) => self.resolve_scope(scope),
+            OutputRef::Branches { first } => Ok(self.branches(first)),
+            OutputRef::Items { first, count } => Ok(Part::Items { first, count }),
         }
     }
 
-    /// Writes the output of the last node of a scope's block; for a failed item, its error.
-    fn write_scope(&self, scope: ScopeId, json: &mut JsonWriter<'_>) -> Result<(), Error> {
-        let Some(row) = self.view.scope(self.session, scope) else { return json.push(b"null") };
+    /// The output of the last node of a scope's block; for a failed item, its error.
+    fn resolve_scope(&self, scope: ScopeId) -> Result<Part<'a>, Error> {
+        let Some(row) = self.view.scope(self.session, scope) else { return Ok(Part::Stored(NULL)) };
         if let Some(seq) = row.failed {
-            return json.value(&self.failure(seq));
+            return Ok(Part::Stored(self.failure(seq).to_string().into()));
         }
         let last = self.definition.blocks.get(usize::from(row.block)).and_then(|block| block.nodes.last());
-        match last.and_then(|&node| self.view.step(self.session, StepId::new(scope, node))) {
-            Some(step) => self.write(step.output, json),
-            None => json.push(b"null"),
-        }
+        let step = last.and_then(|&node| self.view.step(self.session, StepId::new(scope, node)));
+        self.resolve(step.map_or(OutputRef::None, |step| step.output))
     }
 
     fn failure(&self, seq: Seq) -> Value {
@@ -157,173 +224,70 @@ impl<'a, R: Read> Values<'a, R> {
         }
     }
 
-    fn write_branches(&self, first: ScopeId, json: &mut JsonWriter<'_>) -> Result<(), Error> {
+    fn branches(&self, first: ScopeId) -> Part<'a> {
+        let definition = self.definition;
         let parent = self.view.scope(self.session, first).and_then(|row| row.parent);
-        let node = parent.and_then(|step| self.definition.nodes.get(usize::from(step.node)));
+        let node = parent.and_then(|step| definition.nodes.get(usize::from(step.node)));
         let Some(NodeKind::Fork { branches }) = node.map(|node| &node.kind) else {
-            return json.push(b"null");
+            return Part::Stored(NULL);
         };
-        json.push(b"{")?;
-        for (place, (name, _)) in (0u32..).zip(branches) {
-            json.separate(place == 0)?;
-            json.name(name)?;
-            self.write_scope(ScopeId(first.0 + place), json)?;
-        }
-        json.push(b"}")
+        let outputs = (first.0..).map(|scope| Part::Output(OutputRef::Scope(ScopeId(scope))));
+        Part::Fields(branches.iter().map(|(name, _)| name.as_str()).zip(outputs).collect())
     }
 
-    /// The variables for `texts` in `scope`, with the outputs of the steps that they name, as a JSON object.
-    ///
-    /// # Errors
-    ///
-    /// The value is too large, or part of it is missing.
-    pub fn variables<'t>(
-        &self,
-        scope: ScopeId,
-        texts: impl IntoIterator<Item = &'t str>,
-    ) -> Result<Vec<u8>, Error> {
-        let texts: Vec<&str> = texts.into_iter().collect();
-        let (mut json, mut steps) = (JsonWriter::default(), JsonWriter::default());
-        json.push(b"{")?;
-        // A text that does not contain a name cannot refer to it.
-        let is_named = |name: &str| texts.iter().any(|text| text.contains(name));
-        if is_named("input") {
-            json.name("input")?;
-            self.write_event(Seq(0), &mut json)?;
-            json.push(b",")?;
-        }
-        if is_named("session") {
-            json.name("session")?;
-            json.value(&json!({"id": self.session.to_string(), "workflow": self.definition.name}))?;
-            json.push(b",")?;
-        }
+    /// Writes an output as JSON text. Stored JSON is copied without being parsed.
+    fn write(&self, output: OutputRef, json: &mut JsonWriter<'_>) -> Result<(), Error> {
+        self.write_part(&self.resolve(output)?, json)
+    }
 
-        let wanted: BTreeSet<&str> = texts.iter().flat_map(|text| workflow::steps_used(text)).collect();
-        let mut found = BTreeSet::new();
-        let (mut item_found, mut iteration_found, mut last_found) = (false, false, false);
-        let mut arguments_found = !is_named("arguments");
-        let mut next = Some(scope);
-        while let Some(scope) = next {
-            let Some(row) = self.view.scope(self.session, scope) else { break };
-            for &name in &wanted {
-                if !found.contains(name)
-                    && self.write_named(scope, &row, name, found.is_empty(), &mut steps)?
-                {
-                    found.insert(name);
-                }
+    fn write_part(&self, part: &Part<'a>, json: &mut JsonWriter<'_>) -> Result<(), Error> {
+        match part {
+            Part::Stored(stored) => self.write_stored(stored, json),
+            Part::Inside(indexed, at) => {
+                let text = indexed.slice(*at).ok_or(Error::NotJson)?;
+                json.reserve(text.len())?;
+                offload(text.len(), || json.push(text))
             }
-            match (row.kind, row.parent) {
-                (ScopeKind::Item(index), Some(parent)) if !item_found => {
-                    item_found = true;
-                    json.number("index", index)?;
-                    json.name("item")?;
-                    self.write_item(parent, index, &mut json)?;
-                    json.push(b",")?;
+            Part::Output(output) => self.write(*output, json),
+            Part::Items { first, count } => {
+                // A first try with little room gives up at once, instead of reading many rows in vain.
+                if json.bytes_max < limits::VALUE_BYTES_MAX {
+                    check_len(*count as usize * ITEM_BYTES_ASSUMED, json.bytes_max)?;
                 }
-                (ScopeKind::Iteration(iteration), Some(parent)) if !iteration_found => {
-                    iteration_found = true;
-                    json.number("iteration", iteration)?;
-                    if let Some(StepDetail::Iteration { previous: Some(previous), .. }) =
-                        self.view.step(self.session, parent).map(|row| row.detail)
-                    {
-                        last_found = true;
-                        json.name("last")?;
-                        self.write_scope(previous, &mut json)?;
-                        json.push(b",")?;
+                offload(*count as usize * ITEM_COST_BYTES, || {
+                    json.push(b"[")?;
+                    for index in 0..*count {
+                        json.separate(index == 0)?;
+                        self.write(OutputRef::Scope(ScopeId(first.0 + index)), json)?;
                     }
-                }
-                (ScopeKind::Call { place, .. }, Some(parent)) if !arguments_found => {
-                    arguments_found = true;
-                    json.name("arguments")?;
-                    json.push(self.arguments(parent, place)?.as_bytes())?;
-                    json.push(b",")?;
-                }
-                _ => {}
+                    json.push(b"]")
+                })
             }
-            next = row.parent.map(|parent| parent.scope);
+            Part::Fields(fields) => {
+                json.push(b"{")?;
+                for (number, (name, part)) in fields.iter().enumerate() {
+                    json.separate(number == 0)?;
+                    json.name(name)?;
+                    self.write_part(part, json)?;
+                }
+                json.push(b"}")
+            }
         }
-        let absent = [
-            ("item", item_found),
-            ("index", item_found),
-            ("iteration", iteration_found),
-            ("last", last_found),
-            ("arguments", arguments_found),
-        ];
-        for (name, _) in absent.into_iter().filter(|(name, found)| !found && is_named(name)) {
-            json.name(name)?;
-            json.push(b"null,")?;
-        }
-        json.name("steps")?;
-        json.push(b"{")?;
-        json.push(&steps.text)?;
-        json.push(b"}}")?;
-        Ok(json.text)
     }
 
-    /// Writes a step by name, as expressions see it. Returns whether the scope has such a step.
-    fn write_named(
-        &self,
-        scope: ScopeId,
-        row: &ScopeRow,
-        name: &str,
-        is_first: bool,
-        json: &mut JsonWriter<'_>,
-    ) -> Result<bool, Error> {
-        let Some(node) = self.node_named(row, name) else { return Ok(false) };
-        let step = self.view.step(self.session, StepId::new(scope, node));
-        let status = step.as_ref().map_or(StepStatus::Blocked, |step| step.status);
-        json.separate(is_first)?;
-        json.name(name)?;
-        json.push(b"{\"output\":")?;
-        match &step {
-            Some(StepRow { status: StepStatus::Completed, output, .. }) => self.write(*output, json)?,
-            _ => json.push(b"null")?,
+    fn write_stored(&self, stored: &Bytes, json: &mut JsonWriter<'_>) -> Result<(), Error> {
+        if !machine::is_chunked(stored) {
+            return json.push(stored);
         }
-        json.push(b",\"status\":\"")?;
-        json.push(status.name().as_bytes())?;
-        json.push(b"\"}")?;
-        Ok(true)
-    }
-
-    fn node_named(&self, row: &ScopeRow, name: &str) -> Option<u16> {
-        let block = self.definition.blocks.get(usize::from(row.block))?;
-        block.nodes.iter().copied().find(|&node| self.definition.nodes[usize::from(node)].name == name)
-    }
-
-    /// The stored bytes of the value that an expression in `scope` names, if it is a reference to a stored
-    /// value.
-    ///
-    /// Such a value is copied without being parsed. `None` does not mean that the value does not exist.
-    #[must_use]
-    pub fn stored(&self, scope: ScopeId, text: &str) -> Option<Bytes> {
-        let seq = match workflow::plain::path(text)?[..] {
-            ["input"] => Seq(0),
-            ["steps", name, "output"] => self.event_of_output(scope, name)?,
-            _ => return None,
+        let len = machine::value_len(stored);
+        json.reserve(len)?;
+        let mut written = Ok(());
+        let mut sink = |piece: &[u8]| {
+            written = json.push(piece);
+            written.is_ok()
         };
-        self.view.value(self.session, seq)
-    }
-
-    /// The event with the output of the step of this name, in `scope` or the nearest scope around it.
-    fn event_of_output(&self, mut scope: ScopeId, name: &str) -> Option<Seq> {
-        loop {
-            let row = self.view.scope(self.session, scope)?;
-            if let Some(node) = self.node_named(&row, name) {
-                let step = self.view.step(self.session, StepId::new(scope, node))?;
-                return match (step.status, step.output) {
-                    (StepStatus::Completed, OutputRef::Event(seq)) => Some(seq),
-                    _ => None,
-                };
-            }
-            scope = row.parent?.scope;
-        }
-    }
-
-    fn write_item(&self, map: StepId, index: u32, json: &mut JsonWriter<'_>) -> Result<(), Error> {
-        match self.view.get(&Key::Item(self.session, map, index)) {
-            Some(Row::Item(bytes)) => json.push(&bytes),
-            _ => json.push(b"null"),
-        }
+        offload(len, || self.view.write_content(stored, &mut sink)).ok_or(Error::MissingChunk)?;
+        written
     }
 
     /// Whether a step tries again what was not good enough: it or a step around it has failed before, or it is part
@@ -385,17 +349,49 @@ impl<'a, R: Read> Values<'a, R> {
     }
 }
 
+fn check_len(len: usize, bytes_max: usize) -> Result<(), Error> {
+    if len <= bytes_max {
+        return Ok(());
+    }
+    Err(if bytes_max == READ_BYTES_MAX { Error::ReadLimit } else { Error::TooLarge })
+}
+
 /// Writes JSON text, either into a buffer of limited size or to a sink.
-#[derive(Default)]
 struct JsonWriter<'t> {
     text: Vec<u8>,
+    bytes_max: usize,
     sink: Option<&'t mut dyn FnMut(Vec<u8>) -> bool>,
 }
 
+impl Default for JsonWriter<'_> {
+    fn default() -> Self {
+        Self::bounded(READ_BYTES_MAX)
+    }
+}
+
 impl JsonWriter<'_> {
+    fn bounded(bytes_max: usize) -> Self {
+        Self { text: Vec::new(), bytes_max, sink: None }
+    }
+
+    /// Fails before anything is read if this much more does not fit.
+    fn reserve(&mut self, len: usize) -> Result<(), Error> {
+        if self.sink.is_none() {
+            check_len(self.text.len() + len, self.bytes_max)?;
+            // The few bytes that follow a large value must not double the allocation.
+            self.text.reserve(if len > CHUNK_BYTES { len + CHUNK_BYTES } else { len });
+        }
+        Ok(())
+    }
+
+    fn into_string(self) -> Result<String, Error> {
+        let text = self.text;
+        offload(text.len(), || String::from_utf8(text)).map_err(|_| Error::NotJson)
+    }
+
     fn push(&mut self, bytes: &[u8]) -> Result<(), Error> {
-        if self.sink.is_none() && self.text.len() + bytes.len() > OUTPUT_BYTES_MAX {
-            return Err(Error::TooLarge);
+        if self.sink.is_none() {
+            check_len(self.text.len() + bytes.len(), self.bytes_max)?;
         }
         self.text.extend_from_slice(bytes);
         if self.text.len() >= CHUNK_BYTES { self.flush() } else { Ok(()) }
@@ -415,22 +411,14 @@ impl JsonWriter<'_> {
     }
 
     fn name(&mut self, name: &str) -> Result<(), Error> {
-        self.value(&Value::from(name))?;
+        self.push(&serde_json::to_vec(name).map_err(|_| Error::NotJson)?)?;
         self.push(b":")
-    }
-
-    fn number(&mut self, name: &str, number: u32) -> Result<(), Error> {
-        self.name(name)?;
-        self.push(number.to_string().as_bytes())?;
-        self.push(b",")
     }
 }
 
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
-
-    use std::sync::Arc;
 
     use ids::{RegionId, ShardId, Timestamp};
     use machine::{

@@ -3,7 +3,7 @@
 use std::{
     pin::pin,
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -11,11 +11,12 @@ use std::{
 
 use bytes::Bytes;
 use consensus::{Group, ProposeError};
-use ids::{Timestamp, TraceContext};
+use ids::{ScopeId, Timestamp, TraceContext};
 use machine::{
     Command, Definition, Durability, Failure, FailureClass, Feature, Outcome, Pause, Read as _, Refusal,
-    Report, Resolution, ResolveStep, SessionRow, StepRow, StepStatus, Work, limits,
+    Report, Resolution, ResolveStep, SessionRow, StepDetail, StepRow, StepStatus, Work, limits,
 };
+use tokio::sync::SemaphorePermit;
 use tracing::Instrument as _;
 use workers::{Placement, until_durable};
 use workflow::Task;
@@ -54,6 +55,8 @@ pub(crate) struct Job {
     pub(crate) work: Work,
     /// Whether the step's rows could not be read, so that its work is still needed.
     unreadable: AtomicBool,
+    /// The slot that stands for the memory of a large outcome, until that has been proposed.
+    slot: OnceLock<SemaphorePermit<'static>>,
 }
 
 /// The rows of a step in one view.
@@ -67,7 +70,7 @@ pub(crate) struct StepRows<'a> {
 
 impl Job {
     pub(crate) fn new(context: Arc<Context>, work: Work) -> Self {
-        Self { context, work, unreadable: AtomicBool::new(false) }
+        Self { context, work, unreadable: AtomicBool::new(false), slot: OnceLock::new() }
     }
 
     pub(crate) async fn run(
@@ -182,6 +185,7 @@ impl Job {
             let Work { session, step, .. } = self.work;
             tracing::error!(%session, %step, %error, "cannot read a step; retrying");
             self.unreadable.store(true, Ordering::Relaxed);
+            values::forget_conversations();
             return Ok(None);
         }
         found.map_err(|error| Failure::new(FailureClass::Permanent, "value_unavailable", error.to_string()))
@@ -227,9 +231,29 @@ impl Job {
         }
     }
 
-    /// The variables for the step's templates and expressions.
+    /// The whole variables for the step's texts. [`Self::render`] and its siblings read only what these name.
     pub(crate) fn variables(&self, texts: &[&str]) -> Result<Option<Vec<u8>>, Failure> {
-        self.read(|rows| rows.values.variables(self.work.step.scope, texts.iter().copied()))
+        self.read(|rows| rows.values.variables(self.scope_of_texts(rows), texts.iter().copied()))
+    }
+
+    /// The scope of the step; for the condition of a loop, that of the iteration which has ended.
+    pub(crate) fn scope_of_texts(&self, rows: &StepRows<'_>) -> ScopeId {
+        if let StepDetail::Iteration { scope, .. } = rows.row.detail { scope } else { self.work.step.scope }
+    }
+
+    /// Keeps the slot of a large outcome until the job ends.
+    pub(crate) fn keep_slot(&self, slot: Option<SemaphorePermit<'static>>) {
+        if let Some(slot) = slot {
+            self.slot.get_or_init(|| slot);
+        }
+    }
+
+    /// Checks the size of a value against the limit of the shard's feature level.
+    pub(crate) fn check_value_len(&self, what: &str, len: usize) -> Result<(), Failure> {
+        if len <= limits::VALUE_BYTES_MAX {
+            return Ok(());
+        }
+        check_len(what, len, self.context.group.latest().shard().value_bytes_max())
     }
 
     /// The tracing span of the work, with its session, step and trace.
@@ -249,6 +273,12 @@ impl Job {
         resolution: Resolution,
         report: Option<Box<Report>>,
     ) -> Option<bool> {
+        // The shard would refuse it too, but only once it is in the log.
+        let len = if let Resolution::Completed(value) = &resolution { machine::value_len(value) } else { 0 };
+        let resolution = match self.check_value_len("the output", len) {
+            Ok(()) => resolution,
+            Err(failure) => self.failed(self.with_path(failure)),
+        };
         let mut resolve = ResolveStep {
             session: self.work.session,
             step: self.work.step,
@@ -284,8 +314,9 @@ impl Job {
     }
 }
 
+/// The resolution with an output, which may be a manifest. [`Job::propose`] knows the limit of a lower feature level.
 pub(crate) fn completed(bytes: Bytes) -> Result<Resolution, Failure> {
-    check_len("the output", bytes.len(), limits::VALUE_BYTES_MAX)?;
+    check_len("the output", machine::value_len(&bytes), limits::LARGE_VALUE_BYTES_MAX)?;
     Ok(Resolution::Completed(bytes))
 }
 

@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeMap,
-    io::{self, BufReader, BufWriter},
+    io::{self, BufReader, BufWriter, Write as _},
     time::Duration,
 };
 
@@ -66,7 +66,14 @@ fn run(limits: Limits) -> io::Result<()> {
         let response = respond(&serde_json::from_slice(&request)?, &payload);
         drop(payload);
         let is_last = usage.address_space()? > before + limits.memory / 2;
-        frame::write(&mut output, &Reply { response, is_last })?;
+        let reply = frame::encode(&Reply { response, is_last })?;
+        if reply.len() > frame::FRAME_BYTES_MAX {
+            let reason = format!("the result is larger than {} bytes", frame::FRAME_BYTES_MAX);
+            frame::write(&mut output, &Reply { response: EvalResponse::Invalid(reason), is_last })?;
+        } else {
+            output.write_all(&reply)?;
+            output.flush()?;
+        }
         if is_last {
             break;
         }
@@ -107,6 +114,12 @@ fn evaluate_request(request: &EvalRequest, variables: &Value) -> Result<EvalResp
             EvalResponse::Chosen(None)
         }
         EvalRequest::List(text) => EvalResponse::Items(evaluate::list(text, variables)?),
+        EvalRequest::ValueJson(text) => {
+            EvalResponse::Texts(vec![evaluate::value(text, variables)?.to_string()])
+        }
+        EvalRequest::ListJson(text) => EvalResponse::Texts(
+            evaluate::list(text, variables)?.into_iter().map(|item| item.to_string()).collect(),
+        ),
         EvalRequest::Schema(schema) => {
             evaluate::check_schema(schema, variables)?;
             EvalResponse::Valid

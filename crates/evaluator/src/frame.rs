@@ -12,7 +12,7 @@ use serde_json::Value;
 use workflow::evaluate;
 
 /// Maximum size of a frame in bytes. The largest hold the variables of a step, or the texts rendered from them.
-pub(crate) const FRAME_BYTES_MAX: usize = 64 << 20;
+pub(crate) const FRAME_BYTES_MAX: usize = 320 << 20;
 
 /// What to evaluate. Unless stated otherwise, the payload is the variables as JSON.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -25,6 +25,10 @@ pub enum EvalRequest {
     Choose(Vec<String>),
     /// Evaluates an expression whose value is a list.
     List(String),
+    /// Like `Value`, but the response is one text, the value's JSON. So the node need not parse a large result.
+    ValueJson(String),
+    /// Like `List`, but the response has a text for each item, its JSON.
+    ListJson(String),
     /// Checks the payload, a JSON value, against a JSON Schema.
     Schema(Value),
     /// Compiles the payload, the source of a workflow. Errors refer to it by this name.

@@ -20,6 +20,13 @@ pub use pool::{Error, Evaluator, Options};
 
 use std::time::Duration;
 
+/// Size from which a payload gets higher limits, and a process of its own, in bytes.
+pub const LARGE_BYTES: usize = 2 << 20;
+/// Further memory for each [`LARGE_BYTES`] of a payload, in bytes.
+const MEMORY_PER_UNIT: u64 = 128 << 20;
+/// Most memory that a large payload adds, in bytes.
+const MEMORY_ADDED_MAX: u64 = 2 << 30;
+
 /// Resource limits of one evaluation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
@@ -32,4 +39,15 @@ pub struct Limits {
 impl Limits {
     /// Limits in a node: 64 MiB and one second.
     pub const DEFAULT: Self = Self { memory: 64 << 20, cpu: Duration::from_secs(1) };
+
+    /// The limits for a payload of this size. For each full [`LARGE_BYTES`], it gets its CPU time once more, and the
+    /// memory that such a text may take when it is parsed, converted and returned.
+    #[must_use]
+    pub fn for_payload(self, bytes: usize) -> Self {
+        let units = u32::try_from(bytes / LARGE_BYTES).unwrap_or(u32::MAX);
+        Self {
+            memory: self.memory + (u64::from(units) * MEMORY_PER_UNIT).min(MEMORY_ADDED_MAX),
+            cpu: self.cpu.saturating_mul(units.saturating_add(1)),
+        }
+    }
 }

@@ -4,7 +4,7 @@ use std::{
     fs::File,
     io,
     os::{fd::AsRawFd as _, unix::process::ExitStatusExt as _},
-    path::PathBuf,
+    path::{Path, PathBuf},
     process::Stdio,
     sync::{
         LazyLock,
@@ -25,7 +25,7 @@ use tokio::{
 use workflow::evaluate;
 
 use crate::{
-    Limits,
+    LARGE_BYTES, Limits,
     child::ARGUMENT,
     frame::{self, EvalRequest, EvalResponse, Ready, Reply},
 };
@@ -45,7 +45,7 @@ const WAITING_MAX: usize = 16_384;
 pub struct Options {
     /// The program to start as a child. It must call [`crate::run_if_child`] first.
     pub program: PathBuf,
-    /// Maximum number of concurrent evaluations, and of children.
+    /// Maximum number of concurrent evaluations, and of children. One more handles large payloads.
     pub children: usize,
     /// Resource limits of one evaluation.
     pub limits: Limits,
@@ -99,7 +99,9 @@ pub enum Error {
 pub struct Evaluator {
     options: Options,
     permits: Semaphore,
-    /// Places in the queue for `permits`.
+    /// Large payloads take turns, which bounds their memory, and small ones never wait for them.
+    large: Semaphore,
+    /// Places in the queue for `permits` and `large`.
     queue: Semaphore,
     idle: Mutex<Vec<Running>>,
     exceeded: AtomicU64,
@@ -111,6 +113,7 @@ impl Evaluator {
     pub fn new(options: Options) -> Self {
         Self {
             permits: Semaphore::new(options.children),
+            large: Semaphore::new(1),
             queue: Semaphore::new(WAITING_MAX),
             idle: Mutex::default(),
             exceeded: AtomicU64::new(0),
@@ -139,28 +142,41 @@ impl Evaluator {
         hold: impl FnOnce() -> G,
     ) -> Result<EvalResponse, Error> {
         let Ok(place) = self.queue.try_acquire() else { return Err(Error::Overloaded) };
-        let permit = self.permits.acquire().await;
+        let (is_large, limits) =
+            (payload.len() >= LARGE_BYTES, self.options.limits.for_payload(payload.len()));
+        let permits = if is_large { &self.large } else { &self.permits };
+        let permit = permits.acquire().await;
         drop(place);
         let _permit = permit.map_err(|closed| Error::Unavailable(io::Error::other(closed)))?;
         let _held = hold();
+        if payload.len() > frame::FRAME_BYTES_MAX {
+            return Err(Error::Invalid(format!(
+                "the variables are larger than {} bytes",
+                frame::FRAME_BYTES_MAX
+            )));
+        }
         let mut frames = frame::encode(request).map_err(Error::Unavailable)?;
         let length =
             u32::try_from(payload.len()).map_err(|error| Error::Unavailable(io::Error::other(error)))?;
         frames.extend_from_slice(&length.to_le_bytes());
-        frames.extend_from_slice(payload);
-        let mut child = match self.idle() {
+        // One write is cheaper than two, unless it takes a large copy.
+        let (joined, rest) = payload.split_at(if is_large { 0 } else { payload.len() });
+        frames.extend_from_slice(joined);
+        // A child cannot raise the limits with which it was started.
+        let idle = if is_large { None } else { self.idle() };
+        let mut child = match idle {
             Some(child) => child,
-            None => Running::start(&self.options).await.map_err(Error::Unavailable)?,
+            None => Running::start(&self.options.program, limits).await.map_err(Error::Unavailable)?,
         };
-        let Reply { response, is_last } = match self.watch(&mut child, &frames).await {
+        let Reply { response, is_last } = match Self::watch(&mut child, [&frames, rest], limits.cpu).await {
             Ok(reply) => reply,
             Err(reason) => {
                 self.exceeded.fetch_add(1, Ordering::Relaxed);
                 tracing::warn!(reason, "evaluation exceeded its limits; replacing its process");
-                return Err(Error::Exceeded { reason, limits: self.options.limits });
+                return Err(Error::Exceeded { reason, limits });
             }
         };
-        if !is_last {
+        if !is_last && !is_large {
             self.idle.lock().push(child);
         }
         match response {
@@ -182,8 +198,7 @@ impl Evaluator {
     }
 
     /// Waits for the response of a child and enforces its limits. The error says how it exceeded them.
-    async fn watch(&self, child: &mut Running, frames: &[u8]) -> Result<Reply, String> {
-        let Limits { cpu, .. } = self.options.limits;
+    async fn watch(child: &mut Running, frames: [&[u8]; 2], cpu: Duration) -> Result<Reply, String> {
         let (before, pid) = (cpu_time(child.pid), child.pid);
         let started = Instant::now();
         let mut next_check = started + cpu.max(CPU_CHECK_INTERVAL);
@@ -241,9 +256,8 @@ struct Pipes {
 }
 
 impl Running {
-    async fn start(options: &Options) -> io::Result<Self> {
-        let Limits { memory, cpu } = options.limits;
-        let mut process = Command::new(&options.program)
+    async fn start(program: &Path, Limits { memory, cpu }: Limits) -> io::Result<Self> {
+        let mut process = Command::new(program)
             .arg0("orchestra")
             .args([ARGUMENT, &memory.to_string(), &cpu.as_millis().to_string()])
             // Environment variables may contain secrets.
@@ -275,16 +289,22 @@ impl Running {
 }
 
 impl Pipes {
-    async fn exchange(&mut self, frames: &[u8]) -> io::Result<Reply> {
-        self.input.write_all(frames).await?;
+    async fn exchange(&mut self, frames: [&[u8]; 2]) -> io::Result<Reply> {
+        for bytes in frames {
+            self.input.write_all(bytes).await?;
+        }
         self.read().await
     }
 
-    async fn read<T: DeserializeOwned>(&mut self) -> io::Result<T> {
+    async fn read<T: DeserializeOwned + Send + 'static>(&mut self) -> io::Result<T> {
         let mut prefix = [0; 4];
         self.output.read_exact(&mut prefix).await?;
         let mut message = vec![0; frame::length(prefix)?];
         self.output.read_exact(&mut message).await?;
-        serde_json::from_slice(&message).map_err(io::Error::other)
+        if message.len() < LARGE_BYTES {
+            return serde_json::from_slice(&message).map_err(io::Error::other);
+        }
+        let parsed = tokio::task::spawn_blocking(move || serde_json::from_slice::<T>(&message));
+        parsed.await?.map_err(io::Error::other)
     }
 }

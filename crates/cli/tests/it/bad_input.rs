@@ -130,11 +130,12 @@ async fn oversized_outputs_and_evaluation_errors_fail_only_their_step() {
     ];
     let node = Fixture::with_vendor(Options { latency_max_ms: 1, ..Options::default() }, rules, "").await;
     let agent = |prompt: &str| json!({"name": "w", "retry": {"max_attempts": 1}, "steps": [{"id": "a", "agent": {"role": "r", "prompt": prompt}}]});
+    let large = node.start_inline(&agent("a large answer"), &json!(null)).await;
+    assert_eq!(node.until(&large, &["failed", "completed"]).await["status"], "completed");
     let growing = "{% for a in range(99999) %}{{ input.text }}{% endfor %}";
     let endless = "{% for a in range(99999) %}{% for b in range(99999) %}x{% endfor %}{% endfor %}";
     for (workflow, code) in [
         (agent("a huge answer"), "answer_too_large"),
-        (agent("a large answer"), "output_too_large"),
         (agent(endless), "evaluation_failed"),
         (agent(growing), "evaluation_failed"),
         (agent("{{ input.nothing.here }}"), "evaluation_failed"),

@@ -37,16 +37,15 @@ impl Job {
     pub(super) async fn request(&self, agent: &Agent) -> Result<Option<ModelRequest>, Failure> {
         let texts = [agent.prompt.as_str(), agent.system.as_str()];
         let found = self.read(|rows| {
-            let variables = rows.values.variables(self.work.step.scope, texts)?;
             let reuse = self.reuse(agent, rows);
             let turns = rows.values.turns(rows.row.detail)?;
             let kind = rows.definition.nodes.get(usize::from(self.work.step.node)).map(|node| &node.kind);
             let is_last_turn =
                 matches!(kind, Some(NodeKind::Agent { turns_max, .. }) if turns.len() + 1 >= usize::from(*turns_max));
-            Ok((variables, self.correction(rows), turns, reuse, is_last_turn))
+            Ok((self.correction(rows), turns, reuse, is_last_turn))
         })?;
-        let Some((variables, correction, turns, reuse, is_last_turn)) = found else { return Ok(None) };
-        let mut rendered = self.evaluation().render(&texts, &variables).await?.into_iter();
+        let Some((correction, turns, reuse, is_last_turn)) = found else { return Ok(None) };
+        let Some(mut rendered) = self.render(&texts).await?.map(Vec::into_iter) else { return Ok(None) };
         let (prompt, system) = (rendered.next().unwrap_or_default(), rendered.next().unwrap_or_default());
         let schema = match &agent.output {
             Format::Schema(schema) => Some(schema.clone()),

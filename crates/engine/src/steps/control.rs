@@ -11,23 +11,21 @@ use crate::{
 impl Job {
     /// Finds the first case of a branch that holds.
     pub(super) async fn choose(&self, conditions: &[String]) -> Result<Option<Resolution>, Failure> {
-        let texts: Vec<&str> = conditions.iter().map(String::as_str).collect();
-        let Some(variables) = self.variables(&texts)? else { return Ok(None) };
-        Ok(Some(Resolution::Chosen(self.evaluation().choose(conditions, &variables).await?)))
+        Ok(self.first_true(conditions).await?.map(Resolution::Chosen))
     }
 
     /// Evaluates the items of a map.
     pub(super) async fn expand(&self, name: &str, text: &str) -> Result<Option<Resolution>, Failure> {
-        let Some(variables) = self.variables(&[text])? else { return Ok(None) };
-        let items = self.evaluation().list(text, &variables).await?;
+        let Some((items, slot)) = self.items(text).await? else { return Ok(None) };
+        self.keep_slot(slot);
         if name == FILES {
             let failure =
                 |message: String| Failure::new(FailureClass::Permanent, "capacity_exceeded", message);
             self.context.services.files.check(items.len()).map_err(failure)?;
         }
         check_len("the list of items", items.len(), limits::MAP_ITEMS_MAX)?;
-        let items: Vec<Bytes> = items.iter().map(|item| Bytes::from(item.to_string())).collect();
-        check_len("the list of items", items.iter().map(Bytes::len).sum(), limits::VALUE_BYTES_MAX)?;
+        let items: Vec<Bytes> = items.into_iter().map(Bytes::from).collect();
+        self.check_value_len("the list of items", items.iter().map(Bytes::len).sum())?;
         Ok(Some(Resolution::Items(items)))
     }
 
@@ -37,10 +35,9 @@ impl Job {
         until: &str,
         detail: StepDetail,
     ) -> Result<Option<Resolution>, Failure> {
-        let StepDetail::Iteration { scope, .. } = detail else { return Ok(Some(Resolution::Entered)) };
-        let Some(variables) = self.read(|rows| rows.values.variables(scope, [until]))? else {
-            return Ok(None);
-        };
-        Ok(Some(Resolution::Again(!self.evaluation().condition(until, &variables).await?)))
+        if !matches!(detail, StepDetail::Iteration { .. }) {
+            return Ok(Some(Resolution::Entered));
+        }
+        Ok(self.is_true(until).await?.map(|is_done| Resolution::Again(!is_done)))
     }
 }

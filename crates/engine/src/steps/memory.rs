@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 use workflow::{Memory, MemoryOperation};
 
 use crate::{
+    offload::offload,
     permits::{Line, Permit},
     work::{Job, completed},
 };
@@ -33,13 +34,11 @@ impl Job {
             _room = permit.enter(tenant, Line::Search, || ()).await;
         }
         let (templates, expression) = texts(memory);
-        let found = self.read(|rows| {
-            let texts = templates.iter().copied().chain(expression);
-            let variables = rows.values.variables(self.work.step.scope, texts)?;
-            Ok((rows.session.tenant.clone(), variables))
-        })?;
-        let Some((tenant, variables)) = found else { return Ok(None) };
-        let mut rendered = self.evaluation().render(&templates, &variables).await?.into_iter();
+        let Some(tenant) = self.read(|rows| Ok(rows.session.tenant.clone()))? else { return Ok(None) };
+        let Some(rendered) = self.render(&templates).await? else { return Ok(None) };
+        let longest = rendered.iter().map(String::len).max().unwrap_or_default();
+        check_size("a text", longest, workflow::evaluate::RENDERED_BYTES_MAX)?;
+        let mut rendered = rendered.into_iter();
         let mut next = || rendered.next().unwrap_or_default();
         let name = next();
         memory::check_namespace(&name).map_err(invalid)?;
@@ -54,7 +53,8 @@ impl Job {
                 let request = self.memory_request();
                 let key = key.as_ref().map_or_else(|| format!("{:032x}", request.id), |_| next());
                 memory::check_key(&key).map_err(invalid)?;
-                let metadata = self.metadata(expression, &variables).await?;
+                check_size("content", content.len(), limits::MEMORY_CONTENT_BYTES_MAX)?;
+                let Some(metadata) = self.metadata(expression).await? else { return Ok(None) };
                 let records = vec![life.record(key.clone(), content, metadata.to_string().into())];
                 self.update(&namespace, MemoryUpdate::Write { request, records }).await?;
                 json!({"key": key})
@@ -62,9 +62,12 @@ impl Job {
             MemoryOperation::Read(_) => read(&namespace, &next()).await?,
             MemoryOperation::Search { limit, min_score, half_life_ms, .. } => {
                 let (text, prefix, context) = (next(), next(), next());
-                let metadata = match self.metadata(expression, &variables).await? {
-                    Value::Object(metadata) => metadata,
-                    other => return Err(invalid(format!("metadata: expected a mapping, found {other}"))),
+                let metadata = match self.metadata(expression).await? {
+                    Some(Value::Object(metadata)) => metadata,
+                    Some(other) => {
+                        return Err(invalid(format!("metadata: expected a mapping, found {other}")));
+                    }
+                    None => return Ok(None),
                 };
                 let (limit, min_score, half_life_ms) = (limit.map(usize::from), *min_score, *half_life_ms);
                 let query = Query { text, prefix, context, metadata, limit, min_score, half_life_ms };
@@ -91,11 +94,11 @@ impl Job {
     }
 
     /// The value of a step's expression; without one, an empty object.
-    async fn metadata(&self, expression: Option<&str>, variables: &[u8]) -> Result<Value, Failure> {
-        match expression {
-            Some(expression) => self.evaluation().value(expression, variables).await,
-            None => Ok(json!({})),
-        }
+    async fn metadata(&self, expression: Option<&str>) -> Result<Option<Value>, Failure> {
+        let Some(expression) = expression else { return Ok(Some(json!({}))) };
+        let Some((text, _slot)) = self.json(expression).await? else { return Ok(None) };
+        check_size("metadata", text.len(), workflow::evaluate::RENDERED_BYTES_MAX)?;
+        offload(text.len(), || serde_json::from_slice::<Value>(&text)).map(Some).map_err(invalid)
     }
 
     /// Updates a namespace, so that the update lasts as long as the session's own state.
@@ -145,6 +148,18 @@ fn texts(memory: &Memory) -> (Vec<&str>, Option<&str>) {
         MemoryOperation::Read(key) | MemoryOperation::Delete(key) => templates.push(key),
     }
     (templates, expression)
+}
+
+/// Refuses what is too large before it gets into the log or a search.
+fn check_size(what: &str, len: usize, limit: usize) -> Result<(), Failure> {
+    if len <= limit {
+        return Ok(());
+    }
+    Err(Failure::new(
+        FailureClass::Permanent,
+        "memory_too_large",
+        format!("{what} exceeds the limit of {limit}"),
+    ))
 }
 
 fn invalid(error: impl std::fmt::Display) -> Failure {

@@ -16,11 +16,7 @@ use workers::{Assignment, Rank};
 use workflow::{Spec, Task};
 
 use self::model::ModelCall;
-use crate::{
-    permits::Permit,
-    values::saved::Journal,
-    work::{Job, completed},
-};
+use crate::{permits::Permit, values::saved::Journal, work::Job};
 
 /// What to do for a step, read from one view.
 pub(crate) enum Plan {
@@ -101,8 +97,8 @@ impl Job {
         let node = &definition.nodes[usize::from(step.node)];
 
         if let (Some(when), StepDetail::None) = (&spec.when, detail) {
-            let Some(variables) = self.variables(&[when])? else { return Ok(Plan::Gone) };
-            if !self.evaluation().condition(when, &variables).await? {
+            let Some(is_true) = self.is_true(when).await? else { return Ok(Plan::Gone) };
+            if !is_true {
                 return Ok(Plan::Resolved(Resolution::Skipped));
             }
         }
@@ -124,7 +120,7 @@ impl Job {
                 let assignment = self.assignment(node, input, task, trace)?;
                 assignment.map_or(Plan::Gone, |(assignment, rank)| Plan::Assign(assignment, rank))
             }
-            Task::Value(text) => self.value(text, stored).await?.map(completed).transpose()?.into(),
+            Task::Value(text) => self.complete_with(text, stored).await?.into(),
             Task::Branch(conditions) => self.choose(conditions).await?.into(),
             Task::Map(text) => self.expand(&node.name, text).await?.into(),
             Task::Loop(until) => self.repeat(until, detail).await?.into(),

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use ids::{ScopeId, Timestamp, TraceContext};
-use machine::{Failure, FailureClass, Node, NodeKind, Read as _, ScopeKind, ScopeRow, Work, limits};
+use machine::{Failure, FailureClass, Node, NodeKind, Read as _, ScopeKind, ScopeRow, Work};
 use workers::{
     Assignment, Ended, Lease, OfferResult, QueueKey, Rank, Slot, TaskId, redispatch, resolution, short_text,
     until_durable,
@@ -12,7 +12,7 @@ use workers::{
 use workflow::{Spec, Task};
 
 use super::{Plan, TaskInfo};
-use crate::work::{Job, check_len, completed};
+use crate::work::{Job, completed};
 
 impl Job {
     /// If the task is a tool with `reuse`: the output of an earlier call with the same arguments.
@@ -46,7 +46,7 @@ impl Job {
         task: Option<TaskInfo>,
         trace: TraceContext,
     ) -> Result<Option<(Box<Assignment>, Rank)>, Failure> {
-        check_len("the input", input.len(), limits::VALUE_BYTES_MAX)?;
+        self.check_value_len("the input", input.len())?;
         let (NodeKind::Task { queue }, Some(TaskInfo { tenant, path, journal, rank })) = (&node.kind, task)
         else {
             return Ok(None);

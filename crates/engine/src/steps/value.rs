@@ -1,18 +1,30 @@
 //! Value: evaluates an expression.
 
 use bytes::Bytes;
-use machine::Failure;
+use machine::{Failure, Resolution};
 
-use crate::work::Job;
+use crate::work::{Job, completed};
 
 impl Job {
-    /// The value of an expression as JSON. If the expression just names a stored value, that is copied
-    /// unparsed.
+    /// The value of an expression as JSON text. If the expression just names a stored value, that is not parsed.
     pub(super) async fn value(&self, text: &str, stored: Option<Bytes>) -> Result<Option<Bytes>, Failure> {
-        if stored.is_some() {
-            return Ok(stored);
+        match stored {
+            Some(stored) => self.content(stored).await,
+            None => Ok(self.json(text).await?.map(|(json, _slot)| json)),
         }
-        let Some(variables) = self.variables(&[text])? else { return Ok(None) };
-        Ok(Some(Bytes::from(self.evaluation().value(text, &variables).await?.to_string())))
+    }
+
+    /// Completes the step with the value of an expression. A stored value that it just names is not even read.
+    pub(super) async fn complete_with(
+        &self,
+        text: &str,
+        stored: Option<Bytes>,
+    ) -> Result<Option<Resolution>, Failure> {
+        if let Some(stored) = stored {
+            return completed(stored).map(Some);
+        }
+        let Some((json, slot)) = self.json(text).await? else { return Ok(None) };
+        self.keep_slot(slot);
+        completed(json).map(Some)
     }
 }

@@ -1,15 +1,93 @@
 //! The turns of agents: which tools their models called, and the results.
 
+use std::sync::{Arc, LazyLock};
+
 use bytes::Bytes;
-use ids::{ScopeId, StepId};
-use machine::{EventData, NodeKind, Read, StepDetail, limits};
+use ids::{Digest, ScopeId, Seq, SessionId, StepId};
+use machine::{EventData, Key, NodeKind, OutputRef, Read, Row, StepDetail};
 use providers::{ToolResult, Turn};
+use quick_cache::{Weighter, sync::Cache};
 use serde_json::Value;
 
-use super::{Error, JsonWriter, OUTPUT_BYTES_MAX, Values};
+use super::{CONVERSATION_BYTES_MAX, Error, JsonWriter, Values};
+use crate::offload::offload;
 
 /// Maximum size of a tool output that a model sees, in bytes.
 const RESULT_BYTES_MAX: usize = 64 << 10;
+/// Maximum size of one character in JSON, in bytes: two escapes such as `\ud83d`.
+const ESCAPED_BYTES_MAX: usize = 12;
+/// JSON of this size has more text than a model sees, even if every byte of that is an escape.
+const RESULT_JSON_BYTES_MAX: usize = 6 * RESULT_BYTES_MAX + 4 * ESCAPED_BYTES_MAX;
+/// Approximate memory of all cached conversations, in bytes.
+const CACHE_BYTES: u64 = 128 << 20;
+/// So few that the cache does not divide its memory into parts, of which none would have room for a long one.
+const CONVERSATIONS_EXPECTED: usize = 32;
+/// Number of turns from which a conversation is cached. Most agents end before.
+const CACHED_TURNS_MIN: usize = 8;
+
+/// The turns before a turn, by the hash of that turn's event. It covers all earlier events, so no entry is ever out of
+/// date. With these, a turn reads only its own rows and those of the turn before it.
+static CONVERSATIONS: LazyLock<Cache<(SessionId, Digest), Conversation, Size>> =
+    LazyLock::new(|| Cache::with_weighter(CONVERSATIONS_EXPECTED, CACHE_BYTES, Size));
+
+#[derive(Clone)]
+struct Size;
+
+impl Weighter<(SessionId, Digest), Conversation> for Size {
+    fn weight(&self, _: &(SessionId, Digest), conversation: &Conversation) -> u64 {
+        (conversation.bytes + conversation.turns.len() * 1_024) as u64
+    }
+}
+
+/// Turns with their results, oldest first.
+#[derive(Clone, Default)]
+struct Conversation {
+    turns: Vec<Arc<StoredTurn>>,
+    bytes: usize,
+}
+
+/// A turn, and what its event says.
+struct StoredTurn {
+    turn: Turn,
+    /// The [`arguments_hash`] of each call.
+    hashes: Vec<u128>,
+    /// The scope of its first call.
+    first: ScopeId,
+    previous: Option<Seq>,
+    digest: Digest,
+    bytes: usize,
+}
+
+/// Empties the cache of conversations. Rows that cannot be read look like missing ones, so it may hold a wrong result.
+pub(crate) fn forget_conversations() {
+    CONVERSATIONS.clear();
+}
+
+/// Models vary the order of fields and the spaces between them, and may write nothing for no arguments.
+fn arguments_hash(arguments: &str) -> u128 {
+    let mut value = serde_json::from_str::<Value>(arguments).unwrap_or_else(|_| Value::from(arguments));
+    value.sort_all_objects();
+    machine::hash(&[&value.to_string()])
+}
+
+/// What a model sees of the beginning of an output: of a string its text, and of any other value the JSON.
+fn readable(json: &[u8], is_cut: bool) -> String {
+    // The cut may be within a character or an escape.
+    let closed = |dropped: usize| [&json[..json.len().saturating_sub(dropped)], &b"\""[..]].concat();
+    let text: Option<String> = match (json.starts_with(b"\""), is_cut) {
+        (true, true) => {
+            (0..ESCAPED_BYTES_MAX).find_map(|dropped| serde_json::from_slice(&closed(dropped)).ok())
+        }
+        (true, false) => serde_json::from_slice(json).ok(),
+        (false, _) => None,
+    };
+    let text = text.unwrap_or_else(|| String::from_utf8_lossy(json).into_owned());
+    if text.len() <= RESULT_BYTES_MAX {
+        return text;
+    }
+    let end = text.floor_char_boundary(RESULT_BYTES_MAX);
+    format!("{}\n[truncated after {end} bytes]", &text[..end])
+}
 
 /// A sentence for each result of a turn that the model sees only the beginning of.
 pub(crate) fn truncated_results(turn: &Turn) -> Vec<String> {
@@ -29,62 +107,85 @@ impl<R: Read> Values<'_, R> {
     ///
     /// The turns are too large, or part of them is missing.
     pub fn turns(&self, detail: StepDetail) -> Result<Vec<Turn>, Error> {
-        let (mut turns, mut bytes) = (Vec::new(), 0);
-        for turn in self.latest_turns(detail) {
-            let (mut turn, first, answer_bytes) = turn?;
-            let scopes = (first.0..).take(turn.calls.len()).map(ScopeId);
-            turn.results = scopes.map(|scope| self.result(scope)).collect::<Result<_, _>>()?;
-            bytes += answer_bytes + turn.results.iter().map(|result| result.text.len()).sum::<usize>();
-            if bytes > OUTPUT_BYTES_MAX {
-                return Err(Error::TooLarge);
-            }
-            turns.push(turn);
-        }
-        turns.reverse();
-        Ok(turns)
+        let StepDetail::Turn { answered, .. } = detail else { return Ok(Vec::new()) };
+        let latest = self.stored_turn(answered)?;
+        let mut conversation = self.turns_before(&latest)?;
+        self.append(&mut conversation, latest)?;
+        let Conversation { turns, bytes } = conversation;
+        Ok(offload(bytes, || turns.iter().map(|stored| stored.turn.clone()).collect()))
     }
 
-    /// The turns of an agent without their results, newest first: each with the scope of its first call, and its size.
-    fn latest_turns(
-        &self,
-        detail: StepDetail,
-    ) -> impl Iterator<Item = Result<(Turn, ScopeId, usize), Error>> {
-        let mut next = if let StepDetail::Turn { answered, .. } = detail { Some(answered) } else { None };
-        std::iter::from_fn(move || {
-            let seq = next.take()?;
-            let Some(EventData::ToolsCalled { answer, first, previous, .. }) =
-                self.view.event(self.session, seq).map(|event| event.data)
-            else {
-                return Some(Err(Error::Missing(seq)));
-            };
-            next = previous;
-            let turn = serde_json::from_slice(&answer).map_err(|_| Error::NotJson);
-            Some(turn.map(|turn| (turn, first, answer.len())))
-        })
+    /// The turn of an event, without its results.
+    fn stored_turn(&self, seq: Seq) -> Result<StoredTurn, Error> {
+        let Some(Row::Event(event, digest)) = self.view.get(&Key::Event(self.session, seq)) else {
+            return Err(Error::Missing(seq));
+        };
+        let EventData::ToolsCalled { answer, first, previous, .. } = &event.data else {
+            return Err(Error::Missing(seq));
+        };
+        let answer = self.view.content(answer).ok_or(Error::MissingChunk)?;
+        let turn: Turn = serde_json::from_slice(&answer).map_err(|_| Error::NotJson)?;
+        let hashes = turn.calls.iter().map(|call| arguments_hash(&call.arguments)).collect();
+        Ok(StoredTurn { turn, hashes, first: *first, previous: *previous, digest, bytes: answer.len() })
+    }
+
+    fn turns_before(&self, latest: &StoredTurn) -> Result<Conversation, Error> {
+        if let Some(cached) = CONVERSATIONS.get(&(self.session, latest.digest)) {
+            return Ok(cached);
+        }
+        let (mut conversation, mut superseded) = (Conversation::default(), None);
+        let (mut unread, mut next) = (Vec::new(), latest.previous);
+        while let Some(seq) = next {
+            let turn = self.stored_turn(seq)?;
+            let key = (self.session, turn.digest);
+            next = turn.previous;
+            unread.push(turn);
+            if let Some(cached) = CONVERSATIONS.get(&key) {
+                (conversation, superseded, next) = (cached, Some(key), None);
+            }
+        }
+        let bytes = unread.len().saturating_sub(CACHED_TURNS_MIN) * RESULT_BYTES_MAX;
+        offload(bytes, || {
+            unread.into_iter().rev().try_for_each(|turn| self.append(&mut conversation, turn))
+        })?;
+        if let Some(key) = superseded {
+            CONVERSATIONS.remove(&key);
+        }
+        if conversation.turns.len() >= CACHED_TURNS_MIN {
+            CONVERSATIONS.insert((self.session, latest.digest), conversation.clone());
+        }
+        Ok(conversation)
+    }
+
+    /// Reads the results of a turn whose calls have ended, and adds it.
+    fn append(&self, conversation: &mut Conversation, mut stored: StoredTurn) -> Result<(), Error> {
+        let scopes = (stored.first.0..).take(stored.turn.calls.len()).map(ScopeId);
+        stored.turn.results = scopes.map(|scope| self.result(scope)).collect::<Result<_, _>>()?;
+        conversation.bytes +=
+            stored.bytes + stored.turn.results.iter().map(|result| result.text.len()).sum::<usize>();
+        if conversation.bytes > CONVERSATION_BYTES_MAX {
+            return Err(Error::LongConversation);
+        }
+        conversation.turns.push(Arc::new(stored));
+        Ok(())
     }
 
     /// The result of a tool call, as the model sees it.
     fn result(&self, scope: ScopeId) -> Result<ToolResult, Error> {
         let failed = self.view.scope(self.session, scope).is_some_and(|row| row.failed.is_some());
-        let mut output = Vec::new();
+        let mut output: Vec<u8> = Vec::new();
         let mut sink = |chunk: Vec<u8>| {
-            output.extend_from_slice(&chunk);
-            output.len() <= limits::VALUE_BYTES_MAX
+            let room = RESULT_JSON_BYTES_MAX - output.len();
+            output.extend_from_slice(&chunk[..chunk.len().min(room)]);
+            chunk.len() <= room
         };
         let mut json = JsonWriter { sink: Some(&mut sink), ..JsonWriter::default() };
-        match self.write_scope(scope, &mut json).and_then(|()| json.flush()) {
-            // `SinkClosed` means that the output is longer than what a model may see.
-            Ok(()) | Err(Error::SinkClosed) => {}
+        let is_cut = match self.write(OutputRef::Scope(scope), &mut json).and_then(|()| json.flush()) {
+            Ok(()) => false,
+            Err(Error::SinkClosed) => true,
             Err(error) => return Err(error),
-        }
-        // The model sees a JSON string as plain text.
-        let text = if output.starts_with(b"\"") { serde_json::from_slice(&output).ok() } else { None };
-        let text = text.unwrap_or_else(|| String::from_utf8_lossy(&output).into_owned());
-        if text.len() <= RESULT_BYTES_MAX {
-            return Ok(ToolResult { text, failed });
-        }
-        let end = text.floor_char_boundary(RESULT_BYTES_MAX);
-        Ok(ToolResult { text: format!("{}\n[truncated after {end} bytes]", &text[..end]), failed })
+        };
+        Ok(ToolResult { text: readable(&output, is_cut), failed })
     }
 
     /// The arguments of a call in an agent's current turn, as JSON.
@@ -95,33 +196,36 @@ impl<R: Read> Values<'_, R> {
         };
         let answer = self.view.event(self.session, answered).ok_or(Error::Missing(answered))?;
         let answer = answer.data.value().ok_or(Error::Missing(answered))?;
-        let mut turn: Turn = serde_json::from_slice(answer).map_err(|_| Error::NotJson)?;
+        let answer = self.view.content(answer).ok_or(Error::MissingChunk)?;
+        let mut turn: Turn = serde_json::from_slice(&answer).map_err(|_| Error::NotJson)?;
         let call = turn.calls.get_mut(usize::from(place));
         Ok(call.map_or_else(|| "null".to_owned(), |call| std::mem::take(&mut call.arguments)))
     }
 
-    /// The output of a completed call of an agent with the same tool and arguments as one in its current turn.
+    /// The output of a completed call of an agent with the same tool and arguments as one in its current turn. It may
+    /// be a manifest.
     pub(crate) fn output_of_same_call(
         &self,
         agent: StepId,
         block: u16,
         place: u16,
     ) -> Result<Option<Bytes>, Error> {
-        // Models vary the order of fields and the spaces between them, and may write nothing for no arguments.
-        let parse =
-            |arguments: &str| serde_json::from_str(arguments).unwrap_or_else(|_| Value::from(arguments));
-        let arguments = parse(&self.arguments(agent, place)?);
-        let detail = self.view.step(self.session, agent).map(|row| row.detail).unwrap_or_default();
-        for turn in self.latest_turns(detail) {
-            let (turn, first, _) = turn?;
-            for (scope, call) in (first.0..).map(ScopeId).zip(&turn.calls) {
+        let row = self.view.step(self.session, agent);
+        let Some(StepDetail::Turn { answered, .. }) = row.map(|row| row.detail) else { return Ok(None) };
+        let latest = self.stored_turn(answered)?;
+        let Some(&wanted) = latest.hashes.get(usize::from(place)) else { return Ok(None) };
+        let before = self.turns_before(&latest)?;
+        for turn in std::iter::once(&latest).chain(before.turns.iter().rev().map(|turn| &**turn)) {
+            for (scope, _) in
+                (turn.first.0..).map(ScopeId).zip(&turn.hashes).filter(|(_, hash)| **hash == wanted)
+            {
                 let row = self.view.scope(self.session, scope);
-                let is_completed =
-                    row.is_some_and(|row| row.block == block && row.open == 0 && row.failed.is_none());
-                if is_completed && parse(&call.arguments) == arguments {
-                    let mut json = JsonWriter::default();
-                    self.write_scope(scope, &mut json)?;
-                    return Ok(Some(json.text.into()));
+                if row.is_some_and(|row| row.block == block && row.open == 0 && row.failed.is_none()) {
+                    let output = OutputRef::Scope(scope);
+                    return match self.stored_output(output) {
+                        Some(stored) => Ok(Some(stored)),
+                        None => self.text(output).map(|text| Some(text.into())),
+                    };
                 }
             }
         }
@@ -136,5 +240,123 @@ impl<R: Read> Values<'_, R> {
             }
             _ => "?",
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
+
+    use std::cell::Cell;
+
+    use ids::{RegionId, ShardId, Timestamp};
+    use machine::{
+        Admission, Command, Durability, Effect, Input, MemoryTables, Resolution, ResolveStep, SessionLimits,
+        StartSession, Work,
+    };
+    use providers::ToolCall;
+
+    use super::*;
+
+    #[test]
+    fn a_long_text_is_decoded_wherever_it_is_cut() {
+        for (escaped, text) in [(r"\u0001", "\u{1}"), (r"\ud83d\ude00", "😀"), (r"\\", "\\"), ("😀", "😀")]
+        {
+            for padding in (0..ESCAPED_BYTES_MAX).map(|len| "x".repeat(len)) {
+                let json = format!("\"{padding}{}", escaped.repeat(RESULT_JSON_BYTES_MAX / escaped.len()));
+                let seen = readable(&json.as_bytes()[..RESULT_JSON_BYTES_MAX], true);
+                let (beginning, note) = seen.rsplit_once('\n').unwrap();
+                assert!(
+                    format!("{padding}{}", text.repeat(RESULT_BYTES_MAX)).starts_with(beginning),
+                    "{escaped}"
+                );
+                assert!(
+                    beginning.len() > RESULT_BYTES_MAX - 4 && note.starts_with("[truncated"),
+                    "{escaped}"
+                );
+            }
+        }
+    }
+
+    /// Counts the rows that are read.
+    struct Counting<'t>(&'t MemoryTables, Cell<usize>);
+
+    impl Read for Counting<'_> {
+        fn get(&self, key: &Key) -> Option<Row> {
+            self.1.set(self.1.get() + 1);
+            self.0.get(key)
+        }
+
+        fn scan(&self, from: &Key, to: &Key, limit: usize) -> Vec<(Key, Row)> {
+            self.0.scan(from, to, limit)
+        }
+    }
+
+    /// Applies a command, and returns the work that follows.
+    fn apply(tables: &mut MemoryTables, command: Command) -> Option<Work> {
+        let effects = machine::apply(tables, &Input { now: Timestamp::from_millis(1_000), command }).effects;
+        effects
+            .into_iter()
+            .find_map(|effect| if let Effect::Dispatch(work) = effect { Some(work) } else { None })
+    }
+
+    fn resolve(
+        tables: &mut MemoryTables,
+        Work { session, step, dispatch, .. }: Work,
+        resolution: Resolution,
+    ) -> Work {
+        let started_at = Timestamp::from_millis(900);
+        let resolve = ResolveStep { session, step, dispatch, started_at, resolution, report: None };
+        apply(tables, Command::ResolveStep(resolve)).unwrap()
+    }
+
+    #[test]
+    fn a_late_turn_reads_no_more_rows_than_an_early_one() {
+        let source = "name: w\nsteps:\n  - {id: a, agent: {role: r, prompt: p, turns: 500, tools: \
+             [{name: t, description: d, task: {queue: q}}]}}\n";
+        let definition = Arc::new(workflow::compile("w", source).unwrap());
+        let (mut tables, session) = (MemoryTables::default(), SessionId::new(RegionId(0), ShardId(0), 500));
+        apply(&mut tables, Command::Finalize { machine_version: machine::MACHINE_VERSION });
+        apply(&mut tables, Command::PutDefinition(Arc::clone(&definition)));
+        let start = StartSession {
+            session,
+            tenant: "t".into(),
+            workflow: "w".into(),
+            definition: definition.hash,
+            input: "null".into(),
+            labels: Vec::new(),
+            limits: SessionLimits::default(),
+            durability: Durability::Local,
+            idempotency: None,
+            admission: Admission::default(),
+        };
+        let mut agent = apply(&mut tables, Command::StartSession(Arc::new(start))).unwrap();
+        let result = |number: usize| format!("{number} {}", "x".repeat(20_000));
+        for number in 0..499 {
+            let call = ToolCall {
+                tool: "t".into(),
+                arguments: format!("[{number}]"),
+                id: String::new(),
+                vendor_data: Value::Null,
+            };
+            let answer = serde_json::to_vec(&Turn { calls: vec![call], ..Turn::default() }).unwrap().into();
+            let tool = resolve(&mut tables, agent, Resolution::Called { answer, calls: vec![0] });
+            agent = resolve(&mut tables, tool, Resolution::Completed(format!("{:?}", result(number)).into()));
+            let view = Counting(&tables, Cell::new(0));
+            let detail = tables.step(session, agent.step).unwrap().detail;
+            let turns = Values::new(&view, session, &definition).turns(detail).unwrap();
+            assert_eq!(turns.len(), number + 1);
+            assert!([0, number / 2, number].iter().all(|turn| turns[*turn].results[0].text == result(*turn)));
+            assert!(view.1.get() < 100, "turn {number} reads {} rows", view.1.get());
+        }
+    }
+
+    #[test]
+    fn arguments_are_the_same_in_any_order() {
+        assert_eq!(
+            arguments_hash(r#"{"a": 1, "b": {"x": 1, "y": 2}}"#),
+            arguments_hash(r#"{"b":{"y":2,"x":1},"a":1}"#)
+        );
+        assert_ne!(arguments_hash(r#"{"a": 1}"#), arguments_hash(r#"{"a": "1"}"#));
     }
 }

@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 /// Limits for evaluating a template, an expression, a schema or a workflow.
 ///
 /// The node evaluates plain texts (paths, literals, and templates of them) itself. All others run in separate
-/// processes under these limits. A text that exceeds them fails its step with `evaluation_failed`.
+/// processes under these limits. A text that exceeds them fails its step with `evaluation_failed`. The limits
+/// grow with variables of 2 MiB or more, which one further process handles.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, default)]

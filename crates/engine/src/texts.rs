@@ -1,0 +1,181 @@
+//! The results of a step's templates and expressions.
+//!
+//! Small variables are evaluated whole. Of others, a step gets only what its texts name, and if that is still much, it
+//! waits for one of the node's few slots. Every method returns `None` if the step's work is no longer needed.
+
+use bytes::Bytes;
+use evaluator::{EvalRequest, EvalResponse};
+use machine::{Failure, FailureClass};
+use tokio::sync::{Semaphore, SemaphorePermit};
+
+use crate::{
+    evaluation::{failed, unexpected},
+    values::{
+        self, READ_BYTES_MAX,
+        narrow::{self, Prepared},
+    },
+    work::{Job, StepRows},
+};
+
+/// Size up to which variables are not narrowed, in bytes.
+const WHOLE_BYTES_MAX: usize = 4 << 10;
+/// Size up to which a step reads without a slot, in bytes.
+const UNSLOTTED_BYTES_MAX: usize = 1 << 20;
+
+/// Bounds the memory of the steps that read large values, for all shards together.
+static SLOTS: Semaphore = Semaphore::const_new(4);
+
+/// The slot of a step that has needed one. It stands for the memory of what comes with it.
+pub(crate) type Slot = Option<SemaphorePermit<'static>>;
+
+/// The number of the first condition that is true; `None` if none is.
+type Chosen = Option<u16>;
+
+/// The variables of a step, if they are small.
+enum Variables {
+    Small(Vec<u8>),
+    Large,
+    Gone,
+}
+
+impl Job {
+    /// Renders templates.
+    pub(crate) async fn render(&self, templates: &[&str]) -> Result<Option<Vec<String>>, Failure> {
+        match self.small_variables(templates)? {
+            Variables::Small(variables) => self.evaluation().render(templates, &variables).await.map(Some),
+            Variables::Large => {
+                let request = EvalRequest::Render(templates.iter().map(|&text| text.to_owned()).collect());
+                // On the heap, as only few steps need the space.
+                Ok(Box::pin(self.texts_from_large(request)).await?.map(|(texts, _slot)| texts))
+            }
+            Variables::Gone => Ok(None),
+        }
+    }
+
+    /// The value of an expression, as JSON text.
+    pub(crate) async fn json(&self, text: &str) -> Result<Option<(Bytes, Slot)>, Failure> {
+        match self.small_variables(&[text])? {
+            Variables::Small(variables) => {
+                let value = self.evaluation().value(text, &variables).await?;
+                Ok(Some((value.to_string().into(), None)))
+            }
+            Variables::Large => {
+                let found = Box::pin(self.texts_from_large(EvalRequest::ValueJson(text.to_owned()))).await?;
+                Ok(found.map(|(mut texts, slot)| (Bytes::from(texts.pop().unwrap_or_default()), slot)))
+            }
+            Variables::Gone => Ok(None),
+        }
+    }
+
+    /// The items of an expression whose value is a list, each as JSON text.
+    pub(crate) async fn items(&self, text: &str) -> Result<Option<(Vec<String>, Slot)>, Failure> {
+        match self.small_variables(&[text])? {
+            Variables::Small(variables) => {
+                let items = self.evaluation().list(text, &variables).await?;
+                Ok(Some((items.iter().map(ToString::to_string).collect(), None)))
+            }
+            Variables::Large => Box::pin(self.texts_from_large(EvalRequest::ListJson(text.to_owned()))).await,
+            Variables::Gone => Ok(None),
+        }
+    }
+
+    /// The first condition that is true.
+    pub(crate) async fn first_true(&self, conditions: &[String]) -> Result<Option<Chosen>, Failure> {
+        let texts: Vec<&str> = conditions.iter().map(String::as_str).collect();
+        match self.small_variables(&texts)? {
+            Variables::Small(variables) => Ok(Some(self.evaluation().choose(conditions, &variables).await?)),
+            Variables::Large => {
+                let found = Box::pin(self.ask_with_large(EvalRequest::Choose(conditions.to_vec()))).await?;
+                match found {
+                    Some((EvalResponse::Chosen(case), _)) => Ok(Some(case)),
+                    Some((other, _)) => Err(unexpected(&other)),
+                    None => Ok(None),
+                }
+            }
+            Variables::Gone => Ok(None),
+        }
+    }
+
+    /// Whether a condition is true.
+    pub(crate) async fn is_true(&self, condition: &str) -> Result<Option<bool>, Failure> {
+        let conditions = [condition.to_owned()];
+        Ok(self.first_true(&conditions).await?.map(|case| case.is_some()))
+    }
+
+    /// The JSON text of a stored value.
+    pub(crate) async fn content(&self, stored: Bytes) -> Result<Option<Bytes>, Failure> {
+        if !machine::is_chunked(&stored) {
+            return Ok(Some(stored));
+        }
+        let read = self.read_large(|rows, bytes_max| rows.values.within(bytes_max).content(&stored));
+        Ok(Box::pin(read).await?.map(|(content, _slot)| content))
+    }
+
+    fn small_variables(&self, texts: &[&str]) -> Result<Variables, Failure> {
+        let read = self.read(|rows| {
+            let values = rows.values.within(WHOLE_BYTES_MAX);
+            match values.variables(self.scope_of_texts(rows), texts.iter().copied()) {
+                Err(values::Error::TooLarge) => Ok(Variables::Large),
+                variables => variables.map(Variables::Small),
+            }
+        });
+        Ok(read?.unwrap_or(Variables::Gone))
+    }
+
+    /// Calls `read` with a limit in bytes. If that is too low, calls it again with a slot and the highest limit.
+    async fn read_large<T: Send>(
+        &self,
+        read: impl Fn(&StepRows<'_>, usize) -> Result<T, values::Error> + Send + Sync,
+    ) -> Result<Option<(T, Slot)>, Failure> {
+        let (mut found, mut slot) = (self.read(|rows| Ok(read(rows, UNSLOTTED_BYTES_MAX)))?, None);
+        if matches!(found, Some(Err(values::Error::TooLarge))) {
+            slot = SLOTS.acquire().await.ok();
+            found = self.read(|rows| Ok(read(rows, READ_BYTES_MAX)))?;
+        }
+        let found = found.transpose().map_err(|error| {
+            let is_output = matches!(error, values::Error::TooManyItems(_));
+            let code = if is_output { "output_too_large" } else { "value_unavailable" };
+            Failure::new(FailureClass::Permanent, code, error.to_string())
+        })?;
+        Ok(found.map(|found| (found, slot)))
+    }
+
+    async fn texts_from_large(&self, request: EvalRequest) -> Result<Option<(Vec<String>, Slot)>, Failure> {
+        let found = self.ask_with_large(request).await?;
+        match found {
+            Some((EvalResponse::Texts(texts), slot)) => Ok(Some((texts, slot))),
+            Some((other, _)) => Err(unexpected(&other)),
+            None => Ok(None),
+        }
+    }
+
+    async fn ask_with_large(&self, request: EvalRequest) -> Result<Option<(EvalResponse, Slot)>, Failure> {
+        let read = self.read_large(|rows, bytes_max| {
+            rows.values.within(bytes_max).prepare(self.scope_of_texts(rows), &request)
+        });
+        let Some((prepared, slot)) = read.await? else { return Ok(None) };
+        let variables = match prepared {
+            Prepared::Answered(response) => return Ok(Some((response, slot))),
+            Prepared::Variables(variables) => variables,
+        };
+        let error = match self.evaluation().respond(&request, &variables).await {
+            Ok(response) => return Ok(Some((response, slot))),
+            Err(error @ evaluator::Error::Text(_)) => error,
+            Err(error) => return Err(failed(&error)),
+        };
+        drop(variables);
+        // A message lists the fields that do exist, so it takes the whole variables, unless they are too much.
+        let slot = if slot.is_some() { slot } else { SLOTS.acquire().await.ok() };
+        let whole = match self.variables(&narrow::texts(&request)) {
+            Ok(Some(whole)) => whole,
+            Ok(None) => return Ok(None),
+            Err(_) => return Err(failed(&error)),
+        };
+        match self.evaluation().respond(&request, &whole).await {
+            // The limits of a template grow with its variables.
+            Ok(response) => Ok(Some((response, slot))),
+            Err(explained @ evaluator::Error::Text(_)) => Err(failed(&explained)),
+            Err(_) => Err(failed(&error)),
+        }
+    }
+}
