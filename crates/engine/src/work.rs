@@ -112,6 +112,7 @@ impl Job {
                 }
                 (resolution, None)
             }
+            Plan::Billed(resolution, report) => (resolution, Some(report)),
             Plan::CallModel(call) => {
                 let span = self.span(call.trace);
                 // On the heap, as only few steps need the space.

@@ -65,6 +65,8 @@ pub enum Feature {
     LongTurns,
     /// A turn keeps the order of its parts, and the correction that it answered.
     OrderedTurns,
+    /// An agent has `messages`, `files` or `effort`.
+    AgentMessages,
     /// A schedule keeps its pattern in spellings such as `5/20` and `FRI-MON`.
     CronSpellings,
     /// A shard records the origin of its history, when it was founded and when its first session started.
@@ -102,6 +104,7 @@ impl Feature {
             | Self::CallDetails
             | Self::LongTurns
             | Self::OrderedTurns
+            | Self::AgentMessages
             | Self::CronSpellings
             | Self::Origins
             | Self::WorkflowRevisions

@@ -2,7 +2,7 @@
 
 use std::{pin::Pin, sync::Arc, time::Duration};
 
-use machine::{Command, MemoryUpdate, NewVector, Outcome};
+use machine::{Command, MemoryUpdate, NewVector, Outcome, Report};
 
 use crate::{
     Error, Match, Memory, Namespace,
@@ -28,7 +28,23 @@ pub trait Embedder: Send + Sync + 'static {
 
     /// Returns a vector for each text. Tenants take turns if the model is busy.
     fn embed<'a>(&'a self, tenant: &'a str, texts: Vec<String>, timeout: Duration) -> EmbedFuture<'a>;
+
+    /// Like [`Embedder::embed`], with a report of the tokens and the cost if the model has any.
+    fn embed_billed<'a>(
+        &'a self,
+        tenant: &'a str,
+        texts: Vec<String>,
+        timeout: Duration,
+    ) -> BilledFuture<'a> {
+        Box::pin(async move { self.embed(tenant, texts, timeout).await.map(|vectors| (vectors, None)) })
+    }
 }
+
+/// The future of [`Embedder::embed_billed`].
+pub type BilledFuture<'a> = Pin<Box<dyn Future<Output = Result<Billed, EmbedError>> + Send + 'a>>;
+
+/// Vectors, and what they cost.
+pub type Billed = (Vec<Vec<f32>>, Option<Box<Report>>);
 
 /// The future of [`Embedder::embed`].
 pub type EmbedFuture<'a> = Pin<Box<dyn Future<Output = Result<Vec<Vec<f32>>, EmbedError>> + Send + 'a>>;

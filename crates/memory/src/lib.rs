@@ -25,7 +25,7 @@ mod verify;
 use ids::ShardId;
 use machine::limits;
 
-pub use embedding::{EmbedError, EmbedFuture, Embedder};
+pub use embedding::{Billed, BilledFuture, EmbedError, EmbedFuture, Embedder};
 pub use record::Record;
 pub use search::{Error, Found, Match, Memory, Namespace, Query};
 pub use shared::SharedVectors;

@@ -7,7 +7,7 @@ use std::sync::{
 
 use consensus::Group;
 use ids::{NamespaceId, ShardId};
-use machine::{Key, MemoryRow, Read as _, Row};
+use machine::{Key, MemoryRow, Read as _, Report, Row};
 use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use quick_cache::{DefaultHashBuilder, Weighter, sync, sync::DefaultLifecycle};
 use redis_tier::Position;
@@ -74,6 +74,8 @@ pub struct Found {
     pub without_vector: usize,
     /// Why records have none; `None` if they only wait for their turn.
     pub embedding_failure: Option<String>,
+    /// What the vector of the search's text has cost. Those of records serve all searches, and are not part of it.
+    pub report: Option<Box<Report>>,
 }
 
 /// Why a search failed.
@@ -209,16 +211,17 @@ impl Memory {
     ///
     /// Rows cannot be read, or the node is stopping.
     pub async fn search(self: &Arc<Self>, namespace: &Namespace, query: Query) -> Result<Found, Error> {
-        let (mut meaning, mut degraded) = (Meaning::default(), None);
+        let (mut meaning, mut degraded, mut report) = (Meaning::default(), None, None);
         if let Some(embedder) = self.embedder.as_ref().filter(|_| !query.text.trim().is_empty()) {
             let text = vec![embedding::beginning(&query.text)];
             let (embedded, records) = tokio::join!(
-                embedder.embed(&namespace.tenant, text, embedding::SEARCH_TIMEOUT),
+                embedder.embed_billed(&namespace.tenant, text, embedding::SEARCH_TIMEOUT),
                 self.embed_records(embedder, namespace)
             );
             records?;
             match embedded {
-                Ok(vectors) => {
+                Ok((vectors, billed)) => {
+                    report = billed;
                     meaning.vector = vector::scaled(vectors.into_iter().next().unwrap_or_default());
                     self.vector_len.store(meaning.vector.len(), Ordering::Relaxed);
                 }
@@ -236,7 +239,9 @@ impl Memory {
         let has_response = position.is_some();
         let vector = meaning.vector.clone();
         let rank = move |index: &Index, read: &ReadVector<'_>| index.rank(&query, &meaning, read);
-        let Some(found) = self.select(namespace, position, rank).await? else { return Ok(Found::default()) };
+        let Some(found) = self.select(namespace, position, rank).await? else {
+            return Ok(Found { report, ..Found::default() });
+        };
         match set {
             Some(set) if has_response && !vector.is_empty() => set.update(&found, vector),
             Some(_) if found.is_shared && !vector.is_empty() => degraded = Some(WITHOUT_REDIS.to_owned()),
@@ -244,7 +249,7 @@ impl Memory {
         }
         let Selected { matches, shared, without_vector, .. } = found;
         let embedding_failure = shared.backlog.describe(without_vector);
-        Ok(Found { matches, degraded, without_vector, embedding_failure })
+        Ok(Found { matches, degraded, without_vector, embedding_failure, report })
     }
 
     /// Brings the index of a namespace up to date, and reads the records that `select` finds in it. Redis has the

@@ -268,7 +268,7 @@ impl Answer {
         {
             return Err(error);
         }
-        let usage = self.usage.usage(usage::texts(request).map(str::len).sum(), answer_bytes);
+        let usage = self.usage.usage(request.billed_bytes(), answer_bytes);
         let mut completion = Completion { usage, first_chunk: self.first_chunk, ..Completion::default() };
         let result = match self.ending(request, usage) {
             Ok(FinishReason::ToolCalls) => {

@@ -5,6 +5,7 @@
 
 mod history;
 mod known;
+mod opening;
 mod request;
 mod tools;
 
@@ -13,9 +14,10 @@ use serde_json::Value;
 pub(crate) use self::{
     history::{PastBlock, PastCall, PastTurn, origin},
     known::KnownDialects,
-    request::{JSON_RULE, SCHEMA_INTRODUCTION, VendorRequest},
+    opening::{VendorMessage, VendorPart},
+    request::{JSON_RULE, SCHEMA_INTRODUCTION, Target, VendorRequest},
 };
-use crate::{Request, Wire};
+use crate::{Request, blocking};
 
 /// A way in which a request differs from the usual form of its wire format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -54,6 +56,9 @@ pub(crate) enum Change {
     NoPastReasoning,
     /// It tells the model not to think, for which Anthropic's messages have `thinking`.
     NoThinking,
+    /// The effort is a budget of tokens, or a switch, for models that know no levels.
+    EffortAsBudget,
+    NoEffort,
 }
 
 /// What a change that has proved necessary is remembered for.
@@ -95,10 +100,33 @@ const LIMIT_WORDS: &[&str] = &["maxtokens", "maxcompletiontokens", "maxoutputtok
 const TOO_LOW_WORDS: &[&str] = &["below min", "at least", "too small", "too low", "greater than or equal"];
 const SYSTEM_WORDS: &[&str] =
     &["system role", "'system'", "system message", "systeminstruction", "developer instruction"];
+/// Only words that a workflow would not choose as names in a schema, because they are tried before those.
+const EFFORT_WORDS: &[&str] = &[
+    "reasoningeffort",
+    "reasoning.effort",
+    "outputconfig.effort",
+    "effort parameter",
+    "effort level",
+    "adaptive thinking",
+    "'adaptive'",
+    "thinking.type",
+    "budgettokens",
+    "thinkingconfig",
+    "thinkinglevel",
+    "thinking level",
+    "thinkingbudget",
+    "thinking budget",
+    "budget 0",
+    "think value",
+    "support thinking",
+    "thinking is not supported",
+];
 
 /// The changes in the order in which they are tried, each with the words of a refusal that lead to it, in lower case
 /// and without underscores. Schemas come early, because their refusals quote names that a workflow chose.
-const REMEDIES: [(Change, &[&str]); 26] = [
+const REMEDIES: [(Change, &[&str]); 28] = [
+    (Change::EffortAsBudget, EFFORT_WORDS),
+    (Change::NoEffort, EFFORT_WORDS),
     (Change::JsonObject, SCHEMA_WORDS),
     (Change::JsonInPrompt, SCHEMA_WORDS),
     (Change::FlatTools, TOOL_WORDS),
@@ -148,6 +176,8 @@ impl Change {
             | Self::LowerLimit
             | Self::LowestLimit
             | Self::NoStream
+            | Self::EffortAsBudget
+            | Self::NoEffort
             | Self::SystemInPrompt => Scope::Form,
             Self::NoPastReasoning | Self::NoThinking => Scope::Request,
         }
@@ -190,6 +220,10 @@ impl Change {
             }
             Self::NoPastReasoning => "the reasoning of earlier turns was refused, and left out",
             Self::NoThinking => "earlier turns without thinking were refused: thinking is disabled",
+            Self::EffortAsBudget => {
+                "the level of effort was refused, and sent as a budget or a switch for reasoning"
+            }
+            Self::NoEffort => "effort was refused, and left out",
         }
     }
 }
@@ -230,33 +264,45 @@ impl Dialect {
         }
     }
 
-    /// The body of a request in this dialect.
-    pub(crate) fn body(self, wire: Wire, request: &Request) -> Value {
-        wire.body(&VendorRequest::new(wire, self, request))
+    /// The body of a request in this dialect, with placeholders for the content of its files.
+    pub(crate) fn body(self, target: impl Into<Target>, request: &Request) -> Value {
+        let target: Target = target.into();
+        target.wire.body(&VendorRequest::new(target, self, request))
     }
 
     /// What it changes of a request, in words.
-    pub(crate) fn notes(self, wire: Wire, request: &Request) -> Vec<String> {
+    pub(crate) fn notes(self, target: impl Into<Target>, request: &Request) -> Vec<String> {
         if self == Self::default() {
             return Vec::new();
         }
-        let body = self.body(wire, request);
-        let has_effect = |change: &Change| self.without(*change).body(wire, request) != body;
-        self.changes().filter(has_effect).map(|change| change.note().to_owned()).collect()
+        let target: Target = target.into();
+        blocking::run(request.text_bytes(), || {
+            let body = self.body(target, request);
+            let has_effect = |change: &Change| self.without(*change).body(target, request) != body;
+            self.changes().filter(has_effect).map(|change| change.note().to_owned()).collect()
+        })
     }
 
     /// The next change to try after a refusal; `None` if it names nothing that could be changed.
-    pub(crate) fn remedy(self, wire: Wire, request: &Request, refusal: &str) -> Option<Change> {
+    pub(crate) fn remedy(
+        self,
+        target: impl Into<Target>,
+        request: &Request,
+        refusal: &str,
+    ) -> Option<Change> {
+        let target: Target = target.into();
         let (parameter, text) = words_of(refusal);
         let names = |text: &str, words: &[&str]| words.iter().any(|word| text.contains(word));
         let keeps_limit = names(&text, TOO_LOW_WORDS);
-        let body = self.body(wire, request);
-        let helps = |change: &Change| {
-            !(keeps_limit && *change == Change::DefaultLimit)
-                && self.with(*change).body(wire, request) != body
-        };
-        [&parameter, &text].into_iter().find_map(|text| {
-            REMEDIES.iter().filter(|(_, words)| names(text, words)).map(|(change, _)| *change).find(helps)
+        blocking::run(request.text_bytes(), || {
+            let body = self.body(target, request);
+            let helps = |change: &Change| {
+                !(keeps_limit && *change == Change::DefaultLimit)
+                    && self.with(*change).body(target, request) != body
+            };
+            [&parameter, &text].into_iter().find_map(|text| {
+                REMEDIES.iter().filter(|(_, words)| names(text, words)).map(|(change, _)| *change).find(helps)
+            })
         })
     }
 }
@@ -292,6 +338,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::Wire;
 
     fn request(schema: Option<Value>) -> Request {
         Request { model: "m".into(), prompt: "List.".into(), json: true, schema, ..Request::default() }

@@ -8,17 +8,20 @@
 //! While a call waits, it holds its connection and a reference to its request, and no copy of that request.
 
 mod body;
+mod request;
 
 use std::time::Duration;
 
 use base64::Engine as _;
-use reqwest::{Client, RequestBuilder, Response, Url, header::CONTENT_TYPE};
+use reqwest::{Client, Response, Url};
 use serde_json::{Map, Value};
 use tokio::time::{Instant, timeout_at};
 
 use self::body::Body;
+pub use self::request::check_body;
 use crate::{
-    CallError, CallFuture, Completion, EmbedFuture, Provider, Redactor, Request, Route, Secret, Wire,
+    CallError, CallFuture, Completion, EmbedFuture, Embeddings, Provider, Redactor, Request, Route, Secret,
+    Settings, Wire,
     answer::{Answer, Cutting},
     dialect::{Dialect, KnownDialects},
     error,
@@ -38,9 +41,6 @@ const USAGE_TIMEOUT: Duration = Duration::from_secs(10);
 const TIMEOUT_MARGIN: Duration = Duration::from_millis(20);
 /// The port on which Ollama listens by default.
 const OLLAMA_PORT: u16 = 11434;
-/// Fields of a request that the configuration cannot add.
-const RESERVED_FIELDS: [&str; 10] =
-    ["model", "messages", "input", "contents", "tools", "stream", "n", "truncate", "shift", "truncation"];
 
 /// How to reach a vendor.
 #[derive(Debug, Clone)]
@@ -72,6 +72,7 @@ pub struct HttpProvider {
     route: Route,
     /// Further fields of every request for an answer.
     body: Map<String, Value>,
+    settings: Settings,
     /// See [`Provider::endpoint`].
     endpoint: String,
 }
@@ -132,7 +133,17 @@ impl HttpProvider {
         // Each node has its own simulated vendor, on a port of its own.
         let endpoint = if options.simulated { String::new() } else { base.to_string() };
         let (dialects, body) = (KnownDialects::default(), Map::new());
-        Ok(Self { client, base, options, redactor, dialects, route, body, endpoint })
+        Ok(Self {
+            client,
+            base,
+            options,
+            redactor,
+            dialects,
+            route,
+            body,
+            settings: Settings::default(),
+            endpoint,
+        })
     }
 
     /// Adds fields to every request for an answer, unless the request has them. Objects are merged. See [`check_body`].
@@ -147,7 +158,8 @@ impl HttpProvider {
     /// Sends a request until the vendor accepts its form, or no change is left that its refusal calls for.
     async fn call(&self, request: &Request, timeout: Option<Duration>) -> Result<Completion, CallError> {
         let limit = timeout.map(|timeout| Instant::now() + (timeout - TIMEOUT_MARGIN.min(timeout / 10)));
-        let wire = self.options.wire;
+        self.check_files(request)?;
+        let target = self.target(request);
         let mut dialect = self.dialects.find(request);
         let (mut last_change, mut is_lasting) = (None, true);
         let result = loop {
@@ -156,7 +168,7 @@ impl HttpProvider {
                 Err(rejected) => rejected,
             };
             let error = self.redacted(error);
-            let change = refusal.and_then(|refusal| dialect.remedy(wire, request, &refusal));
+            let change = refusal.and_then(|refusal| dialect.remedy(target, request, &refusal));
             let Some(change) = change else { break Err(error) };
             tracing::info!(
                 model = request.model,
@@ -172,7 +184,7 @@ impl HttpProvider {
         if let Some(change) = last_change.filter(|_| was_accepted && is_lasting) {
             self.dialects.learn(request, dialect, change);
         }
-        let mut adjustments = dialect.notes(wire, request);
+        let mut adjustments = dialect.notes(target, request);
         match result {
             Ok(mut completion) => {
                 adjustments.append(&mut completion.adjustments);
@@ -217,38 +229,11 @@ impl HttpProvider {
         answer.finish(wire, request).map_err(|error| Rejected::new(error, |error| error.message.clone()))
     }
 
-    /// A request for an answer. Its body is freed as soon as it is sent.
-    fn write(&self, request: &Request, dialect: Dialect) -> Result<RequestBuilder, CallError> {
-        let wire = self.options.wire;
-        let mut body = dialect.body(wire, request);
-        fill(&mut body, &self.body);
-        // The client would keep a body that it can clone until the response arrives, for redirects and retries.
-        let body = reqwest::Body::wrap(reqwest::Body::from(body.to_string()));
-        let call = self.post(&wire.path(&request.model), wire.query())?;
-        let call = call.header("idempotency-key", dialect.idempotency_key(request));
-        Ok(call.header(CONTENT_TYPE, "application/json").body(body))
-    }
-
-    /// A request to a path of the vendor, with its key.
-    fn post(&self, path: &str, query: Option<(&str, &str)>) -> Result<RequestBuilder, CallError> {
-        let key = self.options.api_key.as_ref().map(Secret::read).transpose();
-        let key = key.map_err(|reason| CallError::permanent("credentials", reason))?;
-        if let Some(key) = &key {
-            self.redactor.learn(key);
-        }
-        let mut url = self.base.clone();
-        url.set_path(&format!("{}{path}", self.base.path()));
-        if let Some((name, value)) = query {
-            url.query_pairs_mut().append_pair(name, value);
-        }
-        let headers = self.options.wire.headers(key.as_deref());
-        Ok(headers.into_iter().fold(self.client.post(url), |call, (name, value)| call.header(name, value)))
-    }
-
-    async fn vectors(&self, model: &str, texts: &[String]) -> Result<Vec<Vec<f32>>, CallError> {
+    async fn vectors(&self, model: &str, texts: &[String]) -> Result<Embeddings, CallError> {
         let wire = self.options.wire;
         let deadline = Instant::now() + self.options.first_token_timeout;
-        let call = self.post(&wire.embeddings_path(model), None)?.json(&wire.embeddings_body(model, texts));
+        let call =
+            self.post(model, &wire.embeddings_path(model), None)?.json(&wire.embeddings_body(model, texts));
         let sent = timeout_at(deadline, call.send()).await;
         let response = sent.map_err(|_| self.first_token_timeout_error())?.map_err(connection_error)?;
         let (status, headers) = (response.status(), response.headers().clone());
@@ -257,7 +242,7 @@ impl HttpProvider {
         if !status.is_success() {
             return Err(error::from_response(status, &headers, &String::from_utf8_lossy(&body)));
         }
-        wire.read_embeddings(&body, texts.len())
+        wire.read_embeddings(&body, texts)
     }
 
     /// Reads an answer to its end. One that has begun is broken off at `limit`.
@@ -314,30 +299,6 @@ impl HttpProvider {
     }
 }
 
-/// Checks the fields that a configuration adds to requests.
-///
-/// # Errors
-///
-/// A field would replace the conversation, or change how the answer has to be read.
-pub fn check_body(body: &Map<String, Value>) -> Result<(), String> {
-    match RESERVED_FIELDS.iter().find(|name| body.contains_key(**name)) {
-        Some(name) => Err(format!("body.{name} cannot be configured: Orchestra decides it; remove it")),
-        None => Ok(()),
-    }
-}
-
-/// Adds to an object the fields that it lacks, also within the objects that it has.
-fn fill(object: &mut Value, defaults: &Map<String, Value>) {
-    let Some(fields) = object.as_object_mut() else { return };
-    for (name, default) in defaults {
-        match (fields.get_mut(name), default) {
-            (Some(field), Value::Object(defaults)) => fill(field, defaults),
-            (Some(_), _) => {}
-            (None, _) => drop(fields.insert(name.clone(), default.clone())),
-        }
-    }
-}
-
 /// Describes a failed connection.
 fn connection_error(error: reqwest::Error) -> CallError {
     let code = if error.is_body() || error.is_decode() { "stream_broken" } else { "unreachable" };
@@ -373,7 +334,7 @@ async fn read_body(mut response: Response, bytes_max: usize) -> Vec<u8> {
     body
 }
 
-/// Registers the secrets in a URL: its password and the values of its query.
+/// Registers the secrets in a URL: its password and the values of its query, except Azure's version.
 fn learn_url(url: &Url, redactor: &Redactor) {
     if let Some(password) = url.password() {
         redactor.learn(password);
@@ -382,7 +343,7 @@ fn learn_url(url: &Url, redactor: &Redactor) {
             base64::engine::general_purpose::STANDARD.encode(format!("{}:{password}", url.username()));
         redactor.learn(&basic);
     }
-    for (_, value) in url.query_pairs() {
+    for (_, value) in url.query_pairs().filter(|(name, _)| name != "api-version") {
         redactor.learn(&value);
     }
 }
@@ -398,6 +359,10 @@ impl Provider for HttpProvider {
 
     fn embed<'a>(&'a self, model: &'a str, texts: &'a [String]) -> EmbedFuture<'a> {
         Box::pin(async move { self.vectors(model, texts).await.map_err(|error| self.redacted(error)) })
+    }
+
+    fn check(&self, request: &Request) -> Result<(), CallError> {
+        self.check_files(request)
     }
 
     fn is_simulated(&self) -> bool {

@@ -9,6 +9,7 @@
 //! - **Not here:** sessions.
 
 mod answer;
+mod blocking;
 mod breaker;
 mod cache;
 mod dialect;
@@ -16,10 +17,12 @@ mod error;
 mod events;
 mod gate;
 mod http;
+mod message;
 mod prices;
 mod proxy;
 mod router;
 mod secret;
+mod settings;
 pub mod simulated;
 mod slots;
 mod wire;
@@ -35,19 +38,23 @@ pub use cache::{CacheOptions, CacheStatus, Reuse, SharedFuture, SharedStore, Sha
 pub use error::retry_after;
 pub use gate::Caller;
 pub use http::{HttpOptions, HttpProvider, check_body};
+pub use message::{Content, File, InvalidMessage, Message, Role, parse_files, parse_messages};
 pub use prices::{Price, Prices};
 pub use proxy::Route;
 pub use router::{
-    Answer, CallObserver, FinishedCall, Link, Lookup, ProviderOptions, ProviderStatus, Router, RouterError,
-    RouterOptions,
+    Answer, CallObserver, FinishedCall, FinishedEmbedding, Link, Lookup, ProviderOptions, ProviderStatus,
+    Router, RouterError, RouterOptions,
 };
 pub use secret::{Redactor, Secret};
+pub use settings::{Effort, Header, ModelSettings, PromptCache, PromptCacheTtl, Settings, check_header};
 pub use wire::Wire;
 
 /// The failure code of an answer that is not in the required form.
 pub const MALFORMED_OUTPUT: &str = "malformed_output";
 /// The failure code of an answer without any text.
 pub const EMPTY_ANSWER: &str = "empty_answer";
+/// The failure code of a request with a file that the model cannot read.
+pub const UNSUPPORTED_FILE: &str = "unsupported_file";
 /// What the event of a turn says if its reasoning is not kept.
 pub const REASONING_TOO_LONG: &str = "the reasoning is too long to keep, and is left out of later requests";
 
@@ -60,7 +67,11 @@ pub struct Request {
     pub model: String,
     /// The system message; empty for none.
     pub system: String,
-    /// The user message.
+    /// Earlier messages, oldest first.
+    pub messages: Vec<Message>,
+    /// The files that come with the prompt.
+    pub files: Vec<Content>,
+    /// The user message. It may be empty if the earlier messages end with one.
     pub prompt: String,
     /// The tools that the model may call.
     pub tools: Vec<Tool>,
@@ -76,6 +87,8 @@ pub struct Request {
     pub max_tokens: u32,
     /// The sampling temperature.
     pub temperature: Option<f64>,
+    /// How much the model reasons; `None` for what is configured for it.
+    pub effort: Option<Effort>,
     /// Identical whenever the same attempt is repeated.
     pub idempotency_key: String,
 }
@@ -246,11 +259,20 @@ pub struct CallDetails {
     pub adjustments: Vec<String>,
 }
 
+/// The vectors of texts.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Embeddings {
+    /// One for each text, in their order.
+    pub vectors: Vec<Vec<f32>>,
+    /// The tokens of the texts.
+    pub usage: Usage,
+}
+
 /// The future of a call to a provider.
 pub type CallFuture<'a> = Pin<Box<dyn Future<Output = Result<Completion, CallError>> + Send + 'a>>;
 
 /// The future of a request for the vectors of texts.
-pub type EmbedFuture<'a> = Pin<Box<dyn Future<Output = Result<Vec<Vec<f32>>, CallError>> + Send + 'a>>;
+pub type EmbedFuture<'a> = Pin<Box<dyn Future<Output = Result<Embeddings, CallError>> + Send + 'a>>;
 
 /// A model vendor.
 pub trait Provider: Send + Sync + 'static {
@@ -269,6 +291,16 @@ pub trait Provider: Send + Sync + 'static {
     fn embed<'a>(&'a self, model: &'a str, texts: &'a [String]) -> EmbedFuture<'a> {
         let _ = (model, texts);
         Box::pin(async { Err(CallError::permanent("no_embeddings", "the provider has no embeddings")) })
+    }
+
+    /// Checks, without a call, that the model can read the files of a request.
+    ///
+    /// # Errors
+    ///
+    /// It cannot. The code is [`UNSUPPORTED_FILE`].
+    fn check(&self, request: &Request) -> Result<(), CallError> {
+        let _ = request;
+        Ok(())
     }
 
     /// Whether its answers are simulated.

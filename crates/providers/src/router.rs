@@ -1,10 +1,13 @@
 //! From a role to an answer: fallback chains, circuit breakers, concurrency limits and a report of every call.
 
+mod embed;
+
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use machine::{CachedAnswer, Call, Failure, FailureClass, Report, TokenDetails};
 use tokio::time::Instant;
 
+pub use self::embed::FinishedEmbedding;
 use crate::{
     BreakerOptions, BreakerState, CacheOptions, CacheStatus, CallError, Caller, Completion, Prices, Provider,
     Redactor, Request, Reuse, SharedStore, Usage, Vacancy,
@@ -42,6 +45,9 @@ pub trait CallObserver: std::fmt::Debug + Send + Sync + 'static {
 
     /// A request with a [`Reuse`] was answered, from the cache or by a provider, or has failed.
     fn looked_up(&self, reuse: &Reuse, result: Lookup);
+
+    /// A provider has turned texts into vectors.
+    fn embedded(&self, call: &FinishedEmbedding<'_>);
 }
 
 /// Whether a request was answered from the cache.
@@ -257,6 +263,11 @@ impl Router {
             let Some(entry) = self.providers.get(&link.provider) else { continue };
             request.provider.clone_from(&link.provider);
             request.model.clone_from(&link.model);
+            if let Err(error) = entry.provider.check(&request) {
+                report.calls.push(skipped(link, &error));
+                last.get_or_insert(error);
+                continue;
+            }
             let mut vacancy = None;
             if let Some((cache, reuse)) = reuse {
                 let key = cache::key(&reuse.scope, entry.provider.endpoint(), &request);
@@ -366,35 +377,6 @@ impl Router {
         }
     }
 
-    /// Turns texts into vectors, one for each. The smaller the angle between two vectors, the more similar are their
-    /// texts.
-    ///
-    /// # Errors
-    ///
-    /// The provider did not respond in time, or has refused.
-    pub async fn embed(
-        &self,
-        link: &Link,
-        tenant: &str,
-        texts: &[String],
-        deadline: Option<Instant>,
-    ) -> Result<Vec<Vec<f32>>, CallError> {
-        let Some(entry) = self.providers.get(&link.provider) else {
-            let message = format!("provider {} is not configured", link.provider);
-            return Err(CallError::permanent("no_provider", message));
-        };
-        let call = async {
-            let mut result = entry.provider.embed(&link.model, texts).await;
-            // Servers answer a text that is too long with 500, too. Only if a trivial one fails as well does that count
-            // against them, or a tenant's record could open the circuit.
-            if let Some(error) = result.as_mut().err().filter(|error| error.unhealthy) {
-                error.unhealthy = entry.provider.embed(&link.model, &["text".to_owned()]).await.is_err();
-            }
-            result
-        };
-        entry.embed(tenant, deadline, call).await
-    }
-
     /// Answers with what a provider has answered before. It costs nothing.
     fn reused(&self, link: &Link, Hit { completion, age, .. }: Hit, mut report: Report) -> Answer {
         let before = self.options.prices.usage(&link.provider, &link.model, &completion.usage);
@@ -415,6 +397,12 @@ impl Router {
         report.usage += self.options.prices.usage(&link.provider, &link.model, tokens);
         report.token_details += TokenDetails { cached, cache_written, reasoning, estimated };
     }
+}
+
+/// The entry in a report for a model that cannot take the request, and was not asked.
+fn skipped(link: &Link, error: &CallError) -> Call {
+    let failure = Some(Failure::new(error.class, error.code, error.message.clone()));
+    Call { provider: link.provider.clone(), model: link.model.clone(), failure, ..Call::default() }
 }
 
 /// Why a role's chain has no answer: its last error, but as transient if any of its providers may recover.

@@ -3,10 +3,10 @@
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
 use edge::listeners::ListenError;
-use memory::{EmbedError, EmbedFuture, Embedder};
+use memory::{BilledFuture, EmbedError, EmbedFuture, Embedder};
 use providers::{
-    BreakerOptions, HttpOptions, HttpProvider, Link, Price, Prices, ProviderOptions, Redactor, Router,
-    RouterOptions, Secret, SharedStore, Wire, simulated,
+    BreakerOptions, HttpOptions, HttpProvider, Link, Price, Prices, PromptCacheTtl, ProviderOptions,
+    Redactor, Router, RouterOptions, Secret, SharedStore, Wire, simulated,
 };
 use redis_tier::Redis;
 use service::SharedAnswers;
@@ -58,6 +58,7 @@ pub(crate) fn router(
                 wire: config::Wire::Openai,
                 base_url: vendor.base_url(),
                 api_key_env: None,
+                api_key_header: None,
                 concurrency: config.simulated.concurrency.map_or(64, std::num::NonZeroUsize::get),
                 connect_timeout_ms: 2_000,
                 first_token_timeout_ms: 10_000,
@@ -67,12 +68,18 @@ pub(crate) fn router(
                 circuit_rest_seconds: config::default_circuit_seconds(),
                 simulated: true,
                 body: serde_json::Map::new(),
+                headers: BTreeMap::new(),
+                headers_env: BTreeMap::new(),
+                prompt_cache: None,
+                prompt_cache_ttl: None,
+                models: BTreeMap::new(),
             },
         );
         roles = BTreeMap::from([("default".to_owned(), vec![format!("{SIMULATED}/simulated")])]);
     }
     let mut providers = BTreeMap::new();
     for (name, provider) in configured {
+        let settings = provider.settings();
         let options = HttpOptions {
             wire: match provider.wire {
                 config::Wire::Openai => Wire::OpenAi,
@@ -90,7 +97,8 @@ pub(crate) fn router(
         };
         let http = HttpProvider::new(options, redactor.clone())
             .map_err(|error| StartError::Secret(format!("providers.{name}: {error}")))?
-            .with_body(provider.body);
+            .with_body(provider.body)
+            .with_settings(settings);
         let breaker = BreakerOptions {
             threshold: provider.circuit_failures,
             window: Duration::from_secs(provider.circuit_window_seconds),
@@ -107,8 +115,8 @@ pub(crate) fn router(
     let roles: BTreeMap<String, Vec<Link>> = chains.collect();
     roles.values().flatten().for_each(|link| observer.create_series(link));
     let options = RouterOptions {
+        prices: prices(config, &roles),
         roles,
-        prices: Prices(config.prices.iter().map(|(name, price)| (name.clone(), to_price(*price))).collect()),
         redactor,
         cache: config.cache.options(),
         shared: redis.map(|redis| Arc::new(SharedAnswers(redis)) as Arc<dyn SharedStore>),
@@ -139,15 +147,42 @@ impl Embedder for RouterEmbedder {
     }
 
     fn embed<'a>(&'a self, tenant: &'a str, texts: Vec<String>, timeout: Duration) -> EmbedFuture<'a> {
+        Box::pin(async move { self.embed_billed(tenant, texts, timeout).await.map(|(vectors, _)| vectors) })
+    }
+
+    fn embed_billed<'a>(
+        &'a self,
+        tenant: &'a str,
+        texts: Vec<String>,
+        timeout: Duration,
+    ) -> BilledFuture<'a> {
         Box::pin(async move {
             let deadline = Some(Instant::now() + timeout);
-            self.router.embed(&self.link, tenant, &texts, deadline).await.map_err(|error| EmbedError {
+            let embedded = self.router.embed(&self.link, tenant, &texts, deadline).await;
+            embedded.map(|(vectors, report)| (vectors, Some(Box::new(report)))).map_err(|error| EmbedError {
                 retry_after: (error.code == "rate_limited")
                     .then(|| error.retry_after.unwrap_or(RATE_LIMIT_PAUSE)),
                 message: error.to_string(),
             })
         })
     }
+}
+
+/// The configured prices. Where Anthropic's cache is asked for and has none, they follow from that of the input.
+fn prices(config: &Config, roles: &BTreeMap<String, Vec<Link>>) -> Prices {
+    let mut prices = config.prices.clone();
+    for Link { provider, model } in roles.values().flatten() {
+        let name = format!("{provider}/{model}");
+        let provider =
+            config.providers.get(provider).filter(|provider| provider.wire == config::Wire::Anthropic);
+        let price = config.prices.get(&name).or_else(|| config.prices.get(model)).copied();
+        let Some((provider, mut price)) = provider.zip(price) else { continue };
+        let factor = if provider.prompt_cache_ttl == Some(PromptCacheTtl::Hour) { 2.0 } else { 1.25 };
+        price.cached_input_usd = price.cached_input_usd.or(Some(price.input_usd / 10.0));
+        price.cache_write_usd = price.cache_write_usd.or(Some(price.input_usd * factor));
+        prices.insert(name, price);
+    }
+    Prices(prices.into_iter().map(|(name, price)| (name, to_price(price))).collect())
 }
 
 #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "checked to be in 0..1e6")]
@@ -158,5 +193,30 @@ fn to_price(price: config::Price) -> Price {
         cached: micros(price.cached_input_usd.unwrap_or(price.input_usd)),
         cache_written: micros(price.cache_write_usd.unwrap_or(price.input_usd)),
         output: micros(price.output_usd),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn anthropics_cache_has_prices_without_being_given_any() {
+        let config = Config::parse(
+            "providers.a = {wire = 'anthropic', base_url = ''}\n\
+             providers.h = {wire = 'anthropic', base_url = '', prompt_cache_ttl = '1h'}\n\
+             providers.o = {wire = 'openai', base_url = ''}\n\
+             prices.m = {input_usd = 4, output_usd = 0}\n\
+             prices.'a/n' = {input_usd = 4, cached_input_usd = 1, output_usd = 0}\n",
+        )
+        .unwrap();
+        let usage = providers::Usage { tokens_in: 110, cached: 100, cache_written: 10, ..Default::default() };
+        for (provider, model, expected) in
+            [("a", "m", 40 + 50), ("h", "m", 40 + 80), ("a", "n", 100 + 50), ("o", "m", 440)]
+        {
+            let chain = vec![Link { provider: provider.into(), model: model.into() }];
+            let prices = prices(&config, &BTreeMap::from([("default".to_owned(), chain)]));
+            assert_eq!(prices.usage(provider, model, &usage).cost_microusd, expected, "{provider}/{model}");
+        }
     }
 }

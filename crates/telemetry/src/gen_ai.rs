@@ -7,10 +7,10 @@
 use machine::{Call, Report};
 use prometheus_client::{
     encoding::EncodeLabelSet,
-    metrics::{family::Family, histogram::Histogram},
+    metrics::{counter::Counter, family::Family, histogram::Histogram},
     registry::Unit,
 };
-use providers::{FinishedCall, Link};
+use providers::{FinishedCall, FinishedEmbedding, Link};
 use sla::metrics::Registry;
 
 use crate::attribute::{Attribute, Value};
@@ -72,6 +72,12 @@ struct TokenLabels {
     gen_ai_token_type: &'static str,
 }
 
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct ModelLabels {
+    provider: String,
+    model: String,
+}
+
 type Histograms<Labels> = Family<Labels, Histogram, fn() -> Histogram>;
 
 /// Metrics of model calls, with the names and buckets of the conventions.
@@ -80,6 +86,8 @@ pub(crate) struct ModelCalls {
     seconds: Histograms<CallLabels>,
     first_chunk_seconds: Histograms<CallLabels>,
     tokens: Histograms<TokenLabels>,
+    embedding_tokens: Family<ModelLabels, Counter>,
+    embedding_microusd: Family<ModelLabels, Counter>,
 }
 
 impl ModelCalls {
@@ -92,6 +100,8 @@ impl ModelCalls {
             seconds: Family::new_with_constructor(seconds),
             first_chunk_seconds: Family::new_with_constructor(seconds),
             tokens: Family::new_with_constructor(tokens),
+            embedding_tokens: Family::default(),
+            embedding_microusd: Family::default(),
         }
     }
 
@@ -113,6 +123,27 @@ impl ModelCalls {
             "Tokens per model call, as counted by the provider",
             self.tokens.clone(),
         );
+    }
+
+    /// Registers the metrics of embeddings, which have no names in the conventions and so take the node's prefix.
+    pub(crate) fn register_embeddings(&self, registry: &mut Registry) {
+        registry.register(
+            "model_embedding_tokens",
+            "Tokens of the texts that this node had turned into vectors, for steps, the API and records",
+            self.embedding_tokens.clone(),
+        );
+        registry.register(
+            "model_embedding_cost_microusd",
+            "Cost of the texts that this node had turned into vectors, in millionths of a US dollar",
+            self.embedding_microusd.clone(),
+        );
+    }
+
+    /// Counts the tokens and the cost of vectors.
+    pub(crate) fn embedded(&self, call: &FinishedEmbedding<'_>) {
+        let labels = ModelLabels { provider: call.link.provider.clone(), model: call.link.model.clone() };
+        self.embedding_tokens.get_or_create(&labels).inc_by(call.usage.tokens_in);
+        self.embedding_microusd.get_or_create(&labels).inc_by(call.usage.cost_microusd);
     }
 
     /// Creates the series of a model that may be called, so that its first call counts as an increase.

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use consensus::{Clock as _, Observer, SystemClock};
 use ids::{NodeId, ShardId, Timestamp};
 use machine::{Observation, ObservedSession};
-use providers::{CallObserver, FinishedCall, Link, Lookup, Reuse};
+use providers::{CallObserver, FinishedCall, FinishedEmbedding, Link, Lookup, Reuse};
 use storage::MetadataEntry;
 
 use crate::{
@@ -90,6 +90,10 @@ impl ModelObserver {
 impl CallObserver for ModelObserver {
     fn called(&self, call: &FinishedCall<'_>) {
         self.calls.called(call);
+    }
+
+    fn embedded(&self, call: &FinishedEmbedding<'_>) {
+        self.calls.embedded(call);
     }
 
     fn looked_up(&self, reuse: &Reuse, result: Lookup) {

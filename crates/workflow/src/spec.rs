@@ -53,8 +53,17 @@ pub struct Agent {
     /// The template of the system message; empty for none.
     #[serde(default)]
     pub system: String,
-    /// The template of the user message.
+    /// The template of the user message; empty if the earlier messages end with one.
     pub prompt: String,
+    /// The expression for the earlier messages.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub messages: Option<String>,
+    /// The expression for the files that come with the prompt.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub files: Option<String>,
+    /// How much the model reasons, such as `low`; `None` if the node's configuration decides.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub effort: Option<String>,
     /// The required format of the answer.
     #[serde(default)]
     pub output: Format,

@@ -13,6 +13,7 @@ use providers::{
 use serde_json::Value;
 use workflow::{Agent, Format};
 
+use super::messages::{Given, nothing_to_answer};
 use crate::{
     permits::Permit,
     values::truncated_results,
@@ -48,6 +49,9 @@ impl Job {
         let Some((variables, correction, turns, reuse, is_last_turn)) = found else { return Ok(None) };
         let mut rendered = self.evaluation().render(&texts, &variables).await?.into_iter();
         let (prompt, system) = (rendered.next().unwrap_or_default(), rendered.next().unwrap_or_default());
+        // They may hold a copy of the files.
+        drop(variables);
+        let Some(Given { messages, files }) = self.given(agent).await? else { return Ok(None) };
         let schema = match &agent.output {
             Format::Schema(schema) => Some(schema.clone()),
             Format::Text | Format::Code | Format::Json => None,
@@ -64,6 +68,8 @@ impl Job {
             provider: String::new(),
             model: String::new(),
             system,
+            messages,
+            files,
             prompt,
             tools: agent.tools.iter().map(tool).collect(),
             turns,
@@ -72,8 +78,12 @@ impl Job {
             schema,
             max_tokens: agent.max_tokens,
             temperature: agent.temperature,
+            effort: agent.effort.as_deref().and_then(|name| serde_json::from_value(name.into()).ok()),
             idempotency_key: format!("{session}/{step}/{attempt}{turn}"),
         };
+        if agent.messages.is_some() && !request.ends_with_user() {
+            return Err(nothing_to_answer());
+        }
         Ok(Some(ModelRequest { request, reuse, is_last_turn }))
     }
 

@@ -6,12 +6,13 @@ use bytes::Bytes;
 use ids::{ShardId, Timestamp};
 use machine::{
     Command, Durability, Failure, FailureClass, Feature, Key, MemoryRequest, MemoryUpdate, Outcome,
-    Read as _, Refusal, Resolution, Row, Work, limits,
+    Read as _, Refusal, Row, Work, limits,
 };
 use memory::{Match, Namespace, Query, Record};
 use serde_json::{Value, json};
 use workflow::{Memory, MemoryOperation};
 
+use super::Plan;
 use crate::{
     permits::{Line, Permit},
     work::{Job, completed},
@@ -22,14 +23,12 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 impl Job {
     /// Does what the step asks for. Its result is that of the whole step.
-    pub(super) async fn use_memory(
-        &self,
-        memory: &Memory,
-        permit: &mut Permit<'_>,
-    ) -> Result<Option<Resolution>, Failure> {
-        let mut _room = None;
+    pub(super) async fn use_memory(&self, memory: &Memory, permit: &mut Permit<'_>) -> Result<Plan, Failure> {
+        let (mut _room, mut report) = (None, None);
         if let MemoryOperation::Search { .. } = memory.operation {
-            let Some(tenant) = self.read(|rows| Ok(rows.session.tenant.clone()))? else { return Ok(None) };
+            let Some(tenant) = self.read(|rows| Ok(rows.session.tenant.clone()))? else {
+                return Ok(Plan::Gone);
+            };
             _room = permit.enter(tenant, Line::Search, || ()).await;
         }
         let (templates, expression) = texts(memory);
@@ -38,7 +37,7 @@ impl Job {
             let variables = rows.values.variables(self.work.step.scope, texts)?;
             Ok((rows.session.tenant.clone(), variables))
         })?;
-        let Some((tenant, variables)) = found else { return Ok(None) };
+        let Some((tenant, variables)) = found else { return Ok(Plan::Gone) };
         let mut rendered = self.evaluation().render(&templates, &variables).await?.into_iter();
         let mut next = || rendered.next().unwrap_or_default();
         let name = next();
@@ -77,6 +76,7 @@ impl Job {
                     let Work { session, step, .. } = self.work;
                     tracing::warn!(%session, %step, reason, "memory is searched by words only");
                 }
+                report = found.report;
                 best_that_fit(found.matches)
             }
             MemoryOperation::Delete(_) => {
@@ -87,7 +87,10 @@ impl Job {
                 json!({"key": key})
             }
         };
-        completed(Bytes::from(result.to_string())).map(Some)
+        let resolution = completed(Bytes::from(result.to_string()))?;
+        let Some(mut report) = report else { return Ok(Plan::Resolved(resolution)) };
+        report.restrict_to(&self.context.group.latest().shard());
+        Ok(Plan::Billed(resolution, report))
     }
 
     /// The value of a step's expression; without one, an empty object.

@@ -3,6 +3,7 @@
 mod agent;
 mod control;
 mod memory;
+mod messages;
 mod model;
 mod task;
 mod value;
@@ -11,7 +12,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use ids::{TRACE_LABEL, TraceContext};
-use machine::{Definition, Failure, FailureClass, Resolution, StepDetail};
+use machine::{Definition, Failure, FailureClass, Report, Resolution, StepDetail};
 use workers::{Assignment, Rank};
 use workflow::{Spec, Task};
 
@@ -26,6 +27,8 @@ use crate::{
 pub(crate) enum Plan {
     /// The outcome is known.
     Resolved(Resolution),
+    /// The outcome is known, and a model was paid for it.
+    Billed(Resolution, Box<Report>),
     /// Call a model.
     CallModel(Box<ModelCall>),
     /// Assign it to a worker.
@@ -129,7 +132,7 @@ impl Job {
             Task::Map(text) => self.expand(&node.name, text).await?.into(),
             Task::Loop(until) => self.repeat(until, detail).await?.into(),
             // On the heap, as only few steps need the space.
-            Task::Memory(memory) => Box::pin(self.use_memory(memory, permit)).await?.into(),
+            Task::Memory(memory) => Box::pin(self.use_memory(memory, permit)).await?,
             Task::Nothing => Plan::Resolved(Resolution::Entered),
         })
     }

@@ -1,6 +1,5 @@
 //! Separates the answer from what a model writes on its way there.
 
-use super::usage;
 use crate::{Part, Request};
 
 /// The tags in which models write their reasoning, if their server does not report it in a field of its own.
@@ -37,9 +36,9 @@ pub(super) fn after_reasoning<'a>(text: &'a str, request: &Request) -> Option<&'
             // Some chat templates write the opening tag themselves, so that the text has only the line that closes it.
             None => text.split_once(&format!("\n{close}\n")).filter(|(before, _)| !before.contains(open))?.1,
         };
-        let is_mentioned = usage::texts(request).any(|text| text.contains(open) || text.contains(close));
+        let is_mentioned = request.texts().any(|text| text.contains(open) || text.contains(close));
         let is_models_own = request.turns.iter().any(|turn| turn.text.contains(close))
-            && ![&request.system, &request.prompt].iter().any(|text| text.contains(open));
+            && !request.opening_texts().any(|text| text.contains(open));
         (!is_mentioned || is_models_own).then(|| after.trim_start())
     })
 }

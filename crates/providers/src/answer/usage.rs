@@ -3,7 +3,7 @@
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
-use crate::{Request, Usage};
+use crate::{Request, Usage, blocking};
 
 /// Tokens as the vendor counts them. It may report them in parts; the latest value counts.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -35,7 +35,7 @@ impl Counts {
     }
 
     /// All tokens that are billed. Missing counts are estimated from the sizes of the request and of the answer.
-    pub(super) fn usage(self, request_bytes: usize, answer_bytes: usize) -> Usage {
+    pub(crate) fn usage(self, request_bytes: usize, answer_bytes: usize) -> Usage {
         let (cached, cache_written) = (self.cached.unwrap_or(0), self.cache_written.unwrap_or(0));
         let of_cache = cached.saturating_add(cache_written);
         let mut reasoning = self.reasoning.unwrap_or(0);
@@ -79,16 +79,6 @@ fn estimate(bytes: usize) -> u64 {
     (bytes as u64).div_ceil(4)
 }
 
-/// The texts of a request that the model has to read.
-pub(super) fn texts(request: &Request) -> impl Iterator<Item = &str> {
-    let turns = request.turns.iter().flat_map(|turn| {
-        let calls = turn.calls.iter().map(|call| &call.arguments);
-        [&turn.text].into_iter().chain(calls).chain(turn.results.iter().map(|result| &result.text))
-    });
-    let tools = request.tools.iter().map(|tool| &tool.description);
-    [&request.system, &request.prompt].into_iter().chain(tools).chain(turns).map(String::as_str)
-}
-
 /// What a server does with a prompt that exceeds its context.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Cutting {
@@ -104,13 +94,17 @@ pub(crate) enum Cutting {
 ///
 /// Servers do so without a word, and only they can count tokens. But a cut prompt has as many as the context, which
 /// is a power of two, or a few more than half of that; and a whole one has at least a token for each word.
+/// Pictures and PDFs do not count towards that least number, because some models need very few tokens for them.
 pub(super) fn is_cut(request: &Request, tokens_read: u64, cutting: Cutting) -> bool {
     if tokens_read < 511 {
         return false;
     }
     let fills_a_context = (tokens_read - 3..=tokens_read.saturating_add(1)).any(u64::is_power_of_two);
-    let has_more_words = || texts(request).flat_map(str::split_whitespace).count() as u64 > tokens_read;
-    let seems_longer = || estimate(texts(request).map(str::len).sum()) > tokens_read;
+    let has_more_words = || {
+        let words = || request.texts().flat_map(str::split_whitespace).count();
+        blocking::run(request.text_bytes(), words) as u64 > tokens_read
+    };
+    let seems_longer = || estimate(request.text_bytes()) > tokens_read;
     match cutting {
         Cutting::Never => false,
         Cutting::Unknown => tokens_read >= 2_047 && fills_a_context && has_more_words(),

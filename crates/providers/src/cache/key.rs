@@ -3,7 +3,7 @@
 use ids::Digest;
 use sha2::{Digest as _, Sha256};
 
-use crate::{Request, ToolResult, Turn};
+use crate::{Content, Request, ToolResult, Turn, blocking};
 
 /// Digest of everything that an answer depends on. `endpoint` is where the provider is: nodes may know different ones
 /// by the same name.
@@ -11,6 +11,10 @@ use crate::{Request, ToolResult, Turn};
 /// The request's correction and idempotency key are left out: an answer that was corrected is an answer to the same
 /// question.
 pub(crate) fn key(scope: &str, endpoint: &str, request: &Request) -> Digest {
+    blocking::run(request.text_bytes(), || digest(scope, endpoint, request))
+}
+
+fn digest(scope: &str, endpoint: &str, request: &Request) -> Digest {
     let Request {
         provider, model, system, prompt, tools, turns, schema, json, max_tokens, temperature, ..
     } = request;
@@ -33,6 +37,15 @@ pub(crate) fn key(scope: &str, endpoint: &str, request: &Request) -> Digest {
     hash.number((*max_tokens).into());
     // Adding zero turns −0 into 0.
     hash.number(temperature.map_or(0, |temperature| (temperature + 0.0).to_bits()));
+    // Requests without these keep the keys under which nodes of release 0.3 share their answers.
+    if !request.messages.is_empty() || !request.files.is_empty() || request.effort.is_some() {
+        hash.text(request.effort.map_or("", crate::Effort::name));
+        hash.content(&request.files);
+        for message in &request.messages {
+            hash.number(message.role as u64);
+            hash.content(&message.content);
+        }
+    }
     Digest(hash.0.finalize().into())
 }
 
@@ -54,6 +67,23 @@ impl Hash {
         self.0.update(text);
     }
 
+    fn content(&mut self, content: &[Content]) {
+        self.number(content.len() as u64);
+        for part in content {
+            match part {
+                Content::Text(text) => {
+                    self.text("");
+                    self.text(text);
+                }
+                Content::File(file) => {
+                    self.text(file.media_type());
+                    self.text(file.name());
+                    self.0.update(file.digest().0);
+                }
+            }
+        }
+    }
+
     fn turn(&mut self, turn: &Turn) {
         self.text(&json(turn));
         self.number(turn.results.len() as u64);
@@ -70,7 +100,15 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::{Tool, ToolCall};
+    use crate::{Effort, Message, Tool, ToolCall, parse_files, parse_messages};
+
+    fn said(role: &str, text: &str) -> Vec<Message> {
+        parse_messages(json!([{"role": role, "content": text}])).unwrap()
+    }
+
+    fn file(media_type: &str, name: &str, base64: &str) -> Vec<Content> {
+        parse_files(json!({"media_type": media_type, "name": name, "base64": base64})).unwrap()
+    }
 
     fn request() -> Request {
         let call =
@@ -90,7 +128,15 @@ mod tests {
 
     #[test]
     fn every_field_that_influences_the_answer_changes_the_key() {
-        let changes: [fn(&mut Request); 14] = [
+        let changes: [fn(&mut Request); 22] = [
+            |request| request.effort = Some(Effort::Low),
+            |request| request.messages = said("user", "a"),
+            |request| request.messages = said("user", "b"),
+            |request| request.messages = said("assistant", "a"),
+            |request| request.files = file("image/png", "a", "QUJD"),
+            |request| request.files = file("image/png", "a", "QUJE"),
+            |request| request.files = file("image/png", "b", "QUJD"),
+            |request| request.files = file("image/gif", "a", "QUJD"),
             |request| request.provider.push('x'),
             |request| request.model.push('x'),
             |request| request.system.push('x'),
@@ -124,6 +170,12 @@ mod tests {
             ..request()
         };
         assert_eq!(key("s", "e", &same), key("s", "e", &request()));
+    }
+
+    #[test]
+    fn a_request_without_messages_and_files_has_the_key_of_release_0_3() {
+        let key = key("s", "e", &Request { prompt: "q".into(), ..Request::default() });
+        assert_eq!(key.to_string(), "7fbeccd85d340a3bdba626e3d18b23d7fc35013235e8e38a35ad3ed851f037ed");
     }
 
     proptest! {

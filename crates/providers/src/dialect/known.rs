@@ -58,9 +58,10 @@ fn model_key(request: &Request) -> Digest {
 
 /// Digest of the model and of what a workflow chooses besides its texts.
 fn form_key(request: &Request) -> Digest {
-    let Request { model, tools, schema, max_tokens, temperature, .. } = request;
+    let Request { model, tools, schema, max_tokens, temperature, effort, .. } = request;
     let tools: Vec<_> = tools.iter().map(|tool| (&tool.name, &tool.description, &tool.arguments)).collect();
-    let form = serde_json::to_vec(&(model, tools, schema, max_tokens, temperature)).unwrap_or_default();
+    let form =
+        serde_json::to_vec(&(model, tools, schema, max_tokens, temperature, effort)).unwrap_or_default();
     Digest(Sha256::digest(form).into())
 }
 

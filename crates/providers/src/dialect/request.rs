@@ -5,11 +5,11 @@ use std::borrow::Cow;
 use serde_json::Value;
 
 use super::{
-    Change, Dialect, PastTurn,
+    Change, Dialect, PastTurn, VendorMessage,
     history::{append_correction, past},
-    tools,
+    opening, tools,
 };
-use crate::{Request, Tool, Wire};
+use crate::{Effort, PromptCache, PromptCacheTtl, Request, Tool, Wire};
 
 /// Ends a prompt whose answer must be JSON.
 pub(crate) const JSON_RULE: &str = "Answer with JSON only, without any text around it.";
@@ -18,18 +18,42 @@ pub(crate) const SCHEMA_INTRODUCTION: &str = " It has to be an instance of this 
 /// The token limit for wire formats that need one, if the step sets none.
 const ANSWER_TOKENS: u32 = 32_000;
 
+/// The wire format of a model, and its settings that decide how requests are written.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Target {
+    pub(crate) wire: Wire,
+    /// The effort of requests that have none.
+    pub(crate) effort: Option<Effort>,
+    pub(crate) prompt_cache: PromptCache,
+    pub(crate) prompt_cache_ttl: PromptCacheTtl,
+}
+
+impl From<Wire> for Target {
+    fn from(wire: Wire) -> Self {
+        Self {
+            wire,
+            effort: None,
+            prompt_cache: PromptCache::default(),
+            prompt_cache_ttl: PromptCacheTtl::default(),
+        }
+    }
+}
+
 /// A request in the form that the vendor accepts.
 #[derive(Debug)]
 pub(crate) struct VendorRequest<'a> {
+    pub(crate) target: Target,
     pub(crate) dialect: Dialect,
     pub(crate) model: &'a str,
     /// Empty for none.
-    pub(crate) system: &'a str,
-    pub(crate) prompt: Cow<'a, str>,
+    pub(crate) system: Cow<'a, str>,
+    /// The earlier messages and the prompt. Never empty.
+    pub(crate) messages: Vec<VendorMessage<'a>>,
     pub(crate) schema: Option<&'a Value>,
     /// Whether to ask for a JSON object without sending its schema.
     pub(crate) object: bool,
     pub(crate) temperature: Option<f64>,
+    pub(crate) effort: Option<Effort>,
     /// The token limit that the step sets.
     pub(crate) max_tokens: Option<u32>,
     /// That limit, or a default for wire formats that need one.
@@ -39,14 +63,14 @@ pub(crate) struct VendorRequest<'a> {
 }
 
 impl<'a> VendorRequest<'a> {
-    pub(crate) fn new(wire: Wire, dialect: Dialect, request: &'a Request) -> Self {
+    pub(crate) fn new(target: Target, dialect: Dialect, request: &'a Request) -> Self {
+        let wire = target.wire;
         let (schema, object) = output_format(wire, dialect, request);
         let tools: Vec<_> = request.tools.iter().map(|tool| tools::simplified(dialect, tool)).collect();
         let mut prompt = Cow::Borrowed(request.prompt.as_str());
-        let mut system = request.system.as_str();
-        if dialect.has(Change::SystemInPrompt) && !system.is_empty() {
-            prompt = Cow::Owned(format!("{}\n\n{prompt}", std::mem::take(&mut system)));
-        }
+        let mut system = opening::system(request);
+        let preface =
+            if dialect.has(Change::SystemInPrompt) { std::mem::take(&mut system) } else { Cow::Borrowed("") };
         let correction = request.turns.first().map_or(&request.correction, |turn| &turn.correction);
         if !correction.is_empty() {
             append_correction(prompt.to_mut(), correction);
@@ -71,13 +95,15 @@ impl<'a> VendorRequest<'a> {
         ];
         let caps = caps.into_iter().filter(|(change, _)| dialect.has(*change)).map(|(_, cap)| cap);
         Self {
+            target,
             dialect,
             model: &request.model,
             system,
-            prompt,
+            messages: opening::messages(request, preface, prompt),
             schema,
             object,
             temperature: request.temperature.filter(|_| !dialect.has(Change::NoTemperature)),
+            effort: request.effort.or(target.effort).filter(|_| !dialect.has(Change::NoEffort)),
             max_tokens: max_tokens.filter(|_| !dialect.has(Change::DefaultLimit)),
             answer_tokens: caps.fold(max_tokens.unwrap_or(ANSWER_TOKENS), u32::min),
             tools,

@@ -16,7 +16,7 @@ const CONTEXT_PHRASES: [&str; 8] = [
 /// How local servers say, with status 500, that they cannot read what the model wrote.
 const UNREAD_PHRASES: [&str; 3] = ["parsing tool call", "parse tool call", "failed to parse input"];
 /// How local servers say that the request is the cause of a status 500.
-const REQUEST_PHRASES: [&str; 8] = [
+const REQUEST_PHRASES: [&str; 12] = [
     "schema",
     "grammar",
     "response_format",
@@ -25,6 +25,10 @@ const REQUEST_PHRASES: [&str; 8] = [
     "too long",
     "too large",
     "role not supported",
+    "image input",
+    "load image",
+    "process inputs",
+    "multimodal",
 ];
 
 /// The kind of an error.

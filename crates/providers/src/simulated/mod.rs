@@ -5,8 +5,9 @@
 //! Replies depend only on the request and the seed. If the request has a JSON Schema, the reply is generated
 //! from the schema and words of the request; otherwise it quotes the request. If tools are offered, the
 //! vendor calls one before it answers. Faults depend on the seed, the request and how often it was made. Embeddings are
-//! similar for texts with similar words.
+//! similar for texts with similar words. A picture or a PDF counts as a line with its size and its SHA-256.
 
+mod files;
 mod reply;
 mod wire;
 

@@ -19,11 +19,14 @@ use axum::{
 use futures_util::{Stream, StreamExt as _, stream};
 use serde_json::{Value, json};
 
-use super::{Fault, Outage, Vendor, reply};
-use crate::dialect::{JSON_RULE, SCHEMA_INTRODUCTION};
+use super::{Fault, Outage, Vendor, files, reply};
+use crate::{
+    blocking,
+    dialect::{JSON_RULE, SCHEMA_INTRODUCTION},
+};
 
 /// Maximum size of a request, in bytes.
-const REQUEST_BYTES_MAX: usize = 16 << 20;
+const REQUEST_BYTES_MAX: usize = 256 << 20;
 /// Size of a streamed chunk, in bytes.
 const PIECE_BYTES: usize = 256;
 
@@ -49,11 +52,11 @@ pub(super) fn routes(vendor: Arc<Vendor>) -> Router {
 async fn answer(State(vendor): State<Arc<Vendor>>, body: Bytes, format: Format) -> Response {
     let counters = &vendor.counters;
     counters.calls.fetch_add(1, Ordering::Relaxed);
-    let Ok(request) = serde_json::from_slice::<Value>(&body) else {
+    let Ok(request) = blocking::run(body.len(), || serde_json::from_slice::<Value>(&body)) else {
         return refuse(format, StatusCode::BAD_REQUEST, "invalid_request_error", "the body is not JSON");
     };
-    let (prompt, described) = without_schema(prompt(&request));
-    let (latency, fault) = vendor.draw_fault(reply::hash(&prompt));
+    let (prompt, described) = blocking::run(body.len(), || without_schema(prompt(&request)));
+    let (latency, fault) = vendor.draw_fault(blocking::run(prompt.len(), || reply::hash(&prompt)));
     tokio::time::sleep(latency).await;
     let outage = *vendor.outage.lock();
     if outage == Some(Outage::Refuses) {
@@ -113,8 +116,10 @@ async fn embed(State(vendor): State<Arc<Vendor>>, body: Bytes) -> Response {
     let texts = request["input"].as_array().into_iter().flatten().filter_map(Value::as_str);
     let item =
         |(index, text)| json!({"object": "embedding", "index": index, "embedding": reply::vector(text)});
+    let sent: u64 = texts.clone().map(tokens).sum();
     let data: Vec<Value> = texts.enumerate().map(item).collect();
-    json_response(&json!({"object": "list", "model": "simulated", "data": data}))
+    let usage = json!({"prompt_tokens": sent, "total_tokens": sent});
+    json_response(&json!({"object": "list", "model": "simulated", "data": data, "usage": usage}))
 }
 
 /// An answer: text, or the arguments of a tool call.
@@ -127,7 +132,9 @@ impl Vendor {
     /// Calls one of the offered tools with generated arguments, but only in the first turn.
     fn call(&self, request: &Value, prompt: &str) -> Option<(String, String)> {
         let messages = request.get("messages").and_then(Value::as_array)?;
-        if messages.iter().any(|message| message.get("role") == Some(&json!("assistant"))) {
+        let is_result =
+            |message: &Value| message["role"] == "tool" || message["content"][0]["type"] == "tool_result";
+        if messages.iter().any(is_result) {
             return None;
         }
         let tools = request.get("tools").and_then(Value::as_array).filter(|tools| !tools.is_empty())?;
@@ -196,8 +203,10 @@ fn text_of(content: &Value) -> String {
     match content {
         Value::String(text) => text.clone(),
         Value::Array(parts) => {
-            let texts =
-                parts.iter().filter_map(|part| part.get("text").or_else(|| part.get("content"))?.as_str());
+            let texts = parts.iter().filter_map(|part| {
+                let text = part.get("text").or_else(|| part.get("content")).and_then(Value::as_str);
+                text.map(str::to_owned).or_else(|| files::describe(part))
+            });
             texts.collect::<Vec<_>>().join("\n")
         }
         _ => String::new(),

@@ -1,48 +1,89 @@
 //! Anthropic's messages (<https://docs.anthropic.com/en/api/messages>), also from vendors that omit event names.
 
+mod caching;
+
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::fields;
 use crate::{
+    Effort,
     answer::{Answer, Call, Counts, FinishReason, count_at},
-    dialect::{Change, PastBlock, PastCall, PastTurn, VendorRequest},
+    dialect::{Change, PastBlock, PastCall, PastTurn, VendorPart, VendorRequest},
 };
 
 /// The API version that this module implements.
 pub(super) const VERSION: &str = "2023-06-01";
 /// The field in which signed reasoning is kept.
 const THOUGHTS: &str = "thoughts";
+/// The least budget for reasoning that the vendor accepts, in tokens.
+const BUDGET_MIN: u32 = 1_024;
 
 pub(super) fn body(request: &VendorRequest<'_>) -> Value {
     let tools = request.tools.iter().map(
         |tool| json!({"name": tool.name, "description": tool.description, "input_schema": tool.arguments}),
     );
     let tools: Vec<Value> = tools.collect();
-    let mut messages = vec![json!({"role": "user", "content": request.prompt})];
+    let opening = request.messages.iter();
+    let mut messages: Vec<Value> = opening
+        .map(|message| {
+            fields([("role", Some(message.role().into())), ("content", Some(message.content(part)))])
+        })
+        .collect();
     for turn in &request.turns {
         let results: Vec<Value> = turn.calls.iter().map(tool_result).collect();
         messages.extend([assistant_message(turn), json!({"role": "user", "content": results})]);
     }
-    // Every turn repeats the one before it, which costs a tenth if it is read from the vendor's cache.
-    let cache =
-        request.unless(Change::NoCacheControl, json!({"type": "ephemeral"})).filter(|_| !tools.is_empty());
-    let is_thinking_off = request.dialect.has(Change::NoThinking) && !request.turns.is_empty();
-    fields([
+    let (thinking, effort) = reasoning(request);
+    let format = request.schema.map(|schema| json!({"type": "json_schema", "schema": schema}));
+    let has_output_config = format.is_some() || effort.is_some();
+    let mut body = fields([
         ("model", Some(request.model.into())),
-        ("system", (!request.system.is_empty()).then(|| request.system.into())),
+        ("system", (!request.system.is_empty()).then(|| Value::from(&*request.system))),
         ("messages", Some(messages.into())),
         ("tools", (!tools.is_empty()).then(|| tools.into())),
         ("max_tokens", Some(request.answer_tokens.into())),
         ("temperature", request.temperature.map(Value::from)),
         (
             "output_config",
-            request.schema.map(|schema| json!({"format": {"type": "json_schema", "schema": schema}})),
+            has_output_config.then(|| fields([("format", format), ("effort", effort.map(Value::from))])),
         ),
-        ("cache_control", cache),
-        ("thinking", is_thinking_off.then(|| json!({"type": "disabled"}))),
+        ("thinking", thinking),
         ("stream", Some(true.into())),
-    ])
+    ]);
+    caching::mark(request, &mut body);
+    body
+}
+
+/// The values of `thinking` and of `output_config.effort`.
+fn reasoning(request: &VendorRequest<'_>) -> (Option<Value>, Option<&'static str>) {
+    let is_off = request.dialect.has(Change::NoThinking) && !request.turns.is_empty();
+    if is_off || request.effort == Some(Effort::None) {
+        return (Some(json!({"type": "disabled"})), None);
+    }
+    let Some(effort) = request.effort else { return (None, None) };
+    if request.dialect.has(Change::EffortAsBudget) {
+        // The budget is part of the token limit, and has to leave room for the answer.
+        let budget = effort.budget().min(request.answer_tokens / 2);
+        return ((budget >= BUDGET_MIN).then(|| json!({"type": "enabled", "budget_tokens": budget})), None);
+    }
+    let level = if effort == Effort::Minimal { Effort::Low } else { effort };
+    (Some(json!({"type": "adaptive"})), Some(level.name()))
+}
+
+fn part(part: &VendorPart<'_>) -> Value {
+    match part {
+        VendorPart::Text(text) => json!({"type": "text", "text": text}),
+        VendorPart::File(file) => {
+            let source =
+                json!({"type": "base64", "media_type": file.media_type(), "data": file.placeholder()});
+            fields([
+                ("type", Some(Value::from(if file.is_pdf() { "document" } else { "image" }))),
+                ("source", Some(source)),
+                ("title", (file.is_pdf() && !file.name().is_empty()).then(|| file.name().into())),
+            ])
+        }
+    }
 }
 
 /// The assistant message of a turn: reasoning, text and tool calls.

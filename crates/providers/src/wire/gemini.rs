@@ -5,8 +5,9 @@ use serde_json::{Value, json};
 
 use super::{fields, parse};
 use crate::{
+    Effort,
     answer::{self, Answer, Counts, FinishReason, tokens},
-    dialect::{Change, PastBlock, PastCall, PastTurn, VendorRequest},
+    dialect::{Change, PastBlock, PastCall, PastTurn, VendorMessage, VendorPart, VendorRequest},
 };
 
 /// The signature for calls that have none (<https://ai.google.dev/gemini-api/docs/thought-signatures>).
@@ -30,12 +31,13 @@ pub(super) fn body(request: &VendorRequest<'_>) -> Value {
         ("maxOutputTokens", request.max_tokens.map(Value::from)),
         ("responseMimeType", is_json.then(|| "application/json".into())),
         ("responseJsonSchema", request.schema.cloned()),
+        ("thinkingConfig", request.effort.map(|effort| thinking(effort, request))),
     ]);
     let tools = request.tools.iter().map(|tool| {
         json!({"name": tool.name, "description": tool.description, "parametersJsonSchema": tool.arguments})
     });
     let tools: Vec<Value> = tools.collect();
-    let mut contents = vec![json!({"role": "user", "parts": [{"text": request.prompt}]})];
+    let mut contents: Vec<Value> = request.messages.iter().map(opening_message).collect();
     for turn in &request.turns {
         let results: Vec<Value> = turn.calls.iter().map(function_response).collect();
         let message = model_message(turn, request.dialect.has(Change::PlaceholderSignatures));
@@ -48,6 +50,25 @@ pub(super) fn body(request: &VendorRequest<'_>) -> Value {
         ("tools", (!tools.is_empty()).then(|| json!([{"functionDeclarations": tools}]))),
         ("generationConfig", Some(config)),
     ])
+}
+
+fn thinking(effort: Effort, request: &VendorRequest<'_>) -> Value {
+    if effort == Effort::None || request.dialect.has(Change::EffortAsBudget) {
+        return json!({"thinkingBudget": effort.budget()});
+    }
+    let level = if effort == Effort::Max { Effort::Xhigh } else { effort };
+    json!({"thinkingLevel": level.name().to_ascii_uppercase()})
+}
+
+fn opening_message(message: &VendorMessage<'_>) -> Value {
+    let parts = message.parts.iter().map(|part| match part {
+        VendorPart::Text(text) => json!({"text": text}),
+        VendorPart::File(file) => {
+            json!({"inlineData": {"mimeType": file.media_type(), "data": file.placeholder()}})
+        }
+    });
+    let role = if message.is_user { "user" } else { "model" };
+    fields([("role", Some(role.into())), ("parts", Some(parts.collect()))])
 }
 
 /// With `signs_all`, the model's own calls get the placeholder too if it has not signed them.

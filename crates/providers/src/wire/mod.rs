@@ -13,7 +13,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 
 use crate::{
-    Tool,
+    File, Tool,
     answer::{Answer, Counts, count_at},
     dialect::VendorRequest,
     error,
@@ -86,6 +86,16 @@ impl Wire {
             Self::Anthropic => anthropic::body(request),
             Self::Gemini => gemini::body(request),
             Self::Ollama => ollama::body(request),
+        }
+    }
+
+    /// Whether a request can have this file.
+    pub(crate) fn takes(self, file: &File) -> bool {
+        match file.media_type() {
+            "application/pdf" => self != Self::Ollama,
+            "image/gif" => !matches!(self, Self::Gemini | Self::Ollama),
+            "image/heic" | "image/heif" => self == Self::Gemini,
+            _ => true,
         }
     }
 

@@ -5,15 +5,16 @@ use serde_json::{Value, json};
 
 use super::{add, fields, functions};
 use crate::{
+    Effort,
     answer::{Answer, Call, Counts, FinishReason, tokens},
-    dialect::{PastTurn, VendorRequest},
+    dialect::{Change, PastTurn, VendorMessage, VendorPart, VendorRequest},
 };
 
 pub(super) fn body(request: &VendorRequest<'_>) -> Value {
     let system = (!request.system.is_empty()).then(|| json!({"role": "system", "content": request.system}));
-    let user = json!({"role": "user", "content": request.prompt});
+    let opening = request.messages.iter().map(opening_message);
     let turns = request.turns.iter().flat_map(turn);
-    let messages: Vec<Value> = system.into_iter().chain([user]).chain(turns).collect();
+    let messages: Vec<Value> = system.into_iter().chain(opening).chain(turns).collect();
     fields([
         ("model", Some(request.model.into())),
         ("messages", Some(messages.into())),
@@ -26,10 +27,37 @@ pub(super) fn body(request: &VendorRequest<'_>) -> Value {
                 ("temperature", request.temperature.map(Value::from)),
             ])),
         ),
+        ("think", request.effort.map(|effort| think(effort, request))),
         // By default, Ollama drops what does not fit into the context, before and while the model answers.
         ("truncate", Some(false.into())),
         ("shift", Some(false.into())),
         ("stream", Some(true.into())),
+    ])
+}
+
+fn think(effort: Effort, request: &VendorRequest<'_>) -> Value {
+    match effort {
+        Effort::None => false.into(),
+        _ if request.dialect.has(Change::EffortAsBudget) => true.into(),
+        Effort::Minimal | Effort::Low => "low".into(),
+        Effort::Medium => "medium".into(),
+        Effort::High | Effort::Xhigh | Effort::Max => "high".into(),
+    }
+}
+
+/// Pictures have no place within the text. Requests with other files do not get here.
+fn opening_message(message: &VendorMessage<'_>) -> Value {
+    let (mut texts, mut images) = (Vec::<&str>::new(), Vec::new());
+    for part in &message.parts {
+        match part {
+            VendorPart::Text(text) => texts.push(text),
+            VendorPart::File(file) => images.push(Value::String(file.placeholder())),
+        }
+    }
+    fields([
+        ("role", Some(message.role().into())),
+        ("content", Some(texts.join("\n\n").into())),
+        ("images", (!images.is_empty()).then(|| images.into())),
     ])
 }
 

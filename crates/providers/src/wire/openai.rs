@@ -6,8 +6,9 @@ use serde_json::{Value, json};
 
 use super::{add, counts, fields, functions, gemini::PLACEHOLDER_SIGNATURE};
 use crate::{
+    Effort,
     answer::{self, Answer, Cutting, FinishReason, add_pieces},
-    dialect::{Change, Dialect, PastCall, PastTurn, VendorRequest},
+    dialect::{Change, Dialect, PastCall, PastTurn, VendorPart, VendorRequest},
 };
 
 /// The `system_fingerprint` of Ollama, which cuts long prompts in this wire format.
@@ -15,10 +16,13 @@ const OLLAMA_FINGERPRINT: &str = "fp_ollama";
 
 pub(super) fn body(request: &VendorRequest<'_>) -> Value {
     let system = (!request.system.is_empty()).then(|| json!({"role": "system", "content": request.system}));
-    let user = json!({"role": "user", "content": request.prompt});
+    let opening = request.messages.iter();
+    let opening = opening.map(|message| {
+        fields([("role", Some(message.role().into())), ("content", Some(message.content(part)))])
+    });
     let dialect = request.dialect;
     let turns = request.turns.iter().flat_map(|past| turn(past, dialect));
-    let messages: Vec<Value> = system.into_iter().chain([user]).chain(turns).collect();
+    let messages: Vec<Value> = system.into_iter().chain(opening).chain(turns).collect();
     let limit = request.max_tokens.map(Value::from);
     let (older, newer) = if dialect.has(Change::NewLimitName) { (None, limit) } else { (limit, None) };
     let format = match request.schema {
@@ -32,6 +36,7 @@ pub(super) fn body(request: &VendorRequest<'_>) -> Value {
     let usage =
         stream.as_ref().and_then(|_| request.unless(Change::NoUsageOption, json!({"include_usage": true})));
     let is_reasoning_off = dialect.has(Change::NoReasoningEffort) && !request.tools.is_empty();
+    let effort = if is_reasoning_off { Some(Effort::None) } else { request.effort };
     fields([
         ("model", Some(request.model.into())),
         ("messages", Some(messages.into())),
@@ -39,11 +44,21 @@ pub(super) fn body(request: &VendorRequest<'_>) -> Value {
         ("max_completion_tokens", newer),
         ("temperature", request.temperature.map(Value::from)),
         ("tools", functions(&request.tools)),
-        ("reasoning_effort", is_reasoning_off.then(|| "none".into())),
+        ("reasoning_effort", effort.map(|effort| effort.name().into())),
         ("response_format", format),
         ("stream", stream),
         ("stream_options", usage),
     ])
+}
+
+fn part(part: &VendorPart<'_>) -> Value {
+    match part {
+        VendorPart::Text(text) => json!({"type": "text", "text": text}),
+        VendorPart::File(file) if file.is_pdf() => {
+            json!({"type": "file", "file": {"filename": file.pdf_name(), "file_data": file.data_url()}})
+        }
+        VendorPart::File(file) => json!({"type": "image_url", "image_url": {"url": file.data_url()}}),
+    }
 }
 
 /// The messages of a turn: that of the model, and the results of its tool calls.

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use super::{counts, fields, parse};
 use crate::{
     answer::{Answer, Call, FinishReason},
-    dialect::{Change, PastBlock, PastTurn, VendorRequest},
+    dialect::{Change, PastBlock, PastTurn, VendorPart, VendorRequest},
 };
 
 /// The field in which the items of reasoning are kept.
@@ -24,23 +24,39 @@ pub(super) fn body(request: &VendorRequest<'_>) -> Value {
             "parameters": tool.arguments, "strict": false})
     });
     let tools: Vec<Value> = tools.collect();
-    let user = json!({"role": "user", "content": request.prompt});
-    let input: Vec<Value> = [user].into_iter().chain(request.turns.iter().flat_map(turn)).collect();
+    let opening = request.messages.iter();
+    let opening = opening.map(|message| {
+        fields([("role", Some(message.role().into())), ("content", Some(message.content(part)))])
+    });
+    let input: Vec<Value> = opening.chain(request.turns.iter().flat_map(turn)).collect();
     // The vendor does not store the session, so its reasoning is sent back. Only the vendor can decrypt it.
     let wants_thoughts = !tools.is_empty() && !request.dialect.has(Change::NoEncryptedReasoning);
     let thoughts = wants_thoughts.then(|| json!(["reasoning.encrypted_content"]));
     fields([
         ("model", Some(request.model.into())),
-        ("instructions", (!request.system.is_empty()).then(|| request.system.into())),
+        ("instructions", (!request.system.is_empty()).then(|| Value::from(&*request.system))),
         ("input", Some(input.into())),
         ("tools", (!tools.is_empty()).then(|| tools.into())),
         ("max_output_tokens", request.max_tokens.map(Value::from)),
         ("temperature", request.temperature.map(Value::from)),
         ("text", format.map(|format| json!({"format": format}))),
+        ("reasoning", request.effort.map(|effort| json!({"effort": effort.name()}))),
         ("include", thoughts),
         ("store", request.unless(Change::NoStoreOption, false)),
         ("stream", request.unless(Change::NoStream, true)),
     ])
+}
+
+fn part(part: &VendorPart<'_>) -> Value {
+    match part {
+        VendorPart::Text(text) => json!({"type": "input_text", "text": text}),
+        VendorPart::File(file) if file.is_pdf() => {
+            json!({"type": "input_file", "filename": file.pdf_name(), "file_data": file.data_url()})
+        }
+        VendorPart::File(file) => {
+            json!({"type": "input_image", "image_url": file.data_url(), "detail": "auto"})
+        }
+    }
 }
 
 /// The items of a turn: reasoning, text, calls and their results.

@@ -16,6 +16,7 @@ mod limits;
 mod log;
 mod memory;
 mod metrics;
+mod model;
 mod node;
 mod otel;
 mod partner;
@@ -50,6 +51,7 @@ pub use limits::Limits;
 pub use log::{Log, LogFormat};
 pub use memory::Memory;
 pub use metrics::Metrics;
+pub use model::Model;
 pub use node::Node;
 pub use partner::Partner;
 pub use provider::{Price, Provider, Wire};
@@ -269,7 +271,23 @@ impl Config {
     pub fn warnings(&self) -> Vec<String> {
         let roles = self.roles.keys().cloned().collect();
         let misspelt = service::misspelt_roles(&roles, &self.cache.roles.keys().cloned().collect());
-        [misspelt, self.source_warnings(), self.trace_export().unwrap_or_default().1].concat()
+        [misspelt, self.unused_models(), self.source_warnings(), self.trace_export().unwrap_or_default().1]
+            .concat()
+    }
+
+    /// Warnings about settings of models that nothing uses, whose names may be misspelt.
+    fn unused_models(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for (name, provider) in &self.providers {
+            for model in provider.models.keys() {
+                let link = format!("{name}/{model}");
+                if !self.roles.values().flatten().chain(&self.memory.embed).any(|used| *used == link) {
+                    warnings
+                        .push(format!("providers.{name}.models.{model} has no effect: no role lists {link}"));
+                }
+            }
+        }
+        warnings
     }
 
     /// Checks values, and how options relate.

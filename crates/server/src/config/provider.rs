@@ -1,7 +1,12 @@
 //! `[providers]` and `[prices]`: model providers, and what they cost.
 
+use std::collections::BTreeMap;
+
+use providers::{PromptCache, PromptCacheTtl, Settings};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
+
+use super::model::{Model, check_headers, headers};
 
 /// A model provider.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -11,11 +16,14 @@ pub struct Provider {
     /// Wire format of its API.
     pub wire: Wire,
     /// Base URL, to which the wire format appends its paths: `chat/completions`, `messages`, `models/` or
-    /// `api/chat`.
+    /// `api/chat`. Its query is kept, and `{model}` in its path stands for the model's name.
     pub base_url: String,
     /// Environment variable with the API key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub api_key_env: Option<String>,
+    /// Header that has the API key as it is, such as Azure's `api-key`. Default: that of the wire format.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub api_key_header: Option<String>,
     /// Maximum concurrent calls. Default: 32.
     #[serde(default = "default_concurrency")]
     pub concurrency: usize,
@@ -42,12 +50,68 @@ pub struct Provider {
     /// Whether its answers are simulated; every result is then marked as such. Default: false.
     #[serde(default)]
     pub simulated: bool,
-    /// Further fields of every request for an answer, such as `reasoning_effort`. What a step sets has precedence.
+    /// Further fields of every request for an answer, such as `top_p`. What a step sets has precedence.
     #[serde(default, skip_serializing_if = "Map::is_empty")]
     pub body: Map<String, Value>,
+    /// Further headers of every request.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub headers: BTreeMap<String, String>,
+    /// Further headers with secrets, each with the environment variable that has its value.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub headers_env: BTreeMap<String, String>,
+    /// With `wire = "anthropic"`, when the vendor is asked to cache prompts: for agents with tools or earlier answers,
+    /// also for single calls, or never. Default: `auto`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub prompt_cache: Option<PromptCache>,
+    /// With `wire = "anthropic"`, how long the vendor keeps a prompt after its last use. Default: `5m`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub prompt_cache_ttl: Option<PromptCacheTtl>,
+    /// Settings of single models, by their names. They have precedence over those of the provider.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub models: BTreeMap<String, Model>,
 }
 
 impl Provider {
+    /// The environment variables with its key and with the values of its headers.
+    pub fn secret_variables(&self) -> impl Iterator<Item = &str> {
+        let own = self.models.values().flat_map(|model| model.headers_env.values());
+        self.api_key_env.iter().chain(self.headers_env.values()).chain(own).map(String::as_str)
+    }
+
+    /// What its requests get besides the fields of `body`.
+    pub(crate) fn settings(&self) -> Settings {
+        Settings {
+            key_header: self.api_key_header.clone(),
+            headers: headers(&self.headers, &self.headers_env),
+            prompt_cache: self.prompt_cache.unwrap_or_default(),
+            prompt_cache_ttl: self.prompt_cache_ttl.unwrap_or_default(),
+            models: self.models.iter().map(|(name, model)| (name.clone(), model.settings())).collect(),
+        }
+    }
+
+    /// Checks what it adds to requests. An error begins with the name of the setting.
+    fn check_requests(&self) -> Result<(), String> {
+        providers::check_body(&self.body)?;
+        check_headers(&self.headers, &self.headers_env)?;
+        if let Some(header) = &self.api_key_header {
+            providers::check_header(header, None).map_err(|error| format!("api_key_header: {error}"))?;
+            if self.api_key_env.is_none() {
+                return Err("api_key_header needs api_key_env".to_owned());
+            }
+        }
+        let sets_cache = self.prompt_cache.is_some()
+            || self.prompt_cache_ttl.is_some()
+            || self.models.values().any(|model| model.prompt_cache.is_some());
+        if sets_cache && self.wire != Wire::Anthropic {
+            return Err(
+                "prompt_cache and prompt_cache_ttl are only for wire = \"anthropic\"; remove them".to_owned()
+            );
+        }
+        self.models
+            .iter()
+            .try_for_each(|(name, model)| model.check().map_err(|error| format!("models.{name}.{error}")))
+    }
+
     pub(super) fn check(&self, name: &str) -> Result<(), String> {
         if self.concurrency == 0 {
             return Err(format!("providers.{name}.concurrency must be at least 1"));
@@ -56,7 +120,7 @@ impl Provider {
             let what = "circuit_failures and circuit_rest_seconds";
             return Err(format!("providers.{name}.{what} must be at least 1"));
         }
-        providers::check_body(&self.body).map_err(|error| format!("providers.{name}.{error}"))
+        self.check_requests().map_err(|error| format!("providers.{name}.{error}"))
     }
 }
 
@@ -113,10 +177,12 @@ pub enum Wire {
 pub struct Price {
     /// US dollars per million input tokens.
     pub input_usd: f64,
-    /// US dollars per million input tokens read from the provider's cache. Default: `input_usd`.
+    /// US dollars per million input tokens read from the provider's cache. With `wire = "anthropic"` the default
+    /// is a tenth of `input_usd`. Default: `input_usd`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cached_input_usd: Option<f64>,
-    /// US dollars per million input tokens written to the provider's cache. Default: `input_usd`.
+    /// US dollars per million input tokens written to the provider's cache. With `wire = "anthropic"` the default
+    /// is 1.25 times `input_usd`, or twice for a `prompt_cache_ttl` of an hour. Default: `input_usd`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cache_write_usd: Option<f64>,
     /// US dollars per million output tokens.

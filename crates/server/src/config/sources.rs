@@ -170,8 +170,16 @@ fn collect_variables(value: &Value, names: &mut Vec<String>) {
             for (key, value) in settings {
                 match value {
                     Value::String(name) if key.ends_with("_env") => names.push(name.clone()),
-                    // The fields of a provider's `body` are the vendor's, unlike those of a provider with that name.
-                    _ if key == "body" && settings.contains_key("base_url") => {}
+                    // Besides those of `_env`, the names in a provider's `body`, `headers` and `models` are the vendor's.
+                    Value::Object(provider) if provider.get("base_url").is_some_and(Value::is_string) => {
+                        let models =
+                            value["models"].as_object().into_iter().flat_map(|models| models.values());
+                        let headers =
+                            models.chain([value]).filter_map(|owner| owner["headers_env"].as_object());
+                        let variables =
+                            headers.flat_map(|headers| headers.values()).chain([&value["api_key_env"]]);
+                        names.extend(variables.filter_map(Value::as_str).map(str::to_owned));
+                    }
                     value => collect_variables(value, names),
                 }
             }

@@ -43,8 +43,9 @@ const RECEIVERS: [&str; 3] = ["/alerts/webhook/url", "/alerts/heartbeat/url", "/
 /// The configuration as it may be given to others.
 pub(super) fn shown(config: &Config) -> Value {
     let mut redacted = config.redacted();
-    for (name, field) in redacted.providers.values_mut().flat_map(|provider| provider.body.iter_mut()) {
-        redact_field(name, field);
+    for provider in redacted.providers.values_mut() {
+        let own = provider.models.values_mut().flat_map(|model| model.body.iter_mut());
+        provider.body.iter_mut().chain(own).for_each(|(name, field)| redact_field(name, field));
     }
     let mut shown = serde_json::to_value(redacted).unwrap_or_default();
     for pointer in RECEIVERS {

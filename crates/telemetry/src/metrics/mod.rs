@@ -153,6 +153,7 @@ impl Metrics {
         let mut registry = Registry::default();
         m.model_calls.register(&mut registry);
         registry.set_prefix("orchestra_");
+        m.model_calls.register_embeddings(&mut registry);
         m.cache_lookups.register(&mut registry);
         registry.register("http_requests", "HTTP requests by route, method and status", m.requests.clone());
         registry.register_with_unit(

@@ -3,7 +3,7 @@
 
 use std::collections::HashSet;
 
-use machine::NodeKind;
+use machine::{Feature, NodeKind};
 use serde_json::{Value, json};
 
 use super::{Task, parallel};
@@ -25,7 +25,10 @@ const NAME_CHARS_MAX: usize = 64;
 pub(crate) struct Agent {
     pub(crate) role: Text,
     pub(crate) system: Option<Text>,
-    pub(crate) prompt: Text,
+    pub(crate) prompt: Option<Text>,
+    pub(crate) messages: Option<Text>,
+    pub(crate) files: Option<Text>,
+    pub(crate) effort: Option<Effort>,
     pub(crate) output: Output,
     pub(crate) max_tokens: u32,
     pub(crate) temperature: Option<f64>,
@@ -43,7 +46,12 @@ const TURNS_DEFAULT: u16 = 50;
 impl Read for Agent {
     fn read(tree: &Tree, reader: Reader<'_>) -> Option<Self> {
         let mut fields = Fields::of(tree, "an agent", reader)?;
-        let (role, prompt) = (fields.required("role"), fields.required("prompt"));
+        let (role, prompt) = (fields.required("role"), fields.optional("prompt"));
+        let (messages, files, effort) =
+            (fields.optional("messages"), fields.optional("files"), fields.optional("effort"));
+        if !fields.has("prompt") && !fields.has("messages") {
+            reader.diagnostics.add(tree.at, "an agent requires `prompt` or `messages`");
+        }
         let (system, temperature) = (fields.optional("system"), fields.optional("temperature"));
         let (output, cache) = (fields.optional("output").unwrap_or(Output::Text), fields.optional("cache"));
         let max_tokens = fields.optional("max_tokens").unwrap_or_default();
@@ -67,11 +75,14 @@ impl Read for Agent {
         }
         let parallel = parallel(&mut fields, reader);
         fields.deny_unknown();
-        let (role, prompt) = (role?, prompt?);
+        let role = role?;
         Some(Self {
             role,
             system,
             prompt,
+            messages,
+            files,
+            effort,
             output,
             max_tokens,
             temperature,
@@ -91,6 +102,9 @@ impl Agent {
         scope: &Scope<'_>,
         depth: usize,
     ) -> (NodeKind, spec::Task) {
+        if self.messages.is_some() || self.files.is_some() || self.effort.is_some() {
+            compiler.requires(Feature::AgentMessages);
+        }
         (self.kind(compiler, scope, depth), self.task(compiler, scope))
     }
 
@@ -124,8 +138,11 @@ impl Agent {
 
     fn task(&self, compiler: &Compiler<'_>, scope: &Scope<'_>) -> spec::Task {
         compiler.name(&self.role, "a role");
-        for text in self.system.iter().chain([&self.prompt]) {
+        for text in self.system.iter().chain(&self.prompt) {
             compiler.references(text, "template", template::references(&text.value), scope);
+        }
+        for text in self.messages.iter().chain(&self.files) {
+            compiler.expression(text, scope);
         }
         let output = match &self.output {
             Output::Text => Format::Text,
@@ -141,7 +158,10 @@ impl Agent {
         spec::Task::Agent(Box::new(spec::Agent {
             role: self.role.value.clone(),
             system: self.system.as_ref().map(|text| text.value.clone()).unwrap_or_default(),
-            prompt: self.prompt.value.clone(),
+            prompt: self.prompt.as_ref().map(|text| text.value.clone()).unwrap_or_default(),
+            messages: self.messages.as_ref().map(|text| text.value.clone()),
+            files: self.files.as_ref().map(|text| text.value.clone()),
+            effort: self.effort.map(|effort| effort.0.to_owned()),
             output,
             max_tokens: self.max_tokens,
             temperature: self.temperature,
@@ -178,6 +198,17 @@ fn described(tool: &Tool) -> spec::Tool {
         description: tool.description.value.clone(),
         arguments,
         reuse: tool.reuse,
+    }
+}
+
+/// How much a model reasons.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Effort(&'static str);
+
+impl Read for Effort {
+    fn read(tree: &Tree, reader: Reader<'_>) -> Option<Self> {
+        let levels = ["none", "minimal", "low", "medium", "high", "xhigh", "max"];
+        reader.keyword(tree, &levels.map(|level| (level, Self(level))))
     }
 }
 

@@ -149,8 +149,10 @@ fn check_this_machine(path: Option<&Path>) -> (Vec<Finding>, Option<Config>) {
             count => Finding::ok("providers", format!("{count} configured")),
         });
     }
-    for (name, provider) in &config.providers {
-        let Some(variable) = &provider.api_key_env else { continue };
+    let providers = config.providers.iter();
+    for (name, variable) in providers
+        .flat_map(|(name, provider)| provider.secret_variables().map(move |variable| (name, variable)))
+    {
         let is_set =
             std::env::var_os(variable).is_some() || std::env::var_os(format!("{variable}_FILE")).is_some();
         let finding = if is_set {

@@ -148,7 +148,7 @@ impl World {
     #[must_use]
     pub fn session_secrets(&self) -> Vec<String> {
         let tokens = self.shared.tokens.iter().map(|token| token.token_env.as_str());
-        let keys = self.shared.providers.values().filter_map(|provider| provider.api_key_env.as_deref());
+        let keys = self.shared.providers.values().flat_map(super::Provider::secret_variables);
         let redis = self.shared.redis.iter().filter_map(|redis| redis.url_env.as_deref());
         // The token of the command line, and the credentials for backups.
         let fixed = ["ORCHESTRA_TOKEN", "AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"];

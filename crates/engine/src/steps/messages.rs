@@ -1,0 +1,52 @@
+//! The earlier messages of an agent and its files, from the values of their expressions.
+
+use machine::{Failure, FailureClass};
+use providers::{Content, InvalidMessage, Message, parse_files, parse_messages};
+use serde_json::Value;
+use workflow::Agent;
+
+use crate::work::Job;
+
+/// The failure code of messages and files that have none of the known shapes.
+const INVALID_MESSAGES: &str = "invalid_messages";
+
+/// What a model is given besides the texts of the agent's templates.
+#[derive(Default)]
+pub(super) struct Given {
+    pub(super) messages: Vec<Message>,
+    pub(super) files: Vec<Content>,
+}
+
+impl Job {
+    /// Evaluates `messages` and `files`; `None` if they are no longer needed.
+    pub(super) async fn given(&self, agent: &Agent) -> Result<Option<Given>, Failure> {
+        if agent.messages.is_none() && agent.files.is_none() {
+            return Ok(Some(Given::default()));
+        }
+        let Some(messages) = self.value_or_null(agent.messages.as_deref()).await? else { return Ok(None) };
+        let Some(files) = self.value_or_null(agent.files.as_deref()).await? else { return Ok(None) };
+        // Every byte of a file is checked and hashed.
+        let parsing = tokio::task::spawn_blocking(move || -> Result<Given, InvalidMessage> {
+            Ok(Given { messages: parse_messages(messages)?, files: parse_files(files)? })
+        });
+        match parsing.await {
+            Ok(given) => given.map(Some).map_err(|error| invalid(error.to_string())),
+            Err(error) => Err(Failure::new(FailureClass::Transient, INVALID_MESSAGES, error.to_string())),
+        }
+    }
+
+    async fn value_or_null(&self, expression: Option<&str>) -> Result<Option<Value>, Failure> {
+        let Some(expression) = expression else { return Ok(Some(Value::Null)) };
+        let Some(variables) = self.variables(&[expression])? else { return Ok(None) };
+        self.evaluation().value(expression, &variables).await.map(Some)
+    }
+}
+
+/// The failure of an agent whose model would have nothing to answer.
+pub(super) fn nothing_to_answer() -> Failure {
+    invalid("messages: expected the user's message last, or a `prompt` that is not empty".to_owned())
+}
+
+fn invalid(message: String) -> Failure {
+    Failure::new(FailureClass::Permanent, INVALID_MESSAGES, message)
+}
