@@ -11,6 +11,7 @@
 pub mod approvals;
 pub mod backups;
 pub mod cache;
+pub mod calls;
 pub mod cluster;
 pub mod cursor;
 pub mod doctor;

@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 use serde_json::{Value, json};
 
 use crate::{
-    approvals, backups, cache, cluster, doctor,
+    approvals, backups, cache, calls, cluster, doctor,
     endpoint::{Describe, Schemas},
     events, health, history, memory,
     operations::{Operation, Placement},
@@ -22,6 +22,7 @@ const INTRODUCTION: &str = "Durable AI-agent sessions. Times are RFC 3339 in UTC
 const RESOURCES: &[(&str, &[&dyn Describe])] = &[
     ("Sessions", sessions::ENDPOINTS),
     ("Events", events::ENDPOINTS),
+    ("Calls of models", calls::ENDPOINTS),
     ("Approvals", approvals::ENDPOINTS),
     ("Forks, exports and imports", history::ENDPOINTS),
     ("Workflows", workflows::ENDPOINTS),

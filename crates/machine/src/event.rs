@@ -333,6 +333,27 @@ impl EventData {
         }
     }
 
+    /// The transcript in its report.
+    #[must_use]
+    pub fn transcript(&self) -> Option<&Value> {
+        self.report()?.transcript.as_ref()
+    }
+
+    /// Like [`EventData::transcript`].
+    pub fn transcript_mut(&mut self) -> Option<&mut Value> {
+        match self {
+            Self::StepCompleted { report, .. }
+            | Self::StepFailed { report, .. }
+            | Self::ToolsCalled { report, .. } => report.as_mut()?.transcript.as_mut(),
+            _ => None,
+        }
+    }
+
+    /// All that may refer to chunks: its value and its transcript.
+    pub fn values(&self) -> impl Iterator<Item = &Value> {
+        self.value().into_iter().chain(self.transcript())
+    }
+
     /// Size of its value and of the details of its calls, in bytes: all that may be large.
     #[must_use]
     pub fn content_len(&self) -> usize {

@@ -67,6 +67,8 @@ pub enum Feature {
     OrderedTurns,
     /// An agent has `messages`, `files` or `effort`.
     AgentMessages,
+    /// A report has a transcript of what the model was asked.
+    Transcripts,
     /// A schedule keeps its pattern in spellings such as `5/20` and `FRI-MON`.
     CronSpellings,
     /// A shard records the origin of its history, when it was founded and when its first session started.
@@ -107,6 +109,7 @@ impl Feature {
             | Self::LongTurns
             | Self::OrderedTurns
             | Self::AgentMessages
+            | Self::Transcripts
             | Self::CronSpellings
             | Self::Origins
             | Self::WorkflowRevisions

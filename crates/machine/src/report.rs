@@ -2,7 +2,7 @@
 
 use alloc::{format, string::String, vec::Vec};
 
-use crate::{Failure, Feature, ShardRow};
+use crate::{Failure, Feature, ShardRow, Value};
 
 /// Model calls and usage of an agent step.
 #[derive(Debug, Clone, PartialEq, Default)]
@@ -22,11 +22,17 @@ pub struct Report {
     /// Set if the answer came from the cache. Calls of providers earlier in the chain have failed then. Since
     /// feature level 3.
     pub cached: Option<CachedAnswer>,
+    /// What the model was asked and how it reasoned, as a JSON object that only the leader and clients read. It may be
+    /// large. Needs [`Feature::Transcripts`].
+    pub transcript: Option<Value>,
 }
 
 impl Report {
     /// The newest feature that a shard needs to store this report.
     pub(crate) fn feature(&self) -> Option<Feature> {
+        if self.transcript.is_some() {
+            return Some(Feature::Transcripts);
+        }
         if self.calls.iter().any(Call::has_details) {
             return Some(Feature::CallDetails);
         }
@@ -40,6 +46,9 @@ impl Report {
     pub fn restrict_to(&mut self, shard: &ShardRow) {
         if !shard.has(Feature::TokenDetails) {
             self.token_details = TokenDetails::default();
+        }
+        if !shard.has(Feature::Transcripts) {
+            self.transcript = None;
         }
         if !shard.has(Feature::CallDetails) {
             for call in &mut self.calls {
@@ -55,10 +64,11 @@ impl Report {
         self.calls.iter().rev().find_map(|call| call.answer.as_deref())
     }
 
-    /// Size of the answers and adjustments of its calls, in bytes.
+    /// Size of its transcript in its stored form, and of the answers and adjustments of its calls, in bytes.
     #[must_use]
     pub fn details_len(&self) -> usize {
-        self.calls.iter().flat_map(|call| call.answer.iter().chain(&call.adjustments)).map(String::len).sum()
+        let texts = self.calls.iter().flat_map(|call| call.answer.iter().chain(&call.adjustments));
+        texts.map(String::len).sum::<usize>() + self.transcript.as_ref().map_or(0, Value::len)
     }
 }
 
@@ -164,7 +174,7 @@ mod tests {
 
     #[test]
     fn the_details_of_calls_wait_for_their_feature_level() {
-        let detailed = report(Some("no JSON"), &["temperature"]);
+        let detailed = Report { transcript: Some("{}".into()), ..report(Some("no JSON"), &["temperature"]) };
         assert_eq!(detailed.feature().map(Feature::level), Some(4));
         for (machine_version, expected) in [(3, report(None, &[])), (4, detailed.clone())] {
             let mut stored = detailed.clone();
@@ -187,8 +197,10 @@ mod tests {
             report(Some("ab"), &[]),
             report(None, &["ab"]),
             report(None, &["a", "b"]),
+            Report { transcript: Some("{}".into()), ..report(None, &[]) },
+            Report { transcript: Some("[]".into()), ..report(None, &[]) },
         ];
-        assert_eq!(std::collections::BTreeSet::from(reports.map(digest)).len(), 5);
+        assert_eq!(std::collections::BTreeSet::from(reports.map(digest)).len(), 7);
     }
 
     #[test]

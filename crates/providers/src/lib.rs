@@ -45,7 +45,7 @@ pub use router::{
     Answer, CallObserver, FinishedCall, FinishedEmbedding, Link, Lookup, ProviderOptions, ProviderStatus,
     Router, RouterError, RouterOptions,
 };
-pub use secret::{Redactor, Secret};
+pub use secret::{RedactedObject, Redactor, Secret};
 pub use settings::{Effort, Header, ModelSettings, PromptCache, PromptCacheTtl, Settings, check_header};
 pub use wire::Wire;
 

@@ -153,6 +153,7 @@ pub struct Router {
     providers: BTreeMap<String, Gate>,
     cache: Option<Arc<Cache>>,
     options: RouterOptions,
+    has_transcripts: bool,
 }
 
 impl Router {
@@ -180,7 +181,19 @@ impl Router {
         }
         let providers = providers.into_iter().map(|(name, options)| (name, Gate::new(options)));
         let cache = Cache::new(options.cache, options.shared.clone());
-        Ok(Self { providers: providers.collect(), cache, options })
+        Ok(Self { providers: providers.collect(), cache, options, has_transcripts: true })
+    }
+
+    /// Sets whether its callers keep what they ask, as they do by default.
+    #[must_use]
+    pub fn with_transcripts(self, has_transcripts: bool) -> Self {
+        Self { has_transcripts, ..self }
+    }
+
+    /// See [`Router::with_transcripts`].
+    #[must_use]
+    pub fn has_transcripts(&self) -> bool {
+        self.has_transcripts
     }
 
     /// The state of its providers.

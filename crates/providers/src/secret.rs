@@ -1,8 +1,12 @@
 //! Secrets: where they are read from, and how they are removed from text.
 
+mod json;
+
 use std::{env, fmt, fs, sync::Arc};
 
 use parking_lot::Mutex;
+
+pub use self::json::RedactedObject;
 
 /// Minimum length of a secret to redact. Shorter ones would match ordinary text.
 const REDACTED_LEN_MIN: usize = 6;

@@ -122,7 +122,8 @@ pub(crate) fn router(
         shared: redis.map(|redis| Arc::new(SharedAnswers(redis)) as Arc<dyn SharedStore>),
         observer: Some(Arc::new(observer)),
     };
-    let router = Router::new(providers, options);
+    let has_transcripts = config.transcripts.as_ref().is_none_or(|transcripts| transcripts.enabled);
+    let router = Router::new(providers, options).map(|router| router.with_transcripts(has_transcripts));
     router.map_err(|error| StartError::Config(config::Error::Invalid(error.to_string())))
 }
 

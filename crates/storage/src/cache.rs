@@ -171,13 +171,19 @@ fn is_small(row: &Row) -> bool {
     }
 }
 
-/// Copies the value of an event. It is a slice of its log entry, and would keep all of that in memory.
+/// Copies the value and the transcript of an event. They are slices of its log entry, and would keep all of that in memory.
 fn detached(mut row: Row) -> Row {
     if let Row::Event(event, _) = &mut row
         && event.data.value().is_some()
         && let Some(value) = Arc::make_mut(event).data.value_mut()
     {
         *value = Bytes::copy_from_slice(value);
+    }
+    if let Row::Event(event, _) = &mut row
+        && event.data.transcript().is_some()
+        && let Some(transcript) = Arc::make_mut(event).data.transcript_mut()
+    {
+        *transcript = Bytes::copy_from_slice(transcript);
     }
     row
 }

@@ -64,6 +64,9 @@ pub struct Agent {
     /// How much the model reasons, such as `low`; `None` if the node's configuration decides.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub effort: Option<String>,
+    /// Whether its requests and the model's reasoning must not be stored.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub no_transcript: bool,
     /// The required format of the answer.
     #[serde(default)]
     pub output: Format,

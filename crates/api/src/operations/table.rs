@@ -123,6 +123,9 @@ operations! {
     AuditSession: Api, Tenant,
         http(GET "/v1/sessions/{id}/audit", Session, Read, Timed)
         grpc(SessionService.AuditSession, Session, Read, Timed);
+    ListSessionCalls: Api, Tenant,
+        http(GET "/v1/sessions/{id}/calls", Session, Read, Counted)
+        grpc(SessionService.ListSessionCalls, Session, Read, Counted);
     GetResultFile: Api, Tenant,
         http(GET "/v1/sessions/{id}/files/{*path}", Session, Read, Timed);
     SignalSession: Api, Tenant,

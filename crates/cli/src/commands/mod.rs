@@ -5,6 +5,7 @@ pub(crate) mod archive;
 pub(crate) mod audit;
 pub(crate) mod backup;
 pub(crate) mod cache;
+mod calls;
 pub(crate) mod certs;
 pub(crate) mod cluster;
 pub(crate) mod config;

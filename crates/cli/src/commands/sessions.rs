@@ -77,6 +77,19 @@ pub(crate) enum Command {
         #[command(flatten)]
         remote: Remote,
     },
+    /// Show what a session's models were asked, and what they answered.
+    Calls {
+        /// Session id.
+        id: String,
+        /// Sequence number of the first event to look at.
+        #[arg(long, default_value_t = 0)]
+        from: u64,
+        /// Show long texts and files whole.
+        #[arg(long)]
+        full: bool,
+        #[command(flatten)]
+        remote: Remote,
+    },
     /// Send a signal to a session.
     Signal {
         /// Session id.
@@ -159,6 +172,7 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
         }
         Command::Describe { id, remote } => describe(&id, &remote).await?,
         Command::Events { id, follow, from, remote } => events(&id, follow, from, &remote).await?,
+        Command::Calls { id, from, full, remote } => super::calls::run(&id, from, full, &remote).await?,
         Command::Signal { id, name, payload, remote } => {
             let payload: Value =
                 workflow::json::parse(payload.as_bytes()).context("payload: expected JSON")?;

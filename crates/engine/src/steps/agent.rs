@@ -7,13 +7,17 @@ use ids::Seq;
 use machine::{
     EventData, Failure, FailureClass, Feature, NodeKind, Pause, Read as _, Report, Resolution, limits,
 };
+use parking_lot::Mutex;
 use providers::{
-    Caller, Completion, EMPTY_ANSWER, MALFORMED_OUTPUT, REASONING_TOO_LONG, Request, Reuse, Turn,
+    Caller, Completion, Delta, EMPTY_ANSWER, MALFORMED_OUTPUT, REASONING_TOO_LONG, Request, Reuse, Turn,
 };
 use serde_json::Value;
 use workflow::{Agent, Format};
 
-use super::messages::{Given, nothing_to_answer};
+use super::{
+    messages::{Given, nothing_to_answer},
+    transcript::{Reasoning, Transcript},
+};
 use crate::{
     permits::Permit,
     values::truncated_results,
@@ -31,6 +35,7 @@ pub(crate) struct ModelRequest {
     reuse: Option<Reuse>,
     /// Whether the step fails if the model calls tools once more.
     is_last_turn: bool,
+    transcript: Option<Transcript>,
 }
 
 impl Job {
@@ -44,14 +49,18 @@ impl Job {
             let kind = rows.definition.nodes.get(usize::from(self.work.step.node)).map(|node| &node.kind);
             let is_last_turn =
                 matches!(kind, Some(NodeKind::Agent { turns_max, .. }) if turns.len() + 1 >= usize::from(*turns_max));
-            Ok((variables, self.correction(rows), turns, reuse, is_last_turn))
+            Ok((variables, self.correction(rows), turns, reuse, is_last_turn, self.transcript(agent, rows)))
         })?;
-        let Some((variables, correction, turns, reuse, is_last_turn)) = found else { return Ok(None) };
+        let Some((variables, correction, turns, reuse, is_last_turn, transcript)) = found else {
+            return Ok(None);
+        };
         let mut rendered = self.evaluation().render(&texts, &variables).await?.into_iter();
         let (prompt, system) = (rendered.next().unwrap_or_default(), rendered.next().unwrap_or_default());
         // They may hold a copy of the files.
         drop(variables);
-        let Some(Given { messages, files }) = self.given(agent).await? else { return Ok(None) };
+        let Some(Given { messages, files, mut transcript }) = self.given(agent, transcript).await? else {
+            return Ok(None);
+        };
         let schema = match &agent.output {
             Format::Schema(schema) => Some(schema.clone()),
             Format::Text | Format::Code | Format::Json => None,
@@ -84,7 +93,10 @@ impl Job {
         if agent.messages.is_some() && !request.ends_with_user() {
             return Err(nothing_to_answer());
         }
-        Ok(Some(ModelRequest { request, reuse, is_last_turn }))
+        if let Some(transcript) = &mut transcript {
+            transcript.add_request(&request);
+        }
+        Ok(Some(ModelRequest { request, reuse, is_last_turn, transcript }))
     }
 
     /// Why the model's last answer was unusable, even if other failures followed; empty if it was usable.
@@ -107,16 +119,36 @@ impl Job {
     pub(super) async fn call_model(
         &self,
         agent: &Agent,
-        ModelRequest { request, reuse, is_last_turn }: ModelRequest,
+        ModelRequest { request, reuse, is_last_turn, transcript }: ModelRequest,
         caller: Caller<'_>,
         permit: &mut Permit<'_>,
     ) -> (Resolution, Option<Box<Report>>) {
         let calls_before = request.turns.iter().map(|turn| turn.calls.len()).sum();
         let truncated = request.turns.last().map(truncated_results).unwrap_or_default();
         let router = &self.context.services.router;
+        let (reasoning, pass_on) = (Mutex::new(Reasoning::default()), caller.on_delta);
+        let on_delta = |delta: Delta<'_>| {
+            reasoning.lock().push(&delta);
+            if let Some(pass_on) = pass_on {
+                pass_on(delta);
+            }
+        };
+        let caller =
+            if transcript.is_some() { Caller { on_delta: Some(&on_delta), ..caller } } else { caller };
         let answer = permit.released(pin!(router.ask(&agent.role, request, caller, reuse.as_ref()))).await;
         let mut report = answer.report;
         report.calls.iter_mut().for_each(|call| call.adjustments.extend_from_slice(&truncated));
+        // An output in another format is not quite what the model wrote.
+        let written = answer.result.as_ref().ok().filter(|_| agent.output != Format::Text);
+        let written = written.map_or("", |completion| completion.text.as_str());
+        // An answer from the cache has no reasoning, and that of a model which failed before is not its own.
+        let reasoning = if report.cached.is_some() {
+            Reasoning::default()
+        } else {
+            std::mem::take(&mut *reasoning.lock())
+        };
+        let transcript = transcript.filter(|_| answer.asked);
+        report.transcript = transcript.and_then(|transcript| transcript.finish(&reasoning, written));
         let resolution = match answer.result {
             Ok(completion) => {
                 // On the heap, so that the calls that wait for a model need no space for it.

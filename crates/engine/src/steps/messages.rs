@@ -5,6 +5,7 @@ use providers::{Content, InvalidMessage, Message, parse_files, parse_messages};
 use serde_json::Value;
 use workflow::Agent;
 
+use super::transcript::Transcript;
 use crate::work::Job;
 
 /// The failure code of messages and files that have none of the known shapes.
@@ -15,19 +16,28 @@ const INVALID_MESSAGES: &str = "invalid_messages";
 pub(super) struct Given {
     pub(super) messages: Vec<Message>,
     pub(super) files: Vec<Content>,
+    /// The transcript of the attempt, which has both now.
+    pub(super) transcript: Option<Transcript>,
 }
 
 impl Job {
     /// Evaluates `messages` and `files`; `None` if they are no longer needed.
-    pub(super) async fn given(&self, agent: &Agent) -> Result<Option<Given>, Failure> {
+    pub(super) async fn given(
+        &self,
+        agent: &Agent,
+        mut transcript: Option<Transcript>,
+    ) -> Result<Option<Given>, Failure> {
         if agent.messages.is_none() && agent.files.is_none() {
-            return Ok(Some(Given::default()));
+            return Ok(Some(Given { transcript, ..Given::default() }));
         }
         let Some(messages) = self.value_or_null(agent.messages.as_deref()).await? else { return Ok(None) };
         let Some(files) = self.value_or_null(agent.files.as_deref()).await? else { return Ok(None) };
         // Every byte of a file is checked and hashed.
         let parsing = tokio::task::spawn_blocking(move || -> Result<Given, InvalidMessage> {
-            Ok(Given { messages: parse_messages(messages)?, files: parse_files(files)? })
+            if let Some(transcript) = &mut transcript {
+                transcript.add_given(&messages, &files);
+            }
+            Ok(Given { messages: parse_messages(messages)?, files: parse_files(files)?, transcript })
         });
         match parsing.await {
             Ok(given) => given.map(Some).map_err(|error| invalid(error.to_string())),

@@ -6,6 +6,7 @@ mod memory;
 mod messages;
 mod model;
 mod task;
+mod transcript;
 mod value;
 
 use std::sync::Arc;

@@ -128,6 +128,13 @@ impl<R: Read> Values<'_, R> {
         Ok(None)
     }
 
+    /// The result of a tool call as the model sees it; `None` until the call has ended.
+    #[must_use]
+    pub fn finished_result(&self, scope: ScopeId) -> Option<ToolResult> {
+        self.view.scope(self.session, scope).filter(|row| row.open == 0 || row.failed.is_some())?;
+        self.result(scope).ok()
+    }
+
     /// The name of the tool whose block a call runs.
     pub(crate) fn tool(&self, agent: StepId, block: u16) -> &str {
         match self.definition.nodes.get(usize::from(agent.node)).map(|node| &node.kind) {

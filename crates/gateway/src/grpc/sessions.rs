@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use ::api::{ApiError, sessions::parse_id};
+use ::api::{ApiError, calls::CallsQuery, sessions::parse_id};
 use futures_util::{
     StreamExt as _, TryStreamExt as _,
     stream::{self, BoxStream},
@@ -80,6 +80,20 @@ impl SessionService for Service {
             first_broken_seq: audit.first_broken_seq,
             reason: audit.reason.unwrap_or_default(),
         }))
+    }
+
+    async fn list_session_calls(
+        &self,
+        request: Request<api::ListSessionCallsRequest>,
+    ) -> Reply<api::ListSessionCallsResponse> {
+        let tenant = self.tenant(&request)?;
+        let api::ListSessionCallsRequest { id, from, limit, full } = request.into_inner();
+        let query = CallsQuery { from, limit: page_size(limit), full };
+        let page = self.gateway.sessions.calls(&tenant, parse_id(&id)?, query).await?;
+        // A page may have whole files.
+        let json = tokio::task::spawn_blocking(move || to_json(&page)).await;
+        let json = json.map_err(|cause| ApiError::new(::api::error::INTERNAL, cause.to_string()))??;
+        Ok(Response::new(api::ListSessionCallsResponse { json }))
     }
 
     async fn list_sessions(

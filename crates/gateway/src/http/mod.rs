@@ -4,6 +4,7 @@ mod approvals;
 mod backups;
 pub mod bootstrap;
 mod cache;
+mod calls;
 mod changes;
 mod cluster;
 mod doctor;

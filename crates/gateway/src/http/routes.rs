@@ -11,7 +11,7 @@ use axum::{
 };
 
 use super::{
-    approvals, backups, cache, changes, cluster, doctor, events, health, history, memory, middleware,
+    approvals, backups, cache, calls, changes, cluster, doctor, events, health, history, memory, middleware,
     schedules, sessions, slos, standby, system, workers, workflows,
 };
 use crate::state::Gateway;
@@ -62,6 +62,7 @@ fn handler(operation: Operation, method: MethodFilter) -> Option<MethodRouter<Ar
         Operation::GetSessionOutput => on(method, sessions::output),
         Operation::ListSessionEvents => on(method, events::events),
         Operation::DescribeSession => on(method, sessions::describe),
+        Operation::ListSessionCalls => on(method, calls::list),
         Operation::AuditSession => on(method, sessions::audit),
         Operation::GetResultFile => on(method, sessions::file),
         Operation::SignalSession => on(method, sessions::signal),

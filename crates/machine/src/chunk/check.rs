@@ -6,7 +6,7 @@ use core::ops::Range;
 use ids::{Digest, SessionId, StepId, Timestamp};
 
 use super::lifetime::{check_stored, holders};
-use crate::{Key, Read, Row, chunk_digest, chunk_digests};
+use crate::{Key, Read, Row, Value, chunk_digest, chunk_digests};
 
 /// Rows per scan. Each may be as large as a chunk.
 const PAGE_ROWS: usize = 64;
@@ -67,12 +67,15 @@ pub fn check_chunks(tables: &impl Read) -> Result<(), String> {
 
 /// Checks that the session of an event or item holds what it refers to.
 fn check_reference(tables: &impl Read, key: &Key, row: &Row) -> Result<(), String> {
-    let value = match row {
-        Row::Item(value) => Some(value),
-        Row::Event(event, _) => event.data.value(),
-        _ => None,
-    };
-    let (Some(session), Some(value)) = (key.detail_of(), value) else { return Ok(()) };
+    match row {
+        Row::Item(value) => check_held(tables, key, value),
+        Row::Event(event, _) => event.data.values().try_for_each(|value| check_held(tables, key, value)),
+        _ => Ok(()),
+    }
+}
+
+fn check_held(tables: &impl Read, key: &Key, value: &Value) -> Result<(), String> {
+    let Some(session) = key.detail_of() else { return Ok(()) };
     check_stored(tables, value).map_err(|refusal| format!("{key:?}: {refusal:?}"))?;
     chunk_digests(value).into_iter().try_for_each(|digest| {
         let is_held = tables.get(&Key::Holding(session, digest)).is_some();

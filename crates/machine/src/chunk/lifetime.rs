@@ -69,7 +69,7 @@ pub(crate) fn check_command(tables: &impl Read, command: &Command) -> core::resu
         }
     };
     if let Command::ImportSession { history, .. } = command {
-        let values = history.events.iter().filter_map(|event| event.data.value());
+        let values = history.events.iter().flat_map(|event| event.data.values());
         values.chain(history.items.values().flatten()).for_each(&mut visit);
     }
     command.visit_values(&mut visit);

@@ -50,7 +50,11 @@ impl Command {
     pub fn values_mut(&mut self) -> Vec<&mut Value> {
         match self {
             Self::StartSession(start) => vec![&mut Arc::make_mut(start).input],
-            Self::ResolveStep(resolve) => resolve.resolution.values_mut(),
+            Self::ResolveStep(resolve) => {
+                let mut values = resolve.resolution.values_mut();
+                values.extend(resolve.report.as_mut().and_then(|report| report.transcript.as_mut()));
+                values
+            }
             Self::Signal { payload: value, .. }
             | Self::Approve { approval: Approval { decision: Decision::Edit(value), .. }, .. } => vec![value],
             Self::Once { command: Some(command), .. } => command.values_mut(),
@@ -66,7 +70,8 @@ impl Command {
                 Some(start.session)
             }
             Self::ResolveStep(resolve) => {
-                resolve.resolution.values().for_each(visit);
+                let transcript = resolve.report.as_ref().and_then(|report| report.transcript.as_ref());
+                resolve.resolution.values().chain(transcript).for_each(visit);
                 Some(resolve.session)
             }
             Self::Signal { session, payload: value, .. }

@@ -123,7 +123,13 @@ impl Hash {
         // Reports from before feature level 3 end here, with a byte 0 or 1.
         let has_details = report.token_details != TokenDetails::default();
         let has_call_details = report.calls.iter().any(Call::has_details);
-        let flags = [report.simulated, has_details, report.cached.is_some(), has_call_details];
+        let flags = [
+            report.simulated,
+            has_details,
+            report.cached.is_some(),
+            has_call_details,
+            report.transcript.is_some(),
+        ];
         self.raw(&[flags.into_iter().rev().fold(0, |byte, flag| byte << 1 | u8::from(flag))]);
         if has_details {
             let TokenDetails { cached, cache_written, reasoning, estimated } = report.token_details;
@@ -137,6 +143,10 @@ impl Hash {
             self.option(call.answer.as_ref(), |hash, answer| hash.text(answer));
             self.number(call.adjustments.len() as u64);
             call.adjustments.iter().for_each(|adjustment| self.text(adjustment));
+        }
+        if let Some(transcript) = &report.transcript {
+            self.number(transcript.len() as u64);
+            self.raw(transcript);
         }
     }
 

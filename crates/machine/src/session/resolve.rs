@@ -1,11 +1,11 @@
 //! `ResolveStep`: records the outcome of a step's work.
 
-use alloc::{string::String, vec::Vec};
+use alloc::{boxed::Box, string::String, vec::Vec};
 
 use ids::{Dispatch, Timestamp};
 
 use crate::{
-    Effect, Outcome, OutputRef, Refusal, Resolution, ResolveStep, StepRow, StepStatus, Tables,
+    Effect, Outcome, OutputRef, Refusal, Report, Resolution, ResolveStep, StepRow, StepStatus, Tables,
     apply::{Result, check_len, check_value},
     limits,
     session::update::Update,
@@ -34,18 +34,19 @@ pub(crate) fn resolve<T: Tables>(
         Resolution::Saved { after, results } => update.check_room_for_results(&row, *after, results)?,
         _ => update.check_room(resolution.values(), 0)?,
     }
+    let report = fitted(&update, resolution, report.clone());
 
     let mut row = row;
     row.started_at = Some(*started_at);
-    if let Some(report) = report {
+    if let Some(report) = &report {
         update.row.usage.models += report.usage;
     }
     match resolution {
         Resolution::Completed(output) => {
-            update.complete(*step, row, OutputRef::None, Some(output.clone()), report.clone());
+            update.complete(*step, row, OutputRef::None, Some(output.clone()), report);
         }
         Resolution::Failed { failure, random, pause } => {
-            update.attempt_failed(*step, row, failure.clone(), *random, *pause, report.clone());
+            update.attempt_failed(*step, row, failure.clone(), *random, *pause, report);
         }
         Resolution::Skipped => update.skip(*step, row),
         Resolution::Entered => {
@@ -55,13 +56,28 @@ pub(crate) fn resolve<T: Tables>(
         Resolution::Chosen(case) => update.choose(*step, row, *case),
         Resolution::Items(items) => update.expand(*step, row, items),
         Resolution::Again(again) => update.repeat(*step, row, *again),
-        Resolution::Called { answer, calls } => update.call_tools(*step, row, answer, calls, report.clone()),
+        Resolution::Called { answer, calls } => update.call_tools(*step, row, answer, calls, report),
         Resolution::Saved { after, results } => update.save_results(*step, row, *after, results),
         Resolution::Suspended(wait) => update.suspend(*step, row, wait),
         Resolution::Renewed(input) => update.renew(*step, row, input),
     }
     update.finish();
     Ok(Outcome::Done)
+}
+
+/// The report without a transcript that the session has no room for. No step fails because of its transcript.
+fn fitted<T: Tables>(
+    update: &Update<'_, T>,
+    resolution: &Resolution,
+    mut report: Option<Box<Report>>,
+) -> Option<Box<Report>> {
+    if let Some(report) = &mut report {
+        report.transcript = report.transcript.take().filter(|transcript| {
+            let values = resolution.values().chain(core::iter::once(transcript));
+            check_value("transcript", transcript).is_ok() && update.check_room(values, 0).is_ok()
+        });
+    }
+    report
 }
 
 fn check_size(

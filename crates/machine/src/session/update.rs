@@ -126,7 +126,7 @@ impl<'a, T: Tables> Update<'a, T> {
         step: Option<StepId>,
         data: EventData,
     ) -> Seq {
-        if let Some(value) = data.value() {
+        for value in data.values() {
             self.hold(value);
         }
         let seq = self.row.next_seq;

@@ -145,6 +145,7 @@ pub(super) fn report(report: &Report) -> Box<storage::Report> {
         cached: report
             .cached
             .map(|CachedAnswer { age_ms, saved_microusd }| storage::CachedAnswer { age_ms, saved_microusd }),
+        transcript: report.transcript.clone(),
     })
 }
 
@@ -168,6 +169,7 @@ pub(super) fn to_report(report: Option<Box<storage::Report>>) -> Result<Option<B
             estimated: counted.estimated,
         }),
         cached: report.cached.map(|of| CachedAnswer { age_ms: of.age_ms, saved_microusd: of.saved_microusd }),
+        transcript: report.transcript,
     })))
 }
 

@@ -48,6 +48,7 @@ pub(crate) fn report() -> Report {
         simulated: true,
         token_details: TokenDetails::default(),
         cached: None,
+        transcript: None,
     }
 }
 

@@ -31,6 +31,7 @@ mod sources;
 mod tenant;
 mod tier;
 mod traces;
+mod transcripts;
 mod variables;
 mod world;
 
@@ -64,6 +65,7 @@ pub use sources::is_secret_name;
 pub use tenant::Tenant;
 pub use tier::Tier;
 pub use traces::Traces;
+pub use transcripts::Transcripts;
 use variables::Environment;
 pub use variables::number_variable;
 pub use world::{Holders, Machine, WITNESS_TOKEN_VARIABLE, World};
@@ -102,6 +104,9 @@ pub struct Config {
     pub prices: BTreeMap<String, Price>,
     /// Cache of model answers.
     pub cache: Cache,
+    /// Transcripts of model calls. By default, sessions keep what their models were asked.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub transcripts: Option<Transcripts>,
     /// Agent memory.
     pub memory: Memory,
     /// Where nodes share the answers of models. By default they do not.

@@ -2,6 +2,7 @@
 
 mod admission;
 mod approvals;
+mod calls;
 mod durable;
 mod ended;
 mod filter;

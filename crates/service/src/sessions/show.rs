@@ -114,7 +114,7 @@ pub(super) fn summary(id: SessionId, row: Arc<SessionRow>) -> Summary {
     }
 }
 
-fn to_failure(failure: &machine::Failure) -> Failure {
+pub(super) fn to_failure(failure: &machine::Failure) -> Failure {
     let class = match failure.class {
         FailureClass::Transient => "transient",
         FailureClass::Permanent => "permanent",

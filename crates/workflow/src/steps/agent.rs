@@ -29,6 +29,7 @@ pub(crate) struct Agent {
     pub(crate) messages: Option<Text>,
     pub(crate) files: Option<Text>,
     pub(crate) effort: Option<Effort>,
+    pub(crate) transcript: bool,
     pub(crate) output: Output,
     pub(crate) max_tokens: u32,
     pub(crate) temperature: Option<f64>,
@@ -49,6 +50,7 @@ impl Read for Agent {
         let (role, prompt) = (fields.required("role"), fields.optional("prompt"));
         let (messages, files, effort) =
             (fields.optional("messages"), fields.optional("files"), fields.optional("effort"));
+        let transcript = fields.optional("transcript").unwrap_or(true);
         if !fields.has("prompt") && !fields.has("messages") {
             reader.diagnostics.add(tree.at, "an agent requires `prompt` or `messages`");
         }
@@ -83,6 +85,7 @@ impl Read for Agent {
             messages,
             files,
             effort,
+            transcript,
             output,
             max_tokens,
             temperature,
@@ -104,6 +107,9 @@ impl Agent {
     ) -> (NodeKind, spec::Task) {
         if self.messages.is_some() || self.files.is_some() || self.effort.is_some() {
             compiler.requires(Feature::AgentMessages);
+        }
+        if !self.transcript {
+            compiler.requires(Feature::Transcripts);
         }
         (self.kind(compiler, scope, depth), self.task(compiler, scope))
     }
@@ -162,6 +168,7 @@ impl Agent {
             messages: self.messages.as_ref().map(|text| text.value.clone()),
             files: self.files.as_ref().map(|text| text.value.clone()),
             effort: self.effort.map(|effort| effort.0.to_owned()),
+            no_transcript: !self.transcript,
             output,
             max_tokens: self.max_tokens,
             temperature: self.temperature,
