@@ -85,7 +85,7 @@ fn show_request(request: &CallRequest, full: bool) {
             single => std::slice::from_ref(single),
         };
         for item in items {
-            let json = if full { text(item) } else { shortened(item) };
+            let json = if full { text(item) } else { text(&shortened(item)) };
             line(format!("  {label}: {json}"));
         }
     }

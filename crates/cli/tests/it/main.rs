@@ -8,6 +8,7 @@ mod backup;
 mod bad_input;
 mod bootstrap;
 mod cache;
+mod calls;
 mod command_line;
 mod consistency_check;
 mod copies;

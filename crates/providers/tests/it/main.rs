@@ -4,6 +4,7 @@
 
 mod answers;
 mod history;
+mod messages;
 mod refusals;
 mod tools;
 mod wires;

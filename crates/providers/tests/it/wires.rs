@@ -21,8 +21,8 @@ use serde_json::{Value, json};
 /// A request as received.
 #[derive(Debug, Clone)]
 pub(crate) struct Seen {
-    uri: Uri,
-    headers: HeaderMap,
+    pub(crate) uri: Uri,
+    pub(crate) headers: HeaderMap,
     pub(crate) body: Value,
 }
 
@@ -30,7 +30,7 @@ pub(crate) struct Seen {
 type Script = Arc<dyn Fn(usize, &Value) -> Response + Send + Sync>;
 
 pub(crate) struct Vendor {
-    url: String,
+    pub(crate) url: String,
     seen: Arc<Mutex<Vec<Seen>>>,
 }
 
