@@ -32,6 +32,7 @@ pub mod schedules;
 pub mod sessions;
 pub mod slos;
 pub mod standby;
+pub mod stream;
 pub mod system;
 mod text;
 #[cfg(feature = "transport")]

@@ -9,7 +9,7 @@ use crate::{
     endpoint::{Describe, Schemas},
     events, health, history, memory,
     operations::{Operation, Placement},
-    queues, router, schedules, sessions, slos, standby, system, workflows,
+    queues, router, schedules, sessions, slos, standby, stream, system, workflows,
 };
 
 /// [`document`] as the text that nodes serve at `/openapi.json`. A test keeps the file of that name equal to it.
@@ -23,6 +23,7 @@ const RESOURCES: &[(&str, &[&dyn Describe])] = &[
     ("Sessions", sessions::ENDPOINTS),
     ("Events", events::ENDPOINTS),
     ("Calls of models", calls::ENDPOINTS),
+    ("Streams", stream::ENDPOINTS),
     ("Approvals", approvals::ENDPOINTS),
     ("Forks, exports and imports", history::ENDPOINTS),
     ("Workflows", workflows::ENDPOINTS),

@@ -281,6 +281,7 @@ impl Router {
                 last.get_or_insert(error);
                 continue;
             }
+            caller.on_delta.inspect(|on_delta| on_delta(crate::Delta::Restart));
             let mut vacancy = None;
             if let Some((cache, reuse)) = reuse {
                 let key = cache::key(&reuse.scope, entry.provider.endpoint(), &request);
@@ -297,7 +298,7 @@ impl Router {
                     Err(place) => vacancy = Some(place),
                 }
             }
-            let completing = entry.provider.complete_within(&request, caller.timeout);
+            let completing = entry.provider.complete_streaming(&request, caller.timeout, caller.on_delta);
             let (result, took) = entry.complete(caller, completing).await;
             if let Some((observer, took)) = self.options.observer.as_ref().zip(took) {
                 let (provider, model) = (&link.provider, &link.model);

@@ -18,6 +18,7 @@ mod schedules;
 mod sessions;
 mod slos;
 mod standby;
+mod stream;
 mod system;
 mod workers;
 mod workflows;
