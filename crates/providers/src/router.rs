@@ -306,13 +306,7 @@ impl Router {
             }
             let took = took.unwrap_or_default();
             caller.timeout = caller.timeout.map(|left| left.saturating_sub(took));
-            let latency_ms = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
-            let mut call = Call {
-                provider: link.provider.clone(),
-                model: link.model.clone(),
-                latency_ms,
-                ..Call::default()
-            };
+            let mut call = call_of(link, took);
             match result {
                 Ok(mut completion) => {
                     call.adjustments = std::mem::take(&mut completion.adjustments);
@@ -413,10 +407,16 @@ impl Router {
     }
 }
 
-/// The entry in a report for a model that cannot take the request, and was not asked.
+/// The entry in a report for a call that took this long.
+fn call_of(link: &Link, took: Duration) -> Call {
+    let latency_ms = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
+    Call { provider: link.provider.clone(), model: link.model.clone(), latency_ms, ..Call::default() }
+}
+
+/// The entry for a model that cannot take the request, and was not asked.
 fn skipped(link: &Link, error: &CallError) -> Call {
     let failure = Some(Failure::new(error.class, error.code, error.message.clone()));
-    Call { provider: link.provider.clone(), model: link.model.clone(), failure, ..Call::default() }
+    Call { failure, ..call_of(link, Duration::ZERO) }
 }
 
 /// Why a role's chain has no answer: its last error, but as transient if any of its providers may recover.

@@ -171,7 +171,7 @@ fn is_small(row: &Row) -> bool {
     }
 }
 
-/// Copies the value and the transcript of an event. They are slices of its log entry, and would keep all of that in memory.
+/// Copies the value and the transcript of an event. They would keep its whole log entry in memory.
 fn detached(mut row: Row) -> Row {
     if let Row::Event(event, _) = &mut row
         && event.data.value().is_some()

@@ -44,7 +44,10 @@ async fn an_agent_shows_its_messages_and_files_to_the_first_model_that_reads_the
     let file = json!({"media_type": "application/pdf", "base64": STANDARD.encode(&pdf)});
     let chat = json!([{"role": "user", "content": "Hi."}, {"role": "assistant", "content": "Hello."}]);
     let input = json!({"chat": chat, "file": file});
-    let step = |role: &str| json!({"id": "a", "agent": {"role": role, "messages": "input.chat", "files": "input.file"}});
+    let step = |role: &str| {
+        json!({"id": "a", "agent": {"role": role,
+        "messages": "input.chat", "files": "input.file"}})
+    };
 
     let (id, read) = session(&node, step("reader"), &input, "completed").await;
     let digest = Digest(Sha256::digest(&pdf).into());

@@ -1,7 +1,7 @@
 //! What a model was asked, and how it reasoned: the transcript in the report of an attempt.
 //!
 //! It has only what the session does not store anyway. The request is in the first transcript of a step, because later
-//! attempts and turns repeat it. Tool calls, their results, and answers that became the output as they are, have events.
+//! attempts and turns repeat it. Tool calls, their results and plain answers are in events.
 
 use bytes::Bytes;
 use ids::Seq;
@@ -60,8 +60,10 @@ impl Transcript {
         self.json.text("prompt", &request.prompt);
         if !request.tools.is_empty() {
             let tools = request.tools.iter();
-            let tools =
-                tools.map(|tool| json!({"name": tool.name, "description": tool.description, "arguments": tool.arguments}));
+            let tools = tools.map(|tool| {
+                json!({"name": tool.name, "description": tool.description,
+                "arguments": tool.arguments})
+            });
             self.json.value("tools", &tools.collect::<Value>());
         }
         if let Some(schema) = &request.schema {

@@ -170,7 +170,7 @@ fn collect_variables(value: &Value, names: &mut Vec<String>) {
             for (key, value) in settings {
                 match value {
                     Value::String(name) if key.ends_with("_env") => names.push(name.clone()),
-                    // Besides those of `_env`, the names in a provider's `body`, `headers` and `models` are the vendor's.
+                    // The names in a provider's `body`, `headers` and `models` are the vendor's, however they end.
                     Value::Object(provider) if provider.get("base_url").is_some_and(Value::is_string) => {
                         let models =
                             value["models"].as_object().into_iter().flat_map(|models| models.values());
