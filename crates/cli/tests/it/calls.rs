@@ -6,6 +6,7 @@ use proto::api::{ListSessionCallsRequest, session_service_client::SessionService
 use providers::simulated::{Options, Rule};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
+use tonic::transport::Channel;
 
 use crate::{
     command_line::{run, text},
@@ -111,7 +112,8 @@ async fn every_turn_and_attempt_can_be_read_and_the_request_is_stored_once() {
     assert_eq!(calls(&node, &id, &format!("?from={}&limit=1", first["seq"])).await, all[1..2]);
     assert_eq!(calls(&node, &fork(&node, &id).await, "").await, all);
 
-    let mut client = SessionServiceClient::connect(format!("http://{}", node.grpc)).await.unwrap();
+    let channel = Channel::from_shared(format!("http://{}", node.grpc)).unwrap().connect().await.unwrap();
+    let mut client = SessionServiceClient::new(channel);
     let request = ListSessionCallsRequest { id: id.clone(), ..ListSessionCallsRequest::default() };
     let page = client.list_session_calls(request).await.unwrap().into_inner().json;
     assert_eq!(serde_json::from_str::<Value>(&page).unwrap(), json!({"calls": all, "next": null}));

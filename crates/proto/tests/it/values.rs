@@ -220,6 +220,7 @@ pub(crate) fn commands() -> Vec<(String, Command)> {
         }
     }));
     all.extend([Command::SetArchiving(true), Command::Archived(vec![(Timestamp(306), session())])]);
+    all.push(resolve(Resolution::Skipped, Some(Report { transcript: Some("{}".into()), ..report() })));
     all.into_iter().map(|command| (command_name(&command).to_owned(), command)).collect()
 }
 

@@ -223,7 +223,7 @@ async fn azure_gets_its_key_header_and_a_model_its_own_fields_and_headers() {
         wire: Wire::OpenAi,
         base_url: format!("{base}/openai/deployments/{{model}}?api-version=2024-10-21"),
         // Any variables that are set.
-        api_key: Some(Secret::from_env("CARGO_MANIFEST_DIR")),
+        api_key: Some(Secret::from_env("PATH")),
         connect_timeout: timeout,
         first_token_timeout: timeout,
         idle_timeout: timeout,
@@ -234,7 +234,7 @@ async fn azure_gets_its_key_header_and_a_model_its_own_fields_and_headers() {
         body: json!({"top_p": 0.5}).as_object().unwrap().clone(),
         headers: BTreeMap::from([
             team("own"),
-            ("x-pass".into(), Header::Secret(Secret::from_env("CARGO_PKG_NAME"))),
+            ("x-pass".into(), Header::Secret(Secret::from_env("CARGO_MANIFEST_DIR"))),
         ]),
         ..ModelSettings::default()
     };
@@ -247,7 +247,8 @@ async fn azure_gets_its_key_header_and_a_model_its_own_fields_and_headers() {
     let (redactor, body) = (Redactor::default(), json!({"top_p": 1}).as_object().unwrap().clone());
     let provider =
         HttpProvider::new(options, redactor.clone()).unwrap().with_body(body).with_settings(settings);
-    assert_eq!(redactor.redact("providers 2024-10-21"), "[redacted] 2024-10-21");
+    let secret = std::env::var("CARGO_MANIFEST_DIR").unwrap();
+    assert_eq!(redactor.redact(&format!("{secret} 2024-10-21")), "[redacted] 2024-10-21");
     for (number, (model, team, top_p)) in
         [("mine", "own", 0.5), ("other", "all", 1.0)].into_iter().enumerate()
     {
