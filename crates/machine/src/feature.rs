@@ -79,6 +79,11 @@ pub enum Feature {
     Archive,
     /// Large values are stored in chunks, and a session counts the bytes that it stores.
     LargeValues,
+    /// The steps of a recovery read the failure as `error`.
+    RecoveryErrors,
+    /// A workflow declares the lock, priority and fairness of its sessions. So a schedule may start a session in
+    /// another shard.
+    DeclaredAdmission,
 }
 
 impl Feature {
@@ -114,6 +119,8 @@ impl Feature {
             | Self::Origins
             | Self::WorkflowRevisions
             | Self::LargeValues
+            | Self::RecoveryErrors
+            | Self::DeclaredAdmission
             | Self::Archive => 4,
         }
     }

@@ -6,7 +6,7 @@ use serde_json::Value;
 use workflow::Agent;
 
 use super::transcript::Transcript;
-use crate::work::Job;
+use crate::{offload::offload, work::Job};
 
 /// The failure code of messages and files that have none of the known shapes.
 const INVALID_MESSAGES: &str = "invalid_messages";
@@ -47,8 +47,12 @@ impl Job {
 
     async fn value_or_null(&self, expression: Option<&str>) -> Result<Option<Value>, Failure> {
         let Some(expression) = expression else { return Ok(Some(Value::Null)) };
-        let Some(variables) = self.variables(&[expression])? else { return Ok(None) };
-        self.evaluation().value(expression, &variables).await.map(Some)
+        // The slot ends here: steps that each hold one while they wait for another would wait forever.
+        let Some((json, _slot)) = self.json(expression).await? else { return Ok(None) };
+        let value = offload(json.len(), || serde_json::from_slice::<Value>(&json));
+        value
+            .map(Some)
+            .map_err(|error| invalid(format!("the value of `{expression}` cannot be read: {error}")))
     }
 }
 

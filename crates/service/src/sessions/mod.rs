@@ -3,6 +3,7 @@
 mod admission;
 mod approvals;
 mod calls;
+mod declared;
 mod durable;
 mod ended;
 mod filter;
