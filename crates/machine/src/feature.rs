@@ -65,6 +65,10 @@ pub enum Feature {
     LongTurns,
     /// A turn keeps the order of its parts, and the correction that it answered.
     OrderedTurns,
+    /// An agent has `messages`, `files` or `effort`.
+    AgentMessages,
+    /// A report has a transcript of what the model was asked.
+    Transcripts,
     /// A schedule keeps its pattern in spellings such as `5/20` and `FRI-MON`.
     CronSpellings,
     /// A shard records the origin of its history, when it was founded and when its first session started.
@@ -109,6 +113,8 @@ impl Feature {
             | Self::CallDetails
             | Self::LongTurns
             | Self::OrderedTurns
+            | Self::AgentMessages
+            | Self::Transcripts
             | Self::CronSpellings
             | Self::Origins
             | Self::WorkflowRevisions

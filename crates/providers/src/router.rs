@@ -1,10 +1,13 @@
 //! From a role to an answer: fallback chains, circuit breakers, concurrency limits and a report of every call.
 
+mod embed;
+
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use machine::{CachedAnswer, Call, Failure, FailureClass, Report, TokenDetails};
 use tokio::time::Instant;
 
+pub use self::embed::FinishedEmbedding;
 use crate::{
     BreakerOptions, BreakerState, CacheOptions, CacheStatus, CallError, Caller, Completion, Prices, Provider,
     Redactor, Request, Reuse, SharedStore, Usage, Vacancy,
@@ -42,6 +45,9 @@ pub trait CallObserver: std::fmt::Debug + Send + Sync + 'static {
 
     /// A request with a [`Reuse`] was answered, from the cache or by a provider, or has failed.
     fn looked_up(&self, reuse: &Reuse, result: Lookup);
+
+    /// A provider has turned texts into vectors.
+    fn embedded(&self, call: &FinishedEmbedding<'_>);
 }
 
 /// Whether a request was answered from the cache.
@@ -147,6 +153,7 @@ pub struct Router {
     providers: BTreeMap<String, Gate>,
     cache: Option<Arc<Cache>>,
     options: RouterOptions,
+    has_transcripts: bool,
 }
 
 impl Router {
@@ -174,7 +181,19 @@ impl Router {
         }
         let providers = providers.into_iter().map(|(name, options)| (name, Gate::new(options)));
         let cache = Cache::new(options.cache, options.shared.clone());
-        Ok(Self { providers: providers.collect(), cache, options })
+        Ok(Self { providers: providers.collect(), cache, options, has_transcripts: true })
+    }
+
+    /// Sets whether its callers keep what they ask, as they do by default.
+    #[must_use]
+    pub fn with_transcripts(self, has_transcripts: bool) -> Self {
+        Self { has_transcripts, ..self }
+    }
+
+    /// See [`Router::with_transcripts`].
+    #[must_use]
+    pub fn has_transcripts(&self) -> bool {
+        self.has_transcripts
     }
 
     /// The state of its providers.
@@ -257,6 +276,11 @@ impl Router {
             let Some(entry) = self.providers.get(&link.provider) else { continue };
             request.provider.clone_from(&link.provider);
             request.model.clone_from(&link.model);
+            if let Err(error) = entry.provider.check(&request) {
+                report.calls.push(skipped(link, &error));
+                last.get_or_insert(error);
+                continue;
+            }
             caller.on_delta.inspect(|on_delta| on_delta(crate::Delta::Restart));
             let mut vacancy = None;
             if let Some((cache, reuse)) = reuse {
@@ -282,13 +306,7 @@ impl Router {
             }
             let took = took.unwrap_or_default();
             caller.timeout = caller.timeout.map(|left| left.saturating_sub(took));
-            let latency_ms = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
-            let mut call = Call {
-                provider: link.provider.clone(),
-                model: link.model.clone(),
-                latency_ms,
-                ..Call::default()
-            };
+            let mut call = call_of(link, took);
             match result {
                 Ok(mut completion) => {
                     call.adjustments = std::mem::take(&mut completion.adjustments);
@@ -367,35 +385,6 @@ impl Router {
         }
     }
 
-    /// Turns texts into vectors, one for each. The smaller the angle between two vectors, the more similar are their
-    /// texts.
-    ///
-    /// # Errors
-    ///
-    /// The provider did not respond in time, or has refused.
-    pub async fn embed(
-        &self,
-        link: &Link,
-        tenant: &str,
-        texts: &[String],
-        deadline: Option<Instant>,
-    ) -> Result<Vec<Vec<f32>>, CallError> {
-        let Some(entry) = self.providers.get(&link.provider) else {
-            let message = format!("provider {} is not configured", link.provider);
-            return Err(CallError::permanent("no_provider", message));
-        };
-        let call = async {
-            let mut result = entry.provider.embed(&link.model, texts).await;
-            // Servers answer a text that is too long with 500, too. Only if a trivial one fails as well does that count
-            // against them, or a tenant's record could open the circuit.
-            if let Some(error) = result.as_mut().err().filter(|error| error.unhealthy) {
-                error.unhealthy = entry.provider.embed(&link.model, &["text".to_owned()]).await.is_err();
-            }
-            result
-        };
-        entry.embed(tenant, deadline, call).await
-    }
-
     /// Answers with what a provider has answered before. It costs nothing.
     fn reused(&self, link: &Link, Hit { completion, age, .. }: Hit, mut report: Report) -> Answer {
         let before = self.options.prices.usage(&link.provider, &link.model, &completion.usage);
@@ -416,6 +405,18 @@ impl Router {
         report.usage += self.options.prices.usage(&link.provider, &link.model, tokens);
         report.token_details += TokenDetails { cached, cache_written, reasoning, estimated };
     }
+}
+
+/// The entry in a report for a call that took this long.
+fn call_of(link: &Link, took: Duration) -> Call {
+    let latency_ms = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
+    Call { provider: link.provider.clone(), model: link.model.clone(), latency_ms, ..Call::default() }
+}
+
+/// The entry for a model that cannot take the request, and was not asked.
+fn skipped(link: &Link, error: &CallError) -> Call {
+    let failure = Some(Failure::new(error.class, error.code, error.message.clone()));
+    Call { failure, ..call_of(link, Duration::ZERO) }
 }
 
 /// Why a role's chain has no answer: its last error, but as transient if any of its providers may recover.

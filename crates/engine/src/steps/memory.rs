@@ -6,12 +6,13 @@ use bytes::Bytes;
 use ids::{ShardId, Timestamp};
 use machine::{
     Command, Durability, Failure, FailureClass, Feature, Key, MemoryRequest, MemoryUpdate, Outcome,
-    Read as _, Refusal, Resolution, Row, Work, limits,
+    Read as _, Refusal, Row, Work, limits,
 };
 use memory::{Match, Namespace, Query, Record};
 use serde_json::{Value, json};
 use workflow::{Memory, MemoryOperation};
 
+use super::Plan;
 use crate::{
     offload::offload,
     permits::{Line, Permit},
@@ -23,19 +24,17 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 impl Job {
     /// Does what the step asks for. Its result is that of the whole step.
-    pub(super) async fn use_memory(
-        &self,
-        memory: &Memory,
-        permit: &mut Permit<'_>,
-    ) -> Result<Option<Resolution>, Failure> {
-        let mut _room = None;
+    pub(super) async fn use_memory(&self, memory: &Memory, permit: &mut Permit<'_>) -> Result<Plan, Failure> {
+        let (mut _room, mut report) = (None, None);
         if let MemoryOperation::Search { .. } = memory.operation {
-            let Some(tenant) = self.read(|rows| Ok(rows.session.tenant.clone()))? else { return Ok(None) };
+            let Some(tenant) = self.read(|rows| Ok(rows.session.tenant.clone()))? else {
+                return Ok(Plan::Gone);
+            };
             _room = permit.enter(tenant, Line::Search, || ()).await;
         }
         let (templates, expression) = texts(memory);
-        let Some(tenant) = self.read(|rows| Ok(rows.session.tenant.clone()))? else { return Ok(None) };
-        let Some(rendered) = self.render(&templates).await? else { return Ok(None) };
+        let Some(tenant) = self.read(|rows| Ok(rows.session.tenant.clone()))? else { return Ok(Plan::Gone) };
+        let Some(rendered) = self.render(&templates).await? else { return Ok(Plan::Gone) };
         let longest = rendered.iter().map(String::len).max().unwrap_or_default();
         check_size("a text", longest, workflow::evaluate::RENDERED_BYTES_MAX)?;
         let mut rendered = rendered.into_iter();
@@ -54,7 +53,7 @@ impl Job {
                 let key = key.as_ref().map_or_else(|| format!("{:032x}", request.id), |_| next());
                 memory::check_key(&key).map_err(invalid)?;
                 check_size("content", content.len(), limits::MEMORY_CONTENT_BYTES_MAX)?;
-                let Some(metadata) = self.metadata(expression).await? else { return Ok(None) };
+                let Some(metadata) = self.metadata(expression).await? else { return Ok(Plan::Gone) };
                 let records = vec![life.record(key.clone(), content, metadata.to_string().into())];
                 self.update(&namespace, MemoryUpdate::Write { request, records }).await?;
                 json!({"key": key})
@@ -67,7 +66,7 @@ impl Job {
                     Some(other) => {
                         return Err(invalid(format!("metadata: expected a mapping, found {other}")));
                     }
-                    None => return Ok(None),
+                    None => return Ok(Plan::Gone),
                 };
                 let (limit, min_score, half_life_ms) = (limit.map(usize::from), *min_score, *half_life_ms);
                 let query = Query { text, prefix, context, metadata, limit, min_score, half_life_ms };
@@ -80,6 +79,7 @@ impl Job {
                     let Work { session, step, .. } = self.work;
                     tracing::warn!(%session, %step, reason, "memory is searched by words only");
                 }
+                report = found.report;
                 best_that_fit(found.matches)
             }
             MemoryOperation::Delete(_) => {
@@ -90,7 +90,10 @@ impl Job {
                 json!({"key": key})
             }
         };
-        completed(Bytes::from(result.to_string())).map(Some)
+        let resolution = completed(Bytes::from(result.to_string()))?;
+        let Some(mut report) = report else { return Ok(Plan::Resolved(resolution)) };
+        report.restrict_to(&self.context.group.latest().shard());
+        Ok(Plan::Billed(resolution, report))
     }
 
     /// The value of a step's expression; without one, an empty object.

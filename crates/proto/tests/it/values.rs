@@ -48,6 +48,7 @@ pub(crate) fn report() -> Report {
         simulated: true,
         token_details: TokenDetails::default(),
         cached: None,
+        transcript: None,
     }
 }
 
@@ -220,6 +221,7 @@ pub(crate) fn commands() -> Vec<(String, Command)> {
     }));
     all.extend([Command::SetArchiving(true), Command::Archived(vec![(Timestamp(306), session())])]);
     all.extend(chunks::chunks().map(Command::PutChunk));
+    all.push(resolve(Resolution::Skipped, Some(Report { transcript: Some("{}".into()), ..report() })));
     all.into_iter().map(|command| (command_name(&command).to_owned(), command)).collect()
 }
 

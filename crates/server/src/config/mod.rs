@@ -16,6 +16,7 @@ mod limits;
 mod log;
 mod memory;
 mod metrics;
+mod model;
 mod node;
 mod otel;
 mod partner;
@@ -30,6 +31,7 @@ mod sources;
 mod tenant;
 mod tier;
 mod traces;
+mod transcripts;
 mod variables;
 mod world;
 
@@ -50,6 +52,7 @@ pub use limits::Limits;
 pub use log::{Log, LogFormat};
 pub use memory::Memory;
 pub use metrics::Metrics;
+pub use model::Model;
 pub use node::Node;
 pub use partner::Partner;
 pub use provider::{Price, Provider, Wire};
@@ -62,6 +65,7 @@ pub use sources::is_secret_name;
 pub use tenant::Tenant;
 pub use tier::Tier;
 pub use traces::Traces;
+pub use transcripts::Transcripts;
 use variables::Environment;
 pub use variables::number_variable;
 pub use world::{Holders, Machine, WITNESS_TOKEN_VARIABLE, World};
@@ -100,6 +104,9 @@ pub struct Config {
     pub prices: BTreeMap<String, Price>,
     /// Cache of model answers.
     pub cache: Cache,
+    /// Transcripts of model calls. By default, sessions keep what their models were asked.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub transcripts: Option<Transcripts>,
     /// Agent memory.
     pub memory: Memory,
     /// Where nodes share the answers of models. By default they do not.
@@ -269,7 +276,23 @@ impl Config {
     pub fn warnings(&self) -> Vec<String> {
         let roles = self.roles.keys().cloned().collect();
         let misspelt = service::misspelt_roles(&roles, &self.cache.roles.keys().cloned().collect());
-        [misspelt, self.source_warnings(), self.trace_export().unwrap_or_default().1].concat()
+        [misspelt, self.unused_models(), self.source_warnings(), self.trace_export().unwrap_or_default().1]
+            .concat()
+    }
+
+    /// Warnings about settings of models that nothing uses, whose names may be misspelt.
+    fn unused_models(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for (name, provider) in &self.providers {
+            for model in provider.models.keys() {
+                let link = format!("{name}/{model}");
+                if !self.roles.values().flatten().chain(&self.memory.embed).any(|used| *used == link) {
+                    warnings
+                        .push(format!("providers.{name}.models.{model} has no effect: no role lists {link}"));
+                }
+            }
+        }
+        warnings
     }
 
     /// Checks values, and how options relate.

@@ -2,6 +2,7 @@
 
 mod admission;
 mod approvals;
+mod calls;
 mod declared;
 mod durable;
 mod ended;
