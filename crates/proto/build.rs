@@ -17,8 +17,10 @@ const API: [&str; 5] = [
     "orchestra/v1/schedules.proto",
 ];
 /// Large fields of stored records, which would make every command and event as large.
-const BOXED: [&str; 5] = [
+const BOXED: [&str; 7] = [
     "report",
+    "SessionRow.tree",
+    "ResolveStep.resolution.child",
     "Command.kind.put_definition",
     "Command.kind.start_session",
     "Command.kind.import_session",

@@ -239,6 +239,7 @@ fn sessions_of(command: &Command) -> Vec<SessionId> {
     match command {
         Command::StartSession(start) => vec![start.session],
         Command::ResolveStep(resolve) => vec![resolve.session],
+        Command::Resume(resume) => vec![resume.session],
         Command::Redispatch(steps) | Command::Suspect { steps, .. } => {
             steps.iter().map(|(session, _)| *session).collect()
         }
@@ -246,6 +247,7 @@ fn sessions_of(command: &Command) -> Vec<SessionId> {
         | Command::Approve { session, .. }
         | Command::Cancel { session, .. }
         | Command::Retry { session }
+        | Command::Pause { session, .. }
         | Command::Delete { session }
         | Command::Once { session, .. }
         | Command::ImportSession { session, .. } => vec![*session],

@@ -10,7 +10,8 @@ use crate::{
     Command, Effect, Feature, Input, Key, Outcome, Output, PendingRow, Read, Refusal, Row, ShardRow, Tables,
     Value, Work, alert, cache, catalog, inbox, limits, memory, origin, queue, schedule,
     session::{
-        approve, cancel, expiry, import, once, redispatch, resolve, retry, signal, start, suspect, timers,
+        approve, budget, cancel, expiry, import, once, redispatch, resolve, retry, signal, start, suspect,
+        timers, tree,
     },
 };
 
@@ -19,6 +20,7 @@ pub fn apply(tables: &mut impl Tables, input: &Input) -> Output {
     let mut effects = Vec::new();
     let result = apply_one(tables, input.now, &input.command, &mut effects);
     debug_assert!(result.is_ok() || effects.is_empty(), "a refused command has effects");
+    tree::handle_notices(tables, input.now, &mut effects);
     Output { outcome: result.unwrap_or_else(Outcome::Refused), effects }
 }
 
@@ -46,6 +48,8 @@ pub(crate) fn apply_one<T: Tables>(
         }
         Command::Cancel { session, reason } => cancel::cancel(tables, now, *session, reason, effects),
         Command::Retry { session } => retry::retry(tables, now, *session, effects),
+        Command::Pause { session, reason } => budget::pause(tables, now, (*session, reason), effects),
+        Command::Resume(resume) => budget::resume(tables, now, resume, effects),
         Command::Delete { session } => expiry::delete(tables, now, *session, effects),
         Command::SetArchiving(archives) => expiry::set_archiving(tables, now, *archives, effects),
         Command::Archived(sessions) => expiry::archived(tables, now, sessions, effects),

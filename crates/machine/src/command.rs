@@ -2,11 +2,11 @@
 
 use alloc::{boxed::Box, collections::BTreeMap, string::String, sync::Arc, vec::Vec};
 
-use ids::{Digest, Dispatch, Epoch, Position, SessionId, StepId, Timestamp};
+use ids::{Digest, Dispatch, Epoch, Position, Seq, SessionId, StepId, Timestamp};
 
 use crate::{
     Admission, AlertState, Definition, Durability, Event, EventData, Failure, Feature, MemoryUpdate,
-    OwnershipRow, QueueLimit, Report, ScheduleUpdate, SessionLimits, UncleanEnd, Value, limits,
+    OwnershipRow, PauseReason, QueueLimit, Report, ScheduleUpdate, SessionLimits, UncleanEnd, Value, limits,
 };
 
 /// A command and the shard time at which it applies.
@@ -88,6 +88,16 @@ pub enum Command {
         /// The session.
         session: SessionId,
     },
+    /// Pauses a session and its descendants until it is resumed; since feature level 4. For a budget that the leader
+    /// keeps: a session's own limits need no command.
+    Pause {
+        /// The session.
+        session: SessionId,
+        /// Why.
+        reason: PauseReason,
+    },
+    /// Lets a paused session go on; since feature level 4.
+    Resume(Box<Resume>),
     /// Removes a session that has ended, with everything about it; since feature level 3.
     Delete {
         /// The session.
@@ -239,6 +249,34 @@ pub struct StartSession {
     pub admission: Admission,
 }
 
+/// Starts the child of a step. Its tenant, durability and priority are those of its parent.
+#[derive(Debug, Clone, PartialEq)]
+pub struct ChildStart {
+    /// Minted by the leader, in the parent's shard.
+    pub session: SessionId,
+    /// Workflow name.
+    pub workflow: String,
+    /// Definition that the child is pinned to, which must already be stored.
+    pub definition: Digest,
+    /// Its input.
+    pub input: Value,
+    /// Searchable labels.
+    pub labels: Vec<(String, String)>,
+}
+
+/// A person's decision that a paused session goes on.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Resume {
+    /// The session.
+    pub session: SessionId,
+    /// The event that began the pause that is meant; `None` for the present one.
+    pub pause: Option<Seq>,
+    /// What is added to each of its limits.
+    pub raise: SessionLimits,
+    /// Who decided, as identified at the edge.
+    pub by: String,
+}
+
 /// Identifies repetitions of a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Idempotency {
@@ -284,9 +322,12 @@ impl History {
             | EventData::TaskSuspended { .. }
             | EventData::TaskRenewed { .. }
             | EventData::TaskResumed { .. } => Some(Feature::SavedParts),
+            EventData::ChildStarted { .. } => Some(Feature::Children),
+            EventData::SessionPaused { .. } | EventData::SessionResumed { .. } => Some(Feature::Pauses),
             _ => None,
         };
-        self.events.iter().filter_map(feature).map(Feature::level).fold(Feature::Import.level(), u32::max)
+        let least = if self.limits.has_policy() { Feature::Pauses } else { Feature::Import };
+        self.events.iter().filter_map(feature).map(Feature::level).fold(least.level(), u32::max)
     }
 }
 
@@ -332,7 +373,8 @@ pub enum Resolution {
     },
     /// The step's condition does not hold, so the step is skipped.
     Skipped,
-    /// The condition of a fork, loop or wait holds. Starting it needs no further evaluation.
+    /// The condition of a fork, loop or wait holds. Starting it needs no further evaluation. For a child
+    /// step: it goes on with the child that it has.
     Entered,
     /// The chosen case of a branch; `None` for the block of `otherwise`.
     Chosen(Option<u16>),
@@ -358,6 +400,8 @@ pub enum Resolution {
     Suspended(TaskWait),
     /// A task starts over with this input, and without its saved results. Since feature level 3.
     Renewed(Value),
+    /// A step starts a child, and waits for it. Since feature level 4.
+    Child(Box<ChildStart>),
 }
 
 /// The result of a part of a task. It is computed only once, however often the task is worked on.

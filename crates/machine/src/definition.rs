@@ -7,7 +7,7 @@ use alloc::{string::String, vec, vec::Vec};
 
 use ids::Digest;
 
-use crate::{Feature, limits};
+use crate::{Feature, OnExceeded, limits};
 
 /// A compiled workflow, addressed by the digest of its source.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -117,6 +117,8 @@ pub enum NodeKind {
     },
     /// Work that uses agent memory and yields a value. Since feature level 3.
     Memory,
+    /// Runs another workflow as a session of its own, and yields its output. Since feature level 4.
+    Child,
 }
 
 /// A case of a branch. Its condition is in the node's `spec`.
@@ -207,6 +209,11 @@ pub struct SessionLimits {
     pub iterations: u32,
     /// Milliseconds from start to end.
     pub duration_ms: u64,
+    /// What happens at a limit. `None` stops as well, but checks less often. Since feature level 4.
+    pub on_exceeded: Option<OnExceeded>,
+    /// Milliseconds that a paused session waits for a decision; 0 for [`limits::DECIDE_MS_DEFAULT`]. Since feature
+    /// level 4.
+    pub decide_within_ms: u64,
 }
 
 impl Retry {
@@ -253,6 +260,7 @@ impl Definition {
         let level = |node: &Node| match node.kind {
             NodeKind::Agent { .. } => Some(Feature::Tools.level()),
             NodeKind::Memory => Some(Feature::Memory.level()),
+            NodeKind::Child => Some(Feature::Children.level()),
             _ => None,
         };
         self.nodes.iter().filter_map(level).fold(crate::MACHINE_VERSION_FIRST.max(self.level_min), u32::max)
@@ -263,7 +271,11 @@ impl Definition {
     pub fn blocks_of(&self, node: u16) -> Vec<u16> {
         let Some(node) = self.nodes.get(usize::from(node)) else { return Vec::new() };
         let mut blocks = match &node.kind {
-            NodeKind::Work | NodeKind::Memory | NodeKind::Task { .. } | NodeKind::Wait(_) => Vec::new(),
+            NodeKind::Work
+            | NodeKind::Memory
+            | NodeKind::Child
+            | NodeKind::Task { .. }
+            | NodeKind::Wait(_) => Vec::new(),
             NodeKind::Branch { cases, otherwise } => {
                 cases.iter().map(|case| case.block).chain(*otherwise).collect()
             }

@@ -4,7 +4,7 @@ use alloc::{boxed::Box, string::String, vec::Vec};
 
 use ids::{Attempt, Digest, Dispatch, ScopeId, Seq, SessionId, StepId, Timestamp};
 
-use crate::{Report, SavedResult, UncleanEnd, Usage, Value};
+use crate::{PauseReason, Report, SavedResult, SessionLimits, UncleanEnd, Usage, Value};
 
 /// A stored fact. Its digest also covers the previous event's digest (see `chain`).
 #[derive(Debug, Clone, PartialEq)]
@@ -198,6 +198,29 @@ pub enum EventData {
         /// The run of the node that ended.
         end: UncleanEnd,
     },
+    /// A step began to wait for a child. Since feature level 4.
+    ChildStarted {
+        /// The child.
+        child: SessionId,
+        /// The name of its workflow.
+        workflow: String,
+        /// Whether the child existed before, and goes on after a retry of the session.
+        again: bool,
+    },
+    /// The session gets no new work until it is resumed. Since feature level 4.
+    SessionPaused {
+        /// Why.
+        reason: PauseReason,
+        /// When it fails without a decision; `None` if the pause is that of its parent.
+        until: Option<Timestamp>,
+    },
+    /// The session goes on after a pause. Since feature level 4.
+    SessionResumed {
+        /// Who decided.
+        by: String,
+        /// What was added to each of its limits.
+        raise: Box<SessionLimits>,
+    },
     /// The session completed.
     SessionCompleted {
         /// Total usage of its model calls.
@@ -291,6 +314,9 @@ impl EventData {
             Self::ApprovalDecided { .. } => "approval_decided",
             Self::StepRedispatched { .. } => "step_redispatched",
             Self::StepSuspected { .. } => "step_suspected",
+            Self::ChildStarted { .. } => "child_started",
+            Self::SessionPaused { .. } => "session_paused",
+            Self::SessionResumed { .. } => "session_resumed",
             Self::SessionCompleted { .. } => "session_completed",
             Self::SessionFailed { .. } => "session_failed",
             Self::SessionCanceled { .. } => "session_canceled",

@@ -73,6 +73,10 @@ pub enum Feature {
     WorkflowRevisions,
     /// Expired sessions can wait for an archive. The retention of an ended session starts over when it is imported.
     Archive,
+    /// Sessions that a step of another one starts.
+    Children,
+    /// Limits say what happens when they are reached, and sessions pause.
+    Pauses,
 }
 
 impl Feature {
@@ -105,6 +109,8 @@ impl Feature {
             | Self::CronSpellings
             | Self::Origins
             | Self::WorkflowRevisions
+            | Self::Children
+            | Self::Pauses
             | Self::Archive => 4,
         }
     }

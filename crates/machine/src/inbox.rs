@@ -5,25 +5,28 @@
 
 use alloc::{collections::BTreeSet, format, string::String, vec::Vec};
 
-use ids::{SessionId, StepId, Timestamp};
+use ids::{ScopeId, SessionId, StepId, Timestamp};
 
 use crate::{Feature, Key, NodeKind, PendingRow, Read, Row, StepStatus, Tables, Wait};
 
 /// Number of pending steps that one command examines.
 const STEPS_PER_COMMAND: usize = 1_024;
 
-/// A step that waits for approval. Entries are ordered as the inbox lists them.
+/// A step that waits for approval, or a paused session. Entries are ordered as the inbox lists them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct InboxEntry {
     /// When it began to wait.
     pub since: Timestamp,
     /// Its session.
     pub session: SessionId,
-    /// The step.
+    /// The step, or [`Self::PAUSE`].
     pub step: StepId,
 }
 
 impl InboxEntry {
+    /// In place of a step: the session is paused, and waits for a decision about its budget.
+    pub const PAUSE: StepId = StepId { scope: ScopeId(999_999_999), node: 0 };
+
     pub(crate) fn key(self, tenant: String) -> Key {
         Key::Inbox(tenant, self.since, self.session, self.step)
     }

@@ -50,6 +50,7 @@ pub use command::{
     AlertChange, Approval, Command, Decision, History, Idempotency, Input, Pause, Resolution, ResolveStep,
     Revision, SavedResult, StartSession, TaskWait,
 };
+pub use command::{ChildStart, Resume};
 pub use definition::{
     Backoff, Block, Case, Definition, Invalid, Node, NodeKind, OnFailure, Recover, Retry, SessionLimits, Wait,
 };
@@ -71,6 +72,7 @@ pub use row::{
     OutputRef, PendingRow, ScopeKind, ScopeRow, SessionError, SessionRow, SessionStatus, SessionUsage,
     ShardRow, StepDetail, StepRow, StepStatus, UncleanEnd, UnreferencedRow, WorkflowRow,
 };
+pub use row::{OnExceeded, Parent, PauseReason, Paused, Tree};
 pub use schedule::{Fired, Schedule, ScheduleRow, ScheduleSlot, ScheduleUpdate, SlotAction, due_schedules};
 pub use session::{
     admission::{Admission, IfLocked, Lock, LockRow, Priority, QueuedRow},
@@ -79,6 +81,7 @@ pub use session::{
     once::request_id,
     replay::{limits_at_start, replay},
 };
+pub use steps::child_of;
 pub use tables::{
     Key, MemoryTables, MemoryTimerKind, Observation, ObservedSession, Read, Row, Tables, TimerKind,
 };

@@ -108,6 +108,22 @@ pub const ADMISSIONS_PER_UPDATE: usize = 32;
 /// What a level of priority is worth in waiting time, in milliseconds.
 pub const PRIORITY_MS: u64 = 60_000;
 
+/// Generations of children below a session that has no parent.
+pub const CHILD_DEPTH_MAX: usize = 8;
+
+/// Children that a session and its descendants may start together.
+pub const DESCENDANTS_MAX: usize = 100_000;
+
+/// Sessions that follow a change of their parent or child in the same command. Any others follow at once, in commands
+/// of their own.
+pub const NOTICES_PER_COMMAND: usize = TIMERS_PER_COMMAND;
+
+/// How long a child that its parent needs is kept beyond its retention before that is checked again, in milliseconds.
+pub const KEEP_CHILD_MS: u64 = 600_000;
+
+/// Default time for a decision about a paused session: 7 days.
+pub const DECIDE_MS_DEFAULT: u64 = 7 * 24 * 3600 * 1000;
+
 /// Unclean node ends during a step's evaluation after which the step fails. Two may be a coincidence.
 pub const SUSPICIONS_MAX: usize = 3;
 

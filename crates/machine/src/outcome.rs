@@ -1,8 +1,10 @@
 //! Outcomes and effects: a command's reply, and the work it requests from the outside world.
 
-use alloc::{string::String, vec::Vec};
+use alloc::{boxed::Box, string::String, vec::Vec};
 
 use ids::{Attempt, Digest, Dispatch, Position, Seq, SessionId, StepId, Timestamp};
+
+use crate::PauseReason;
 
 /// The result of one command.
 #[derive(Debug, Clone, PartialEq)]
@@ -70,6 +72,12 @@ pub enum Refusal {
     NotFailed(SessionId),
     /// The session has not ended, so it cannot be deleted.
     NotEnded(SessionId),
+    /// The session is not paused, or not in the pause that the decision names.
+    NotPaused(SessionId),
+    /// The session could not go on, because it would still be at this limit.
+    Exceeded(Box<PauseReason>),
+    /// The session is a child, and this one, its parent, needs it or decides for it.
+    HasParent(SessionId),
     /// The named step does not wait for an approval, or none was named and not exactly one waits.
     NotAwaitingApproval {
         /// Number of steps that wait for one.
@@ -113,6 +121,12 @@ pub enum Effect {
     Timer {
         /// When it is due.
         at: Timestamp,
+    },
+    /// A session may have to follow a change of its parent, its child or its budget. [`crate::apply`] handles these
+    /// itself, and returns none.
+    Notice {
+        /// The session.
+        session: SessionId,
     },
     /// A session has new events.
     Appended {

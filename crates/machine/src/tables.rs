@@ -81,7 +81,7 @@ pub enum Key {
     /// The first pending step that has not been examined for the inbox. This and the following exist since feature
     /// level 4.
     InboxCursor(SessionId, StepId),
-    /// A step that waits for approval, by its tenant and the time since when.
+    /// A step that waits for approval, or a paused session, by its tenant and the time since when.
     Inbox(String, Timestamp, SessionId, StepId),
     /// A session that waits for the archive, by the end of its retention.
     Expired(Timestamp, SessionId),
@@ -141,6 +141,8 @@ pub enum TimerKind {
     Start,
     /// The ended session gives up its lock. Since feature level 3.
     Unlock,
+    /// The session follows a change of its parent or child that was too large for one command. Since feature level 4.
+    Notice,
 }
 
 /// A row of the table that its key names. Large ones are boxed, because rows are moved often; those that

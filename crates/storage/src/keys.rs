@@ -119,6 +119,7 @@ pub(crate) fn append_key(out: &mut Vec<u8>, key: &Key) {
                 TimerKind::Retention => out.raw(&[2]),
                 TimerKind::Start => out.raw(&[3]),
                 TimerKind::Unlock => out.raw(&[4]),
+                TimerKind::Notice => out.raw(&[5]),
             }
         }
         Key::ByTenant(tenant, age, id) => out.tag(Tag::ByTenant).text(tenant).number(*age).session(*id),
@@ -187,6 +188,7 @@ pub fn decode_key(bytes: &[u8]) -> Option<Key> {
                 [2] => TimerKind::Retention,
                 [3] => TimerKind::Start,
                 [4] => TimerKind::Unlock,
+                [5] => TimerKind::Notice,
                 _ => return None,
             };
             Key::Timer(at, id, kind)
@@ -332,6 +334,7 @@ mod tests {
             Just(TimerKind::Retention),
             Just(TimerKind::Start),
             Just(TimerKind::Unlock),
+            Just(TimerKind::Notice),
         ]
     }
 

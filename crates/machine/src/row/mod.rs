@@ -2,6 +2,7 @@
 
 mod memory;
 mod step;
+mod tree;
 
 use alloc::{boxed::Box, string::String, sync::Arc, vec::Vec};
 
@@ -10,6 +11,7 @@ use ids::{Digest, Epoch, Position, ScopeId, Seq, SessionId, StepId, Timestamp};
 pub use self::{
     memory::{Embedding, MemoryChangeRow, MemoryRow, MemoryUsageRow, NamespaceRow},
     step::{OutputRef, PendingRow, ScopeKind, ScopeRow, StepDetail, StepRow, StepStatus, UncleanEnd},
+    tree::{OnExceeded, Parent, PauseReason, Paused, Tree},
 };
 use crate::{Admission, Failure, Idempotency, SessionLimits, Usage};
 
@@ -62,7 +64,8 @@ pub struct SessionRow {
     pub created_at: Timestamp,
     /// When it began, if it had to wait for that.
     pub admitted_at: Option<Timestamp>,
-    /// By how much the last retry has extended its time limit, in milliseconds. Always 0 before feature level 3.
+    /// By how much the last retry and later pauses have extended its time limit, in milliseconds. Always 0 before
+    /// feature level 3.
     pub extended_ms: u64,
     /// Time of its last event.
     pub updated_at: Timestamp,
@@ -94,6 +97,8 @@ pub struct SessionRow {
     pub idempotency: Option<Arc<Idempotency>>,
     /// When it may begin. It keeps its lock until it ends.
     pub admission: Admission,
+    /// Its parent, its children and its pause. Since feature level 4.
+    pub tree: Option<Box<Tree>>,
 }
 
 impl SessionRow {
@@ -109,7 +114,7 @@ impl SessionRow {
 pub enum SessionStatus {
     /// Work is dispatched.
     Running,
-    /// No work is dispatched; it waits for a timer, a signal or an approval.
+    /// No work is dispatched; it waits for a timer, a signal, an approval or a child. Or it is paused.
     Waiting,
     /// Ended successfully.
     Completed,

@@ -2,7 +2,7 @@
 
 use alloc::vec::Vec;
 
-use ids::{Attempt, Dispatch, NodeId, ScopeId, Seq, StartNumber, StepId, Timestamp};
+use ids::{Attempt, Dispatch, NodeId, ScopeId, Seq, SessionId, StartNumber, StepId, Timestamp};
 
 /// One activation of a block.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -224,13 +224,24 @@ pub enum StepDetail {
         /// The latest event about them. Each leads to the one before it.
         last: Seq,
     },
+    /// A step whose current attempt has started a child. Since feature level 4.
+    Child {
+        /// The child.
+        child: SessionId,
+    },
 }
 
 impl StepDetail {
+    /// The child that the step's current attempt has started.
+    #[must_use]
+    pub fn child(self) -> Option<SessionId> {
+        if let Self::Child { child } = self { Some(child) } else { None }
+    }
+
     /// The numbers of the latest scopes that the step has started.
     pub(crate) fn started_scopes(self) -> core::ops::Range<u32> {
         let (first, started) = match self {
-            Self::None | Self::Saved { .. } => return 0..0,
+            Self::None | Self::Saved { .. } | Self::Child { .. } => return 0..0,
             Self::Scopes { first, started, .. } => (first, started),
             Self::Turn { first, started, .. } => (first, started.into()),
             Self::Iteration { scope, .. } | Self::Recovery { scope, .. } => (scope, 1),

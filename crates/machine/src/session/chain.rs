@@ -194,6 +194,9 @@ impl Hash {
             | EventData::TaskSuspended { .. }
             | EventData::TaskRenewed { .. }
             | EventData::TaskResumed { .. } => self.task_data(data),
+            EventData::ChildStarted { .. }
+            | EventData::SessionPaused { .. }
+            | EventData::SessionResumed { .. } => self.tree_data(data),
             EventData::BranchChosen { case } => self.option(*case, |hash, case| hash.number(u64::from(case))),
             EventData::MapExpanded { count: number }
             | EventData::IterationStarted { iteration: number }
@@ -233,6 +236,33 @@ impl Hash {
             | EventData::Forked
             | EventData::SessionRetried
             | EventData::SessionAdmitted => {}
+        }
+    }
+
+    /// What concerns children and pauses.
+    fn tree_data(&mut self, data: &EventData) {
+        match data {
+            EventData::ChildStarted { child, workflow, again } => {
+                self.number(child.region().0.into());
+                self.number(child.shard().0.into());
+                self.raw(&child.unique().to_be_bytes());
+                self.text(workflow);
+                self.raw(&[u8::from(*again)]);
+            }
+            EventData::SessionPaused { reason, until } => {
+                self.text(&reason.code);
+                self.number(reason.limit);
+                self.number(reason.spent);
+                self.option(*until, Self::time);
+            }
+            EventData::SessionResumed { by, raise } => {
+                self.text(by);
+                let (steps, iterations) = (raise.steps.into(), raise.iterations.into());
+                for number in [steps, iterations, raise.tokens, raise.cost_microusd, raise.duration_ms] {
+                    self.number(number);
+                }
+            }
+            _ => {}
         }
     }
 

@@ -11,7 +11,11 @@ use crate::{
     Effect, Feature, Key, Outcome, Read, Refusal, Row, SessionRow, ShardRow, Tables, TimerKind,
     apply::{Result, check_len},
     limits,
-    session::{admission::unlock, sweep::sweep},
+    session::{
+        admission::unlock,
+        sweep::sweep,
+        tree::{keep_for_parent, needed_by},
+    },
 };
 
 /// The row that will cause the removal of an ended session.
@@ -33,8 +37,9 @@ impl Expiry {
         let ended_at = row.ended_at?;
         // Only an import changes a session after its end, and that may have restarted the retention.
         let is_restarted = row.updated_at != ended_at && tables.shard().has(Feature::Archive);
-        core::iter::once(ended_at).chain(is_restarted.then_some(row.updated_at)).find_map(|from| {
-            let at = from.plus_millis(retention_ms);
+        let starts = core::iter::once(ended_at).chain(is_restarted.then_some(row.updated_at));
+        let kept_until = row.tree.as_ref().and_then(|tree| tree.kept_until);
+        starts.map(|from| from.plus_millis(retention_ms)).chain(kept_until).find_map(|at| {
             let (timer, expired) = (Key::Timer(at, id, TimerKind::Retention), Key::Expired(at, id));
             match tables.get(&timer) {
                 Some(_) => Some(Self::Timer(timer)),
@@ -66,6 +71,9 @@ pub(crate) fn keep_for_archive<T: Tables>(
     effects: &mut Vec<Effect>,
 ) -> bool {
     let Some(row) = tables.session(id).filter(|row| row.status.is_ended()) else { return false };
+    if keep_for_parent(tables, now, (id, &row), effects) {
+        return true;
+    }
     // The row that a removal deletes first. A session that never began has no scope.
     let first = if row.next_scope.0 > 0 { Key::Scope(id, ScopeId(0)) } else { Key::Event(id, Seq(0)) };
     if tables.get(&first).is_none() {
@@ -123,6 +131,9 @@ pub(crate) fn delete<T: Tables>(
     let row = tables.session(id).ok_or(Refusal::UnknownSession(id))?;
     if row.ended_at.is_none() || !row.status.is_ended() {
         return Err(Refusal::NotEnded(id));
+    }
+    if let Some(parent) = needed_by(&*tables, id, &row) {
+        return Err(Refusal::HasParent(parent));
     }
     let definition = tables.definition(row.definition).ok_or(Refusal::UnknownDefinition(row.definition))?;
     // Otherwise removal has begun, with a timer of its own. If it ended here, that timer would outlive the session.

@@ -62,6 +62,10 @@ impl<T: Tables> Update<'_, T> {
     }
 
     fn back_off(&mut self, step: StepId, mut row: StepRow, next: Attempt, at: Timestamp) {
+        // Every attempt has a child of its own.
+        if row.detail.child().is_some() {
+            row.detail = StepDetail::None;
+        }
         row.attempt = next;
         row.dispatch = Dispatch(row.dispatch.0 + 1);
         row.status = StepStatus::Backoff;

@@ -112,6 +112,7 @@ pub(crate) fn mark_imported<T: Tables>(
     let is_live = !update.row.status.is_ended();
     if is_live {
         update.leave();
+        update.detach();
     }
     // A lock belongs to the original session.
     update.row.admission = Admission::default();

@@ -7,6 +7,7 @@
 
 pub(crate) mod admission;
 pub(crate) mod approve;
+pub(crate) mod budget;
 pub(crate) mod cancel;
 pub(crate) mod chain;
 pub(crate) mod expiry;
@@ -23,4 +24,5 @@ pub(crate) mod start;
 pub(crate) mod suspect;
 pub(crate) mod sweep;
 pub(crate) mod timers;
+pub(crate) mod tree;
 pub(crate) mod update;

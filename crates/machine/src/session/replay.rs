@@ -9,16 +9,17 @@ use alloc::{boxed::Box, collections::BTreeMap, sync::Arc, vec, vec::Vec};
 use ids::{Seq, SessionId, StepId, Timestamp};
 
 use crate::{
-    Admission, Approval, Command, Decision, Definition, Event, EventData, Failure, Feature, IfLocked, Input,
-    Key, Lock, MemoryTables, NodeKind, Outcome, Pause, Read as _, Refusal, Resolution, ResolveStep, Row,
-    SessionLimits, SessionRow, ShardRow, StartSession, StepDetail, StepRow, StepStatus, Tables as _,
-    TaskWait, TimerKind, Value, Wait,
-    apply::{apply, check_len},
+    Admission, Approval, Command, Decision, Definition, Event, EventData, Failure, Feature, IfLocked, Key,
+    Lock, MemoryTables, NodeKind, Pause, Read as _, Refusal, Resolution, ResolveStep, Row, SessionLimits,
+    SessionRow, ShardRow, StartSession, StepDetail, StepRow, StepStatus, Tables as _, TaskWait, TimerKind,
+    Value, Wait,
+    apply::{apply_one, check_len},
     limits::IMPORT_ROWS_MAX,
     session::{
         admission::begin_without_lock,
         import::mark_imported,
         timers::{end_backoff, fire_one},
+        tree::replay_event,
     },
 };
 
@@ -72,6 +73,9 @@ pub fn replay(
 /// Every retry extends the time limit, and the session's row holds only the extended one.
 #[must_use]
 pub fn limits_at_start(row: &SessionRow, events: &[Event]) -> SessionLimits {
+    if let Some(limits) = row.tree.as_ref().and_then(|tree| tree.first_limits) {
+        return limits;
+    }
     if row.extended_ms > 0 {
         return SessionLimits {
             duration_ms: row.limits.duration_ms.saturating_sub(row.extended_ms),
@@ -106,8 +110,8 @@ struct Replay<'a> {
 
 impl Replay<'_> {
     fn apply(&mut self, now: Timestamp, command: Command) -> Option<()> {
-        let output = apply(&mut self.tables, &Input { now, command });
-        (!matches!(output.outcome, Outcome::Refused(_))).then_some(())
+        // Not `apply`, which handles notices: events say what has followed from them.
+        apply_one(&mut self.tables, now, &command, &mut Vec::new()).ok().map(drop)
     }
 
     /// Compares the events produced since `from` with the expected ones. Returns how many events there are now.
@@ -126,6 +130,9 @@ impl Replay<'_> {
     /// already reproduced.
     fn apply_cause(&mut self, event: &Event, later: &[Event]) -> Option<()> {
         let (session, now) = (self.id, event.at);
+        if replay_event(&mut self.tables, session, event) {
+            return Some(());
+        }
         let command = match &event.data {
             EventData::SignalReceived { name, payload, id } => {
                 Command::Signal { session, name: name.clone(), payload: payload.clone(), id: *id }

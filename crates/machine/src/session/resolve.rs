@@ -32,7 +32,10 @@ pub(crate) fn resolve<T: Tables>(
     check_size(&*update.tables, &row, resolution)?;
 
     let mut row = row;
-    row.started_at = Some(*started_at);
+    // A step that has a child began with it.
+    if row.detail.child().is_none() {
+        row.started_at = Some(*started_at);
+    }
     if let Some(report) = report {
         update.row.usage.models += report.usage;
     }
@@ -44,6 +47,8 @@ pub(crate) fn resolve<T: Tables>(
             update.attempt_failed(*step, row, failure.clone(), *random, *pause, report.clone());
         }
         Resolution::Skipped => update.skip(*step, row),
+        Resolution::Child(child) => return update.start_child(*step, row, child),
+        Resolution::Entered if row.detail.child().is_some() => return update.rejoin_child(*step, row),
         Resolution::Entered => {
             update.clear_pending(*step, &mut row);
             update.enter(*step, row);

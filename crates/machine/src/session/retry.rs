@@ -11,17 +11,26 @@ use crate::{
     session::{admission::held_by, expiry::Expiry, update::Update},
 };
 
-/// Visits every step of the session once.
 pub(crate) fn retry<T: Tables>(
     tables: &mut T,
     now: Timestamp,
     session: SessionId,
     effects: &mut Vec<Effect>,
 ) -> Result {
-    let mut update = Update::load_any(tables, now, session, effects)?;
+    let update = Update::load_any(tables, now, session, effects)?;
     if update.row.status != SessionStatus::Failed {
         return Err(Refusal::NotFailed(session));
     }
+    // Nobody would wait for its output. A retry of the parent goes on with it.
+    if let Some(parent) = update.row.parent() {
+        return Err(Refusal::HasParent(parent.session));
+    }
+    restart(update)
+}
+
+/// Lets a failed session, or a child that was canceled, go on. Visits every step of the session once.
+pub(crate) fn restart<T: Tables>(mut update: Update<'_, T>) -> Result {
+    let (now, session) = (update.now, update.id);
     let is_newer = update.tables.shard().has(Feature::RetryAfterRecovery);
     // If the root scope is gone, retention has begun to remove the session.
     if is_newer && update.tables.scope(session, ScopeId(0)).is_none() {
@@ -91,7 +100,10 @@ pub(crate) fn retry<T: Tables>(
 fn restart_step<T: Tables>(update: &mut Update<'_, T>, step: StepId, mut row: StepRow) {
     row.ended_at = None;
     let has_open_children = match row.detail {
-        StepDetail::None | StepDetail::Recovery { .. } | StepDetail::Saved { .. } => false,
+        StepDetail::None
+        | StepDetail::Recovery { .. }
+        | StepDetail::Saved { .. }
+        | StepDetail::Child { .. } => false,
         StepDetail::Scopes { open, .. } => open > 0,
         StepDetail::Turn { open, .. } => open > 0,
         StepDetail::Iteration { scope, .. } => {
@@ -108,7 +120,10 @@ fn restart_step<T: Tables>(update: &mut Update<'_, T>, step: StepId, mut row: St
     row.suspicions.clear();
     let goes_on = matches!(
         row.detail,
-        StepDetail::Iteration { .. } | StepDetail::Turn { .. } | StepDetail::Saved { .. }
+        StepDetail::Iteration { .. }
+            | StepDetail::Turn { .. }
+            | StepDetail::Saved { .. }
+            | StepDetail::Child { .. }
     );
     if goes_on {
         update.dispatch_step(step, row);

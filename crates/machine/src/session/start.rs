@@ -6,7 +6,7 @@ use ids::{Digest, ScopeId, Seq, Timestamp};
 
 use crate::{
     Effect, EventData, IdempotencyRow, Key, Outcome, Refusal, Row, SessionLimits, SessionRow, SessionStatus,
-    SessionUsage, StartSession, Tables,
+    SessionUsage, StartSession, Tables, Tree,
     apply::{Result, check_len, check_value},
     catalog::reference_definition,
     limits, origin,
@@ -20,6 +20,17 @@ pub(crate) fn start<T: Tables>(
     tables: &mut T,
     now: Timestamp,
     start: &StartSession,
+    effects: &mut Vec<Effect>,
+) -> Result {
+    start_in(tables, now, start, None, effects)
+}
+
+/// Starts a session, as a child if it has a `tree`.
+pub(crate) fn start_in<T: Tables>(
+    tables: &mut T,
+    now: Timestamp,
+    start: &StartSession,
+    tree: Option<Box<Tree>>,
     effects: &mut Vec<Effect>,
 ) -> Result {
     check(start)?;
@@ -76,6 +87,7 @@ pub(crate) fn start<T: Tables>(
         durability: start.durability,
         idempotency: start.idempotency.clone().map(Arc::new),
         admission: start.admission.clone(),
+        tree,
     };
     if let (Some(key), Some(idempotency)) = (key, &start.idempotency) {
         let used = IdempotencyRow { session: id, fingerprint: idempotency.fingerprint };
@@ -99,7 +111,7 @@ pub(crate) fn start<T: Tables>(
     Ok(Outcome::Started { session: id, created: true })
 }
 
-fn check(start: &StartSession) -> core::result::Result<(), Refusal> {
+pub(crate) fn check(start: &StartSession) -> core::result::Result<(), Refusal> {
     check_value("input", &start.input)?;
     check_len("tenant", start.tenant.len(), limits::NAME_BYTES_MAX)?;
     check_len("workflow", start.workflow.len(), limits::NAME_BYTES_MAX)?;
@@ -139,6 +151,8 @@ impl SessionLimits {
             cost_microusd: tighter(self.cost_microusd, other.cost_microusd),
             iterations: tighter(self.iterations, other.iterations),
             duration_ms: tighter(self.duration_ms, other.duration_ms),
+            on_exceeded: other.on_exceeded.or(self.on_exceeded),
+            decide_within_ms: tighter(self.decide_within_ms, other.decide_within_ms),
         }
     }
 }

@@ -4,7 +4,10 @@ use alloc::{sync::Arc, vec::Vec};
 
 use ids::{SessionId, Timestamp};
 
-use crate::{Effect, Key, Row, Tables, TimerKind, limits, session::admission::unlock};
+use crate::{
+    Effect, Key, Row, Tables, TimerKind, limits,
+    session::{admission::unlock, tree::keep_for_parent},
+};
 
 /// Removes rows of a session. If some remain, a timer is due at once, and the result is true.
 pub(crate) fn sweep<T: Tables>(
@@ -14,6 +17,9 @@ pub(crate) fn sweep<T: Tables>(
     effects: &mut Vec<Effect>,
 ) -> bool {
     let Some(row) = tables.session(id).filter(|row| row.status.is_ended()) else { return false };
+    if keep_for_parent(tables, now, (id, &row), effects) {
+        return false;
+    }
     unlock(tables, now, (id, &row), effects);
     if tables.delete_details(id, limits::SWEEP_ROWS_PER_COMMAND) == limits::SWEEP_ROWS_PER_COMMAND {
         // The session's own row goes last, because the next sweep needs it.

@@ -49,11 +49,18 @@ pub(crate) fn fire_one<T: Tables>(
     if kind == TimerKind::Retention {
         return sweep::sweep(tables, now, session, effects);
     }
+    if kind == TimerKind::Notice {
+        effects.push(Effect::Notice { session });
+        return false;
+    }
     let Ok(mut update) = Update::load(tables, now, session, effects) else { return false };
     match kind {
         TimerKind::Step(step) => fire_step(&mut update, step),
         TimerKind::Start => update.start_is_due(),
-        TimerKind::Retention | TimerKind::Unlock => {}
+        TimerKind::Retention | TimerKind::Unlock | TimerKind::Notice => {}
+        TimerKind::Deadline if update.row.pauses_at_limits() || update.row.paused().is_some() => {
+            update.pause_is_due()
+        }
         TimerKind::Deadline => {
             let ms = update.row.limits.duration_ms;
             let message = alloc::format!("the session did not end within {ms} milliseconds");

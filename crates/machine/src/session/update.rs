@@ -7,7 +7,7 @@ use ids::{Attempt, Dispatch, ScopeId, Seq, SessionId, StepId, Timestamp};
 use crate::{
     Definition, Effect, Event, EventData, Failure, FailureClass, Key, Node, NodeKind, Observation,
     ObservedSession, OutputRef, PendingRow, Refusal, Row, SessionError, SessionRow, SessionStatus,
-    StepDetail, StepRow, StepStatus, Tables, TimerKind, Value, Wait, Work, event_digest,
+    SessionUsage, StepDetail, StepRow, StepStatus, Tables, TimerKind, Value, Wait, Work, event_digest,
     session::admission::pass_on,
 };
 
@@ -20,6 +20,8 @@ pub(crate) struct Update<'a, T: Tables> {
     pub(crate) row: SessionRow,
     pub(crate) definition: Arc<Definition>,
     pub(crate) effects: &'a mut Vec<Effect>,
+    /// The usage that the ancestors of the session have counted.
+    pub(crate) loaded_usage: SessionUsage,
     todo: Vec<Todo>,
 }
 
@@ -64,7 +66,7 @@ impl<'a, T: Tables> Update<'a, T> {
         definition: Arc<Definition>,
         effects: &'a mut Vec<Effect>,
     ) -> Self {
-        Self { tables, now, id, row, definition, effects, todo: Vec::new() }
+        Self { tables, now, id, loaded_usage: row.usage, row, definition, effects, todo: Vec::new() }
     }
 
     /// Processes all pending consequences and writes the session's row. If the session has left its lock, others begin
@@ -79,8 +81,9 @@ impl<'a, T: Tables> Update<'a, T> {
     /// Like [`Update::finish`], but returns the tenant and the key of a lock that may be free now.
     pub(crate) fn close(mut self) -> (&'a mut T, &'a mut Vec<Effect>, Option<(String, String)>) {
         self.settle();
+        self.count_upwards();
         if !self.row.status.is_ended() {
-            let idle = self.row.active == 0 && self.row.waiting > 0;
+            let idle = (self.row.active == 0 && self.row.waiting > 0) || self.row.paused().is_some();
             self.row.status = match (self.has_begun(), idle) {
                 (false, _) => SessionStatus::Queued,
                 (true, true) => SessionStatus::Waiting,
@@ -204,10 +207,14 @@ impl<'a, T: Tables> Update<'a, T> {
         row.timer = None;
         let external = matches!(self.definition.node(step.node).kind, NodeKind::Task { .. });
         let (attempt, dispatch) = (row.attempt, row.dispatch);
-        let pending = PendingRow { attempt, dispatch, work: true, external };
+        // Asking the leader about a child that exists is no new work.
+        let work = row.detail.child().is_some() || !self.hold();
+        let pending = PendingRow { attempt, dispatch, work, external };
         self.tables.put(Key::Pending(self.id, step), Row::Pending(pending));
         self.row.active += 1;
-        self.effects.push(Effect::Dispatch(Work { session: self.id, step, attempt, dispatch, external }));
+        if work {
+            self.effects.push(Effect::Dispatch(Work { session: self.id, step, attempt, dispatch, external }));
+        }
         self.put_step(step, row);
     }
 
@@ -225,6 +232,9 @@ impl<'a, T: Tables> Update<'a, T> {
             }
             if let Some(key) = self.inbox_key(step, row) {
                 self.tables.delete(&key);
+            }
+            if let Some(child) = row.detail.child() {
+                self.notify(child);
             }
         } else {
             debug_assert!(self.row.active > 0, "{} does not count its active step {step}", self.id);
@@ -320,6 +330,10 @@ impl<'a, T: Tables> Update<'a, T> {
 
     /// The session limit that has been reached, if any. Checked before each step and each attempt.
     pub(crate) fn limit_reached(&self, new_step: bool) -> Option<Failure> {
+        // Such a session has its work held back instead.
+        if self.row.pauses_at_limits() {
+            return None;
+        }
         let (usage, limits) = (&self.row.usage, &self.row.limits);
         let reached = |code: &str, what: &str, limit: u64| {
             let message = alloc::format!("the session's limit of {limit} {what} is reached");
@@ -335,7 +349,7 @@ impl<'a, T: Tables> Update<'a, T> {
         if limits.cost_microusd > 0 && usage.models.cost_microusd >= limits.cost_microusd {
             return reached("limit_cost", "millionths of a US dollar", limits.cost_microusd);
         }
-        if limits.duration_ms > 0 && self.now >= self.row.began_at().plus_millis(limits.duration_ms) {
+        if self.row.paused().is_none() && self.deadline().is_some_and(|at| self.now >= at) {
             return reached("limit_duration", "milliseconds", limits.duration_ms);
         }
         None
@@ -366,6 +380,7 @@ impl<'a, T: Tables> Update<'a, T> {
     pub(crate) fn end(&mut self, status: SessionStatus) {
         self.cancel_pending(None);
         self.leave();
+        self.leave_tree();
         if let Some(at) = self.deadline() {
             self.tables.delete(&Key::Timer(at, self.id, TimerKind::Deadline));
         }
@@ -376,8 +391,11 @@ impl<'a, T: Tables> Update<'a, T> {
         self.set_timer(at, TimerKind::Retention);
     }
 
-    /// When the session reaches its time limit.
+    /// When the session reaches its time limit; while it is paused, the end of the time for a decision.
     pub(crate) fn deadline(&self) -> Option<Timestamp> {
+        if let Some(paused) = self.row.paused() {
+            return paused.until;
+        }
         let ms = self.row.limits.duration_ms;
         (ms > 0).then(|| self.row.began_at().plus_millis(ms))
     }

@@ -6,6 +6,7 @@
 
 mod agent;
 mod branch;
+mod child;
 mod fork;
 mod map;
 mod repeat;
@@ -16,6 +17,7 @@ use alloc::sync::Arc;
 
 use ids::StepId;
 
+pub use self::child::child_of;
 pub(crate) use self::task::check_results;
 use crate::{Node, NodeKind, Resolution, StepDetail, StepRow, Tables, session::update::Update};
 
@@ -36,6 +38,7 @@ impl<T: Tables> Update<'_, T> {
             // The leader does the work, or evaluates what the step needs to start.
             NodeKind::Work
             | NodeKind::Memory
+            | NodeKind::Child
             | NodeKind::Task { .. }
             | NodeKind::Branch { .. }
             | NodeKind::Map { .. }
@@ -71,6 +74,11 @@ pub(crate) fn accepts(node: &Node, row: &StepRow, resolution: &Resolution) -> bo
         NodeKind::Branch { cases, .. } => {
             matches!(resolution, Resolution::Chosen(case) if case.is_none_or(|case| usize::from(case) < cases.len()))
         }
+        NodeKind::Child => match resolution {
+            Resolution::Child(_) => true,
+            Resolution::Completed(_) | Resolution::Entered => row.detail.child().is_some(),
+            _ => false,
+        },
         NodeKind::Map { .. } => matches!(resolution, Resolution::Items(_)),
         NodeKind::Loop { .. } => enters || (matches!(resolution, Resolution::Again(_)) && !is_first),
         NodeKind::Fork { .. } | NodeKind::Wait(_) => enters,

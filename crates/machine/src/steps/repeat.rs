@@ -11,7 +11,7 @@ impl<T: Tables> Update<'_, T> {
     /// Starts the n-th iteration of a loop, or fails the session if its limit of iterations is reached.
     pub(crate) fn iterate(&mut self, step: StepId, mut row: StepRow, block: u16, iteration: u32) {
         let limit = self.row.limits.iterations;
-        if limit > 0 && self.row.usage.iterations >= limit {
+        if limit > 0 && self.row.usage.iterations >= limit && !self.row.pauses_at_limits() {
             let message = alloc::format!("the session's limit of {limit} loop iterations is reached");
             let failure = Failure::new(FailureClass::Limit, "limit_iterations", message);
             self.fail_step_and_session(step, row, failure);

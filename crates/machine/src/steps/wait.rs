@@ -73,6 +73,7 @@ impl<T: Tables> Update<'_, T> {
                 self.attempt_failed(step, row, failure, 0, Pause::default(), None);
             }
             NodeKind::Task { .. } => self.resume(step, row, None),
+            NodeKind::Child => self.child_timed_out(step, row),
             _ => {}
         }
     }

@@ -15,3 +15,4 @@ mod removal;
 mod schedules;
 mod script;
 mod tasks;
+mod trees;

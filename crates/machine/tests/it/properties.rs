@@ -241,7 +241,9 @@ impl World {
                     Resolution::Items(vec![Value::from_static(b"5"); usize::from(how % 5)])
                 }
                 NodeKind::Loop { .. } if !is_first => Resolution::Again(how > 60),
-                NodeKind::Loop { .. } | NodeKind::Fork { .. } | NodeKind::Wait(_) => Resolution::Entered,
+                NodeKind::Loop { .. } | NodeKind::Fork { .. } | NodeKind::Wait(_) | NodeKind::Child => {
+                    Resolution::Entered
+                }
             },
         };
         // Only work that was actually tried has a report, and the event of its outcome records it.
@@ -298,7 +300,7 @@ impl World {
             match effect {
                 Effect::Dispatch(work) => drop(self.in_flight.insert((work.session, work.step), work)),
                 Effect::Recall { session, step } => drop(self.in_flight.remove(&(session, step))),
-                Effect::Timer { .. } | Effect::Appended { .. } => {}
+                Effect::Timer { .. } | Effect::Appended { .. } | Effect::Notice { .. } => {}
             }
         }
         self.check();

@@ -6,10 +6,11 @@ use ids::{
     Digest, Dispatch, NodeId, Position, RegionId, Seq, SessionId, ShardId, StartNumber, StepId, Timestamp,
 };
 use machine::{
-    Admission, Approval, Command, Decision, Definition, DefinitionSearch, Durability, Effect, Event,
-    EventData, Failure, FailureClass, Idempotency, IfLocked, Input, Key, Lock, MemoryTables, Outcome, Pause,
-    Priority, Read as _, Report, Resolution, ResolveStep, Row, SavedResult, ScheduleUpdate, SessionLimits,
-    ShardRow, SlotAction, StartSession, Tables as _, TaskWait, UncleanEnd, Usage, Value, apply,
+    Admission, Approval, ChildStart, Command, Decision, Definition, DefinitionSearch, Durability, Effect,
+    Event, EventData, Failure, FailureClass, Idempotency, IfLocked, Input, Key, Lock, MemoryTables, Outcome,
+    Pause, Priority, Read as _, Report, Resolution, ResolveStep, Resume, Row, SavedResult, ScheduleUpdate,
+    SessionLimits, ShardRow, SlotAction, StartSession, Tables as _, TaskWait, UncleanEnd, Usage, Value,
+    apply,
 };
 
 use crate::schedules::{at, schedule};
@@ -121,6 +122,7 @@ impl Script {
                     iterations: u32::try_from(number("iterations=")).unwrap(),
                     duration_ms: number("duration="),
                     cost_microusd: number("cost="),
+                    ..SessionLimits::default()
                 },
                 durability: Durability::Local,
                 idempotency: option("key=").map(|key| Idempotency {
@@ -173,6 +175,18 @@ impl Script {
                 for_ms: number("for="),
             })),
             "renew" => resolve(Resolution::Renewed(json(rest[2]))),
+            // child SESSION STEP CHILD, which runs the workflow that was defined last.
+            "child" => resolve(Resolution::Child(Box::new(ChildStart {
+                session: session(rest[2]),
+                workflow: "script".into(),
+                definition: self.definition.as_ref().unwrap().hash,
+                input: json("null"),
+                labels: vec![],
+            }))),
+            "resume" => {
+                let raise = SessionLimits { tokens: number("tokens="), ..SessionLimits::default() };
+                Command::Resume(Box::new(Resume { session: id, pause: None, raise, by: "ann".into() }))
+            }
             "choose" => resolve(Resolution::Chosen(rest[2].parse().ok())),
             "skip" => resolve(Resolution::Skipped),
             "enter" => resolve(Resolution::Entered),
@@ -240,7 +254,7 @@ impl Script {
                     writeln!(text, "  > timer in {} ms", at.as_millis() - self.now.as_millis()).unwrap();
                 }
                 Effect::Appended { ended: true, .. } => writeln!(text, "  > ended").unwrap(),
-                Effect::Appended { .. } => {}
+                Effect::Appended { .. } | Effect::Notice { .. } => {}
             }
         }
         text

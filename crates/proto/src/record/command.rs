@@ -14,13 +14,14 @@ use super::{
         to_digest, to_durability, to_failure, to_idempotency, to_labels, to_limits, to_ownership, to_report,
         to_saved_result, to_session, to_step, to_step_option, to_u16, to_u128, to_unclean_end, unclean_end,
     },
-    definition, history, memory, missing, schedule,
+    definition, history, memory, missing, schedule, tree,
 };
 use crate::{
     envelope::Error,
     storage::{self, Empty, approve, command::Kind, resolve_step},
 };
 
+#[expect(clippy::too_many_lines, reason = "an arm for every command")]
 pub(super) fn encode(command: &Command) -> storage::Command {
     let kind = match command {
         Command::PutDefinition(put) => Kind::PutDefinition(Box::new(definition::encode(put))),
@@ -65,6 +66,11 @@ pub(super) fn encode(command: &Command) -> storage::Command {
             Kind::Cancel(storage::Cancel { session: session(*id), reason: reason.clone() })
         }
         Command::Retry { session: id } => Kind::Retry(session(*id)),
+        Command::Pause { session: id, reason } => Kind::PauseSession(storage::PauseSession {
+            session: session(*id),
+            reason: Some(tree::encode_reason(reason)),
+        }),
+        Command::Resume(resume) => Kind::ResumeSession(tree::encode_resume(resume)),
         Command::Delete { session: id } => Kind::Delete(session(*id)),
         Command::ImportSession { session: id, tenant, history: of, durability: needed } => {
             Kind::ImportSession(Box::new(storage::ImportSession {
@@ -203,6 +209,7 @@ fn encode_resolve(resolve: &ResolveStep) -> storage::ResolveStep {
                 after: *after,
                 results: results.iter().map(saved_result).collect(),
             }),
+            Resolution::Child(child) => Message::Child(tree::encode_child(child)),
             Resolution::Renewed(input) => Message::Renewed(input.clone()),
             Resolution::Suspended(TaskWait { name, signal, for_ms }) => {
                 Message::Suspended(storage::TaskWait {
@@ -257,6 +264,11 @@ pub(super) fn decode(command: storage::Command) -> Result<Command, Error> {
             Command::Cancel { session: to_session(&cancel.session)?, reason: cancel.reason }
         }
         Kind::Retry(session) => Command::Retry { session: to_session(&session)? },
+        Kind::PauseSession(pause) => Command::Pause {
+            session: to_session(&pause.session)?,
+            reason: tree::decode_reason(pause.reason)?,
+        },
+        Kind::ResumeSession(resume) => Command::Resume(tree::decode_resume(resume)?),
         Kind::Delete(session) => Command::Delete { session: to_session(&session)? },
         Kind::ImportSession(import) => Command::ImportSession {
             session: to_session(&import.session)?,
@@ -339,6 +351,7 @@ fn decode_resolve(resolve: storage::ResolveStep) -> Result<ResolveStep, Error> {
                     .map(|result| to_saved_result(Some(result)))
                     .collect::<Result<_, _>>()?,
             },
+            Message::Child(child) => Resolution::Child(tree::decode_child(*child)?),
             Message::Renewed(input) => Resolution::Renewed(input),
             Message::Suspended(of) => {
                 Resolution::Suspended(TaskWait { name: of.name, signal: of.signal, for_ms: of.for_ms })

@@ -2,8 +2,8 @@
 
 use ids::{Digest, Epoch, NodeId, ScopeId, SessionId, StartNumber, StepId};
 use machine::{
-    CachedAnswer, Call, Durability, Failure, FailureClass, Idempotency, OwnershipRow, Report, SavedResult,
-    SessionLimits, TokenDetails, UncleanEnd, Usage,
+    CachedAnswer, Call, Durability, Failure, FailureClass, Idempotency, OnExceeded, OwnershipRow, Report,
+    SavedResult, SessionLimits, TokenDetails, UncleanEnd, Usage,
 };
 
 use super::missing;
@@ -178,6 +178,8 @@ pub(super) fn limits(limits: &SessionLimits) -> storage::Limits {
         cost_microusd: limits.cost_microusd,
         iterations: limits.iterations,
         duration_ms: limits.duration_ms,
+        pauses: limits.on_exceeded.map(|policy| policy == OnExceeded::Pause),
+        decide_within_ms: limits.decide_within_ms,
     }
 }
 
@@ -189,6 +191,8 @@ pub(super) fn to_limits(limits: Option<storage::Limits>) -> SessionLimits {
         cost_microusd: limits.cost_microusd,
         iterations: limits.iterations,
         duration_ms: limits.duration_ms,
+        on_exceeded: limits.pauses.map(|pauses| if pauses { OnExceeded::Pause } else { OnExceeded::Stop }),
+        decide_within_ms: limits.decide_within_ms,
     }
 }
 

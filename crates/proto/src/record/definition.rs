@@ -88,6 +88,7 @@ fn decode_named(blocks: Vec<NamedBlock>) -> Result<Vec<(String, u16)>, Error> {
 fn encode_kind(kind: &NodeKind) -> Kind {
     match kind {
         NodeKind::Work => Kind::Work(Empty {}),
+        NodeKind::Child => Kind::Child(Empty {}),
         NodeKind::Memory => Kind::Memory(Empty {}),
         NodeKind::Task { queue } => Kind::Task(storage::Task { queue: queue.clone() }),
         NodeKind::Branch { cases, otherwise } => Kind::Branch(storage::Branch {
@@ -158,6 +159,7 @@ fn decode_node(node: storage::Node) -> Result<Node, Error> {
 fn decode_kind(kind: Kind) -> Result<NodeKind, Error> {
     Ok(match kind {
         Kind::Work(_) => NodeKind::Work,
+        Kind::Child(_) => NodeKind::Child,
         Kind::Memory(_) => NodeKind::Memory,
         Kind::Task(task) => NodeKind::Task { queue: task.queue },
         Kind::Branch(branch) => NodeKind::Branch {

@@ -5,12 +5,13 @@ use machine::{Event, EventData};
 
 use super::{
     common::{
-        digest, failure, report, saved_result, session, step, to_digest, to_failure, to_report,
-        to_saved_result, to_session, to_step_option, to_u16, to_u128, to_unclean_end, to_usage, unclean_end,
-        usage,
+        digest, failure, limits, report, saved_result, session, step, to_digest, to_failure, to_limits,
+        to_report, to_saved_result, to_session, to_step_option, to_u16, to_u128, to_unclean_end, to_usage,
+        unclean_end, usage,
     },
     definition::{narrow, wide},
     missing,
+    tree::{decode_reason, encode_reason},
 };
 use crate::{
     envelope::Error,
@@ -134,6 +135,18 @@ fn encode_data(data: &EventData) -> Data {
         EventData::SessionCompleted { usage: used } => Data::SessionCompleted(usage(*used)),
         EventData::SessionFailed { failure: why } => Data::SessionFailed(failure(why)),
         EventData::SessionCanceled { reason } => Data::SessionCanceled(reason.clone()),
+        EventData::ChildStarted { child, workflow, again } => Data::ChildStarted(storage::ChildStarted {
+            child: session(*child),
+            workflow: workflow.clone(),
+            again: *again,
+        }),
+        EventData::SessionPaused { reason, until } => Data::SessionPaused(storage::SessionPaused {
+            reason: Some(encode_reason(reason)),
+            until: until.map(|at| at.0),
+        }),
+        EventData::SessionResumed { by, raise } => {
+            Data::SessionResumed(storage::SessionResumed { by: by.clone(), raise: Some(limits(raise)) })
+        }
         EventData::SessionRetried => Data::SessionRetried(Empty {}),
         EventData::SessionQueued { lock, until } => {
             Data::SessionQueued(storage::SessionQueued { lock: lock.clone(), until: until.map(|at| at.0) })
@@ -227,6 +240,15 @@ fn decode_data(data: Data) -> Result<EventData, Error> {
         Data::SessionCompleted(used) => EventData::SessionCompleted { usage: to_usage(Some(used)) },
         Data::SessionFailed(why) => EventData::SessionFailed { failure: to_failure(Some(why))? },
         Data::SessionCanceled(reason) => EventData::SessionCanceled { reason },
+        Data::ChildStarted(of) => {
+            EventData::ChildStarted { child: to_session(&of.child)?, workflow: of.workflow, again: of.again }
+        }
+        Data::SessionPaused(of) => {
+            EventData::SessionPaused { reason: decode_reason(of.reason)?, until: of.until.map(Timestamp) }
+        }
+        Data::SessionResumed(of) => {
+            EventData::SessionResumed { by: of.by, raise: Box::new(to_limits(of.raise)) }
+        }
         Data::SessionRetried(_) => EventData::SessionRetried,
         Data::SessionQueued(of) => EventData::SessionQueued { lock: of.lock, until: of.until.map(Timestamp) },
         Data::SessionAdmitted(_) => EventData::SessionAdmitted,

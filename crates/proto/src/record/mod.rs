@@ -11,6 +11,7 @@ mod memory;
 mod outcome;
 mod row;
 mod schedule;
+mod tree;
 
 use bytes::Bytes;
 use ids::{Epoch, Position, Timestamp};
@@ -131,6 +132,7 @@ pub fn command_len(command: &Command) -> usize {
                     Resolution::Failed { failure, .. } => failure.message.len(),
                     Resolution::Saved { results, .. } => results.iter().map(result_len).sum(),
                     Resolution::Suspended(wait) => wait.name.len(),
+                    Resolution::Child(child) => BASE + child.input.len() + labels_len(&child.labels),
                     Resolution::Skipped
                     | Resolution::Entered
                     | Resolution::Chosen(_)
@@ -176,6 +178,8 @@ pub fn command_len(command: &Command) -> usize {
         },
         Command::ApplyWorkflow { .. }
         | Command::Retry { .. }
+        | Command::Pause { .. }
+        | Command::Resume(_)
         | Command::Delete { .. }
         | Command::FireTimers
         | Command::CheckDigest { .. }

@@ -6,6 +6,7 @@ use machine::{Outcome, Refusal};
 use super::{
     common::{digest, session, to_digest, to_session},
     missing,
+    tree::{decode_reason, encode_reason},
 };
 use crate::{
     envelope::Error,
@@ -41,6 +42,9 @@ fn encode_refusal(refusal: &Refusal) -> storage::Refusal {
         }
         Refusal::Ended(id) => Kind::Ended(session(*id)),
         Refusal::NotFailed(id) => Kind::NotFailed(session(*id)),
+        Refusal::NotPaused(id) => Kind::NotPaused(session(*id)),
+        Refusal::Exceeded(reason) => Kind::Exceeded(encode_reason(reason)),
+        Refusal::HasParent(id) => Kind::HasParent(session(*id)),
         Refusal::NotEnded(id) => Kind::NotEnded(session(*id)),
         Refusal::NotAwaitingApproval { waiting } => Kind::NotAwaitingApproval(*waiting),
         Refusal::TooLarge { what, limit } => {
@@ -85,6 +89,9 @@ fn decode_refusal(refusal: storage::Refusal) -> Result<Refusal, Error> {
         },
         Kind::Ended(id) => Refusal::Ended(to_session(&id)?),
         Kind::NotFailed(id) => Refusal::NotFailed(to_session(&id)?),
+        Kind::NotPaused(id) => Refusal::NotPaused(to_session(&id)?),
+        Kind::Exceeded(reason) => Refusal::Exceeded(Box::new(decode_reason(Some(reason))?)),
+        Kind::HasParent(id) => Refusal::HasParent(to_session(&id)?),
         Kind::NotEnded(id) => Refusal::NotEnded(to_session(&id)?),
         Kind::NotAwaitingApproval(waiting) => Refusal::NotAwaitingApproval { waiting },
         Kind::TooLarge(limit) => Refusal::TooLarge { what: limit.what, limit: limit.limit },

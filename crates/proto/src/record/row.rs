@@ -17,7 +17,7 @@ use super::{
         to_digest, to_durability, to_failure, to_idempotency, to_labels, to_limits, to_optional_u128,
         to_ownership, to_session, to_step_option, to_u16, to_unclean_end, to_usage, unclean_end, usage,
     },
-    definition, event, memory, missing, schedule,
+    definition, event, memory, missing, schedule, tree,
 };
 use crate::{
     envelope::{self, Error, Kind},
@@ -243,6 +243,7 @@ fn encode_session(row: &SessionRow) -> storage::SessionRow {
         admission: admission::encode(&row.admission),
         admitted_at: row.admitted_at.map(|at| at.0),
         extended_ms: row.extended_ms,
+        tree: row.tree.as_deref().map(tree::encode),
     }
 }
 
@@ -288,6 +289,7 @@ fn decode_session(row: storage::SessionRow) -> Result<SessionRow, Error> {
         admission: admission::decode(row.admission)?,
         admitted_at: row.admitted_at.map(Timestamp),
         extended_ms: row.extended_ms,
+        tree: row.tree.map(|tree| tree::decode(*tree)).transpose()?,
     })
 }
 
@@ -397,6 +399,7 @@ fn encode_detail(detail: StepDetail) -> Option<storage::StepDetail> {
                 open: open.into(),
             })
         }
+        StepDetail::Child { child } => step_detail::Kind::Child(session(child)),
         StepDetail::Saved { results, bytes, last } => {
             step_detail::Kind::Saved(step_detail::Saved { results, bytes, last: last.0 })
         }
@@ -460,6 +463,7 @@ fn decode_step(row: &storage::StepRow) -> Result<StepRow, Error> {
                 started: to_u16(of.started)?,
                 open: to_u16(of.open)?,
             },
+            Some(step_detail::Kind::Child(child)) => StepDetail::Child { child: to_session(child)? },
             Some(step_detail::Kind::Saved(of)) => {
                 StepDetail::Saved { results: of.results, bytes: of.bytes, last: Seq(of.last) }
             }

@@ -11,6 +11,7 @@ mod fuzz;
 mod memory;
 mod schedules;
 mod sdks;
+mod trees;
 mod values;
 
 use std::{fmt::Write as _, fs, path::PathBuf};
@@ -50,7 +51,7 @@ fn stored_encodings_match_the_golden_file() {
         assert_eq!(record::decode_outcome(&bytes).unwrap(), outcome, "{name}");
         line(&format!("outcome {name}"), &bytes);
     }
-    for event in events::events().into_iter().chain(events::newer_events()) {
+    for event in events::events().into_iter().chain(events::newer_events()).chain(trees::events()) {
         line(&format!("digest of event {}", event.data.kind()), &event_digest(Digest([9; 32]), &event).0);
     }
     let history = values::history();

@@ -52,7 +52,14 @@ pub(crate) fn report() -> Report {
 }
 
 fn limits() -> SessionLimits {
-    SessionLimits { steps: 9, tokens: 10, cost_microusd: 11, iterations: 12, duration_ms: 13 }
+    SessionLimits {
+        steps: 9,
+        tokens: 10,
+        cost_microusd: 11,
+        iterations: 12,
+        duration_ms: 13,
+        ..SessionLimits::default()
+    }
 }
 
 fn idempotency() -> Idempotency {
@@ -219,6 +226,7 @@ pub(crate) fn commands() -> Vec<(String, Command)> {
         }
     }));
     all.extend([Command::SetArchiving(true), Command::Archived(vec![(Timestamp(306), session())])]);
+    all.extend(crate::trees::commands(&definition()));
     all.into_iter().map(|command| (command_name(&command).to_owned(), command)).collect()
 }
 
@@ -244,6 +252,8 @@ fn command_name(command: &Command) -> &'static str {
         Command::Approve { .. } => "Approve",
         Command::Cancel { .. } => "Cancel",
         Command::Retry { .. } => "Retry",
+        Command::Pause { .. } => "Pause",
+        Command::Resume(_) => "Resume",
         Command::Delete { .. } => "Delete",
         Command::SetArchiving(_) => "SetArchiving",
         Command::Archived(_) => "Archived",
@@ -311,6 +321,7 @@ pub(crate) fn rows() -> Vec<(String, Key, Row)> {
         admission: Admission::default(),
         admitted_at: None,
         extended_ms: 0,
+        tree: None,
     };
     let scope = |kind| ScopeRow { parent: Some(step()), block: 60, kind, open: 61, failed: Some(Seq(62)) };
     let step_row = |status, output, detail| StepRow {
@@ -461,6 +472,10 @@ pub(crate) fn rows() -> Vec<(String, Key, Row)> {
     all.extend(memory::rows());
     all.extend(schedules::rows());
     all.extend(admission::rows(&session_row));
+    all.extend(crate::trees::rows(
+        &session_row,
+        &step_row(StepStatus::Waiting, OutputRef::None, StepDetail::None),
+    ));
     let named = |(key, row): (Key, Row)| {
         let name = match &row {
             Row::Shard(_) => "Shard".to_owned(),
@@ -518,7 +533,7 @@ pub(crate) fn outcomes() -> Vec<(String, Outcome)> {
         ("Started".to_owned(), Outcome::Started { session: session(), created: true }),
         ("Fired".to_owned(), Outcome::Fired { more: true }),
     ];
-    all.extend(refusals.into_iter().map(|refusal| {
+    all.extend(refusals.into_iter().chain(crate::trees::refusals()).map(|refusal| {
         let debug = format!("{refusal:?}");
         let name = debug.split([' ', '(']).next().unwrap_or_default().to_owned();
         (format!("Refused {name}"), Outcome::Refused(refusal))

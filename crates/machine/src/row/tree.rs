@@ -1,0 +1,233 @@
+//! A session's place among its parent and children, and the state of its budget. Since feature level 4.
+
+use alloc::{string::String, sync::Arc, vec::Vec};
+
+use ids::{Seq, SessionId, StepId, Timestamp};
+
+use super::{SessionRow, SessionUsage};
+use crate::{Read, SessionLimits, Usage, limits};
+
+/// What only those sessions have that are related to others, or that their budget has held back.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Tree {
+    /// The step that started the session. It is in the same shard.
+    pub parent: Option<Parent>,
+    /// Number of children that the session has started.
+    pub children: u32,
+    /// Number of its children, their children, and so on.
+    pub descendants: u32,
+    /// What its descendants have used. No event shows this, so a copy of the session does not have it.
+    pub below: SessionUsage,
+    /// Whether steps may be ready whose work has not been given out.
+    pub holds: bool,
+    /// Set while it is paused.
+    pub paused: Option<Paused>,
+    /// The limits at its start, once it has been resumed.
+    pub first_limits: Option<SessionLimits>,
+    /// When its retention ends, if that was postponed for its parent.
+    pub kept_until: Option<Timestamp>,
+}
+
+/// The step that started a child.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Parent {
+    /// Its session.
+    pub session: SessionId,
+    /// The step.
+    pub step: StepId,
+}
+
+/// The pause of a session.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Paused {
+    /// The event that began it, by which a decision names it.
+    pub event: Seq,
+    /// When it began.
+    pub since: Timestamp,
+    /// When the session fails without a decision; `None` if the pause is that of its parent.
+    pub until: Option<Timestamp>,
+    /// Why.
+    pub reason: PauseReason,
+}
+
+/// Why a session pauses.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PauseReason {
+    /// One of the session's limits: `steps`, `iterations`, `tokens`, `cost` or `duration`. Or [`Self::PARENT`], or a
+    /// name that the leader has chosen for a budget of its own.
+    pub code: String,
+    /// The limit, in its unit.
+    pub limit: u64,
+    /// What was spent of it.
+    pub spent: u64,
+}
+
+impl PauseReason {
+    /// The code of a session that pauses because its parent does.
+    pub const PARENT: &'static str = "parent";
+
+    pub(crate) fn new(code: &str, limit: u64, spent: u64) -> Self {
+        Self { code: code.into(), limit, spent }
+    }
+
+    /// Whether the pause is that of the session's parent, and ends with it.
+    #[must_use]
+    pub fn is_inherited(&self) -> bool {
+        self.code == Self::PARENT
+    }
+
+    /// What its numbers count.
+    #[must_use]
+    pub fn unit(&self) -> &str {
+        match self.code.as_str() {
+            "cost" => "millionths of a US dollar",
+            "duration" => "milliseconds",
+            "iterations" => "loop iterations",
+            code => code,
+        }
+    }
+}
+
+/// What a session does at a limit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum OnExceeded {
+    /// It fails.
+    Stop,
+    /// It asks a person for more.
+    Pause,
+}
+
+impl OnExceeded {
+    /// All options.
+    pub const ALL: [Self; 2] = [Self::Stop, Self::Pause];
+
+    /// The name in the API and in workflows.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Stop => "stop",
+            Self::Pause => "pause",
+        }
+    }
+}
+
+impl SessionUsage {
+    /// The sum of both.
+    #[must_use]
+    pub fn plus(mut self, more: Self) -> Self {
+        self.steps = self.steps.saturating_add(more.steps);
+        self.iterations = self.iterations.saturating_add(more.iterations);
+        self.models += more.models;
+        self
+    }
+
+    /// What has been added to an earlier usage.
+    pub(crate) fn since(self, before: Self) -> Self {
+        Self {
+            steps: self.steps.saturating_sub(before.steps),
+            iterations: self.iterations.saturating_sub(before.iterations),
+            models: Usage {
+                tokens_in: self.models.tokens_in.saturating_sub(before.models.tokens_in),
+                tokens_out: self.models.tokens_out.saturating_sub(before.models.tokens_out),
+                cost_microusd: self.models.cost_microusd.saturating_sub(before.models.cost_microusd),
+            },
+        }
+    }
+}
+
+impl SessionLimits {
+    /// Whether they say what happens at a limit, which needs [`crate::Feature::Pauses`].
+    #[must_use]
+    pub fn has_policy(&self) -> bool {
+        self.on_exceeded.is_some() || self.decide_within_ms > 0
+    }
+
+    /// The limits after a person has added to them. Where there is no limit, there remains none.
+    #[must_use]
+    pub fn raised(mut self, by: &Self) -> Self {
+        for (limit, more) in [(&mut self.steps, by.steps), (&mut self.iterations, by.iterations)] {
+            *limit = if *limit == 0 { 0 } else { limit.saturating_add(more) };
+        }
+        for (limit, more) in [
+            (&mut self.tokens, by.tokens),
+            (&mut self.cost_microusd, by.cost_microusd),
+            (&mut self.duration_ms, by.duration_ms),
+        ] {
+            *limit = if *limit == 0 { 0 } else { limit.saturating_add(more) };
+        }
+        self
+    }
+
+    /// The limit, other than that of time, that allows no more work after this usage.
+    #[must_use]
+    pub fn exceeded_by(&self, usage: SessionUsage) -> Option<PauseReason> {
+        let tokens = usage.models.tokens_in.saturating_add(usage.models.tokens_out);
+        let cost = usage.models.cost_microusd;
+        // Steps and iterations are counted before their work, tokens and cost after it.
+        let all: [(&str, u64, u64, bool); 4] = [
+            ("cost", self.cost_microusd, cost, cost >= self.cost_microusd),
+            ("tokens", self.tokens, tokens, tokens >= self.tokens),
+            ("steps", self.steps.into(), usage.steps.into(), usage.steps > self.steps),
+            (
+                "iterations",
+                self.iterations.into(),
+                usage.iterations.into(),
+                usage.iterations > self.iterations,
+            ),
+        ];
+        let (code, limit, spent, _) = all.into_iter().find(|&(_, limit, _, is_over)| limit > 0 && is_over)?;
+        Some(PauseReason::new(code, limit, spent))
+    }
+}
+
+impl SessionRow {
+    /// The step that started it, if it is a child.
+    #[must_use]
+    pub fn parent(&self) -> Option<Parent> {
+        self.tree.as_ref()?.parent
+    }
+
+    /// Its pause, if it is paused.
+    #[must_use]
+    pub fn paused(&self) -> Option<&Paused> {
+        self.tree.as_ref()?.paused.as_ref()
+    }
+
+    /// What it has used together with its descendants, which is what its limits bound.
+    #[must_use]
+    pub fn total_usage(&self) -> SessionUsage {
+        self.tree.as_ref().map_or(self.usage, |tree| self.usage.plus(tree.below))
+    }
+
+    /// Whether its budget is checked before all work. For other sessions that happens only before steps and attempts,
+    /// so that they get as far as they did in release 0.3.
+    #[must_use]
+    pub fn is_guarded(&self) -> bool {
+        self.tree.is_some() || self.limits.on_exceeded.is_some()
+    }
+
+    /// Whether neither it nor its descendants may get work, after they have used this much more.
+    #[must_use]
+    pub fn is_blocked(&self, more: SessionUsage) -> bool {
+        self.status.is_ended()
+            || self.paused().is_some()
+            || self.limits.exceeded_by(self.total_usage().plus(more)).is_some()
+    }
+
+    /// Its parent, that one's parent, and so on.
+    pub fn ancestors(&self, tables: &impl Read) -> Vec<(SessionId, Arc<Self>)> {
+        let read = |row: &Self| {
+            let id = row.parent()?.session;
+            Some((id, tables.session(id)?))
+        };
+        core::iter::successors(read(self), |(_, row)| read(row)).take(limits::CHILD_DEPTH_MAX).collect()
+    }
+
+    pub(crate) fn pauses_at_limits(&self) -> bool {
+        self.limits.on_exceeded == Some(OnExceeded::Pause)
+    }
+
+    pub(crate) fn tree_mut(&mut self) -> &mut Tree {
+        self.tree.get_or_insert_default()
+    }
+}

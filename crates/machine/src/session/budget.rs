@@ -1,0 +1,213 @@
+//! Budgets of trees: holds work back at a limit, and `Pause` and `Resume`.
+//!
+//! A held step is ready, but its work has not been given out. No event says so, and so a session replays alike whatever
+//! its relatives have used. What follows from holding a step, a pause or a failure, is decided afterwards in
+//! [`super::tree`], and has an event of its own.
+//!
+//! **Invariant:** a session that holds steps is paused, or has a notice that is still to be handled.
+
+use alloc::{format, sync::Arc, vec::Vec};
+
+use ids::{SessionId, StepId, Timestamp};
+
+use crate::{
+    Effect, EventData, Failure, FailureClass, InboxEntry, Key, Outcome, PauseReason, Paused, Refusal, Resume,
+    Row, SessionLimits, SessionUsage, StepStatus, Tables, TimerKind,
+    apply::{Result, check_len},
+    limits,
+    session::update::Update,
+};
+
+/// `Pause`: does nothing to a session that is paused already, or that has not begun.
+pub(crate) fn pause<T: Tables>(
+    tables: &mut T,
+    now: Timestamp,
+    (session, reason): (SessionId, &PauseReason),
+    effects: &mut Vec<Effect>,
+) -> Result {
+    check_len("reason", reason.code.len(), limits::NAME_BYTES_MAX)?;
+    let mut update = Update::load(tables, now, session, effects)?;
+    if update.may_pause() {
+        update.pause(reason.clone());
+        update.finish();
+    }
+    Ok(Outcome::Done)
+}
+
+/// `Resume`: is refused unless the session can go on, so that no decision is spent in vain.
+pub(crate) fn resume<T: Tables>(
+    tables: &mut T,
+    now: Timestamp,
+    resume: &Resume,
+    effects: &mut Vec<Effect>,
+) -> Result {
+    check_len("name", resume.by.len(), limits::NAME_BYTES_MAX)?;
+    let mut update = Update::load(tables, now, resume.session, effects)?;
+    let row = &update.row;
+    let paused = row.paused().filter(|paused| resume.pause.is_none_or(|event| event == paused.event));
+    let paused = paused.ok_or(Refusal::NotPaused(resume.session))?;
+    if let Some(parent) = row.parent().filter(|_| paused.reason.is_inherited()) {
+        return Err(Refusal::HasParent(parent.session));
+    }
+    let raised = row.limits.raised(&resume.raise);
+    let elapsed = millis(row.began_at(), paused.since);
+    let late = (raised.duration_ms > 0 && elapsed >= raised.duration_ms).then(|| {
+        let [limit, spent] = [raised.duration_ms, elapsed].map(|ms| ms.saturating_sub(row.extended_ms));
+        PauseReason::new("duration", limit, spent)
+    });
+    if let Some(reason) = raised.exceeded_by(row.total_usage()).or(late) {
+        return Err(Refusal::Exceeded(reason.into()));
+    }
+    update.resume_session(&resume.by, resume.raise);
+    update.finish();
+    Ok(Outcome::Done)
+}
+
+fn millis(from: Timestamp, to: Timestamp) -> u64 {
+    to.0.saturating_sub(from.0) / 1_000
+}
+
+impl<T: Tables> Update<'_, T> {
+    /// Decides whether the work of a step is held back instead of given out.
+    pub(crate) fn hold(&mut self) -> bool {
+        if !self.row.is_guarded() {
+            return false;
+        }
+        let more = self.row.usage.since(self.loaded_usage);
+        let is_blocked = self.row.is_blocked(SessionUsage::default())
+            || self.row.ancestors(&*self.tables).iter().any(|(_, row)| row.is_blocked(more));
+        if is_blocked && !core::mem::replace(&mut self.row.tree_mut().holds, true) {
+            self.notify(self.id);
+        }
+        is_blocked
+    }
+
+    /// Gives out the work that was held back.
+    pub(crate) fn release(&mut self) {
+        self.row.tree_mut().holds = false;
+        for step in self.idle_steps() {
+            let Some(row) = self.step(step).filter(|row| row.status == StepStatus::Ready) else { continue };
+            self.row.active -= 1; // `dispatch_step` counts it again.
+            self.dispatch_step(step, row);
+        }
+    }
+
+    /// The pending steps that have no work under way.
+    pub(crate) fn idle_steps(&self) -> Vec<StepId> {
+        let [from, to] = [self.id, self.id.successor()].map(|id| Key::Pending(id, StepId::default()));
+        let idle = self.tables.scan(&from, &to, usize::MAX).into_iter().filter_map(|row| match row {
+            (Key::Pending(_, step), Row::Pending(pending)) if !pending.work => Some(step),
+            _ => None,
+        });
+        idle.collect()
+    }
+
+    /// Adds what this update has used to the session's ancestors.
+    pub(crate) fn count_upwards(&mut self) {
+        if self.row.parent().is_none() || self.row.usage == self.loaded_usage {
+            return;
+        }
+        let more = self.row.usage.since(self.loaded_usage);
+        for (id, mut row) in self.row.ancestors(&*self.tables) {
+            let tree = Arc::make_mut(&mut row).tree_mut();
+            tree.below = tree.below.plus(more);
+            self.tables.put(Key::Session(id), Row::Session(row));
+        }
+    }
+
+    /// Pauses or fails the session, because it has reached a limit together with its descendants.
+    pub(crate) fn exceed(&mut self, reason: PauseReason) {
+        if self.row.pauses_at_limits() {
+            self.pause(reason);
+            return;
+        }
+        let message = format!("the session's limit of {} {} is reached", reason.limit, reason.unit());
+        let failure = Failure::new(FailureClass::Limit, &format!("limit_{}", reason.code), message);
+        self.fail_session(None, failure);
+    }
+
+    /// Handles the deadline of a session that is paused, or that pauses at its limits.
+    pub(crate) fn pause_is_due(&mut self) {
+        let Some(Paused { reason, .. }) = self.row.paused() else {
+            let ms = self.row.limits.duration_ms.saturating_sub(self.row.extended_ms);
+            self.pause(PauseReason::new("duration", ms, ms));
+            return;
+        };
+        let message = format!("nobody decided in time about the limit of {} {}", reason.limit, reason.unit());
+        self.fail_session(None, Failure::new(FailureClass::Limit, "budget_undecided", message));
+    }
+
+    pub(crate) fn may_pause(&self) -> bool {
+        self.has_begun() && !self.row.status.is_ended() && self.row.paused().is_none()
+    }
+
+    /// Pauses the session and, through notices, its descendants. The time for a decision replaces its time limit.
+    pub(crate) fn pause(&mut self, reason: PauseReason) {
+        self.delete_deadline();
+        let ms = Some(self.row.limits.decide_within_ms).filter(|ms| *ms > 0);
+        let until = self.now.plus_millis(ms.unwrap_or(limits::DECIDE_MS_DEFAULT));
+        let until = (!reason.is_inherited()).then_some(until);
+        let event = self.event(None, EventData::SessionPaused { reason: reason.clone(), until });
+        self.row.tree_mut().paused = Some(Paused { event, since: self.now, until, reason });
+        if let Some(at) = until {
+            self.set_timer(at, TimerKind::Deadline);
+            let key = self.pause_key(self.now);
+            self.tables.put(key, Row::Present);
+        }
+        for (.., child) in self.awaited_children() {
+            self.notify(child);
+        }
+    }
+
+    /// Ends the pause, whose time counts towards no limit. Work is given out when the notices are handled.
+    pub(crate) fn resume_session(&mut self, by: &str, raise: SessionLimits) {
+        let Some(Paused { since, .. }) = self.end_pause() else { return };
+        self.event(None, EventData::SessionResumed { by: by.into(), raise: raise.into() });
+        let row = &mut self.row;
+        let duration_ms = row.limits.duration_ms.saturating_sub(row.extended_ms);
+        let before = SessionLimits { duration_ms, ..row.limits };
+        row.tree_mut().first_limits.get_or_insert(before);
+        row.limits = row.limits.raised(&raise);
+        if row.limits.duration_ms > 0 {
+            let paused_ms = millis(since, self.now);
+            row.limits.duration_ms = row.limits.duration_ms.saturating_add(paused_ms);
+            row.extended_ms = row.extended_ms.saturating_add(paused_ms);
+        }
+        if let Some(at) = self.deadline() {
+            self.set_timer(at, TimerKind::Deadline);
+        }
+        self.notify(self.id);
+        for (step, mut row, child) in self.awaited_children() {
+            if let Some(at) = row.timer {
+                self.tables.delete(&Key::Timer(at, self.id, TimerKind::Step(step)));
+                let at = at.plus_millis(millis(since.max(row.ready_at), self.now));
+                self.set_timer(at, TimerKind::Step(step));
+                row.timer = Some(at);
+                self.put_step(step, row);
+            }
+            self.notify(child);
+        }
+    }
+
+    /// Removes the pause with its timer and its entry in the inbox, and without an event.
+    pub(crate) fn end_pause(&mut self) -> Option<Paused> {
+        self.row.paused()?;
+        self.delete_deadline();
+        let paused = self.row.tree_mut().paused.take()?;
+        if paused.until.is_some() {
+            let key = self.pause_key(paused.since);
+            self.tables.delete(&key);
+        }
+        Some(paused)
+    }
+
+    fn delete_deadline(&mut self) {
+        if let Some(at) = self.deadline() {
+            self.tables.delete(&Key::Timer(at, self.id, TimerKind::Deadline));
+        }
+    }
+
+    fn pause_key(&self, since: Timestamp) -> Key {
+        InboxEntry { since, session: self.id, step: InboxEntry::PAUSE }.key(self.row.tenant.clone())
+    }
+}
