@@ -71,6 +71,8 @@ pub struct Services {
     pub sweep: Duration,
     /// Limits the items of a map of files.
     pub files: Arc<crate::files::FileLimit>,
+    /// Admits and counts child sessions.
+    pub children: Arc<crate::ChildAdmission>,
 }
 
 impl std::fmt::Debug for Services {
@@ -285,7 +287,7 @@ impl Runner {
                 Effect::Dispatch(work) => self.start_work(work, None),
                 Effect::Recall { session, step } => self.recall(session, step),
                 Effect::Timer { at } => timers.set(at),
-                Effect::Appended { .. } => {}
+                Effect::Appended { .. } | Effect::Notice { .. } => {}
             }
             next = effects.try_recv().ok();
         }

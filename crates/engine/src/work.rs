@@ -25,6 +25,7 @@ use crate::{
     evaluation::Evaluation,
     guard::Inherited,
     permits::{Permit, Permits},
+    reservations::Reservations,
     steps::Plan,
     values::{self, Values},
 };
@@ -41,11 +42,18 @@ pub(crate) struct Context {
     pub(crate) services: Services,
     pub(crate) inherited: Inherited,
     pub(crate) permits: Permits,
+    pub(crate) reservations: Reservations,
 }
 
 impl Context {
     pub(crate) fn new(group: Group, services: Services) -> Self {
-        Self { group, services, inherited: Inherited::default(), permits: Permits::new() }
+        Self {
+            group,
+            services,
+            inherited: Inherited::default(),
+            permits: Permits::new(),
+            reservations: Reservations::default(),
+        }
     }
 }
 
@@ -104,6 +112,8 @@ impl Job {
             // Steps that can be read must not wait for this one.
             permit.released(pin!(tokio::time::sleep(UNREADABLE_PAUSE))).await;
         };
+        // Kept until the outcome is applied, and so counts as spent.
+        let mut reservation = None;
         let (resolution, report) = match plan {
             Plan::Gone => return,
             Plan::Resolved(resolution) => {
@@ -113,6 +123,12 @@ impl Job {
                 (resolution, None)
             }
             Plan::CallModel(call) => {
+                if let Some(estimate) = call.estimate {
+                    reservation = Box::pin(self.reserve(estimate, &mut permit)).await.map(Box::new);
+                    if reservation.is_none() {
+                        return;
+                    }
+                }
                 let span = self.span(call.trace);
                 // On the heap, as only few steps need the space.
                 Box::pin(self.ask_model(call, &mut permit)).instrument(span).await
@@ -124,6 +140,7 @@ impl Job {
             }
         };
         self.propose(started_at, resolution, report).await;
+        drop(reservation);
     }
 
     /// Waits until another cluster has the state from which the step's effects follow, if the session needs that. Steps

@@ -13,6 +13,7 @@ mod breaker;
 mod cache;
 mod dialect;
 mod error;
+mod estimate;
 mod events;
 mod gate;
 mod http;

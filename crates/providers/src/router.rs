@@ -233,6 +233,17 @@ impl Router {
         (if self.options.roles.contains_key(role) { role } else { DEFAULT_ROLE }, calls)
     }
 
+    /// What a call may use at most, roughly: at the highest price of the role's chain, and without a vendor's cache.
+    #[must_use]
+    pub fn estimate(&self, role: &str, request: &Request) -> machine::Usage {
+        let tokens = crate::estimate::tokens(request);
+        let usages = self
+            .links(role)
+            .iter()
+            .map(|link| self.options.prices.usage(&link.provider, &link.model, &tokens));
+        usages.max_by_key(|usage| usage.cost_microusd).unwrap_or_default()
+    }
+
     /// Tries the role's chain until a provider answers, or has answered the same request before. The chain sets the
     /// provider and the model of the request. `reuse` is `None` if the answer may differ from one call to the next.
     pub async fn ask(

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use machine::Durability;
+use machine::{Durability, OnExceeded};
 use serde_json::Value;
 
 use crate::{
     diagnostics::Position,
     inputs::Type,
-    steps::{self, Action, Task},
+    steps::{self, Action, Child, Task},
     tree::{Fields, Kind, Read, Reader, Text, Tree},
 };
 
@@ -25,6 +25,12 @@ pub(crate) struct Document {
 impl Read for Durability {
     fn read(tree: &Tree, reader: Reader<'_>) -> Option<Self> {
         reader.keyword(tree, &[Self::Local, Self::Geo].map(|of| (of.name(), of)))
+    }
+}
+
+impl Read for OnExceeded {
+    fn read(tree: &Tree, reader: Reader<'_>) -> Option<Self> {
+        reader.keyword(tree, &Self::ALL.map(|policy| (policy.name(), policy)))
     }
 }
 
@@ -52,16 +58,17 @@ pub(crate) fn field<T: Read>(tree: &Tree, reader: Reader<'_>, name: &'static str
 pub(crate) struct Input {
     pub(crate) kind: Type,
     pub(crate) default: Option<Value>,
+    pub(crate) description: Option<Text>,
     pub(crate) at: Position,
 }
 
 impl Read for Input {
     fn read(tree: &Tree, reader: Reader<'_>) -> Option<Self> {
         let mut fields = Fields::of(tree, "an input", reader)?;
-        let _ = fields.optional::<Text>("description");
+        let description = fields.optional("description");
         let (kind, default) = (fields.required("type"), fields.optional("default"));
         fields.deny_unknown();
-        Some(Self { kind: kind?, default, at: tree.at })
+        Some(Self { kind: kind?, default, description, at: tree.at })
     }
 }
 
@@ -87,6 +94,8 @@ pub(crate) struct Limits {
     pub(crate) cost_usd: f64,
     pub(crate) iterations: u32,
     pub(crate) duration: Option<Text>,
+    pub(crate) on_exceeded: Option<OnExceeded>,
+    pub(crate) decide_within: Option<Text>,
 }
 
 impl Read for Limits {
@@ -98,7 +107,14 @@ impl Read for Limits {
             cost_usd: fields.optional("cost_usd").unwrap_or_default(),
             iterations: fields.optional("iterations").unwrap_or_default(),
             duration: fields.optional("duration"),
+            on_exceeded: fields.optional("on_exceeded"),
+            decide_within: fields.optional("decide_within"),
         };
+        if let Some(within) = &limits.decide_within
+            && limits.on_exceeded != Some(OnExceeded::Pause)
+        {
+            reader.diagnostics.add(within.at, "decide_within requires `on_exceeded: pause`");
+        }
         if !(0.0..1e9).contains(&limits.cost_usd) {
             let message = "cost_usd must be between 0 and 1e9 US dollars";
             reader.diagnostics.add(fields.position("cost_usd"), message);
@@ -181,6 +197,23 @@ impl Steps {
             timeout: None,
             recover: None,
             action: Some(Action::Task(Box::new(task))),
+        }])
+    }
+}
+
+impl Steps {
+    /// The single step of a tool that is a workflow. By default, its input is the arguments from the model.
+    pub(crate) fn of_child(child: Child, at: Position) -> Self {
+        let text = |value: &str| Text { value: value.to_owned(), at };
+        let child = Child { input: child.input.or_else(|| Some(text("arguments"))), ..child };
+        Self(vec![Step {
+            id: text("child"),
+            after: None,
+            when: None,
+            retry: None,
+            timeout: None,
+            recover: None,
+            action: Some(Action::Child(Box::new(child))),
         }])
     }
 }

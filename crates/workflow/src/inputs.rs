@@ -3,14 +3,14 @@
 use std::{collections::BTreeMap, fmt};
 
 use machine::Durability;
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 
 use crate::{
     builtin::BUILTIN,
     diagnostics::Diagnostics,
     document,
     suggestion::unknown,
-    tree::{Reader, Tree},
+    tree::{Reader, Text, Tree},
 };
 
 /// Maximum length of a value that an error quotes, in characters.
@@ -80,6 +80,7 @@ struct Input {
     kind: Type,
     /// The value if none is given. Without a default, the input is required.
     default: Option<Value>,
+    description: Option<String>,
 }
 
 /// Why a workflow cannot start with the given input.
@@ -90,6 +91,32 @@ pub struct Mismatch(String);
 impl Inputs {
     pub(crate) fn defaults(&self) -> impl Iterator<Item = &Value> {
         self.declared.iter().flat_map(BTreeMap::values).filter_map(|input| input.default.as_ref())
+    }
+
+    /// The inputs as a JSON Schema, for a model that calls the workflow as a tool.
+    #[must_use]
+    pub fn schema(&self) -> Value {
+        let Some(inputs) = &self.declared else { return json!({"type": "object", "properties": {}}) };
+        let property = |(name, input): (&String, &Input)| {
+            let mut schema = match input.kind {
+                Type::String => json!({"type": "string"}),
+                Type::Integer => json!({"type": "integer"}),
+                Type::Number => json!({"type": "number"}),
+                Type::Boolean => json!({"type": "boolean"}),
+                // Some vendors refuse a list without `items`.
+                Type::List => json!({"type": "array", "items": {}}),
+                Type::Object => json!({"type": "object"}),
+                Type::Any => json!({}),
+            };
+            if let Some(description) = &input.description {
+                schema["description"] = description.as_str().into();
+            }
+            (name.clone(), schema)
+        };
+        let properties: Map<String, Value> = inputs.iter().map(property).collect();
+        let required: Vec<&String> =
+            inputs.iter().filter(|(_, input)| input.default.is_none()).map(|(name, _)| name).collect();
+        json!({"type": "object", "properties": properties, "required": required, "additionalProperties": false})
     }
 
     /// Returns the input of a session: the given values, and defaults for the others.
@@ -166,6 +193,8 @@ fn quoted(value: &Value) -> String {
 /// What a workflow declares about its sessions.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Declared {
+    /// What it does; empty if it does not say.
+    pub description: String,
     /// Its inputs.
     pub inputs: Inputs,
     /// The durability of its sessions, unless a request says otherwise.
@@ -187,14 +216,22 @@ pub fn declared(source: &str) -> Declared {
     let Ok(tree) = serde_saphyr::from_str::<Tree>(source) else { return Declared::default() };
     let reader = Reader { source, diagnostics: &diagnostics };
     let inputs: Option<BTreeMap<String, document::Input>> = document::field(&tree, reader, "inputs");
-    let input =
-        |(name, input): (String, document::Input)| (name, Input { kind: input.kind, default: input.default });
+    let input = |(name, input): (String, document::Input)| {
+        let description = input.description.map(|text| text.value);
+        (name, Input { kind: input.kind, default: input.default, description })
+    };
     // Callers of release 0.2 pass further inputs to the built-in workflows. No field of the source allows that, because
     // a node of release 0.3 could not compile it, and so could not import these sessions.
     let takes_others = BUILTIN.iter().any(|(_, builtin)| *builtin == source);
     let inputs =
         Inputs { declared: inputs.map(|inputs| inputs.into_iter().map(input).collect()), takes_others };
-    Declared { inputs, durability: document::field(&tree, reader, "durability").unwrap_or_default() }
+    let description =
+        document::field::<Text>(&tree, reader, "description").map(|text| text.value).unwrap_or_default();
+    Declared {
+        description,
+        inputs,
+        durability: document::field(&tree, reader, "durability").unwrap_or_default(),
+    }
 }
 
 #[cfg(test)]

@@ -41,6 +41,13 @@ pub enum Task {
     Loop(String),
     /// Uses agent memory.
     Memory(Box<Memory>),
+    /// Runs another workflow.
+    Child {
+        /// Its name.
+        workflow: String,
+        /// The expression for its input.
+        input: String,
+    },
     /// Nothing to evaluate, as for a fork or a wait.
     Nothing,
 }
@@ -99,6 +106,14 @@ pub struct Tool {
     /// Whether a call gets the result of an earlier one with the same arguments. The model is not told.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub reuse: bool,
+}
+
+impl Tool {
+    /// Whether it may be a workflow that is to supply its description or, for null, the schema of its arguments.
+    #[must_use]
+    pub fn is_incomplete(&self) -> bool {
+        self.description.is_empty() || self.arguments.is_null()
+    }
 }
 
 /// A use of agent memory.

@@ -91,6 +91,7 @@ fn node_bytes(node: &Node) -> usize {
         | NodeKind::Map { .. }
         | NodeKind::Loop { .. }
         | NodeKind::Wait(_)
+        | NodeKind::Child
         | NodeKind::Memory => 0,
     };
     let edges = size_of_val(&node.after[..]) + size_of_val(&node.next[..]);

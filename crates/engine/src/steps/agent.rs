@@ -26,7 +26,7 @@ const LOOKBACK: u64 = 32;
 
 /// A request to a model, and whether an earlier answer to it may be used.
 pub(crate) struct ModelRequest {
-    request: Request,
+    pub(super) request: Request,
     reuse: Option<Reuse>,
     /// Whether the step fails if the model calls tools once more.
     is_last_turn: bool,

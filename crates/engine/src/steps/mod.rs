@@ -1,6 +1,7 @@
 //! What the leader does for each kind of step: one file per kind, and `control` for those that run blocks.
 
 mod agent;
+pub(crate) mod child;
 mod control;
 mod memory;
 mod model;
@@ -71,7 +72,10 @@ impl Job {
             let parent = parent.and_then(|(_, trace)| trace.parse().ok());
             let spec = self.context.services.specs.get(rows.definition, step.node);
             let text = match spec.as_deref() {
-                Ok(Spec { task: Task::External(text) | Task::Value(text), .. }) => Some(text),
+                Ok(Spec {
+                    task: Task::External(text) | Task::Value(text) | Task::Child { input: text, .. },
+                    ..
+                }) => Some(text),
                 _ => None,
             };
             let task = || {
@@ -130,6 +134,9 @@ impl Job {
             Task::Loop(until) => self.repeat(until, detail).await?.into(),
             // On the heap, as only few steps need the space.
             Task::Memory(memory) => Box::pin(self.use_memory(memory, permit)).await?.into(),
+            Task::Child { workflow, input } => {
+                Box::pin(self.run_child((workflow, input), stored, trace, permit)).await?
+            }
             Task::Nothing => Plan::Resolved(Resolution::Entered),
         })
     }

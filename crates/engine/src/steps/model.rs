@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use ids::TraceContext;
-use machine::{Failure, Report, Resolution};
+use machine::{Failure, Report, Resolution, Usage};
 use providers::Caller;
 use tokio::sync::OwnedSemaphorePermit;
-use workflow::Agent;
+use workflow::{Agent, Tool};
 
 use super::agent::ModelRequest;
 use crate::{
@@ -21,6 +21,8 @@ pub(crate) struct ModelCall {
     tenant: String,
     timeout_ms: u64,
     pub(crate) trace: TraceContext,
+    /// What it may use, if the budget of its session is checked before every call.
+    pub(crate) estimate: Option<Usage>,
     /// The room that the request takes in its tenant's line.
     _room: Option<OwnedSemaphorePermit>,
 }
@@ -34,14 +36,21 @@ impl Job {
         trace: TraceContext,
         permit: &mut Permit<'_>,
     ) -> Result<Option<Box<ModelCall>>, Failure> {
-        let Some(tenant) = self.read(|rows| Ok(rows.session.tenant.clone()))? else { return Ok(None) };
+        let session = self.read(|rows| Ok((rows.session.tenant.clone(), rows.session.is_guarded())))?;
+        let Some((tenant, is_guarded)) = session else { return Ok(None) };
         let (role, concurrency) = self.context.services.router.capacity(&agent.role);
         let flag = self.context.permits.wait_flag(self.work.session, self.work.step);
         let line = Line::Role(role.to_owned(), concurrency);
         let _room = permit.enter(tenant.clone(), line, || flag.set(true)).await;
         drop(flag);
-        let Some(request) = Box::pin(self.request(agent)).await? else { return Ok(None) };
-        Ok(Some(Box::new(ModelCall { agent: agent.clone(), request, tenant, timeout_ms, trace, _room })))
+        let mut agent = agent.clone();
+        if agent.tools.iter().any(Tool::is_incomplete) {
+            permit.released(Box::pin(self.describe_tools(&tenant, &mut agent)).as_mut()).await?;
+        }
+        let Some(request) = Box::pin(self.request(&agent)).await? else { return Ok(None) };
+        let estimate =
+            is_guarded.then(|| self.context.services.router.estimate(&agent.role, &request.request));
+        Ok(Some(Box::new(ModelCall { agent, request, tenant, timeout_ms, trace, estimate, _room })))
     }
 
     pub(crate) async fn ask_model(

@@ -173,5 +173,18 @@ pub(super) async fn services(
     let memory = Arc::new(Memory::new(config.memory.index_mib << 20, embedder, shared));
     let groups = Arc::new(node.groups().clone());
     let files = Arc::new(FileLimit::new(config.capacity.files));
-    Ok(Services { router, clock, workers, evaluator, guard, specs, cache, memory, groups, sweep, files })
+    Ok(Services {
+        router,
+        clock,
+        workers,
+        evaluator,
+        guard,
+        specs,
+        cache,
+        memory,
+        groups,
+        sweep,
+        files,
+        children: Arc::default(),
+    })
 }

@@ -151,6 +151,9 @@ impl Compiler<'_> {
         }
         self.block(&document.steps, &Scope::default(), 1);
         let limits = &document.limits;
+        if limits.on_exceeded.is_some() {
+            self.requires(machine::Feature::Pauses);
+        }
         #[expect(
             clippy::cast_possible_truncation,
             clippy::cast_sign_loss,
@@ -167,6 +170,8 @@ impl Compiler<'_> {
                 cost_microusd,
                 iterations: limits.iterations,
                 duration_ms: self.duration_or(limits.duration.as_ref(), 0),
+                on_exceeded: limits.on_exceeded,
+                decide_within_ms: self.duration_or(limits.decide_within.as_ref(), 0),
             },
             retention_ms: self.duration_or(document.retention.as_ref(), limits::RETENTION_MS_DEFAULT),
             level_min: self.level_min,
@@ -286,17 +291,23 @@ impl Compiler<'_> {
         }
         let Some(action) = &step.action else { return };
         let (kind, task) = action.compile(self, scope, depth);
-        let retry = step.retry.as_ref().map_or(self.default_retry, |retry| self.retry(retry));
+        // The steps of a child have had their attempts, and another child would pay for all of them again.
+        let attempts_max = if kind == NodeKind::Child { 1 } else { self.default_retry.attempts_max };
+        let default_retry = Retry { attempts_max, ..self.default_retry };
+        let retry = step.retry.as_ref().map_or(default_retry, |retry| self.retry(retry));
         let recover = step.recover.as_ref().map(|recover| Recover {
             block: self.block(&recover.steps, scope, depth + 1),
             attempts_max: recover.max_attempts,
         });
         let default_timeout = if matches!(task, Task::Agent(_)) { AGENT_TIMEOUT_MS } else { 0 };
         let timeout_ms = self.duration_or(step.timeout.as_deref(), default_timeout);
-        if let Some(timeout) =
-            step.timeout.as_ref().filter(|_| !matches!(task, Task::Agent(_) | Task::External(_)))
+        if let Some(timeout) = step
+            .timeout
+            .as_ref()
+            .filter(|_| !matches!(task, Task::Agent(_) | Task::External(_) | Task::Child { .. }))
         {
-            let message = "only agent and task steps have a `timeout`; for a wait, set it inside `wait`";
+            let message =
+                "only agent, task and child steps have a `timeout`; for a wait, set it inside `wait`";
             self.diagnostics.add(timeout.at, message);
         }
         let spec = Spec { when: step.when.as_ref().map(|when| when.value.clone()), task };

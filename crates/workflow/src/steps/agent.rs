@@ -6,7 +6,7 @@ use std::collections::HashSet;
 use machine::NodeKind;
 use serde_json::{Value, json};
 
-use super::{Task, parallel};
+use super::{Child, Task, parallel};
 use crate::{
     compile::{Compiler, duration_ms, scope::Scope},
     diagnostics::Position,
@@ -168,7 +168,8 @@ fn cache_use(compiler: &Compiler<'_>, text: &Text) -> Option<CacheUse> {
 /// A tool, as it is described to the model.
 fn described(tool: &Tool) -> spec::Tool {
     let arguments = tool.arguments.as_ref().map(|(schema, _)| schema.clone());
-    let mut arguments = arguments.unwrap_or_else(|| json!({"type": "object"}));
+    let mut arguments =
+        arguments.unwrap_or_else(|| if tool.is_child { Value::Null } else { json!({"type": "object"}) });
     // Some vendors refuse an object schema without `properties`.
     if let Some(schema) = arguments.as_object_mut() {
         schema.entry("properties").or_insert_with(|| json!({}));
@@ -210,24 +211,40 @@ pub(crate) struct Tool {
     pub(crate) arguments: Option<(Value, Position)>,
     pub(crate) steps: Steps,
     pub(crate) reuse: bool,
+    /// Whether it is a workflow, which says what the tool does not.
+    pub(crate) is_child: bool,
 }
 
 impl Read for Tool {
     fn read(tree: &Tree, reader: Reader<'_>) -> Option<Self> {
         let mut fields = Fields::of(tree, "a tool", reader)?;
-        let (name, description) = (fields.required("name"), fields.required("description"));
+        let (name, is_child) = (fields.required("name"), fields.has("child"));
+        let description = match is_child {
+            true => {
+                fields.optional("description").or_else(|| Some(Text { value: String::new(), at: tree.at }))
+            }
+            false => fields.required("description"),
+        };
         let arguments = fields.optional("arguments").map(|schema| (schema, fields.position("arguments")));
         let given = (fields.has("task"), fields.has("steps"));
         let task = fields.optional::<Task>("task").map(|task| Steps::of_tool(task, tree.at));
-        let steps = fields.optional("steps");
+        let child = fields.optional::<Child>("child").map(|child| Steps::of_child(child, tree.at));
+        let steps = fields.optional("steps").or(child);
         let reuse = fields.optional("reuse").unwrap_or(false);
-        if reuse && given.1 {
+        if reuse && (given.1 || is_child) {
             reader.diagnostics.add(fields.position("reuse"), "reuse requires `task` instead of `steps`");
         }
         // A misspelt field has already been reported.
-        if fields.deny_unknown() && given.0 == given.1 {
-            reader.diagnostics.add(tree.at, "a tool must have either `task` or `steps`");
+        if fields.deny_unknown() && u8::from(given.0) + u8::from(given.1) + u8::from(is_child) != 1 {
+            reader.diagnostics.add(tree.at, "a tool must have either `task` or `steps` or `child`");
         }
-        Some(Self { name: name?, description: description?, arguments, steps: steps.or(task)?, reuse })
+        Some(Self {
+            name: name?,
+            description: description?,
+            arguments,
+            steps: steps.or(task)?,
+            reuse,
+            is_child,
+        })
     }
 }

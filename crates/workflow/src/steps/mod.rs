@@ -3,6 +3,7 @@
 
 mod agent;
 mod branch;
+mod child;
 mod fork;
 mod map;
 mod memory;
@@ -12,6 +13,7 @@ mod wait;
 
 use machine::NodeKind;
 
+pub(crate) use child::Child;
 pub(crate) use task::Task;
 pub(crate) use wait::WaitFor;
 
@@ -34,12 +36,13 @@ pub(crate) enum Action {
     Loop(Box<Loop>),
     Wait(Box<Wait>),
     Memory(Box<Memory>),
+    Child(Box<Child>),
 }
 
 type ReadAction = fn(&mut Fields<'_, '_>) -> Option<Action>;
 
 /// The field of a step that says what it does, and how to read it.
-pub(crate) const KINDS: [(&str, ReadAction); 9] = [
+pub(crate) const KINDS: [(&str, ReadAction); 10] = [
     ("agent", |fields| fields.optional("agent").map(Action::Agent)),
     ("task", |fields| fields.optional("task").map(Action::Task)),
     ("value", |fields| fields.optional("value").map(Action::Value)),
@@ -49,6 +52,7 @@ pub(crate) const KINDS: [(&str, ReadAction); 9] = [
     ("loop", |fields| fields.optional("loop").map(Action::Loop)),
     ("wait", |fields| fields.optional("wait").map(Action::Wait)),
     ("memory", |fields| fields.optional("memory").map(Action::Memory)),
+    ("child", |fields| fields.optional("child").map(Action::Child)),
 ];
 
 impl Action {
@@ -71,6 +75,7 @@ impl Action {
             Self::Map(map) => map.compile(compiler, scope, depth),
             Self::Loop(repeat) => repeat.compile(compiler, scope, depth),
             Self::Wait(wait) => wait.compile(compiler, scope),
+            Self::Child(child) => child.compile(compiler, scope),
             Self::Memory(memory) => (NodeKind::Memory, memory.compile(compiler, scope)),
         }
     }

@@ -1,0 +1,277 @@
+//! Child: finds the workflow, checks the input and starts the child, and joins an output that consists of many values.
+//!
+//! The machine does the rest: it ends the step when the child ends, and cancels the child when the step is canceled.
+
+use std::{
+    pin::pin,
+    sync::{Arc, OnceLock, Weak},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use consensus::Group;
+use ids::{SessionId, ShardId, TRACE_LABEL, TraceContext};
+use machine::{
+    ChildStart, Command, Definition, Durability, Failure, FailureClass, Key, NodeKind, Outcome, Read as _,
+    Resolution, Row, SessionStatus, child_of, limits,
+};
+use tokio::task::spawn_blocking;
+use workflow::{Agent, Declared, Inputs, Task};
+
+use super::Plan;
+use crate::{
+    permits::Permit,
+    values::Values,
+    work::{Job, StepRows, completed},
+};
+
+/// Pause before a shard is asked again.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// What a node does about every session that starts through it.
+pub trait ChildGate: Send + Sync {
+    /// Reserves room for another session.
+    ///
+    /// # Errors
+    ///
+    /// Says which limit of the node is reached.
+    fn admit(&self) -> Result<(), String>;
+
+    /// Counts a session that has started.
+    fn count(&self);
+}
+
+/// The gate for children. It is set after the engines are created, because it belongs to a service above them.
+#[derive(Debug, Default)]
+pub struct ChildAdmission(OnceLock<Weak<dyn ChildGate>>);
+
+impl ChildAdmission {
+    /// Lets all further children pass this gate, for as long as the caller keeps it.
+    pub fn install(&self, gate: &Arc<dyn ChildGate>) {
+        self.0.get_or_init(|| Arc::downgrade(gate));
+    }
+
+    fn gate(&self) -> Option<Arc<dyn ChildGate>> {
+        self.0.get()?.upgrade()
+    }
+}
+
+/// The session that is about to start a child.
+struct Origin {
+    tenant: String,
+    durability: Durability,
+    depth: usize,
+    /// Number of children in its whole tree.
+    descendants: usize,
+}
+
+impl Origin {
+    fn read(rows: &StepRows<'_>) -> Self {
+        let ancestors = rows.session.ancestors(rows.view);
+        let root = ancestors.last().map_or(rows.session, |(_, row)| &**row);
+        Self {
+            tenant: rows.session.tenant.clone(),
+            durability: rows.session.durability,
+            depth: ancestors.len(),
+            descendants: root.tree.as_ref().map_or(0, |tree| tree.descendants as usize),
+        }
+    }
+
+    fn check(&self, workflow: &str, declared: &Declared) -> Result<(), Failure> {
+        let (depth, count) = (limits::CHILD_DEPTH_MAX, limits::DESCENDANTS_MAX);
+        if self.depth >= depth {
+            return Err(permanent(
+                "children_too_deep",
+                format!("children can be nested at most {depth} deep"),
+            ));
+        }
+        if self.descendants >= count {
+            let message = format!("a session and its descendants can start at most {count} children");
+            return Err(permanent("too_many_children", message));
+        }
+        if declared.durability > self.durability {
+            let message =
+                format!("workflow {workflow} needs the durability `geo`: start its parent with that");
+            return Err(permanent("child_durability", message));
+        }
+        Ok(())
+    }
+}
+
+impl Job {
+    /// Starts the child of a step, or goes on with the one that it has.
+    pub(super) async fn run_child(
+        &self,
+        (workflow, text): (&str, &str),
+        stored: Option<Bytes>,
+        trace: TraceContext,
+        permit: &mut Permit<'_>,
+    ) -> Result<Plan, Failure> {
+        let (session, step) = (self.work.session, self.work.step);
+        let origin = match self.read(|rows| Ok((child_of(rows.view, session, step), Origin::read(rows))))? {
+            None => return Ok(Plan::Gone),
+            Some((Some((child, row)), _)) if row.status == SessionStatus::Completed => {
+                return self.child_output(child, permit).await.map(Plan::Resolved);
+            }
+            Some((Some(_), _)) => return Ok(Plan::Resolved(Resolution::Entered)),
+            Some((None, origin)) => origin,
+        };
+        let (definition, declared) =
+            permit.released(pin!(self.find_workflow(&origin.tenant, workflow))).await?;
+        origin.check(workflow, &declared)?;
+        let Some(input) = self.value(text, stored).await? else { return Ok(Plan::Gone) };
+        let input = complete_input(workflow, declared, input).await?;
+        let gate = self.context.services.children.gate();
+        if let Some(gate) = &gate {
+            // It does not wait for room, because parents that wait for their children could take all of it.
+            gate.admit().map_err(|full| Failure::new(FailureClass::Transient, "capacity_exceeded", full))?;
+        }
+        let started_at = self.context.services.clock.wall();
+        let child = ChildStart {
+            session: SessionId::mint(session.region(), session.shard(), started_at, random::any()),
+            workflow: workflow.to_owned(),
+            definition: definition.hash,
+            input,
+            labels: vec![(TRACE_LABEL.to_owned(), trace.of_step(step, self.work.dispatch).to_string())],
+        };
+        loop {
+            self.store_definition(&definition).await?;
+            let accepted = self.propose(started_at, Resolution::Child(Box::new(child.clone())), None).await;
+            // Otherwise the definition was removed meanwhile, as nothing referred to it yet.
+            if accepted != Some(false) || self.is_gone() {
+                break;
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+        if let Some(gate) = gate.filter(|_| self.context.group.latest().session(child.session).is_some()) {
+            gate.count();
+        }
+        Ok(Plan::Gone)
+    }
+
+    /// Describes the tools that are workflows and leave that to them. It reads the catalog for every turn.
+    pub(super) async fn describe_tools(&self, tenant: &str, agent: &mut Agent) -> Result<(), Failure> {
+        let Some(definition) = self.read(|rows| Ok(Arc::clone(rows.definition)))? else { return Ok(()) };
+        let NodeKind::Agent { tools, .. } = &definition.nodes[usize::from(self.work.step.node)].kind else {
+            return Ok(());
+        };
+        for tool in agent.tools.iter_mut().filter(|tool| tool.is_incomplete()) {
+            let block =
+                tools.iter().find(|(name, _)| *name == tool.name).map(|(_, block)| usize::from(*block));
+            let node = block.and_then(|block| definition.blocks.get(block)?.nodes.first().copied());
+            let Some(Ok(spec)) = node.map(|node| self.context.services.specs.get(&definition, node)) else {
+                continue;
+            };
+            let Task::Child { workflow, .. } = &spec.task else { continue };
+            let (_, declared) = self.find_workflow(tenant, workflow).await?;
+            if tool.description.is_empty() {
+                let own = Some(declared.description.clone()).filter(|text| !text.is_empty());
+                tool.description = own.unwrap_or_else(|| format!("Runs the workflow {workflow}."));
+            }
+            if tool.arguments.is_null() {
+                tool.arguments = declared.inputs.schema();
+            }
+        }
+        Ok(())
+    }
+
+    /// Resolves a name as a client's start does: a replica that lags may return an earlier version.
+    async fn find_workflow(
+        &self,
+        tenant: &str,
+        name: &str,
+    ) -> Result<(Arc<Definition>, Arc<Declared>), Failure> {
+        let services = &self.context.services;
+        let unknown = || {
+            let message =
+                format!("no workflow is named {name:?}: create it with `orchestra workflows apply FILE`");
+            permanent("unknown_workflow", message)
+        };
+        let catalog = services.groups.get(&ShardId(0)).ok_or_else(unknown)?;
+        let mut found = named(catalog, tenant, name)?;
+        if found.is_none() {
+            // No session fails because the catalog has no leader.
+            while catalog.linearize().await.is_err() || !catalog.is_owned() {
+                tokio::time::sleep(RETRY_PAUSE).await;
+            }
+            found = named(catalog, tenant, name)?;
+        }
+        let builtin = || services.specs.compile(name, workflow::builtin(name)?).ok();
+        let definition = found.or_else(builtin).ok_or_else(unknown)?;
+        if let Some(declared) = services.specs.cached_declared(&definition) {
+            return Ok((definition, declared));
+        }
+        let (specs, source) = (Arc::clone(&services.specs), Arc::clone(&definition));
+        Ok((definition, spawn_blocking(move || specs.declared(&source)).await.map_err(unavailable)?))
+    }
+
+    async fn store_definition(&self, definition: &Arc<Definition>) -> Result<(), Failure> {
+        let group = &self.context.group;
+        // The shard has the level of children, which no workflow of this release exceeds.
+        while group.latest().definition(definition.hash).is_none() {
+            match group.propose_here(Command::PutDefinition(Arc::clone(definition))).await {
+                Ok((Outcome::Refused(refusal), _)) => {
+                    return Err(permanent("invalid_workflow", format!("refused: {refusal:?}")));
+                }
+                Ok(_) => break,
+                Err(_) => tokio::time::sleep(RETRY_PAUSE).await,
+            }
+        }
+        Ok(())
+    }
+
+    /// Joins the output of a completed child. A read error is waited out: another attempt would start another child.
+    async fn child_output(&self, child: SessionId, permit: &mut Permit<'_>) -> Result<Resolution, Failure> {
+        loop {
+            let group = self.context.group.clone();
+            let read = spawn_blocking(move || {
+                let view = group.latest();
+                let definition = view.session(child).and_then(|row| view.definition(row.definition));
+                let text =
+                    definition.map(|definition| Values::new(&view, child, &definition).session_output_text());
+                view.check().map(|()| text).ok()
+            });
+            let unusable =
+                |why: String| permanent("value_unavailable", format!("the output of child {child}: {why}"));
+            match read.await {
+                Ok(Some(Some(Ok(text)))) => return completed(text.into()),
+                Ok(Some(Some(Err(error)))) => return Err(unusable(error.to_string())),
+                Ok(Some(None)) => return Err(unusable("the child has been removed".to_owned())),
+                Ok(None) | Err(_) => permit.released(pin!(tokio::time::sleep(RETRY_PAUSE))).await,
+            }
+        }
+    }
+}
+
+fn named(catalog: &Group, tenant: &str, name: &str) -> Result<Option<Arc<Definition>>, Failure> {
+    let view = catalog.latest();
+    let definition = match view.get(&Key::Workflow(tenant.into(), name.into())) {
+        Some(Row::Workflow(row)) => view.definition(row.definition),
+        _ => None,
+    };
+    view.check().map_err(unavailable)?;
+    Ok(definition)
+}
+
+/// Checks an input against what the workflow declares, and adds the defaults. Any other input is not even parsed.
+async fn complete_input(name: &str, declared: Arc<Declared>, input: Bytes) -> Result<Bytes, Failure> {
+    if declared.inputs == Inputs::default() {
+        return Ok(input);
+    }
+    let complete = move || {
+        workflow::footprint::check(&input).map_err(|large| large.to_string())?;
+        let given = serde_json::from_slice(&input).map_err(|error| error.to_string())?;
+        let input = declared.inputs.complete(given).map_err(|mismatch| mismatch.to_string())?;
+        Ok::<_, String>(Bytes::from(input.to_string()))
+    };
+    let input = spawn_blocking(complete).await.map_err(unavailable)?;
+    input.map_err(|why| permanent("child_input", format!("workflow {name}: {why}")))
+}
+
+fn permanent(code: &str, message: String) -> Failure {
+    Failure::new(FailureClass::Permanent, code, message)
+}
+
+fn unavailable(error: impl std::fmt::Display) -> Failure {
+    Failure::new(FailureClass::Transient, "value_unavailable", error.to_string())
+}
