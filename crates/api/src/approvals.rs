@@ -10,7 +10,7 @@ use crate::{
     endpoint::{Describe, Done, Endpoint},
     error::{ApiError, Result},
     operations::Operation,
-    sessions::{Shown, default_limit},
+    sessions::{Pause, SessionUsage, Shown, default_limit},
     text::{Text, TextForm as _},
 };
 
@@ -18,7 +18,7 @@ pub(crate) const ENDPOINTS: &[&dyn Describe] = &[&INBOX, &VALUE, &APPROVE];
 
 /// Lists the steps that wait for approval.
 pub const INBOX: Endpoint<InboxQuery, (), InboxPage> = Endpoint::new(Operation::ListInbox, |doc| {
-    doc.summary("List the steps that wait for approval, oldest first");
+    doc.summary("List the steps that wait for approval and the paused sessions, oldest first");
 });
 
 /// Reads the whole value of an approval.
@@ -58,6 +58,10 @@ pub struct InboxQuery {
 pub struct InboxPage {
     /// The steps that wait for approval, oldest first.
     pub approvals: Vec<WaitingApproval>,
+    /// The sessions that wait for a decision about their budget, oldest first. They count towards the page size.
+    /// Absent if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub paused: Vec<PausedSession>,
     /// The `cursor` for the next page; null on the last page.
     pub next_cursor: Option<String>,
     /// Ids of `geo` sessions that are left out because no other region has confirmed their state within a second.
@@ -89,6 +93,21 @@ pub struct WaitingApproval {
     /// What is to be approved.
     #[serde(flatten)]
     pub shown: Shown,
+}
+
+/// A session that waits for a decision about its budget.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
+pub struct PausedSession {
+    /// The id of the session.
+    pub session: Text<SessionId>,
+    /// The name of its workflow.
+    pub workflow: String,
+    /// Which limit it has reached.
+    #[serde(flatten)]
+    pub pause: Pause,
+    /// What it and its descendants have used by now.
+    pub usage: SessionUsage,
 }
 
 /// A decision on a step that waits for approval.

@@ -50,8 +50,11 @@ codes! {
     ALREADY_ENDED = "already_ended", 409, "The session has ended.";
     NOT_FAILED = "not_failed", 409, "Only a failed session can be retried.";
     NOT_ENDED = "not_ended", 409, "Only a session that has ended can be deleted. Cancel it first.";
+    NOT_PAUSED = "not_paused", 409, "Only a session that has paused at a limit of its budget can be resumed.";
+    STILL_EXCEEDED = "still_exceeded", 409, "The session would still be at a limit, so nothing was decided. The detail names the limit: raise it further.";
+    HAS_PARENT = "has_parent", 409, "The session is a child. Retry or resume its parent instead; it can be deleted once the parent no longer needs it.";
     NOT_AWAITING_APPROVAL = "not_awaiting_approval", 409, "No step is waiting for approval, or several are and the request names none.";
-    ALREADY_DECIDED = "already_decided", 409, "The step has already been decided. The detail says how, and by whom.";
+    ALREADY_DECIDED = "already_decided", 409, "The step or the pause has already been decided. For a step, the detail says how, and by whom.";
     APPROVAL_CHANGED = "approval_changed", 409, "The value that waits for approval is not the one whose digest the decision names. Nothing was decided: look at the value again.";
     CONFLICT = "conflict", 409, "The current state of the cluster does not allow this. The detail says why.";
     SIGNALS_FULL = "signals_full", 429, "Too many signals are queued that no step has received yet.";
@@ -189,6 +192,18 @@ impl From<Refusal> for ApiError {
             Refusal::Ended(id) => Self::new(ALREADY_ENDED, format!("session {id} has ended")),
             Refusal::NotFailed(id) => Self::new(NOT_FAILED, format!("session {id} has not failed")),
             Refusal::NotEnded(id) => Self::new(NOT_ENDED, format!("session {id} has not ended")),
+            Refusal::NotPaused(id) => Self::new(NOT_PAUSED, format!("session {id} is not in this pause")),
+            Refusal::Exceeded(reason) => {
+                let (spent, limit, unit) = (reason.spent, reason.limit, reason.unit());
+                Self::new(
+                    STILL_EXCEEDED,
+                    format!("{spent} of {limit} {unit} would be spent: raise that limit further"),
+                )
+            }
+            Refusal::HasParent(id) => Self::new(
+                HAS_PARENT,
+                format!("it is a child of session {id}: retry, resume or delete that one"),
+            ),
             Refusal::NotAwaitingApproval { waiting } => {
                 let detail = format!("{waiting} steps are waiting for approval; name one with `step`");
                 Self::new(NOT_AWAITING_APPROVAL, detail)

@@ -218,12 +218,28 @@ pub struct ScheduleBudget {
     pub cost_microusd: u64,
     /// Maximum duration, in milliseconds.
     pub duration_ms: u64,
+    /// What happens at a limit, if the schedule says so: `stop` or `pause`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub on_exceeded: Option<String>,
+    /// How long a paused session waits for a decision, in milliseconds, if the schedule says so.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub decide_within_ms: Option<u64>,
 }
 
 impl From<SessionLimits> for ScheduleBudget {
     fn from(limits: SessionLimits) -> Self {
-        let SessionLimits { steps, tokens, cost_microusd, iterations, duration_ms } = limits;
-        Self { steps, iterations, tokens, cost_microusd, duration_ms }
+        let SessionLimits {
+            steps,
+            tokens,
+            cost_microusd,
+            iterations,
+            duration_ms,
+            on_exceeded,
+            decide_within_ms,
+        } = limits;
+        let on_exceeded = on_exceeded.map(|policy| policy.name().to_owned());
+        let decide_within_ms = Some(decide_within_ms).filter(|ms| *ms > 0);
+        Self { steps, iterations, tokens, cost_microusd, duration_ms, on_exceeded, decide_within_ms }
     }
 }
 

@@ -139,6 +139,9 @@ operations! {
     CancelSession: Api, Tenant,
         http(POST "/v1/sessions/{id}/cancel", Session, WithKeyIfSupported, Timed)
         grpc(SessionService.CancelSession, Session, Never, Timed);
+    ResumeSession: Api, Tenant,
+        http(POST "/v1/sessions/{id}/resume", Session, WithKeyIfSupported, Timed)
+        grpc(SessionService.ResumeSession, Session, Never, Timed);
     RetrySession: Api, Tenant,
         http(POST "/v1/sessions/{id}/retry", Session, WithKeyIfSupported, Timed)
         grpc(SessionService.RetrySession, Session, Never, Timed);

@@ -1,6 +1,6 @@
 //! The limits that a client sets for a session.
 
-use machine::SessionLimits;
+use machine::{OnExceeded, SessionLimits};
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize, de::Error as _};
 use serde_json::Value;
@@ -26,6 +26,22 @@ pub struct Budget {
     pub cost_microusd: WholeNumber,
     /// Milliseconds from start to end.
     pub duration_ms: WholeNumber,
+    /// What happens at a limit: `stop` fails the session, and `pause` asks for more in the inbox. By default, what the
+    /// workflow says.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("enum" = OnExceeded::ALL.map(OnExceeded::name)))]
+    pub on_exceeded: Option<String>,
+    /// Milliseconds that a paused session waits for a decision before it fails. By default, 7 days.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub decide_within_ms: Option<WholeNumber>,
+}
+
+/// Parses the `on_exceeded` of a budget.
+pub fn on_exceeded(name: Option<&str>) -> Result<Option<OnExceeded>> {
+    let Some(name) = name else { return Ok(None) };
+    let known = OnExceeded::ALL.into_iter().find(|known| known.name() == name);
+    let invalid = || ApiError::invalid(format!("budget.on_exceeded: expected stop or pause, found {name:?}"));
+    known.ok_or_else(invalid).map(Some)
 }
 
 impl Budget {
@@ -45,6 +61,11 @@ impl Budget {
             tokens: self.tokens.read("budget.tokens")?,
             cost_microusd: self.cost_microusd.read("budget.cost_microusd")?,
             duration_ms: self.duration_ms.read("budget.duration_ms")?,
+            on_exceeded: on_exceeded(self.on_exceeded.as_deref())?,
+            decide_within_ms: self
+                .decide_within_ms
+                .as_ref()
+                .map_or(Ok(0), |ms| ms.read("budget.decide_within_ms"))?,
         })
     }
 

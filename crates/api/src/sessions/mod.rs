@@ -1,6 +1,7 @@
 //! Sessions: starting, listing, reading and steering them.
 
 mod budget;
+mod pauses;
 mod requests;
 mod responses;
 mod start;
@@ -9,7 +10,8 @@ use serde_json::Value;
 
 pub(crate) use self::requests::CONSISTENCIES;
 pub use self::{
-    budget::Budget,
+    budget::{Budget, on_exceeded},
+    pauses::{Pause, Raise, ResumeRequest},
     requests::{CancelRequest, ListQuery, ReadQuery, SignalRequest, default_limit, is_stale, parse_id},
     responses::{
         Audit, Circuit, Description, Failure, ModelUse, PendingStep, Progress, Session, SessionPage,
@@ -37,6 +39,7 @@ pub(crate) const ENDPOINTS: &[&dyn Describe] = &[
     &SIGNAL,
     &CANCEL,
     &RETRY,
+    &RESUME,
     &DELETE,
 ];
 
@@ -106,6 +109,16 @@ pub const CANCEL: Endpoint<(), CancelRequest, Done> = Endpoint::new(Operation::C
 /// Retries a failed session.
 pub const RETRY: Endpoint<(), (), Done> = Endpoint::new(Operation::RetrySession, |doc| {
     doc.summary("Re-run the failed steps of a failed session").idempotency_key();
+});
+
+/// Resumes a paused session.
+pub const RESUME: Endpoint<(), ResumeRequest, Done> = Endpoint::new(Operation::ResumeSession, |doc| {
+    let conflict = "The session is not paused (not_paused), has already been resumed (already_decided), or would \
+                    still be at a limit (still_exceeded)";
+    doc.summary("Add to the limits of a paused session, and let it go on")
+        .idempotency_key()
+        .response::<Done>(200, "Success")
+        .problem(409, conflict);
 });
 
 /// Deletes a session.

@@ -76,6 +76,10 @@ pub struct ListQuery {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(regex(pattern = "^[^=]+=.*$"))]
     pub label: Option<String>,
+    /// Only the children of this session.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<Text<SessionId>>")]
+    pub parent: Option<String>,
     /// `linearizable` (the default), or `stale` to read what this node has, which may be out of date.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("enum" = CONSISTENCIES))]
@@ -99,6 +103,7 @@ impl Default for ListQuery {
             status: None,
             workflow: None,
             label: None,
+            parent: None,
             consistency: None,
             orphaned: false,
             progress: false,

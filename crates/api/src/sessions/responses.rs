@@ -8,6 +8,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use serde_json::{Map, Value};
 
+use super::pauses::Pause;
 use crate::text::Text;
 
 /// A session without its input, output and steps.
@@ -37,13 +38,22 @@ pub struct Summary {
     pub labels: Vec<(String, String)>,
     /// The number of its events.
     pub events: u64,
-    /// What it has used of its budget.
+    /// What it has used of its budget, together with its descendants.
     pub usage: SessionUsage,
     /// Why it failed.
     pub error: Option<Failure>,
     /// The latest report of a worker, while a task runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub progress: Option<Progress>,
+    /// The session that started it, if it is a child.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub parent: Option<Text<SessionId>>,
+    /// The number of children that it has started, if any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub children: Option<u32>,
+    /// Why it gets no new work, while it is paused. Its status is `waiting` then.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub paused: Option<Pause>,
 }
 
 /// The latest report of a worker about a running task. After a leader change it is missing until the next one.
@@ -139,7 +149,7 @@ pub struct Step {
     pub inside: Option<String>,
     /// The kind of step.
     #[schemars(extend("enum" = [
-        "agent", "task", "value", "memory", "branch", "fork", "map", "loop", "wait", "unknown",
+        "agent", "task", "value", "memory", "branch", "fork", "map", "loop", "wait", "child", "unknown",
     ]))]
     pub kind: Cow<'static, str>,
     /// The status of the step.
@@ -157,6 +167,9 @@ pub struct Step {
     /// What its model calls have used, if it has made any.
     #[serde(flatten)]
     pub models: Option<ModelUse>,
+    /// The child that its latest attempt has started.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub child: Option<Text<SessionId>>,
     /// Its latest failure.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<Failure>,

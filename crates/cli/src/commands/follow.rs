@@ -41,6 +41,11 @@ pub(super) async fn follow(client: &Client, id: &str, shown: bool) -> anyhow::Re
                 progress.event(event);
                 match &*event.kind {
                     "wait_started" | "task_suspended" => Change::Waiting,
+                    "session_paused" => {
+                        let hint =
+                            format!("the session is paused: `orchestra sessions describe {id}` says why");
+                        return tell(bar.as_ref(), &hint);
+                    }
                     "session_retried" => Change::Restarted,
                     _ => return,
                 }

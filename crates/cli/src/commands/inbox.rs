@@ -9,6 +9,7 @@ use api::{
 use clap::Args;
 use serde_json::Value;
 
+use super::budget::figures;
 use crate::{
     Remote,
     client::{Client, Reply},
@@ -22,7 +23,7 @@ const COLUMNS: [&str; 7] = ["session", "step", "value", "since", "until", "workf
 
 #[derive(Debug, Args)]
 pub(crate) struct InboxArgs {
-    /// Maximum number of approvals; by default all.
+    /// Maximum number of approvals and paused sessions; by default all.
     #[arg(long)]
     limit: Option<std::num::NonZeroUsize>,
     #[command(flatten)]
@@ -59,6 +60,15 @@ pub(crate) async fn inbox(args: InboxArgs) -> anyhow::Result<ExitCode> {
     if is_shortened || COLUMNS[whole_columns..].contains(&"value") {
         line("\nvalues that end in … are shortened: `orchestra sessions describe SESSION` shows them whole");
     }
+    if !inbox.paused.is_empty() {
+        let rows = inbox.paused.iter().map(|paused| {
+            let [name, spent, limit] = figures(&paused.pause);
+            let (number, until) = (text(&paused.pause.pause), text(&paused.pause.until));
+            [text(&paused.session), name, spent, limit, number, until, text(&paused.workflow)]
+        });
+        line("\npaused: `orchestra sessions resume SESSION --raise BUDGET=AMOUNT` lets a session go on");
+        fitted_table(&["session", "budget", "spent", "limit", "pause", "until", "workflow"], rows);
+    }
     for region in &inbox.missing_regions {
         line(format!("region {} does not answer: its approvals are missing", text(region)));
     }
@@ -84,17 +94,25 @@ pub(super) async fn whole_value(client: &Client, approval: &Shown) -> anyhow::Re
 /// Joins the pages of the inbox into one of at most `limit` approvals.
 async fn pages(client: &Client, limit: usize) -> anyhow::Result<Reply<InboxPage>> {
     let (mut inbox, mut approvals) = (InboxPage::default(), Vec::new());
+    let mut paused = Vec::new();
     loop {
-        let query = InboxQuery { limit: PAGE_LEN.min(limit - approvals.len()), cursor: inbox.next_cursor };
+        let query = InboxQuery {
+            limit: PAGE_LEN.min(limit - approvals.len() - paused.len()),
+            cursor: inbox.next_cursor,
+        };
         let mut page = client.call(&INBOX).query(&query).send().await?;
         approvals.extend(page.take_json_list("approvals"));
+        paused.extend(page.take_json_list("paused"));
         // What one page lacks, the whole list lacks.
         add_new(&mut inbox.missing_regions, page.body.missing_regions);
         add_new(&mut inbox.geo_pending, page.body.geo_pending);
         inbox.next_cursor = page.body.next_cursor;
-        if inbox.next_cursor.is_none() || approvals.len() >= limit {
+        if inbox.next_cursor.is_none() || approvals.len() + paused.len() >= limit {
             let mut json = serde_json::to_value(inbox)?;
             json["approvals"] = approvals.into();
+            if !paused.is_empty() {
+                json["paused"] = paused.into();
+            }
             return Reply::from_json(json);
         }
     }

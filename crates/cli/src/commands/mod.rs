@@ -4,6 +4,7 @@ mod affected;
 pub(crate) mod archive;
 pub(crate) mod audit;
 pub(crate) mod backup;
+mod budget;
 pub(crate) mod cache;
 pub(crate) mod certs;
 pub(crate) mod cluster;

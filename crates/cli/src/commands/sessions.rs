@@ -7,12 +7,18 @@ use api::{
     approvals::{APPROVE, ApproveRequest},
     events::EventsQuery,
     history::{FORK, ForkRequest},
-    sessions::{self, CancelRequest, ListQuery, ReadQuery, Session, SignalRequest, Step, Summary},
+    sessions::{
+        self, CancelRequest, ListQuery, ReadQuery, ResumeRequest, Session, SignalRequest, Step, Summary,
+    },
 };
 use clap::Subcommand;
 use serde_json::Value;
 
-use super::{inbox::whole_value, selection::Selection};
+use super::{
+    budget::{self, Amount},
+    inbox::whole_value,
+    selection::Selection,
+};
 use crate::{
     Remote,
     client::{Reply, Streamed, random_key},
@@ -35,6 +41,9 @@ pub(crate) enum Command {
         /// Only sessions with this label: key=value.
         #[arg(long)]
         label: Option<String>,
+        /// Only the children of this session.
+        #[arg(long, value_name = "ID")]
+        parent: Option<String>,
         /// Maximum number of sessions.
         #[arg(long, default_value_t = 50)]
         limit: usize,
@@ -109,6 +118,20 @@ pub(crate) enum Command {
         #[command(flatten)]
         remote: Remote,
     },
+    /// Add to the limits of a session that has paused at one, and let it go on.
+    Resume {
+        /// Session id.
+        id: String,
+        /// Amount to add to a limit: steps, iterations, tokens, cost_usd or duration. Can be repeated.
+        #[arg(long, value_name = "LIMIT=AMOUNT", value_parser = budget::amount)]
+        raise: Vec<Amount>,
+        /// Number of the pause that you have seen in `inbox`. The decision is refused if the session has paused again
+        /// since.
+        #[arg(long, value_name = "NUMBER")]
+        pause: Option<u64>,
+        #[command(flatten)]
+        remote: Remote,
+    },
     /// Cancel sessions.
     Cancel {
         #[command(flatten)]
@@ -144,9 +167,17 @@ pub(crate) enum Command {
 
 pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
-        Command::List { status, workflow, label, limit, orphaned, progress, remote } => {
-            let query =
-                ListQuery { limit, status, workflow, label, orphaned, progress, ..ListQuery::default() };
+        Command::List { status, workflow, label, parent, limit, orphaned, progress, remote } => {
+            let query = ListQuery {
+                limit,
+                status,
+                workflow,
+                label,
+                parent,
+                orphaned,
+                progress,
+                ..ListQuery::default()
+            };
             list(&query, &remote).await?;
         }
         Command::Get { id, stale, remote } => {
@@ -177,6 +208,12 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
             let reason = reject.unwrap_or_default();
             let body = ApproveRequest { decision: decision.to_owned(), step, digest, value, reason };
             remote.client()?.call(&APPROVE).path(id).body(&body).send().await?;
+        }
+        Command::Resume { id, raise, pause, remote } => {
+            let body = ResumeRequest { raise: budget::raise(&raise)?, pause: pause.map(Into::into) };
+            let client = remote.client()?;
+            let resume = client.call(&sessions::RESUME).path(id).body(&body);
+            resume.idempotency_key(&random_key()).send_with_retries().await?;
         }
         Command::Cancel { selection, reason } => {
             let body = CancelRequest { reason };
@@ -241,6 +278,19 @@ fn heading(session: &Summary) -> [String; 3] {
     [text(&session.id), text(&session.status), text(&session.workflow)]
 }
 
+/// Prints the parent, the children and the pause of a session, where it has them.
+fn print_relations(session: &Summary) {
+    if let Some(parent) = session.parent {
+        line(format!("child of {parent}"));
+    }
+    if let Some(count) = session.children {
+        line(format!("children: {count}; `orchestra sessions list --parent {}` lists them", session.id));
+    }
+    if let Some(pause) = &session.paused {
+        line(budget::explain(pause));
+    }
+}
+
 pub(super) fn print_steps(steps: &[Step]) {
     let rows = steps.iter().map(|step| {
         let provider = step.models.as_ref().map(|models| &models.provider);
@@ -261,6 +311,7 @@ fn show(session: &Session) {
     if let Some(at) = session.as_of {
         line(format!("as of {at}: later changes are missing"));
     }
+    print_relations(&session.summary);
     print_steps(&session.steps);
     if let Some(error) = &session.summary.error {
         line(format!("error: {} ({})", message(&error.message), text(&error.code)));
@@ -277,6 +328,7 @@ async fn describe(id: &str, remote: &Remote) -> anyhow::Result<()> {
     }
     let session = &described.summary;
     line(heading(session).join("  "));
+    print_relations(session);
     if let Some(waits_for) = &described.queued {
         line(format!("waiting for {waits_for}"));
     } else if described.pending.is_empty() {

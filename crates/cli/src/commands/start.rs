@@ -16,7 +16,7 @@ use clap::Args;
 use machine::SessionStatus;
 use serde_json::{Value, json};
 
-use super::{follow::follow, inputs, memory::duration};
+use super::{budget::BudgetArgs, follow::follow, inputs, memory::duration};
 use crate::{
     Remote,
     client::{Client, Problem, Reply},
@@ -111,6 +111,8 @@ pub(crate) struct StartArgs {
     /// Idempotency key: repeating the command with the same key returns the same session.
     #[arg(long)]
     idempotency_key: Option<String>,
+    #[command(flatten)]
+    budget: BudgetArgs,
     #[command(flatten)]
     remote: Remote,
 }
@@ -245,6 +247,7 @@ async fn request(args: &StartArgs, client: &Client, input: Value) -> anyhow::Res
         fairness_weight: args.fairness_weight.map(u64::from).map(WholeNumber::from),
         delay_ms: args.delay.map(WholeNumber::from),
         start_at: args.start_at.clone(),
+        budget: args.budget.budget()?,
         ..StartRequest::default()
     })
 }

@@ -19,7 +19,7 @@ use testkit::wait_until;
 
 use crate::fixture::{Fixture, TIMEOUT};
 
-async fn connect(address: SocketAddr) -> Channel {
+pub(crate) async fn connect(address: SocketAddr) -> Channel {
     Channel::from_shared(format!("http://{address}")).unwrap().connect().await.unwrap()
 }
 

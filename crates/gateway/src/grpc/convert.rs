@@ -3,7 +3,7 @@
 use ::api::{
     ApiError, approvals, error,
     events::Event,
-    sessions::{Summary, default_limit, durability},
+    sessions::{Summary, default_limit, durability, on_exceeded},
 };
 use ids::TraceContext;
 use machine::SessionLimits;
@@ -58,7 +58,7 @@ pub(super) fn parse_start(
         idempotency_key: optional(request.idempotency_key),
         begin: begin.parse()?,
         labels: request.labels.into_iter().collect(),
-        limits: request.budget.map(to_limits).unwrap_or_default(),
+        limits: request.budget.map(to_limits).transpose()?.unwrap_or_default(),
         durability: durability(optional(request.durability).as_deref())?,
         trace,
         is_away: false,
@@ -74,9 +74,23 @@ pub(super) fn page_size(limit: u32) -> usize {
     if limit == 0 { default_limit() } else { limit as usize }
 }
 
-pub(super) fn to_limits(budget: api::Budget) -> SessionLimits {
-    let api::Budget { steps, iterations, tokens, cost_microusd, duration_ms } = budget;
-    SessionLimits { steps, tokens, cost_microusd, iterations, duration_ms }
+pub(super) fn to_limits(budget: api::Budget) -> Result<SessionLimits, ApiError> {
+    let api::Budget {
+        steps,
+        iterations,
+        tokens,
+        cost_microusd,
+        duration_ms,
+        on_exceeded: policy,
+        decide_within_ms,
+    } = budget;
+    let on_exceeded = on_exceeded(optional(policy).as_deref())?;
+    Ok(SessionLimits { steps, tokens, cost_microusd, iterations, duration_ms, on_exceeded, decide_within_ms })
+}
+
+pub(super) fn to_raise(raise: api::Raise) -> SessionLimits {
+    let api::Raise { steps, iterations, tokens, cost_microusd, duration_ms } = raise;
+    SessionLimits { steps, tokens, cost_microusd, iterations, duration_ms, ..SessionLimits::default() }
 }
 
 /// A value as the JSON that the HTTP API returns.

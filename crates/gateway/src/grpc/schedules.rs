@@ -28,6 +28,8 @@ fn to_schedule(of: ScheduleInfo) -> api::Schedule {
             tokens: of.budget.tokens,
             cost_microusd: of.budget.cost_microusd,
             duration_ms: of.budget.duration_ms,
+            on_exceeded: of.budget.on_exceeded.unwrap_or_default(),
+            decide_within_ms: of.budget.decide_within_ms.unwrap_or_default(),
         }),
         durability: of.durability.unwrap_or_default().into_owned(),
         overlap: of.overlap,
@@ -88,7 +90,7 @@ impl ScheduleService for Service {
             input: parse_json("input_json", &of.input_json)?.to_string().into(),
             // In order, so that the same request again changes nothing.
             labels: of.labels.into_iter().collect::<BTreeMap<_, _>>().into_iter().collect(),
-            limits: of.budget.map(to_limits).unwrap_or_default(),
+            limits: of.budget.map(to_limits).transpose()?.unwrap_or_default(),
             durability: durability(optional(of.durability).as_deref())?,
             overlap: of.overlap,
             skip_missed: of.skip_missed,

@@ -14,7 +14,9 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::{
     Reply, Service,
-    convert::{optional, page_size, parse_decision, parse_json, to_event, to_json, to_session, to_text},
+    convert::{
+        optional, page_size, parse_decision, parse_json, to_event, to_json, to_raise, to_session, to_text,
+    },
     measure::Call,
     starts, workflows,
 };
@@ -92,6 +94,7 @@ impl SessionService for Service {
         let (cursor, status) = (optional(request.cursor), optional(request.status));
         let (workflow, label) = (optional(request.workflow), optional(request.label));
         let filter = Filter::new(status.as_deref(), workflow, label.as_deref())?;
+        let filter = filter.children_of(optional(request.parent).as_deref())?;
         let page = self.gateway.sessions.list(&tenant, (limit, cursor.as_deref()), &filter, false).await?;
         let sessions = page.sessions.iter().map(|session| Ok(to_session(session, to_json(session)?)));
         Ok(Response::new(api::ListSessionsResponse {
@@ -169,6 +172,18 @@ impl SessionService for Service {
         let api::CancelSessionRequest { reason, idempotency_key, .. } = request.into_inner();
         self.gateway.sessions.cancel(&tenant, id, reason, optional(idempotency_key).as_deref()).await?;
         Ok(Response::new(api::CancelSessionResponse {}))
+    }
+
+    async fn resume_session(
+        &self,
+        request: Request<api::ResumeSessionRequest>,
+    ) -> Reply<api::ResumeSessionResponse> {
+        let tenant = self.tenant(&request)?;
+        let id = self.session(&request, &tenant, &request.get_ref().id)?;
+        let api::ResumeSessionRequest { raise, pause, idempotency_key, .. } = request.into_inner();
+        let decision = (to_raise(raise.unwrap_or_default()), Some(pause).filter(|pause| *pause > 0));
+        self.gateway.sessions.resume(&tenant, id, decision, optional(idempotency_key).as_deref()).await?;
+        Ok(Response::new(api::ResumeSessionResponse {}))
     }
 
     async fn retry_session(

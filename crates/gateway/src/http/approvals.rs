@@ -1,11 +1,11 @@
-//! Routes of approvals: the inbox, the value of one, and decisions.
+//! Routes of approvals: the inbox, the value of one, and decisions, also about budgets.
 
 use std::sync::Arc;
 
 use api::{
     ApiError, Done,
     approvals::{ApproveRequest, InboxPage, InboxQuery, decision},
-    sessions::parse_id,
+    sessions::{ResumeRequest, parse_id},
 };
 use axum::{
     extract::{Path, Query, State, rejection::QueryRejection},
@@ -52,5 +52,19 @@ pub(super) async fn approve(
     let decision = decision(&body.decision, body.value, body.reason)?;
     let target = ApprovalRef { step: body.step.as_deref(), digest: body.digest.as_deref() };
     gateway.sessions.approve(&tenant, parse_id(&id)?, target, decision, key.as_deref()).await?;
+    Ok(Json(Done {}))
+}
+
+pub(super) async fn resume(
+    State(gateway): State<Arc<Gateway>>,
+    Tenant(tenant): Tenant,
+    Path(id): Path<String>,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Json<Done>, ApiError> {
+    let key = idempotency_key(&headers)?;
+    let body: ResumeRequest = parse(body)?;
+    let decision = (body.raise.amounts()?, body.pause.map(|pause| pause.read("pause")).transpose()?);
+    gateway.sessions.resume(&tenant, parse_id(&id)?, decision, key.as_deref()).await?;
     Ok(Json(Done {}))
 }

@@ -69,6 +69,7 @@ fn handler(operation: Operation, method: MethodFilter) -> Option<MethodRouter<Ar
         Operation::GetApprovalValue => on(method, approvals::value),
         Operation::ListInbox => on(method, approvals::inbox),
         Operation::CancelSession => on(method, sessions::cancel),
+        Operation::ResumeSession => on(method, approvals::resume),
         Operation::RetrySession => on(method, sessions::retry),
         Operation::ForkSession => on(method, history::fork),
         Operation::ExportSession => on(method, history::export),

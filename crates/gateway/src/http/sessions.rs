@@ -158,6 +158,7 @@ pub(super) async fn list(
 ) -> Reply<Json<SessionPage>> {
     let Query(query) = query?;
     let mut filter = Filter::new(query.status.as_deref(), query.workflow, query.label.as_deref())?;
+    filter = filter.children_of(query.parent.as_deref())?;
     if query.orphaned {
         filter = filter.changed_since(gateway.regions.orphaned_since().await?);
     }

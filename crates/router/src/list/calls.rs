@@ -22,8 +22,18 @@ fn page_size(limit: u32) -> usize {
 pub(super) fn http_target(operation: Option<Operation>, message: &[u8]) -> Result<Option<String>, ApiError> {
     let (limit, mut query) = match operation {
         Some(Operation::ListSessions) => {
-            let messages::ListSessionsRequest { limit, cursor, status, workflow, label } = decode(message)?;
-            (limit, vec![("cursor", cursor), ("status", status), ("workflow", workflow), ("label", label)])
+            let messages::ListSessionsRequest { limit, cursor, status, workflow, label, parent } =
+                decode(message)?;
+            (
+                limit,
+                vec![
+                    ("cursor", cursor),
+                    ("status", status),
+                    ("workflow", workflow),
+                    ("label", label),
+                    ("parent", parent),
+                ],
+            )
         }
         Some(Operation::ListInbox) => {
             let messages::ListInboxRequest { limit, cursor } = decode(message)?;

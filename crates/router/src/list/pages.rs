@@ -38,8 +38,25 @@ fn merge(pages: Vec<Value>, limit: usize) -> Option<Value> {
     merge_by(pages, ("sessions", limit), place, |cursor| parse_cursor(cursor).ok(), cursor_of)
 }
 
-fn merge_inboxes(pages: Vec<Value>, limit: usize) -> Option<Value> {
-    merge_by(pages, ("approvals", limit), inbox_entry, |cursor| parse_inbox_cursor(cursor).ok(), inbox_cursor)
+/// Approvals and paused sessions share one order, and so one cursor.
+fn merge_inboxes(mut pages: Vec<Value>, limit: usize) -> Option<Value> {
+    for page in &mut pages {
+        if let Some(Value::Array(paused)) = page.get_mut("paused").map(Value::take) {
+            page.get_mut("approvals")?.as_array_mut()?.extend(paused);
+        }
+    }
+    let parse = |cursor: &str| parse_inbox_cursor(cursor).ok();
+    let mut merged = merge_by(pages, ("approvals", limit), inbox_entry, parse, inbox_cursor)?;
+    let paused: Vec<Value> =
+        merged["approvals"].as_array_mut()?.extract_if(.., |item| is_paused(item)).collect();
+    if !paused.is_empty() {
+        merged["paused"] = paused.into();
+    }
+    Some(merged)
+}
+
+fn is_paused(item: &Value) -> bool {
+    item.get("pause").is_some()
 }
 
 /// Merges the lists in `field`, whose items are ordered by their `position`.
@@ -82,7 +99,7 @@ fn inbox_entry(approval: &Value) -> Option<InboxEntry> {
     Some(InboxEntry {
         since: Timestamp(u64::try_from(since.as_microsecond()).ok()?),
         session: approval["session"].as_str()?.parse().ok()?,
-        step: approval["ref"].as_str()?.parse().ok()?,
+        step: if is_paused(approval) { InboxEntry::PAUSE } else { approval["ref"].as_str()?.parse().ok()? },
     })
 }
 
@@ -156,5 +173,20 @@ mod tests {
     fn pending_sessions_of_all_regions_are_named() {
         let pages = ["a", "b"].map(|id| json!({"sessions": [], "geo_pending": [id]}));
         assert_eq!(merge(pages.to_vec(), 3).unwrap()["geo_pending"], json!(["a", "b"]));
+    }
+
+    #[test]
+    fn paused_sessions_take_their_place_in_the_inbox() {
+        let session = SessionId::default().to_string();
+        let since = |second: u8| format!("2027-01-01T00:00:0{second}Z");
+        let paused = |second| json!({"session": session, "pause": 3, "since": since(second)});
+        let approval = json!({"session": session, "ref": "0.1", "since": "2027-01-01T00:00:02Z"});
+        let pages = vec![
+            json!({"approvals": [approval], "paused": [paused(3)]}),
+            json!({"approvals": [], "paused": [paused(1)]}),
+        ];
+        let merged = merge_inboxes(pages, 2).unwrap();
+        assert_eq!((&merged["paused"], &merged["approvals"]), (&json!([paused(1)]), &json!([approval])));
+        assert!(merged["next_cursor"].as_str().unwrap().ends_with(".0.1"));
     }
 }

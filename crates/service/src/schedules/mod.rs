@@ -94,6 +94,9 @@ impl Schedules {
         declared.inputs.complete(start.input).map_err(|error| ApiError::invalid(error.to_string()))?;
         self.sessions.check_durability(schedule.durability.unwrap_or(declared.durability))?;
         self.sessions.capacity.bounded(schedule.limits)?;
+        if schedule.limits.has_policy() {
+            self.sessions.check_policy(group, schedule.limits, &definition).await?;
+        }
         schedule.cron = self.storable_pattern(group, schedule.cron).await?;
         self.update_schedule(tenant, name, ScheduleUpdate::Set { schedule: Box::new(schedule), next })
             .await?;

@@ -5,7 +5,7 @@
 
 use api::{
     ApiError, Result, Text,
-    approvals::{InboxPage, WaitingApproval},
+    approvals::{InboxPage, PausedSession, WaitingApproval},
     cursor::{Scan, inbox_cursor, page, parse_inbox_cursor},
     error,
     sessions::Shown,
@@ -19,7 +19,7 @@ use machine::{
 use sha2::Digest as _;
 use tokio::task::block_in_place;
 
-use super::{Sessions, fingerprint, pending, steer::Request};
+use super::{Sessions, fingerprint, pending, show, steer::Request};
 use crate::errors;
 
 /// Maximum events searched for an earlier decision.
@@ -82,6 +82,7 @@ impl Sessions {
         });
         let (entries, mut next) = page(scans.collect(), limit);
         let (mut approvals, mut geo, mut bytes, mut last) = (Vec::new(), Vec::new(), 0, None);
+        let mut paused = Vec::new();
         for (entry, view) in entries {
             if bytes >= PAGE_BYTES {
                 next = last;
@@ -89,6 +90,17 @@ impl Sessions {
             }
             let InboxEntry { since, session, step } = entry;
             let (row, definition) = self.owned(view, tenant, session)?;
+            geo.extend((row.durability == Durability::Geo).then_some((session, row.updated_at)));
+            if step == InboxEntry::PAUSE {
+                paused.extend(row.paused().map(|pause| PausedSession {
+                    session: Text(session),
+                    workflow: row.workflow.clone(),
+                    pause: pause.into(),
+                    usage: show::usage(&row),
+                }));
+                last = Some(entry);
+                continue;
+            }
             let (values, mut room) = (Values::new(view, session, &definition), SHOWN_BYTES_MAX);
             approvals.push(WaitingApproval {
                 session: Text(session),
@@ -99,11 +111,13 @@ impl Sessions {
                 until: view.step(session, step).and_then(|row| row.timer).map(Text),
                 shown: read_shown(&values, (session, step), &mut room)?,
             });
-            geo.extend((row.durability == Durability::Geo).then_some((session, row.updated_at)));
             (bytes, last) = (bytes + SHOWN_BYTES_MAX - room, Some(entry));
         }
         views.iter().try_for_each(|view| view.check()).map_err(errors::storage)?;
-        Ok((InboxPage { approvals, next_cursor: next.map(inbox_cursor), ..InboxPage::default() }, geo))
+        Ok((
+            InboxPage { approvals, paused, next_cursor: next.map(inbox_cursor), ..InboxPage::default() },
+            geo,
+        ))
     }
 
     /// Decides a step that waits for approval.

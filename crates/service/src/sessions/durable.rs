@@ -111,6 +111,7 @@ impl Sessions {
         let mut pending: BTreeMap<SessionId, Copied> = join_all(copied).await.into_iter().collect();
         pending.retain(|_, copied| !copied.may_proceed());
         page.approvals.retain(|approval| !pending.contains_key(&approval.session.0));
+        page.paused.retain(|paused| !pending.contains_key(&paused.session.0));
         page.geo_pending = pending.keys().map(ToString::to_string).collect();
         Ok(page)
     }

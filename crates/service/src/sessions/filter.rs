@@ -2,16 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use api::ApiError;
+use api::{ApiError, sessions::parse_id};
 use ids::{SessionId, ShardId, Timestamp};
 use machine::{SessionRow, SessionStatus};
 
-/// Selects sessions by status, workflow and label. An empty filter selects all.
+/// Selects sessions by status, workflow, label and parent. An empty filter selects all.
 #[derive(Debug, Default)]
 pub struct Filter {
     status: Option<SessionStatus>,
     workflow: Option<String>,
     label: Option<(String, String)>,
+    pub(super) parent: Option<SessionId>,
     /// Only sessions of these shards that have changed since.
     changed: Option<BTreeMap<ShardId, Timestamp>>,
 }
@@ -33,7 +34,18 @@ impl Filter {
             let parts = parts.map(|(key, value)| (key.to_owned(), value.to_owned()));
             parts.ok_or_else(|| ApiError::invalid(format!("label: expected key=value; found {label:?}")))
         });
-        Ok(Self { status: status.transpose()?, workflow, label: label.transpose()?, changed: None })
+        Ok(Self {
+            status: status.transpose()?,
+            workflow,
+            label: label.transpose()?,
+            parent: None,
+            changed: None,
+        })
+    }
+
+    /// Selects only the children of a session, if a client has named one.
+    pub fn children_of(self, parent: Option<&str>) -> Result<Self, ApiError> {
+        Ok(Self { parent: parent.map(parse_id).transpose()?, ..self })
     }
 
     /// Selects only what has changed since a time, which differs between shards.
@@ -43,7 +55,11 @@ impl Filter {
 
     /// Whether the filter selects every session.
     pub(super) fn is_empty(&self) -> bool {
-        self.status.is_none() && self.workflow.is_none() && self.label.is_none() && self.changed.is_none()
+        self.status.is_none()
+            && self.workflow.is_none()
+            && self.label.is_none()
+            && self.parent.is_none()
+            && self.changed.is_none()
     }
 
     pub(super) fn matches_status(&self, row: &SessionRow) -> bool {
@@ -56,6 +72,7 @@ impl Filter {
         };
         self.workflow.as_ref().is_none_or(|workflow| row.workflow == *workflow)
             && self.label.as_ref().is_none_or(|label| row.labels.contains(label))
+            && self.parent.is_none_or(|id| row.parent().is_some_and(|parent| parent.session == id))
             && self.changed.as_ref().is_none_or(has_changed)
     }
 }

@@ -42,10 +42,23 @@ pub(super) fn start(definition: &Digest, input: &[u8], start: &Start) -> Digest 
     Digest(hash.finalize().into())
 }
 
-fn budget(SessionLimits { steps, tokens, cost_microusd, iterations, duration_ms }: &SessionLimits) -> String {
+fn budget(limits: &SessionLimits) -> String {
+    let SessionLimits {
+        steps,
+        tokens,
+        cost_microusd,
+        iterations,
+        duration_ms,
+        on_exceeded,
+        decide_within_ms,
+    } = limits;
+    let policy = match limits.has_policy() {
+        true => format!(" {} {decide_within_ms} ", on_exceeded.map_or("", machine::OnExceeded::name)),
+        false => String::new(),
+    };
     format!(
         "SessionLimits {{ steps: {steps}, tokens: {tokens}, cost_microusd: {cost_microusd}, \
-         iterations: {iterations}, duration_ms: {duration_ms} }}"
+         iterations: {iterations}, duration_ms: {duration_ms} }}{policy}"
     )
 }
 
@@ -162,7 +175,14 @@ mod tests {
             id: Some(SessionId::new(RegionId(0), ShardId(1), 2)),
             begin: BeginFields { lock_limit: Some(2), ..locked() }.parse().unwrap(),
             labels: [("team".into(), "ö".into())].into(),
-            limits: SessionLimits { steps: 1, tokens: 2, cost_microusd: 3, iterations: 4, duration_ms: 5 },
+            limits: SessionLimits {
+                steps: 1,
+                tokens: 2,
+                cost_microusd: 3,
+                iterations: 4,
+                duration_ms: 5,
+                ..SessionLimits::default()
+            },
             durability: Some(Durability::Geo),
             ..plain.clone()
         };

@@ -13,12 +13,13 @@ mod read;
 mod show;
 mod start;
 mod steer;
+mod tree;
 mod types;
 mod updates;
 
 use std::sync::Arc;
 
-use engine::Services;
+use engine::{ChildGate, Services};
 use ids::{SessionId, StepId};
 use machine::{Key, Read, SessionRow};
 use prometheus_client::metrics::counter::Counter;
@@ -63,6 +64,8 @@ pub struct Sessions {
     wait_limit: WaitLimit,
     stopping: watch::Receiver<bool>,
     has_geo: bool,
+    /// The engines use it for as long as it is kept here.
+    _gate: Arc<dyn ChildGate>,
 }
 
 impl Sessions {
@@ -76,6 +79,10 @@ impl Sessions {
         options: Options,
     ) -> Self {
         let Options { has_geo, wait_limit, stopping, started } = options;
+        let gate =
+            tree::Gate { shards: shards.clone(), capacity: Arc::clone(&capacity), started: started.clone() };
+        let gate: Arc<dyn ChildGate> = Arc::new(gate);
+        services.children.install(&gate);
         Self {
             shards,
             workflows,
@@ -88,6 +95,7 @@ impl Sessions {
             wait_limit,
             stopping,
             has_geo,
+            _gate: gate,
         }
     }
 

@@ -81,13 +81,25 @@ impl Sessions {
         let rows_max = if filter.is_empty() { limit + 2 } else { LIST_ROWS_MAX };
         let (mut scans, mut geo) = (Vec::new(), Vec::new());
         for group in self.shards.node().groups().values() {
+            // Children are in the shard of their parent.
+            if filter.parent.is_some_and(|parent| parent.shard() != group.shard()) {
+                continue;
+            }
             if !stale {
                 self.shards.read(group).await?;
             }
             let view = group.view();
             let (from_age, from_id) = after.unwrap_or_default();
-            let from = Key::ByTenant(tenant.into(), from_age, from_id);
-            let to = Key::ByTenant(format!("{tenant}\0"), 0, SessionId::default());
+            let mut from = Key::ByTenant(tenant.into(), from_age, from_id);
+            let mut to = Key::ByTenant(format!("{tenant}\0"), 0, SessionId::default());
+            // They were started while it ran.
+            if let Some(parent) =
+                filter.parent.and_then(|id| view.session(id)).filter(|row| row.tenant == tenant)
+            {
+                let key = |at: u64| Key::ByTenant(tenant.into(), u64::MAX - at, SessionId::default());
+                from = from.max(key(parent.ended_at.map_or(u64::MAX, |at| at.0)));
+                to = key(parent.created_at.0.saturating_sub(1));
+            }
             let keys = view.scan(&from, &to, rows_max);
             let until = match keys.last() {
                 Some((Key::ByTenant(_, age, id), _)) if keys.len() == rows_max => Some((*age, *id)),
@@ -239,6 +251,9 @@ impl Sessions {
             let in_flight = running.iter().find(|running| running.step == step);
             let (signal, approval) = needs(&view, &definition, (id, step), &step_row);
             let waits_for = match step_row.status {
+                StepStatus::Ready if in_flight.is_none() && row.paused().is_some() => {
+                    "the session to be resumed".to_owned()
+                }
                 StepStatus::Ready => match in_flight.map(|of| (of.started_at, of.detail.as_str())) {
                     Some((None, detail)) if !detail.is_empty() => detail.to_owned(),
                     Some((Some(at), detail)) if !detail.is_empty() => format!("{detail}, since {at}"),
@@ -252,7 +267,10 @@ impl Sessions {
                         step_row.timer.map(|at| at.to_string()).unwrap_or_default()
                     )
                 }
-                _ => waits_for((signal.as_deref(), approval), step_row.timer),
+                _ => match step_row.detail.child() {
+                    Some(child) => format!("its child, session {child}"),
+                    None => waits_for((signal.as_deref(), approval), step_row.timer),
+                },
             };
             let shown = approval.then(|| read_shown(&values, (id, step), &mut room)).transpose()?;
             pending_steps.push(PendingStep {
@@ -349,6 +367,7 @@ fn build_step<R: Read>(
         started_at: row.started_at.or(started_at).map(Text),
         ended_at: row.ended_at.map(Text),
         models,
+        child: row.detail.child().map(Text),
         error: row.failed.and_then(|seq| failure_of(view, id, seq)),
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use api::{
     Text,
     events::Event,
-    sessions::{Failure, SessionUsage, Summary, Tokens},
+    sessions::{Failure, Pause, SessionUsage, Summary, Tokens},
 };
 use bytes::Bytes;
 use ids::{Digest, Seq, SessionId, StepId, Timestamp};
@@ -76,6 +76,7 @@ pub(super) fn kind(specs: &SpecCache, definition: &Definition, step: StepId) -> 
     match &node.kind {
         NodeKind::Agent { .. } => "agent",
         NodeKind::Memory => "memory",
+        NodeKind::Child => "child",
         NodeKind::Work => match specs.get(definition, step.node).as_deref() {
             Ok(Spec { task: Task::Agent(_), .. }) => "agent",
             _ => "value",
@@ -89,15 +90,20 @@ pub(super) fn kind(specs: &SpecCache, definition: &Definition, step: StepId) -> 
     }
 }
 
+/// What a session has used together with its descendants.
+pub(super) fn usage(row: &SessionRow) -> SessionUsage {
+    let machine::SessionUsage { steps, models, .. } = row.total_usage();
+    let machine::Usage { tokens_in, tokens_out, cost_microusd } = models;
+    SessionUsage { steps, tokens_in, tokens_out, cost_microusd }
+}
+
 pub(super) fn summary(id: SessionId, row: Arc<SessionRow>) -> Summary {
     let row = Arc::unwrap_or_clone(row);
-    let usage = SessionUsage {
-        steps: row.usage.steps,
-        tokens_in: row.usage.models.tokens_in,
-        tokens_out: row.usage.models.tokens_out,
-        cost_microusd: row.usage.models.cost_microusd,
-    };
+    let usage = usage(&row);
     Summary {
+        parent: row.parent().map(|parent| Text(parent.session)),
+        children: row.tree.as_ref().map(|tree| tree.children).filter(|children| *children > 0),
+        paused: row.paused().map(Pause::from),
         id: Text(id),
         status: Text(row.status),
         workflow: row.workflow,
@@ -208,6 +214,14 @@ fn data_json(data: &EventData) -> Value {
         }
         EventData::StepRedispatched { dispatch } => json!({"dispatch": dispatch.0}),
         EventData::StepSuspected { end } => json!({"node": end.node.to_string(), "start": end.start.0}),
+        EventData::ChildStarted { child, workflow, again } => {
+            json!({"child": child.to_string(), "workflow": workflow, "again": again})
+        }
+        EventData::SessionPaused { reason, until } => json!({"reason": reason.code, "limit": reason.limit,
+            "spent": reason.spent, "until": until.map(|at| at.to_string())}),
+        EventData::SessionResumed { by, raise } => json!({"by": by, "raise": {"steps": raise.steps,
+            "iterations": raise.iterations, "tokens": raise.tokens, "cost_microusd": raise.cost_microusd,
+            "duration_ms": raise.duration_ms}}),
         EventData::SessionCompleted { usage } => json!({"tokens_in": usage.tokens_in,
             "tokens_out": usage.tokens_out, "cost_microusd": usage.cost_microusd}),
         EventData::SessionFailed { failure } => json!({"error": to_failure(failure)}),

@@ -97,7 +97,13 @@ impl Sessions {
             }
         };
         let group = self.shards.group(id.shard())?;
-        if start.is_away && definition.nodes.iter().any(|node| node.kind == NodeKind::Memory) {
+        if start.limits.has_policy() {
+            Box::pin(self.check_policy(group, start.limits, &definition)).await?;
+        }
+        // What a child uses is known only when it starts, and then it cannot go to another region.
+        if start.is_away
+            && definition.nodes.iter().any(|node| matches!(node.kind, NodeKind::Memory | NodeKind::Child))
+        {
             Box::pin(self.check_memory(group, tenant, id, start)).await?;
         }
         let mut prepared = self.prepare(tenant, id, (workflow, &definition), start)?;
@@ -145,7 +151,10 @@ impl Sessions {
         if is_retry(group, tenant, id, start) || self.shards.node().groups().values().any(has_old_memory) {
             return Ok(());
         }
-        Err(ApiError::new(error::WRONG_REGION, "the workflow uses agent memory, which is in the home region"))
+        Err(ApiError::new(
+            error::WRONG_REGION,
+            "the workflow uses agent memory, which is in the home region, or has children, which may use it",
+        ))
     }
 
     /// Refuses an id in another shard than that of the lock, where the session would not find the lock.

@@ -1,0 +1,107 @@
+//! Trees of sessions: the admission of children, and decisions about paused budgets.
+
+use std::sync::Arc;
+
+use api::{ApiError, Result, error};
+use consensus::Group;
+use engine::ChildGate;
+use ids::{Seq, SessionId};
+use machine::{Command, Definition, Feature, OnExceeded, Read as _, Resume, SessionLimits};
+use prometheus_client::metrics::counter::Counter;
+
+use super::{Sessions, steer::Request};
+use crate::{capacity::Capacity, shards::Shards};
+
+/// Admits and counts children as the sessions that clients start.
+pub(super) struct Gate {
+    pub(super) shards: Shards,
+    pub(super) capacity: Arc<Capacity>,
+    pub(super) started: Counter,
+}
+
+impl ChildGate for Gate {
+    fn admit(&self) -> std::result::Result<(), String> {
+        self.capacity.admit(self.shards.node()).map_err(|full| full.detail)
+    }
+
+    fn count(&self) {
+        self.started.inc();
+    }
+}
+
+/// The limits that can be raised, by their names in the API.
+fn amounts(limits: &SessionLimits) -> [(&'static str, u64); 5] {
+    [
+        ("steps", limits.steps.into()),
+        ("iterations", limits.iterations.into()),
+        ("tokens", limits.tokens),
+        ("cost_microusd", limits.cost_microusd),
+        ("duration_ms", limits.duration_ms),
+    ]
+}
+
+impl Sessions {
+    /// Checks what a client's budget says about reaching a limit.
+    pub(crate) async fn check_policy(
+        &self,
+        group: &Group,
+        limits: SessionLimits,
+        definition: &Definition,
+    ) -> Result<()> {
+        let policy = limits.on_exceeded.or(definition.limits.on_exceeded);
+        if limits.decide_within_ms > 0 && policy != Some(OnExceeded::Pause) {
+            return Err(ApiError::invalid("budget.decide_within_ms: it needs `on_exceeded` to be `pause`"));
+        }
+        self.shards.check_level(group, Feature::Pauses.level(), "this budget needs").await
+    }
+
+    /// Lets a paused session go on, with `raise` added to its limits. `pause` names the pause that is meant.
+    pub async fn resume(
+        &self,
+        tenant: &str,
+        id: SessionId,
+        (raise, pause): (SessionLimits, Option<u64>),
+        key: Option<&str>,
+    ) -> Result<()> {
+        let group = self.check_owner(tenant, id).await?;
+        self.shards.check_level(group, Feature::Pauses.level(), "resuming a session needs").await?;
+        let numbers = amounts(&raise).map(|(_, amount)| amount.to_string()).join(" ");
+        let named = pause.map(|pause| pause.to_string()).unwrap_or_default();
+        let parts = ["resume", &numbers, &named];
+        let request = Request { tenant, key, parts: &parts };
+        self.shards.read(group).await?;
+        let (row, _) = self.owned(&group.latest(), tenant, id)?;
+        if row.paused().is_some() && !request.was_applied(&group.latest(), id) {
+            self.check_raise(&raise, row.limits, row.extended_ms)?;
+        }
+        // A decision that has no number is meant for the pause of now, even if its command is delayed.
+        let pause = pause.map(Seq).or_else(|| row.paused().map(|paused| paused.event));
+        let resume = Resume { session: id, pause, raise, by: tenant.into() };
+        let Err(refused) = self.propose_once(group, id, &request, Command::Resume(Box::new(resume))).await
+        else {
+            return Ok(());
+        };
+        let row = group.latest().session(id);
+        let was_resumed =
+            row.is_some_and(|row| row.tree.as_ref().is_some_and(|tree| tree.first_limits.is_some()));
+        if refused.code == error::NOT_PAUSED && was_resumed {
+            let detail =
+                format!("session {id} has already been resumed; nothing more was added to its limits");
+            return Err(ApiError::new(error::ALREADY_DECIDED, detail));
+        }
+        Err(refused)
+    }
+
+    fn check_raise(&self, raise: &SessionLimits, limits: SessionLimits, extended_ms: u64) -> Result<()> {
+        let mut pairs = amounts(raise).into_iter().zip(amounts(&limits));
+        if let Some(((name, _), _)) = pairs.find(|&((_, amount), (_, limit))| amount > 0 && limit == 0) {
+            return Err(ApiError::invalid(format!("raise.{name}: the session has no such limit")));
+        }
+        if raise.duration_ms > 0 {
+            let duration_ms =
+                limits.duration_ms.saturating_sub(extended_ms).saturating_add(raise.duration_ms);
+            self.capacity.bounded(SessionLimits { duration_ms, ..limits })?;
+        }
+        Ok(())
+    }
+}
