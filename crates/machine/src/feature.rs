@@ -84,6 +84,10 @@ pub enum Feature {
     /// A workflow declares the lock, priority and fairness of its sessions. So a schedule may start a session in
     /// another shard.
     DeclaredAdmission,
+    /// Sessions that a step of another one starts.
+    Children,
+    /// Limits say what happens when they are reached, and sessions pause.
+    Pauses,
 }
 
 impl Feature {
@@ -121,6 +125,8 @@ impl Feature {
             | Self::LargeValues
             | Self::RecoveryErrors
             | Self::DeclaredAdmission
+            | Self::Children
+            | Self::Pauses
             | Self::Archive => 4,
         }
     }

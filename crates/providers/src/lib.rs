@@ -15,6 +15,7 @@ mod cache;
 mod delta;
 mod dialect;
 mod error;
+mod estimate;
 mod events;
 mod gate;
 mod http;

@@ -19,6 +19,7 @@ use crate::{
         admission::begin_without_lock,
         import::mark_imported,
         timers::{end_backoff, fire_one},
+        tree::replay_event,
     },
 };
 
@@ -72,6 +73,9 @@ pub fn replay(
 /// Every retry extends the time limit, and the session's row holds only the extended one.
 #[must_use]
 pub fn limits_at_start(row: &SessionRow, events: &[Event]) -> SessionLimits {
+    if let Some(limits) = row.tree.as_ref().and_then(|tree| tree.first_limits) {
+        return limits;
+    }
     if row.extended_ms > 0 {
         return SessionLimits {
             duration_ms: row.limits.duration_ms.saturating_sub(row.extended_ms),
@@ -107,6 +111,7 @@ struct Replay<'a> {
 impl Replay<'_> {
     fn apply(&mut self, now: Timestamp, command: Command) -> Option<()> {
         // These tables have no chunks. Whoever imports the rows checks that the shard has them.
+        // Not `apply`, which handles notices: events say what has followed from them.
         apply_one(&mut self.tables, now, &command, &mut Vec::new()).ok().map(drop)
     }
 
@@ -126,6 +131,9 @@ impl Replay<'_> {
     /// already reproduced.
     fn apply_cause(&mut self, event: &Event, later: &[Event]) -> Option<()> {
         let (session, now) = (self.id, event.at);
+        if replay_event(&mut self.tables, session, event) {
+            return Some(());
+        }
         let command = match &event.data {
             EventData::SignalReceived { name, payload, id } => {
                 Command::Signal { session, name: name.clone(), payload: payload.clone(), id: *id }

@@ -5,7 +5,8 @@ use alloc::{sync::Arc, vec::Vec};
 use ids::{SessionId, Timestamp};
 
 use crate::{
-    Effect, Key, Row, Tables, TimerKind, chunk::holding::remove_details, limits, session::admission::unlock,
+    Effect, Key, Row, Tables, TimerKind, chunk::holding::remove_details, limits,
+    session::{admission::unlock, tree::keep_for_parent},
 };
 
 /// Removes rows of a session. If some remain, a timer is due at once, and the result is true.
@@ -16,6 +17,9 @@ pub(crate) fn sweep<T: Tables>(
     effects: &mut Vec<Effect>,
 ) -> bool {
     let Some(row) = tables.session(id).filter(|row| row.status.is_ended()) else { return false };
+    if keep_for_parent(tables, now, (id, &row), effects) {
+        return false;
+    }
     unlock(tables, now, (id, &row), effects);
     let limit = limits::SWEEP_ROWS_PER_COMMAND;
     if remove_details(tables, now, (id, &row.usage), limit, effects) == limit {

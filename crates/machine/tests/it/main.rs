@@ -16,3 +16,4 @@ mod removal;
 mod schedules;
 mod script;
 mod tasks;
+mod trees;

@@ -2,8 +2,8 @@
 
 use ids::{Digest, Epoch, NodeId, ScopeId, SessionId, StartNumber, StepId};
 use machine::{
-    CachedAnswer, Call, Durability, Failure, FailureClass, Idempotency, OwnershipRow, Report, SavedResult,
-    SessionLimits, TokenDetails, UncleanEnd, Usage,
+    CachedAnswer, Call, Durability, Failure, FailureClass, Idempotency, OnExceeded, OwnershipRow, Report,
+    SavedResult, SessionLimits, TokenDetails, UncleanEnd, Usage,
 };
 
 use super::missing;
@@ -181,6 +181,8 @@ pub(super) fn limits(limits: &SessionLimits) -> storage::Limits {
         iterations: limits.iterations,
         duration_ms: limits.duration_ms,
         bytes: limits.bytes,
+        pauses: limits.on_exceeded.map(|policy| policy == OnExceeded::Pause),
+        decide_within_ms: limits.decide_within_ms,
     }
 }
 
@@ -193,6 +195,8 @@ pub(super) fn to_limits(limits: Option<storage::Limits>) -> SessionLimits {
         iterations: limits.iterations,
         duration_ms: limits.duration_ms,
         bytes: limits.bytes,
+        on_exceeded: limits.pauses.map(|pauses| if pauses { OnExceeded::Pause } else { OnExceeded::Stop }),
+        decide_within_ms: limits.decide_within_ms,
     }
 }
 

@@ -12,6 +12,7 @@ mod memory;
 mod outcome;
 mod row;
 mod schedule;
+mod tree;
 
 use bytes::Bytes;
 use ids::{Epoch, Position, Timestamp};
@@ -132,6 +133,7 @@ pub fn command_len(command: &Command) -> usize {
                     Resolution::Failed { failure, .. } => failure.message.len(),
                     Resolution::Saved { results, .. } => results.iter().map(result_len).sum(),
                     Resolution::Suspended(wait) => wait.name.len(),
+                    Resolution::Child(child) => BASE + child.input.len() + labels_len(&child.labels),
                     Resolution::Skipped
                     | Resolution::Entered
                     | Resolution::Chosen(_)
@@ -178,6 +180,8 @@ pub fn command_len(command: &Command) -> usize {
         },
         Command::ApplyWorkflow { .. }
         | Command::Retry { .. }
+        | Command::Pause { .. }
+        | Command::Resume(_)
         | Command::Delete { .. }
         | Command::FireTimers
         | Command::CheckDigest { .. }

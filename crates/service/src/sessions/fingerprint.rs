@@ -43,11 +43,24 @@ pub(super) fn start(definition: &Digest, input: &[u8], start: &Start) -> Digest 
 }
 
 fn budget(limits: &SessionLimits) -> String {
-    // No request sets a limit of bytes.
-    let SessionLimits { steps, tokens, cost_microusd, iterations, duration_ms, bytes: _ } = limits;
+    let SessionLimits {
+        steps,
+        tokens,
+        cost_microusd,
+        iterations,
+        duration_ms,
+        on_exceeded,
+        decide_within_ms,
+        // No request sets a limit of bytes.
+        bytes: _,
+    } = limits;
+    let policy = match limits.has_policy() {
+        true => format!(" {} {decide_within_ms} ", on_exceeded.map_or("", machine::OnExceeded::name)),
+        false => String::new(),
+    };
     format!(
         "SessionLimits {{ steps: {steps}, tokens: {tokens}, cost_microusd: {cost_microusd}, \
-         iterations: {iterations}, duration_ms: {duration_ms} }}"
+         iterations: {iterations}, duration_ms: {duration_ms} }}{policy}"
     )
 }
 
@@ -170,7 +183,7 @@ mod tests {
                 cost_microusd: 3,
                 iterations: 4,
                 duration_ms: 5,
-                bytes: 0,
+                ..SessionLimits::default()
             },
             durability: Some(Durability::Geo),
             ..plain.clone()

@@ -16,12 +16,13 @@ mod show;
 mod start;
 mod steer;
 mod stream;
+mod tree;
 mod types;
 mod updates;
 
 use std::sync::Arc;
 
-use engine::Services;
+use engine::{ChildGate, Services};
 use ids::{SessionId, StepId};
 use machine::{Key, Read, SessionRow};
 use prometheus_client::metrics::counter::Counter;
@@ -67,6 +68,8 @@ pub struct Sessions {
     wait_limit: WaitLimit,
     stopping: watch::Receiver<bool>,
     has_geo: bool,
+    /// The engines use it for as long as it is kept here.
+    _gate: Arc<dyn ChildGate>,
 }
 
 impl Sessions {
@@ -80,6 +83,10 @@ impl Sessions {
         options: Options,
     ) -> Self {
         let Options { has_geo, wait_limit, stopping, started } = options;
+        let gate =
+            tree::Gate { shards: shards.clone(), capacity: Arc::clone(&capacity), started: started.clone() };
+        let gate: Arc<dyn ChildGate> = Arc::new(gate);
+        services.children.install(&gate);
         Self {
             shards,
             workflows,
@@ -92,6 +99,7 @@ impl Sessions {
             wait_limit,
             stopping,
             has_geo,
+            _gate: gate,
         }
     }
 
