@@ -10,9 +10,9 @@ use std::{
 
 use bytes::Bytes;
 use consensus::Group;
-use ids::{SessionId, ShardId, TRACE_LABEL, TraceContext};
+use ids::{ScopeId, SessionId, ShardId, TRACE_LABEL, TraceContext};
 use machine::{
-    ChildStart, Command, Definition, Durability, Failure, FailureClass, Key, NodeKind, Outcome, Read as _,
+    ChildStart, Command, Definition, Durability, Failure, FailureClass, Key, NodeKind, Outcome, OutputRef, Read as _,
     Resolution, Row, SessionStatus, child_of, limits,
 };
 use tokio::task::spawn_blocking;
@@ -88,6 +88,11 @@ impl Origin {
         if self.descendants >= count {
             let message = format!("a session and its descendants can start at most {count} children");
             return Err(permanent("too_many_children", message));
+        }
+        if declared.admission.lock.is_some() {
+            // The lock lives in the shard of its key, and a child in that of its parent.
+            let message = format!("workflow {workflow} has a lock, which a child cannot take: give it to the parent");
+            return Err(permanent("child_lock", message));
         }
         if declared.durability > self.durability {
             let message =
@@ -228,7 +233,7 @@ impl Job {
                 let view = group.latest();
                 let definition = view.session(child).and_then(|row| view.definition(row.definition));
                 let text =
-                    definition.map(|definition| Values::new(&view, child, &definition).session_output_text());
+                    definition.map(|definition| Values::new(&view, child, &definition).text(OutputRef::Scope(ScopeId(0))));
                 view.check().map(|()| text).ok()
             });
             let unusable =

@@ -14,6 +14,7 @@ impl Resolution {
             Self::Completed(value) | Self::Renewed(value) | Self::Called { answer: value, .. } => {
                 (core::slice::from_ref(value), &[])
             }
+            Self::Child(child) => (core::slice::from_ref(&child.input), &[]),
             Self::Items(items) => (items, &[]),
             Self::Saved { results, .. } => (&[], results),
             Self::Failed { .. }
@@ -29,6 +30,7 @@ impl Resolution {
     fn values_mut(&mut self) -> Vec<&mut Value> {
         match self {
             Self::Completed(value) | Self::Renewed(value) | Self::Called { answer: value, .. } => vec![value],
+            Self::Child(child) => vec![&mut child.input],
             Self::Items(items) => items.iter_mut().collect(),
             Self::Saved { results, .. } => {
                 results.iter_mut().filter_map(|saved| saved.result.as_mut().ok()).collect()
@@ -88,6 +90,8 @@ impl Command {
             | Self::Approve { .. }
             | Self::Cancel { .. }
             | Self::Retry { .. }
+            | Self::Pause { .. }
+            | Self::Resume { .. }
             | Self::Delete { .. }
             | Self::SetArchiving(_)
             | Self::Archived(_)

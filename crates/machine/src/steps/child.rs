@@ -136,9 +136,11 @@ impl<T: Tables> Update<'_, T> {
     pub(crate) fn child_ended(&mut self, step: StepId, id: SessionId, child: &SessionRow) {
         let Some(row) = self.step(step) else { return };
         let Some(error) = &child.error else {
-            match stored_output(&*self.tables, id, child) {
+            let fits = |output: &Value| self.check_room(core::iter::once(output), 0).is_ok();
+            match stored_output(&*self.tables, id, child).filter(fits) {
                 Some(output) => self.complete(step, row, OutputRef::None, Some(output), None),
-                // Joining thousands of values is more than a command may do.
+                // Joining thousands of values is more than a command may do. The leader also reports an output that
+                // does not fit.
                 None => self.ask_leader(step, row),
             }
             return;
