@@ -9,6 +9,7 @@
 mod codec;
 pub mod envelope;
 pub mod footprint;
+pub mod pieces;
 pub mod record;
 
 /// A module of generated code.

@@ -46,7 +46,8 @@ use tonic::{Code, Extensions, Request, Result, Status, metadata::MetadataMap, tr
 const IN_FLIGHT_MAX: usize = 1_024;
 /// Room for the unanswered starts, for abandoning each, and for as many that were answered as they were abandoned.
 const REQUESTS_LEN: usize = 3 * IN_FLIGHT_MAX;
-/// A node ends the stream at a larger request, which would fail the starts of other callers.
+/// A larger start is a call of its own. On the stream, it would hold up the starts of other callers, and a refusal
+/// would fail them.
 const REQUEST_BYTES_MAX: usize = 4 << 20;
 /// Leaves room for the largest output, of 8 MiB.
 const RESPONSE_BYTES_MAX: usize = 9 << 20;
@@ -87,8 +88,8 @@ impl Starter {
 
     /// Starts a session.
     ///
-    /// The channel's timeout does not apply: use `tokio::time::timeout`. Dropping the future ends the node's wait, but
-    /// the session may still start, and is not canceled.
+    /// The channel's timeout applies only to a start of more than 4 MiB: use `tokio::time::timeout`. Dropping the
+    /// future ends the node's wait, but the session may still start, and is not canceled.
     ///
     /// # Errors
     ///
@@ -112,8 +113,17 @@ impl Starter {
         let request =
             StartSessionsRequest { tag: u64::MAX, start: Some(request), traceparent, abandon: false };
         if request.encoded_len() > REQUEST_BYTES_MAX {
-            let message = format!("the request exceeds the limit of {REQUEST_BYTES_MAX} bytes");
-            return Err(refusal(Code::InvalidArgument, "too_large", message, 0));
+            let mut call = Request::from_parts(
+                self.metadata.clone(),
+                Extensions::new(),
+                request.start.unwrap_or_default(),
+            );
+            if let Some(parent) = request.traceparent.parse().ok().filter(|_| !request.traceparent.is_empty())
+            {
+                call.metadata_mut().insert("traceparent", parent);
+            }
+            let mut client = self.client.clone();
+            return Ok(Box::pin(client.start_session(call)).await?.into_inner());
         }
         let mut sent = self.send(request)?;
         (&mut sent.response).await.map_err(|_| ended())?

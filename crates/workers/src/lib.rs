@@ -12,10 +12,12 @@
 //! - A worker is alive while its node hears from it; a node is alive while it announces itself. Lost tasks are
 //!   assigned again under a new dispatch. That counts as a failed attempt only if it happens repeatedly.
 
+mod blocking;
 mod delivery;
 mod dispatch;
 #[cfg(test)]
 mod fixture;
+pub mod journal;
 mod listing;
 mod matching;
 mod pool;
@@ -23,7 +25,9 @@ mod request;
 mod service;
 mod task;
 mod timeouts;
+mod transfers;
 
+pub use blocking::blocking;
 pub use delivery::Delivery;
 pub use dispatch::{Running, redispatch, until_durable};
 pub use listing::{Listing, QueueEntry, WorkerEntry};

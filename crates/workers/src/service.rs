@@ -9,6 +9,7 @@ use proto::peer::{self, Empty, answer, question, running::Piece};
 use crate::{
     Listing, Matching, Pool, Running, Timeouts, matching, pool,
     request::{REQUEST_TIMEOUT, request, request_leader},
+    transfers::{self, Received, Transfers},
 };
 
 /// Load from external workers on this node.
@@ -29,6 +30,7 @@ pub struct Workers {
     /// The queues and leases of the shards that this node leads.
     pub matching: Arc<Matching>,
     pool: Arc<Pool>,
+    transfers: Arc<Transfers>,
     tasks: Vec<tokio::task::JoinHandle<()>>,
 }
 
@@ -45,13 +47,15 @@ impl Workers {
         let matching =
             Arc::new(Matching::new(peers.clone(), Arc::<Pool>::clone(&pool), groups, clock, timeouts));
         pool.connect_matching(&matching);
+        let transfers = Arc::<Transfers>::default();
         let tasks = vec![
+            tokio::spawn(transfers::expire(Arc::clone(&transfers))),
             tokio::spawn(pool::announce(Arc::clone(&pool))),
             tokio::spawn(pool::expire_workers(Arc::clone(&pool))),
             tokio::spawn(pool::share_limits(Arc::clone(&pool), Arc::clone(&matching))),
             tokio::spawn(matching::expire_leases(Arc::clone(&matching))),
         ];
-        Self { peers, matching, pool, tasks }
+        Self { peers, matching, pool, transfers, tasks }
     }
 
     /// The workers connected to this node.
@@ -77,6 +81,13 @@ impl Workers {
                     progress: work.progress,
                 });
                 answer::Body::Running(peer::Running { pieces: pieces.collect() })
+            }
+            question::Body::Transfer(transfer) => {
+                let body = match self.transfers.add(transfer) {
+                    Received::Request(body) => *body,
+                    Received::Answer(answer) => return answer,
+                };
+                Box::pin(self.answer_body(body)).await
             }
             body => self.answer_body(body).await,
         }
@@ -114,6 +125,7 @@ impl Workers {
             }
             // The layers above answer these.
             question::Body::Running(_)
+            | question::Body::Transfer(_)
             | question::Body::Measured(_)
             | question::Body::Replicas(_)
             | question::Body::Examine(_)

@@ -69,6 +69,12 @@ impl TaskId {
         text
     }
 
+    /// Identifies the saved results of the task, whichever assignment has them.
+    #[must_use]
+    pub fn journal_key(self) -> String {
+        format!("{}/{}", self.session, self.step)
+    }
+
     pub(super) fn message(self) -> peer::TaskId {
         peer::TaskId {
             session: self.session.to_string(),
@@ -118,6 +124,8 @@ pub struct Assignment {
     pub traceparent: String,
     /// What earlier workers have saved.
     pub saved: Vec<api::SavedResult>,
+    /// Which results come before those in `saved`, if that may not have all.
+    pub journal: Option<api::Journal>,
     /// Number of the event with which the task last started over.
     pub renewal: Option<u64>,
 }
@@ -140,12 +148,13 @@ impl From<Assignment> for api::Task {
             queue: of.queue.queue.clone(),
             attempt: of.attempt,
             // Stored values are JSON, and therefore UTF-8.
-            input_json: String::from_utf8(of.input.to_vec()).unwrap_or_default(),
+            input_json: String::from_utf8(of.input.into()).unwrap_or_default(),
             idempotency_key,
             timeout_ms: of.timeout_ms,
             step: of.path,
             traceparent: of.traceparent,
             saved: of.saved,
+            journal: of.journal,
         }
     }
 }
@@ -225,6 +234,7 @@ mod tests {
                 timeout_ms: 0,
                 traceparent: String::new(),
                 saved: Vec::new(),
+                journal: None,
                 renewal,
             });
             assert_eq!(task.id, format!("{SESSION}/12.345/67"));

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, fmt};
 
+use bytes::BytesMut;
 use machine::Durability;
 use serde_json::{Map, Value};
 
@@ -9,6 +10,7 @@ use crate::{
     builtin::BUILTIN,
     diagnostics::Diagnostics,
     document,
+    payload::{self, Payload},
     suggestion::unknown,
     tree::{Reader, Tree},
 };
@@ -137,6 +139,43 @@ impl Inputs {
         }
         Ok(Value::Object(given))
     }
+
+    /// Like [`Self::complete`], but reads only the top level of a large input.
+    ///
+    /// # Errors
+    ///
+    /// An input is missing, unknown, or of the wrong type.
+    pub fn complete_payload(&self, given: Payload) -> Result<Payload, Mismatch> {
+        let (text, inputs) = match (given, &self.declared) {
+            (Payload::Parsed(given), _) => return self.complete(given).map(Payload::Parsed),
+            (given, None) => return Ok(given),
+            (Payload::Text(text), Some(inputs)) => (text, inputs),
+        };
+        if !text.starts_with(b"{") {
+            return self.complete(payload::outline(&text)).map(Payload::Parsed);
+        }
+        let (mut outline, mut has_unknown) = (Map::new(), false);
+        for (key, value) in payload::fields(&text) {
+            let Value::String(name) = payload::outline(&text[key]) else { continue };
+            // One unknown name is enough for the error, and there may be millions.
+            if inputs.contains_key(&name) || !std::mem::replace(&mut has_unknown, true) {
+                outline.insert(name, payload::outline(&text[value]));
+            }
+        }
+        let given = outline.len();
+        let Value::Object(completed) = self.complete(Value::Object(outline))? else {
+            return Ok(Payload::Text(text));
+        };
+        // Defaults follow the given fields.
+        let defaults: Map<String, Value> = completed.into_iter().skip(given).collect();
+        if defaults.is_empty() {
+            return Ok(Payload::Text(text));
+        }
+        let mut text = BytesMut::from(text);
+        text.truncate(text.len() - 1);
+        text.extend_from_slice(Value::Object(defaults).to_string().replacen('{', ",", 1).as_bytes());
+        Ok(Payload::Text(text.freeze()))
+    }
 }
 
 /// Describes the inputs, such as `text (a string), limit (an integer; default 5)`.
@@ -235,6 +274,19 @@ steps:
         assert!(
             complete(json!({"task": "x".repeat(500), "approve": "y".repeat(500)})).unwrap_err().len() < 200
         );
+    }
+
+    #[test]
+    fn large_inputs_are_completed_like_small_ones() {
+        let (inputs, long) = (declared(SOURCE).inputs, "x".repeat(2_000));
+        let complete = |given: &Value| inputs.complete_payload(Payload::Text(given.to_string().into()));
+        for given in [json!({"task": long}), json!({"files": [long], "approve": true, "task": ""})] {
+            let expected = inputs.complete(given.clone()).unwrap().to_string();
+            assert_eq!(complete(&given).unwrap().into_text(), expected);
+        }
+        for given in [json!({"task": [long]}), json!({"task": long, "tsk": 1}), json!([long])] {
+            assert!(complete(&given).is_err());
+        }
     }
 
     #[test]

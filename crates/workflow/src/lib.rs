@@ -19,6 +19,7 @@ mod expression;
 pub mod footprint;
 mod inputs;
 pub mod json;
+pub mod payload;
 pub mod plain;
 mod references;
 mod spec;

@@ -56,8 +56,10 @@ impl Job {
         let id = TaskId::from(self.work);
         let (timeout_ms, traceparent) = (node.timeout_ms, short_text(trace.of_step(step, dispatch)));
         let (attempt, saved, renewal) = (attempt.0, journal.results, journal.renewal.map(|(seq, _)| seq.0));
+        let journal =
+            journal.position.map(|position| proto::api::Journal { key: id.journal_key(), ..position });
         let assignment =
-            Assignment { id, queue, path, attempt, input, timeout_ms, traceparent, saved, renewal };
+            Assignment { id, queue, path, attempt, input, timeout_ms, traceparent, saved, journal, renewal };
         Ok(Some((Box::new(assignment), rank)))
     }
 

@@ -1,67 +1,72 @@
 //! What the workers of a task have saved.
 
+use std::sync::LazyLock;
+
 use bytes::Bytes;
-use ids::Seq;
-use machine::{EventData, Read, SavedResult, StepDetail};
-use proto::api::{self, saved_result::Result as Saved};
+use ids::{Digest, Seq};
+use machine::{Feature, Read, StepDetail, limits};
+use proto::api;
+use quick_cache::sync::Cache;
+use workers::journal::{self, Bounds, Link, Missing};
 
 use super::{Error, Values};
+
+/// Number of tasks whose renewal is remembered.
+const RENEWALS_MAX: usize = 100_000;
+
+/// The event with which a task last started over, by the hash of a later event of it. Without this, each assignment
+/// would follow the whole chain. A hash covers all events before it, so an entry is never out of date.
+static RENEWALS: LazyLock<Cache<Digest, Option<Seq>>> = LazyLock::new(|| Cache::new(RENEWALS_MAX));
 
 /// What a task has done since it began, or last started over.
 #[derive(Default)]
 pub(crate) struct Journal {
-    /// The results of its finished parts and waits, oldest first.
+    /// The results of its finished parts and waits, oldest first. With `position`, at most the newest one.
     pub(crate) results: Vec<api::SavedResult>,
+    /// Which results come before these. The node of the worker reads those that the worker lacks.
+    pub(crate) position: Option<api::Journal>,
     /// The event with which it started over, and its input since then.
     pub(crate) renewal: Option<(Seq, Bytes)>,
 }
 
-impl<R: Read> Values<'_, R> {
-    /// Reads the journal of a task. Fails if one of its events is missing.
-    pub(crate) fn journal(&self, detail: StepDetail) -> Result<Journal, Error> {
-        let StepDetail::Saved { last, .. } = detail else { return Ok(Journal::default()) };
-        let (mut results, mut renewal, mut next) = (Vec::new(), None, Some(last));
-        while let Some(seq) = next {
-            let event = self.view.event(self.session, seq).ok_or(Error::Missing(seq))?;
-            let (name, result, previous) = match event.data {
-                EventData::ResultSaved { previous, saved: SavedResult { name, result } } => {
-                    let result = match result {
-                        Ok(output) => Saved::OutputJson(text(&output)),
-                        Err(failure) => Saved::Failure(api::TaskFailure {
-                            permanent: failure.class != machine::FailureClass::Transient,
-                            code: failure.code,
-                            message: failure.message,
-                        }),
-                    };
-                    (name, result, previous)
-                }
-                EventData::TaskResumed { previous, name, signal: None } => {
-                    (name, Saved::Elapsed(true), Some(previous))
-                }
-                EventData::TaskResumed { previous, name, signal: Some(signal) } => {
-                    let received = self.view.event(self.session, signal).ok_or(Error::Missing(signal))?;
-                    let payload = received.data.value().ok_or(Error::Missing(signal))?;
-                    (name, Saved::OutputJson(text(payload)), Some(previous))
-                }
-                // The wait has not ended, or its end is the event after this one.
-                EventData::TaskSuspended { previous, .. } => {
-                    next = previous;
-                    continue;
-                }
-                EventData::TaskRenewed { input } => {
-                    renewal = Some((seq, input));
-                    break;
-                }
-                _ => return Err(Error::Missing(seq)),
-            };
-            results.push(api::SavedResult { name, result: Some(result) });
-            next = previous;
-        }
-        results.reverse();
-        Ok(Journal { results, renewal })
+impl From<Missing> for Error {
+    fn from(Missing(seq): Missing) -> Self {
+        Self::Missing(seq)
     }
 }
 
-fn text(json: &[u8]) -> String {
-    String::from_utf8_lossy(json).into_owned()
+impl<R: Read> Values<'_, R> {
+    /// Reads what a worker gets of the journal of a task. Fails if one of its events is missing.
+    pub(crate) fn journal(&self, detail: StepDetail) -> Result<Journal, Error> {
+        let StepDetail::Saved { results: count, last, .. } = detail else { return Ok(Journal::default()) };
+        // Below that level, the worker's node may run a release that needs all results.
+        let is_paged = count > 0 && self.view.shard().has(Feature::LargeValues);
+        // The newest result is the end of a wait, which even the previous worker has not seen.
+        let (known, bytes_max) =
+            if is_paged { (count - 1, limits::VALUE_BYTES_MAX) } else { (0, usize::MAX) };
+        let bounds = Bounds { last, count, known, bytes_max, needs_one: false };
+        let page = journal::read(self.view, self.session, bounds)?;
+        let input = |seq: Seq| {
+            let stored = self.view.value(self.session, seq).ok_or(Error::Missing(seq))?;
+            let input = workers::blocking(machine::value_len(&stored), || self.view.content(&stored));
+            input.map(|input| (seq, input)).ok_or(Error::Missing(seq))
+        };
+        let renewal = self.renewal(last)?.map(input).transpose()?;
+        Ok(Journal { results: page.results, position: is_paged.then_some(page.journal), renewal })
+    }
+
+    /// The event with which the chain that ends at `last` begins, if that is a renewal.
+    fn renewal(&self, last: Seq) -> Result<Option<Seq>, Error> {
+        let (mut seq, mut link) = (last, Link::read(self.view, self.session, last)?);
+        let newest = link.digest;
+        let renewal = loop {
+            if let Some((_, renewal)) = RENEWALS.remove(&link.digest) {
+                break renewal;
+            }
+            let Some(previous) = link.previous else { break link.is_renewal.then_some(seq) };
+            (seq, link) = (previous, Link::read(self.view, self.session, previous)?);
+        };
+        RENEWALS.insert(newest, renewal);
+        Ok(renewal)
+    }
 }

@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeSet,
     pin::{Pin, pin},
-    sync::Arc,
+    sync::{Arc, Weak},
     time::Duration,
 };
 
@@ -11,16 +11,20 @@ use ::api::error::{self, ApiError};
 use consensus::{Group, Node};
 use futures_util::{Stream, StreamExt as _, stream};
 use machine::limits;
-use proto::api::{
-    self, FromWorker, from_worker, outcome::Result as Reported, to_worker::Message,
-    worker_service_server::WorkerService,
+use prost::Message as _;
+use proto::{
+    api::{
+        self, FromWorker, from_worker, outcome::Result as Reported, to_worker::Message,
+        worker_service_server::WorkerService,
+    },
+    pieces::{self, Joiner, PIECE_BYTES_MAX},
 };
 use tokio::{
     sync::mpsc,
     time::{Instant, Interval, interval_at},
 };
 use tonic::{Request, Response, Status, Streaming};
-use workers::{Connection, Hello, TaskId, TaskResult, ToWorker};
+use workers::{Connection, Hello, TaskId, TaskResult, ToWorker, blocking};
 
 use super::Service;
 use crate::state::Gateway;
@@ -51,6 +55,7 @@ impl WorkerService for Service {
         else {
             return Err(ApiError::invalid("the first message of a worker must be its hello").into());
         };
+        let takes_large = hello.large_values;
         let hello = check(tenant, hello, &self.gateway.node)?;
         let pool = self.gateway.queues.workers().pool();
         let capacity = hello.capacity;
@@ -65,12 +70,16 @@ impl WorkerService for Service {
             lease_ms: ms(timeouts.lease),
             reconnect_ms: ms(timeouts.reconnect),
             endpoints: endpoints.clone(),
+            large_values: true,
         };
         // The stream of orders ends with the worker's stream, and vice versa.
         let (alive, ended) = mpsc::channel::<()>(1);
+        let connection = Arc::new(connection);
+        let old_worker = (!takes_large).then(|| Arc::downgrade(&connection));
         tokio::spawn(listen(incoming, (connection, capacity), alive, self.gateway.stopping.clone()));
         let outgoing = Outgoing {
             gateway: Arc::clone(&self.gateway),
+            old_worker,
             orders,
             ended,
             endpoints,
@@ -124,18 +133,20 @@ fn parse(id: &str, node: &Node) -> Result<TaskId, ApiError> {
 /// Reads a worker's messages until it disconnects or the node stops.
 async fn listen(
     mut incoming: Streaming<FromWorker>,
-    (connection, capacity): (Connection, u32),
+    (connection, capacity): (Arc<Connection>, u32),
     _alive: mpsc::Sender<()>,
     mut stopping: tokio::sync::watch::Receiver<bool>,
 ) {
     // Outside the loop, so that it does not register again for every message.
     let mut stopped = pin!(async { drop(stopping.wait_for(|stopping| *stopping).await) });
+    let mut joiner = Joiner::default();
     loop {
         let message = tokio::select! {
             message = incoming.message() => message,
             () = &mut stopped => return,
         };
         let Ok(Some(message)) = message else { return };
+        let Ok(message) = blocking(joiner.received(), || joiner.join(message)) else { return };
         match message.message {
             Some(from_worker::Message::Outcome(outcome)) => {
                 let Ok(id) = outcome.task.parse() else { return };
@@ -164,10 +175,19 @@ async fn listen(
                 let Ok(id) = save.task.parse() else { return };
                 connection.save(id, save);
             }
+            Some(from_worker::Message::Fetch(fetch)) => {
+                let Ok(id) = fetch.task.parse() else { return };
+                connection.fetch(id, fetch);
+            }
             Some(from_worker::Message::Leaving(_)) => connection.leaving(),
             Some(from_worker::Message::Capacity(slots)) => connection.set_capacity(slots.clamp(1, capacity)),
-            // A second hello, or a message of a later version, is at least a sign of life.
-            Some(from_worker::Message::Heartbeat(_) | from_worker::Message::Hello(_)) | None => {
+            // A piece, a second hello, or a message of a later version, is at least a sign of life.
+            Some(
+                from_worker::Message::Heartbeat(_)
+                | from_worker::Message::Hello(_)
+                | from_worker::Message::Piece(_),
+            )
+            | None => {
                 connection.keep_alive();
             }
         }
@@ -177,6 +197,8 @@ async fn listen(
 /// The stream of messages to a worker.
 struct Outgoing {
     gateway: Arc<Gateway>,
+    /// The connection of a worker that understands neither pieces nor journals.
+    old_worker: Option<Weak<Connection>>,
     orders: mpsc::Receiver<ToWorker>,
     ended: mpsc::Receiver<()>,
     /// Node addresses last sent to the worker.
@@ -186,10 +208,15 @@ struct Outgoing {
 
 impl Outgoing {
     fn into_stream(self, welcome: api::Welcome) -> impl Stream<Item = Result<api::ToWorker, Status>> {
+        let whole_max = if self.old_worker.is_some() { usize::MAX } else { PIECE_BYTES_MAX };
         let batches =
             stream::unfold(self, |mut outgoing| async move { Some((outgoing.next().await?, outgoing)) });
         let messages = stream::iter([Message::Welcome(welcome)]).chain(batches.flat_map(stream::iter));
-        messages.map(|message| Ok(api::ToWorker { message: Some(message) }))
+        let split = move |message: Message| {
+            let message = api::ToWorker { message: Some(message) };
+            stream::iter(blocking(message.encoded_len(), || pieces::split(message, whole_max)))
+        };
+        messages.flat_map(split).map(Ok)
     }
 
     /// The next messages, which are sent together.
@@ -211,8 +238,20 @@ impl Outgoing {
             // message, lets other tasks run, and what they add goes out in the same packet.
             tokio::task::yield_now().await;
             let mut batch = Vec::with_capacity(BATCH_MAX.min(1 + self.orders.len()));
-            let queued = std::iter::from_fn(|| self.orders.try_recv().ok());
-            batch.extend([first].into_iter().chain(queued).take(BATCH_MAX).map(to_message));
+            let mut next = Some(first);
+            while let Some(mut order) = next {
+                // A page counts as unsent only until it is in a batch, so no other may follow it there.
+                let is_last = matches!(order, ToWorker::Fetched(..)) || batch.len() + 1 >= BATCH_MAX;
+                let is_sent = match (&mut order, &self.old_worker) {
+                    (ToWorker::Task(task), Some(worker)) => {
+                        let connection = worker.upgrade()?;
+                        connection.complete(task).await
+                    }
+                    _ => true,
+                };
+                batch.extend(is_sent.then(|| to_message(order)));
+                next = if is_last { None } else { self.orders.try_recv().ok() };
+            }
             return Some(batch);
         }
     }
@@ -220,7 +259,10 @@ impl Outgoing {
 
 fn to_message(order: ToWorker) -> Message {
     match order {
-        ToWorker::Task(assignment) => Message::Task((*assignment).into()),
+        ToWorker::Task(assignment) => {
+            blocking(assignment.input.len(), || Message::Task((*assignment).into()))
+        }
+        ToWorker::Fetched(fetched, _) => Message::Fetched(*fetched),
         ToWorker::Recorded(id) => Message::Recorded(id.text()),
         ToWorker::Saved(saved) => Message::Saved(saved),
         ToWorker::Revoked(id) => Message::Revoked(id.text()),

@@ -3,7 +3,7 @@
 use std::collections::{HashMap, VecDeque};
 
 use ids::RegionId;
-use proto::api::{Outcome, Save, Task, from_worker::Message};
+use proto::api::{Outcome, Task, from_worker::Message};
 
 /// The tasks that nodes have given to one worker, until their outcomes are recorded.
 pub(super) struct Ledger {
@@ -24,8 +24,8 @@ struct Held {
 
 enum Phase {
     Waiting,
-    /// With results that are not saved yet.
-    Running(Option<Save>),
+    /// With its request to save or fetch results, until that is answered.
+    Running(Option<Message>),
     Finished(Outcome),
 }
 
@@ -91,10 +91,10 @@ impl Ledger {
         Some(region)
     }
 
-    /// Keeps the results of a task until they are saved, or forgets them.
-    pub(super) fn set_unsaved(&mut self, id: &str, save: Option<Save>) {
-        if let Some(Held { phase: Phase::Running(unsaved), .. }) = self.tasks.get_mut(id) {
-            *unsaved = save;
+    /// Keeps the request of a task until it is answered, or forgets it.
+    pub(super) fn set_unanswered(&mut self, id: &str, request: Option<Message>) {
+        if let Some(Held { phase: Phase::Running(unanswered), .. }) = self.tasks.get_mut(id) {
+            *unanswered = request;
         }
     }
 
@@ -111,7 +111,7 @@ impl Ledger {
         let tasks = || self.tasks.iter().filter(|(_, held)| held.region == region);
         let unanswered = tasks().filter_map(|(_, held)| match &held.phase {
             Phase::Waiting => None,
-            Phase::Running(save) => save.clone().map(Message::Save),
+            Phase::Running(request) => request.clone(),
             Phase::Finished(outcome) => Some(Message::Outcome(outcome.clone())),
         });
         (tasks().map(|(id, _)| id.clone()).collect(), unanswered.collect())
@@ -157,11 +157,11 @@ mod tests {
         let mut ledger = Ledger::new(4);
         ["saving", "done"].into_iter().for_each(|id| ledger.adopt(id.to_owned(), EU));
         ledger.adopt("other".to_owned(), US);
-        ledger.set_unsaved("saving", Some(Save::default()));
+        ledger.set_unanswered("saving", Some(Message::Save(proto::api::Save::default())));
         ledger.finish(&Outcome { task: "done".into(), result: None });
         let sizes = |ledger: &Ledger| (ledger.resume(EU).0.len(), ledger.resume(EU).1.len());
         assert_eq!(sizes(&ledger), (2, 2));
-        ledger.set_unsaved("saving", None);
+        ledger.set_unanswered("saving", None);
         ledger.remove("done");
         assert_eq!(sizes(&ledger), (1, 0));
     }

@@ -3,8 +3,14 @@
 use std::{convert::Infallible, sync::Arc};
 
 use axum::http::header;
+use edge::upload::blocking;
+use futures_util::{StreamExt as _, stream};
 use ids::RegionId;
-use proto::api::{FromWorker, from_worker, to_worker, worker_service_client::WorkerServiceClient};
+use prost::Message as _;
+use proto::{
+    api::{FromWorker, from_worker, to_worker, worker_service_client::WorkerServiceClient},
+    pieces::{self, Joiner, WHOLE_BYTES_MAX},
+};
 use tokio::{sync::mpsc, task::AbortHandle};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Status, metadata::MetadataMap};
@@ -40,7 +46,11 @@ impl Link {
     ) -> Self {
         let (id, (sender, outgoing)) = (random::any(), mpsc::channel(queue_len));
         let channel = router.clients.grpc.dedicated(region, node);
-        let mut request = Request::new(ReceiverStream::new(outgoing));
+        // What a node of any release takes whole is not split.
+        let split = |message: FromWorker| {
+            stream::iter(blocking(message.encoded_len(), || pieces::split(message, WHOLE_BYTES_MAX)))
+        };
+        let mut request = Request::new(ReceiverStream::new(outgoing).flat_map(split));
         let headers = caller.authorization.iter().map(|value| (header::AUTHORIZATION, value.clone()));
         *request.metadata_mut() = MetadataMap::from_headers(headers.collect());
         let region = Arc::clone(region);
@@ -49,7 +59,9 @@ impl Link {
             let receive = async {
                 let mut client = WorkerServiceClient::new(channel.map_err(Status::unavailable)?);
                 let mut incoming = client.work(request).await?.into_inner();
+                let mut joiner = Joiner::default();
                 while let Some(received) = incoming.message().await? {
+                    let received = blocking(joiner.received(), || joiner.join(received))?;
                     match received.message {
                         Some(to_worker::Message::Leave(_)) => region.avoid(node),
                         Some(message) => {

@@ -9,11 +9,19 @@ mod link;
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use api::ApiError;
-use futures_util::{StreamExt as _, stream::BoxStream};
+use edge::upload::blocking;
+use futures_util::{
+    StreamExt as _,
+    stream::{self, BoxStream},
+};
 use ids::{RegionId, SessionId};
-use proto::api::{
-    FromWorker, Hello, Leave, Leaving, ToWorker, Welcome, from_worker, to_worker,
-    worker_service_server::WorkerService,
+use prost::Message as _;
+use proto::{
+    api::{
+        FromWorker, Hello, Leave, Leaving, ToWorker, Welcome, from_worker, to_worker,
+        worker_service_server::WorkerService,
+    },
+    pieces::{self, Joiner, PIECE_BYTES_MAX},
 };
 use tokio::{
     sync::mpsc,
@@ -64,10 +72,13 @@ impl WorkerService for Workers {
         let connected = tokio::time::timeout(RETRY_TIMEOUT, connect).await;
         let (relay, welcome) = connected.map_err(|_| Status::unavailable("no region takes workers"))??;
         let (sender, outgoing) = mpsc::channel(SPARE_MESSAGES);
+        let whole_max = if relay.hello.large_values { PIECE_BYTES_MAX } else { usize::MAX };
         tokio::spawn(relay.run(welcome, incoming, sender));
-        Ok(Response::new(
-            ReceiverStream::new(outgoing).map(|message| Ok(ToWorker { message: Some(message) })).boxed(),
-        ))
+        let split = move |message: to_worker::Message| {
+            let message = ToWorker { message: Some(message) };
+            stream::iter(blocking(message.encoded_len(), || pieces::split(message, whole_max)))
+        };
+        Ok(Response::new(ReceiverStream::new(outgoing).flat_map(split).map(Ok).boxed()))
     }
 }
 
@@ -129,6 +140,7 @@ impl Relay {
     ) {
         let lease = Duration::from_millis(welcome.lease_ms.into());
         let (mut heard_at, mut stopping) = (Instant::now(), self.router.stopping.clone());
+        let mut joiner = Joiner::default();
         self.outbox.insert(0, to_worker::Message::Welcome(welcome));
         loop {
             while !self.is_leaving
@@ -146,7 +158,9 @@ impl Relay {
                 received = incoming.message() => {
                     let Ok(Some(received)) = received else { return };
                     heard_at = Instant::now();
-                    self.handle_worker(received.message);
+                    let len = joiner.received();
+                    let Ok(received) = blocking(len, || joiner.join(received)) else { return };
+                    blocking(len, || self.handle_worker(received.message));
                 }
                 // The worker learns the reason of a refusal when it connects again.
                 Some(event) = self.events.1.recv() => if self.handle_node(event).is_err() { return },
@@ -234,9 +248,11 @@ impl Relay {
         use from_worker::Message;
         let region = match &message {
             Some(Message::Progress(progress)) => self.ledger.region(&progress.task),
-            Some(Message::Save(save)) => {
-                self.ledger.set_unsaved(&save.task, Some(save.clone()));
-                self.ledger.region(&save.task)
+            Some(
+                Message::Save(proto::api::Save { task, .. }) | Message::Fetch(proto::api::Fetch { task, .. }),
+            ) => {
+                self.ledger.set_unanswered(task, message.clone());
+                self.ledger.region(task)
             }
             Some(Message::Outcome(outcome)) => self.ledger.finish(outcome).or_else(|| {
                 // It was revoked meanwhile, or its outcome is known.
@@ -250,7 +266,7 @@ impl Relay {
             Some(Message::Capacity(capacity)) => {
                 return self.ledger.set_capacity((*capacity).min(self.hello.capacity));
             }
-            Some(Message::Heartbeat(_) | Message::Hello(_)) | None => {
+            Some(Message::Heartbeat(_) | Message::Hello(_) | Message::Piece(_)) | None => {
                 return self.links.retain(|_, link| link.send(Message::Heartbeat(proto::api::Heartbeat {})));
             }
         };
@@ -271,8 +287,12 @@ impl Relay {
             Ok(Message::Recorded(id)) if self.ledger.remove(&id) => self.outbox.push(Message::Recorded(id)),
             Ok(Message::Revoked(id)) if self.ledger.remove(&id) => self.outbox.push(Message::Revoked(id)),
             Ok(Message::Saved(saved)) => {
-                self.ledger.set_unsaved(&saved.task, None);
+                self.ledger.set_unanswered(&saved.task, None);
                 self.outbox.push(Message::Saved(saved));
+            }
+            Ok(Message::Fetched(fetched)) => {
+                self.ledger.set_unanswered(&fetched.task, None);
+                self.outbox.push(Message::Fetched(fetched));
             }
             Ok(_) => {}
             Err(status) => {

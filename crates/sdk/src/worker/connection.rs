@@ -2,11 +2,16 @@
 
 use std::{any::Any, future::Future, panic::AssertUnwindSafe, sync::Arc, time::Duration};
 
-use futures_util::FutureExt as _;
+use futures_util::{FutureExt as _, StreamExt as _, stream};
 use hashbrown::{HashMap, HashSet};
-use proto::api::{
-    FromWorker, Heartbeat, Hello, Leaving, Outcome, Save, Saved, TaskFailure, ToWorker, Welcome, from_worker,
-    outcome, to_worker, worker_service_client::WorkerServiceClient,
+use parking_lot::Mutex;
+use prost::Message as _;
+use proto::{
+    api::{
+        Fetch, Fetched, FromWorker, Heartbeat, Hello, Leaving, Outcome, Save, Saved, TaskFailure, ToWorker,
+        Welcome, from_worker, outcome, to_worker, worker_service_client::WorkerServiceClient,
+    },
+    pieces::{self, Joiner, PIECE_BYTES_MAX},
 };
 use serde_json::Value;
 use tokio::{
@@ -15,24 +20,22 @@ use tokio::{
     time::Instant,
 };
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{
-    Streaming,
-    metadata::AsciiMetadataValue,
-    transport::{Certificate, ClientTlsConfig, Endpoint},
-};
+use tonic::{Streaming, metadata::AsciiMetadataValue, transport::Endpoint};
 
-use super::{Error, Failure, HandlerMessage, Options, Task, driver::Parts};
+use super::{
+    Error, Failure, HandlerMessage, Options, Task,
+    cache::{self, Cache},
+    driver::Parts,
+    endpoint::endpoint,
+};
 
 /// Initial backoff between attempts to connect. It doubles after every failure.
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Interval of keepalive pings, and how long each may go unanswered before the connection is closed.
-const KEEPALIVE: Duration = Duration::from_secs(3);
 /// Capacity of the queue of outgoing messages.
 const OUTGOING_LEN: usize = 1024;
 /// Maximum size of a task's output as JSON, in bytes. The cluster accepts no more.
-pub(super) const OUTPUT_BYTES_MAX: usize = 256 << 10;
+pub(super) const OUTPUT_BYTES_MAX: usize = pieces::VALUE_BYTES_MAX;
 /// Maximum size of a failure's code and message. The cluster keeps no more.
 const CODE_BYTES_MAX: usize = 128;
 const MESSAGE_BYTES_MAX: usize = 4 << 10;
@@ -48,6 +51,13 @@ pub(super) struct Worker<H> {
     unrecorded: HashMap<String, Outcome>,
     /// Results that are not saved yet, by task.
     unsaved: HashMap<String, (Save, oneshot::Sender<Option<TaskFailure>>)>,
+    /// Requests for saved results that are not answered yet, by task.
+    unfetched: HashMap<String, (Fetch, oneshot::Sender<Fetched>)>,
+    cache: Arc<Mutex<Cache>>,
+    /// The long message that is arriving.
+    joiner: Joiner,
+    /// Whether the node understands pieces.
+    takes_pieces: bool,
     sender: mpsc::Sender<HandlerMessage>,
     messages: mpsc::Receiver<HandlerMessage>,
     /// Whether the worker was asked to stop.
@@ -88,6 +98,10 @@ where
             running: HashMap::new(),
             unrecorded: HashMap::new(),
             unsaved: HashMap::new(),
+            unfetched: HashMap::new(),
+            cache: Arc::default(),
+            joiner: Joiner::default(),
+            takes_pieces: false,
             sender,
             messages,
             leaving: false,
@@ -141,7 +155,11 @@ where
         let lease = Duration::from_millis(u64::from(welcome.lease_ms).max(100));
         let outcomes = self.unrecorded.values().cloned().map(from_worker::Message::Outcome);
         let results = self.unsaved.values().map(|(save, _)| from_worker::Message::Save(save.clone()));
-        for repeated in outcomes.chain(results).collect::<Vec<_>>() {
+        let fetches = self.unfetched.values().map(|(fetch, _)| from_worker::Message::Fetch(fetch.clone()));
+        let repeated: Vec<_> = outcomes.chain(results).chain(fetches).collect();
+        (self.joiner, self.takes_pieces) = (Joiner::default(), welcome.large_values);
+        for repeated in repeated {
+            let repeated = self.fitted(repeated);
             if send.send(message(repeated)).await.is_err() {
                 return Ok(End::Broken);
             }
@@ -179,6 +197,7 @@ where
                     let outgoing = batch.drain(..).filter_map(|message| self.outgoing(message));
                     let outgoing: Vec<_> = outgoing.collect();
                     for outgoing in outgoing {
+                        let outgoing = self.fitted(outgoing);
                         if send.send(message(outgoing)).await.is_err() {
                             return Ok(End::Broken);
                         }
@@ -205,6 +224,7 @@ where
                 // Drop the outcome of a revoked task.
                 let (id, _) = self.running.remove_entry(&outcome.task)?;
                 self.unsaved.remove(&id);
+                self.cache.lock().finish(&outcome);
                 self.unrecorded.insert(id, outcome.clone());
                 Some(from_worker::Message::Outcome(outcome))
             }
@@ -213,7 +233,32 @@ where
                 self.unsaved.insert(save.task.clone(), (save.clone(), reply));
                 Some(from_worker::Message::Save(save))
             }
+            HandlerMessage::Fetch(fetch, reply) => {
+                self.running.get(&fetch.task)?;
+                self.unfetched.insert(fetch.task.clone(), (fetch.clone(), reply));
+                Some(from_worker::Message::Fetch(fetch))
+            }
+            HandlerMessage::Loaded(task) => {
+                self.running.get(&task.id)?;
+                self.start(*task);
+                None
+            }
         }
+    }
+
+    /// Fails a task whose message is too long for a node of an earlier release, which would end the connection.
+    fn fitted(&self, message: from_worker::Message) -> from_worker::Message {
+        if self.takes_pieces || message.encoded_len() <= PIECE_BYTES_MAX {
+            return message;
+        }
+        let (from_worker::Message::Outcome(Outcome { task, .. })
+        | from_worker::Message::Save(Save { task, .. })) = &message
+        else {
+            return message;
+        };
+        let problem = "a value of more than 256 KiB needs release 0.4, and `orchestra cluster finalize`";
+        let result = Some(Failure::permanent("output_too_large", problem.to_owned()).into_outcome());
+        from_worker::Message::Outcome(Outcome { task: task.clone(), result })
     }
 
     /// Whether the worker was asked to stop and has nothing left to do or to report.
@@ -275,10 +320,12 @@ where
             queues: self.options.queues.clone(),
             capacity: self.options.capacity,
             in_hand: tasks.into_iter().cloned().collect(),
+            large_values: true,
         };
         // The channel is empty, so this does not block.
         let _ = send.send(message(from_worker::Message::Hello(hello))).await;
-        let mut request = tonic::Request::new(ReceiverStream::new(outgoing));
+        let split = |message: FromWorker| stream::iter(pieces::split(message, PIECE_BYTES_MAX));
+        let mut request = tonic::Request::new(ReceiverStream::new(outgoing).flat_map(split));
         if let Some(token) = &self.options.token {
             let value = AsciiMetadataValue::try_from(format!("Bearer {token}"));
             let value = value.map_err(|_| Error::Refused("the token is not a valid header value".into()))?;
@@ -307,23 +354,30 @@ where
 
     /// Handles what a node has sent. Returns how the connection ends, if it does.
     fn handle(&mut self, endpoint: &Endpoint, received: tonic::Result<Option<ToWorker>>) -> Option<End> {
-        let Ok(Some(received)) = received else {
+        let Some(Ok(received)) = received.ok().flatten().map(|received| self.joiner.join(received)) else {
             let (endpoint, running) = (endpoint.uri(), self.running.len());
             tracing::warn!(%endpoint, running, "connection lost; trying another node");
             return Some(End::Broken);
         };
         match received.message? {
             to_worker::Message::Task(task) => self.start(task),
-            to_worker::Message::Recorded(id) => {
-                self.unrecorded.remove(&id);
+            to_worker::Message::Fetched(fetched) => {
+                let (_, reply) = self.unfetched.remove(&fetched.task)?;
+                // Fails if the task has been revoked.
+                let _ = reply.send(fetched);
             }
-            to_worker::Message::Saved(Saved { task, refused }) => {
-                if let Some((_, reply)) = self.unsaved.remove(&task) {
+            to_worker::Message::Saved(Saved { task, refused, journal }) => {
+                if let Some((save, reply)) = self.unsaved.remove(&task) {
+                    if let Some(journal) = journal {
+                        self.cache.lock().append(save, journal);
+                    }
                     // Fails if the handler no longer waits for the answer.
                     let _ = reply.send(refused);
                 }
             }
-            to_worker::Message::Revoked(id) => {
+            // A task whose results could not be sent has its outcome recorded while its handler waits.
+            to_worker::Message::Recorded(id) | to_worker::Message::Revoked(id) => {
+                self.unfetched.remove(&id);
                 self.unrecorded.remove(&id);
                 self.unsaved.remove(&id);
                 if let Some(task) = self.running.remove(&id) {
@@ -332,27 +386,28 @@ where
             }
             to_worker::Message::Leave(_) => return Some(End::Closed),
             to_worker::Message::Endpoints(all) => self.update_endpoints(endpoint, &all.endpoints),
-            to_worker::Message::Welcome(_) => {}
+            to_worker::Message::Welcome(_) | to_worker::Message::Piece(_) => {}
         }
         None
     }
 
-    fn start(&mut self, task: proto::api::Task) {
+    fn start(&mut self, mut task: proto::api::Task) {
         let (id, handler) = (task.id.clone(), Arc::clone(&self.handler));
+        if let Some(journal) = task.journal.take() {
+            let load = cache::load(Box::new(task), journal, Arc::clone(&self.cache), self.sender.clone());
+            self.running.insert(id, tokio::spawn(load).abort_handle());
+            return;
+        }
         let timeout = (task.timeout_ms > 0).then(|| Duration::from_millis(task.timeout_ms));
         let parts = Arc::new(Parts::new(id.clone(), task.saved, timeout, self.sender.clone()));
-        let input = match task.input_json.as_str() {
-            "" => Ok(Value::Null),
-            json => serde_json::from_str(json),
-        };
-        let unreadable = input.as_ref().err().map(|error| format!("the input cannot be read: {error}"));
-        let task = Box::new(Task {
+        let input_json = task.input_json;
+        let mut task = Box::new(Task {
             id: task.id,
             session: task.session,
             step: task.step,
             queue: task.queue,
             attempt: task.attempt,
-            input: input.unwrap_or_default(),
+            input: Value::Null,
             idempotency_key: task.idempotency_key,
             traceparent: task.traceparent,
             timeout,
@@ -361,10 +416,14 @@ where
         let work = tokio::spawn(async move {
             // Boxed, or each future around it would hold copies of the task and of the handler's state.
             let handling = Box::pin(async move {
-                match unreadable {
-                    Some(message) => Err(Failure::permanent("malformed_input", message)),
-                    None => handler(*task).await,
+                // Here, because a large input would hold up the heartbeats of the connection.
+                if !input_json.is_empty() {
+                    task.input = serde_json::from_str(&input_json).map_err(|error| {
+                        Failure::permanent("malformed_input", format!("the input cannot be read: {error}"))
+                    })?;
                 }
+                drop(input_json);
+                handler(*task).await
             });
             let handled = AssertUnwindSafe(parts.run(handling)).catch_unwind().await;
             let result = match handled {
@@ -427,30 +486,4 @@ impl Failure {
         };
         Self { code: "panicked".into(), message, permanent: false }
     }
-}
-
-/// Connection settings for a node.
-pub(super) fn endpoint(url: &str, options: &Options) -> Result<Endpoint, Error> {
-    let invalid = || Error::Endpoint { endpoint: url.to_owned() };
-    let mut endpoint = Endpoint::from_shared(url.to_owned()).map_err(|_| invalid())?;
-    match endpoint.uri().scheme_str() {
-        Some("http") => {}
-        Some("https") => {
-            let tls = match &options.ca {
-                Some(ca) => ClientTlsConfig::new().ca_certificate(Certificate::from_pem(ca)),
-                None => ClientTlsConfig::new().with_native_roots(),
-            };
-            // The endpoint's timeout does not cover the handshake, and a frozen node still accepts connections.
-            let tls = tls.timeout(CONNECT_TIMEOUT);
-            endpoint = endpoint.tls_config(tls).map_err(|error| Error::Certificate(error.to_string()))?;
-        }
-        // `host:port` is a valid URL too, with the scheme `host`.
-        _ => return Err(invalid()),
-    }
-    Ok(endpoint
-        .connect_timeout(CONNECT_TIMEOUT)
-        .tcp_nodelay(true)
-        .http2_keep_alive_interval(KEEPALIVE)
-        .keep_alive_timeout(KEEPALIVE)
-        .keep_alive_while_idle(true))
 }

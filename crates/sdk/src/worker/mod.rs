@@ -12,8 +12,10 @@
 //!   change.
 //! - **Not here:** what the tasks do.
 
+mod cache;
 mod connection;
 mod driver;
+mod endpoint;
 mod journal;
 mod parts;
 mod replay;
@@ -25,7 +27,7 @@ mod values;
 
 use std::{future::Future, sync::Arc, time::Duration};
 
-use proto::api::{Outcome, Progress, Save, TaskFailure};
+use proto::api::{Fetch, Fetched, Outcome, Progress, Save, TaskFailure};
 use serde_json::Value;
 use tokio::sync::oneshot;
 
@@ -160,6 +162,10 @@ enum HandlerMessage {
     Progress(Progress),
     /// Answered with why the results cannot be saved, if so.
     Save(Save, oneshot::Sender<Option<TaskFailure>>),
+    /// Asks for saved results, before the handler runs.
+    Fetch(Fetch, oneshot::Sender<Fetched>),
+    /// The task has all its saved results now.
+    Loaded(Box<proto::api::Task>),
 }
 
 /// Runs the worker until `stop` completes, then accepts no more tasks, finishes the running ones, and

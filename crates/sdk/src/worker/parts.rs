@@ -30,7 +30,7 @@ impl Task {
     /// So what happens between two parts must depend on nothing but the input and their results. Parts may share a
     /// name, run at the same time and contain other parts. They finish in the same order in every run. Branches need
     /// different names if a timer, I/O or the random order of `select!` decides which of them calls `run` first. The
-    /// results of a task may take up at most 1 MiB in total.
+    /// results of a task may have 64 MiB each, and count towards the size of its session.
     ///
     /// A part cannot wait with [`Task::sleep`] or [`Task::signal`]. The handler should call all three itself: in tasks
     /// that it spawns, every call needs a name of its own.
@@ -151,7 +151,7 @@ impl Task {
     ///
     /// # Errors
     ///
-    /// Returns only if the input has more than 256 KiB as JSON, the handler waits for something, or this is inside a
+    /// Returns only if the input has more than 64 MiB as JSON, the handler waits for something, or this is inside a
     /// part.
     pub async fn renew(&self, input: &Value) -> Result<Value, Failure> {
         self.parts.check_wait("renew")?;

@@ -23,12 +23,13 @@ use tokio::time::Instant;
 
 use super::{
     Failure,
-    connection::OUTPUT_BYTES_MAX,
     journal::{Journal, ambiguous},
 };
 
 /// How long a result that nobody asks for holds back the later ones, while a branch may be on its way to it.
 const PATIENCE: Duration = Duration::from_secs(5);
+/// Size at which no further results are saved in the same message.
+const SAVE_BYTES: usize = 256 << 10;
 /// The scope of the handler itself.
 pub(super) const HANDLER: usize = 0;
 
@@ -368,7 +369,7 @@ impl Replay {
     /// The next outputs to save, each after the failures that its scope has gone on from.
     fn take_outputs(&mut self) -> Vec<SavedResult> {
         let (mut results, mut bytes) = (Vec::from_iter(self.journal.take_format()), 0);
-        while bytes < OUTPUT_BYTES_MAX
+        while bytes < SAVE_BYTES
             && let Some((call, output)) = self.finished.pop_front_if(|(_, result)| is_output(result))
         {
             bytes += if let Saved::OutputJson(json) = &output { json.len() } else { 0 };

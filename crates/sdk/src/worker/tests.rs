@@ -20,7 +20,7 @@ use tokio::{
 use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
 use tonic::{Request, Response, Status, Streaming, transport::Server};
 
-use super::{connection::endpoint, *};
+use super::{endpoint::endpoint, *};
 
 /// Far longer than any step of a test takes.
 const LIMIT: Duration = Duration::from_secs(30);
@@ -179,7 +179,7 @@ async fn results_are_sent_again_until_they_are_saved() {
     let (mut connection, in_hand) = node.accept().await;
     assert_eq!(in_hand, ["t1"]);
     assert_eq!(connection.next().await, from_worker::Message::Save(expected));
-    connection.send(to_worker::Message::Saved(Saved { task: "t1".into(), refused: None })).await;
+    connection.send(to_worker::Message::Saved(Saved { task: "t1".into(), ..Saved::default() })).await;
     let from_worker::Message::Outcome(outcome) = connection.next().await else { panic!("no outcome") };
     let wait = TaskWait { name: "sleep".into(), signal: String::new(), for_ms: 2 };
     assert_eq!(outcome.result, Some(outcome::Result::Wait(wait)));
@@ -221,7 +221,7 @@ async fn handlers_can_wait_for_one_thing_while_others_go_on() {
         for name in ["a", "b"] {
             let from_worker::Message::Save(save) = connection.next().await else { panic!("nothing saved") };
             assert_eq!((save.task.as_str(), save.results[0].name.as_str()), (id, name));
-            connection.send(to_worker::Message::Saved(Saved { task: id.into(), refused: None })).await;
+            connection.send(to_worker::Message::Saved(Saved { task: id.into(), ..Saved::default() })).await;
         }
         let from_worker::Message::Outcome(outcome) = connection.next().await else { panic!("no outcome") };
         match outcome.result.unwrap() {

@@ -95,6 +95,7 @@ impl Matching {
             timeout_ms: assignment.timeout_ms,
             traceparent: assignment.traceparent,
             saved: assignment.saved,
+            journal: assignment.journal,
             renewal: assignment.renewal,
             from: me.0,
             more,

@@ -17,7 +17,7 @@ use proto::{
 use tokio::sync::oneshot;
 
 use super::{Ended, Matching, nodes::release_early};
-use crate::{Delivery, TaskId, TaskResult, until_durable};
+use crate::{Delivery, TaskId, TaskResult, blocking, until_durable};
 
 /// Who receives the result of a task.
 enum Receiver {
@@ -164,14 +164,10 @@ pub fn resolution(result: &TaskResult) -> Resolution {
         random: random::within(0..=1000),
         pause: Pause::default(),
     };
-    let checked = |what: &str, json: &[u8], resolution: fn(Bytes) -> Resolution| {
-        if json.len() > limits::VALUE_BYTES_MAX {
-            let message =
-                format!("{what} has {} bytes, the limit is {}", json.len(), limits::VALUE_BYTES_MAX);
-            return failed(FailureClass::Permanent, "output_too_large", message);
-        }
-        match workflow::json::compact(json) {
-            Ok(value) => resolution(value.into()),
+    let checked = |what: &str, json: &Bytes, resolution: fn(Bytes) -> Resolution| {
+        // The node of the worker has checked its size.
+        match blocking(json.len(), || workflow::payload::normalize(json.clone())) {
+            Ok(value) => resolution(value),
             Err(error) => {
                 failed(FailureClass::Permanent, "malformed_output", format!("{what} is not JSON: {error}"))
             }

@@ -1,21 +1,24 @@
 //! Results of finished parts of tasks, which workers save on the way.
 
-use bytes::Bytes;
+use consensus::Group;
 use machine::{
     Command, Failure, FailureClass, Feature, Outcome, Read as _, Refusal, Resolution, ResolveStep,
-    SavedResult, limits,
+    SavedResult, StepDetail, limits,
 };
 use proto::{
     api::{self, TaskFailure, saved_result::Result as Saved},
     peer::{self, Empty, answer},
 };
-use serde_json::Value;
 
 use super::{
     Matching,
     outcome::{belongs_to, code},
 };
-use crate::{TaskId, until_durable};
+use crate::{
+    TaskId, blocking,
+    journal::{self, Bounds},
+    until_durable,
+};
 
 impl Matching {
     /// Why the cluster can neither save results nor let tasks wait, if so.
@@ -28,6 +31,22 @@ impl Matching {
                     .to_owned(),
             permanent: true,
         })
+    }
+
+    /// This node's replica of a task's shard.
+    pub(crate) fn group(&self, id: TaskId) -> Option<&Group> {
+        self.groups.get(&id.session.shard())
+    }
+
+    /// Why a value of a task is too large, if it is.
+    pub(crate) fn oversize(&self, id: TaskId, what: &str, len: usize) -> Option<String> {
+        if len <= limits::VALUE_BYTES_MAX {
+            return None;
+        }
+        let limit = self.group(id)?.latest().shard().value_bytes_max();
+        let is_raised = limit == limits::LARGE_VALUE_BYTES_MAX;
+        let advice = if is_raised { "" } else { "; `orchestra cluster finalize` raises it" };
+        (len > limit).then(|| format!("{what} has {len} bytes, the limit is {limit}{advice}"))
     }
 
     /// Saves results for a worker of another node.
@@ -45,7 +64,7 @@ impl Matching {
         let api::Save { task, after, results } = save;
         let refused = |code: &str, message: String| {
             let refused = TaskFailure { code: code.to_owned(), message, permanent: true };
-            Some(api::Saved { task: task.clone(), refused: Some(refused) })
+            Some(api::Saved { task: task.clone(), refused: Some(refused), journal: None })
         };
         let key = (id.session, id.step);
         let since = {
@@ -59,6 +78,7 @@ impl Matching {
         if !belongs_to(group, id, tenant)? {
             return refused("revoked", "there is no such task".to_owned());
         }
+        let count = after as usize + results.len();
         let results = match results.into_iter().map(result).collect() {
             Ok(results) => results,
             Err(problem) => return refused("malformed_result", problem),
@@ -79,7 +99,7 @@ impl Matching {
                 refused("revoked", "the task was given to another worker, or has ended".to_owned())
             }
             Ok(_) => {
-                let saved = api::Saved { task: task.clone(), refused: None };
+                let saved = api::Saved { task: task.clone(), refused: None, journal: mark(group, id, count) };
                 until_durable(group, id.session).await.then_some(saved)
             }
             Err(_) => None,
@@ -87,17 +107,27 @@ impl Matching {
     }
 }
 
+/// The mark of a task's results, if they are the `count` that its worker knows of.
+fn mark(group: &Group, id: TaskId, count: usize) -> Option<api::Journal> {
+    let view = group.latest();
+    let row = view.step(id.session, id.step).filter(|row| row.dispatch == id.dispatch)?;
+    let StepDetail::Saved { results, last, .. } = row.detail else { return None };
+    if results as usize != count || !view.shard().has(Feature::LargeValues) {
+        return None;
+    }
+    let bounds = Bounds { last, count: results, known: results, bytes_max: 0, needs_one: false };
+    let mark = journal::read(&view, id.session, bounds).ok()?.journal.mark;
+    Some(api::Journal { key: id.journal_key(), mark, ..api::Journal::default() })
+}
+
 /// Checks a result. Its JSON is serialized again without insignificant whitespace, as all stored values are.
 fn result(of: api::SavedResult) -> Result<SavedResult, String> {
     let name = of.name;
     let result = match of.result {
-        Some(Saved::OutputJson(json)) if json.len() <= limits::VALUE_BYTES_MAX => {
-            let value: Value = workflow::json::parse(json.as_bytes())
-                .map_err(|error| format!("the result of {name:?} is not JSON: {error}"))?;
-            Ok(Bytes::from(value.to_string()))
+        Some(Saved::OutputJson(json)) => {
+            let value = blocking(json.len(), || workflow::payload::normalize(json.into()));
+            Ok(value.map_err(|error| format!("the result of {name:?} is not JSON: {error}"))?)
         }
-        // Refused with its limit.
-        Some(Saved::OutputJson(json)) => Ok(Bytes::from(json)),
         Some(Saved::Failure(TaskFailure { code, message, permanent })) => {
             let class = if permanent { FailureClass::Permanent } else { FailureClass::Transient };
             let failure_code = self::code(&code);

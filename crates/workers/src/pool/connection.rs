@@ -6,13 +6,16 @@ use proto::{
     api,
     peer::{self, question},
 };
-use tokio::sync::mpsc;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 use super::{
     super::{Assignment, TaskId, TaskResult, request::request_leader},
     Pool,
     registry::Added,
 };
+
+/// Pages of saved results that may be read and not yet sent to one worker. One may have a large value.
+const PAGES_MAX: usize = 4;
 
 /// A message to a worker.
 #[derive(Debug, Clone)]
@@ -23,6 +26,8 @@ pub enum ToWorker {
     Recorded(TaskId),
     /// Results of a task were saved, or refused.
     Saved(api::Saved),
+    /// A page of saved results. It counts as unsent until its permit is dropped.
+    Fetched(Box<api::Fetched>, Arc<OwnedSemaphorePermit>),
     /// This task is no longer needed.
     Revoked(TaskId),
     /// Connect to another node.
@@ -51,6 +56,7 @@ pub struct Hello {
 pub struct Connection {
     pool: Arc<Pool>,
     worker: u64,
+    pages: Arc<Semaphore>,
 }
 
 impl Pool {
@@ -66,7 +72,8 @@ impl Pool {
             tokio::spawn(Arc::clone(self).claim_tasks(shard, tasks, Arc::clone(&tenant)));
         }
         self.changed.notify_one();
-        Some((Connection { pool: Arc::clone(self), worker }, messages))
+        let pages = Arc::new(Semaphore::new(PAGES_MAX));
+        Some((Connection { pool: Arc::clone(self), worker, pages }, messages))
     }
 }
 
@@ -111,6 +118,35 @@ impl Connection {
         if let Some(tenant) = tenant {
             tokio::spawn(Arc::clone(&self.pool).save(self.worker, id, tenant, save));
         }
+    }
+
+    /// Sends the worker saved results that it lacks.
+    pub fn fetch(&self, id: TaskId, fetch: api::Fetch) {
+        self.keep_alive();
+        let tenant = self.pool.registry.lock().tenant(self.worker, id).map(str::to_owned);
+        // Without the task, its worker is about to learn that it is no longer needed.
+        let Some(tenant) = tenant else { return };
+        let (pool, pages, worker) = (Arc::clone(&self.pool), Arc::clone(&self.pages), self.worker);
+        tokio::spawn(async move {
+            let Ok(permit) = pages.acquire_owned().await else { return };
+            let page = pool.fetch(id, &tenant, &fetch).await;
+            let mut fetched = Box::new(api::Fetched { task: fetch.task, ..api::Fetched::default() });
+            match page {
+                Ok(page) => (fetched.results, fetched.journal) = (page.results, Some(page.journal)),
+                Err(refused) => fetched.refused = Some(refused),
+            }
+            pool.registry.lock().send(Some(worker), ToWorker::Fetched(fetched, Arc::new(permit)));
+        });
+    }
+
+    /// Prepares a task for a worker that understands neither pieces nor journals. Returns `false` if it is too large
+    /// for that. Its attempt has then failed.
+    pub async fn complete(&self, task: &mut Assignment) -> bool {
+        let Err(api::TaskFailure { code, message, permanent }) = self.pool.complete(task).await else {
+            return true;
+        };
+        self.finished(task.id, TaskResult::Failed { code, message, permanent });
+        false
     }
 
     /// Reports the result of a task.

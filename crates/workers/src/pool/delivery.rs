@@ -17,6 +17,11 @@ impl Pool {
     pub(super) fn deliver(self: &Arc<Self>, id: TaskId, tenant: Arc<str>, result: TaskResult) {
         // A leader of an older release would not understand it.
         let refusal = if result.continues() { self.refusal() } else { None };
+        let refusal = refusal.or_else(|| match &result {
+            TaskResult::Output(json) => self.oversize(id, ("output_too_large", "the output"), json.len()),
+            TaskResult::Renews(json) => self.oversize(id, ("output_too_large", "the new input"), json.len()),
+            TaskResult::Failed { .. } | TaskResult::Waits(_) => None,
+        });
         let failed =
             |TaskFailure { code, message, permanent }| TaskResult::Failed { code, message, permanent };
         let (pool, result) = (Arc::clone(self), refusal.map_or(result, failed));

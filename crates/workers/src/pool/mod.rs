@@ -5,6 +5,7 @@
 
 mod connection;
 mod delivery;
+mod journal;
 mod limits;
 mod registry;
 mod shares;
@@ -19,7 +20,7 @@ use consensus::Peers;
 use ids::{NodeId, Position, ShardId};
 use parking_lot::Mutex;
 use proto::{
-    api::{self, TaskFailure},
+    api::{self, TaskFailure, saved_result},
     peer::{self, answer, question},
 };
 use tokio::{sync::Notify, time::Instant};
@@ -28,7 +29,7 @@ pub use self::connection::{Connection, Hello, ToWorker};
 pub(super) use self::limits::share_limits;
 use self::registry::{Loss, Registry, WaitingLeader};
 use crate::{
-    Assignment, Matching, QueueKey, TaskId, Timeouts, WorkerEntry,
+    Assignment, Matching, QueueKey, TaskId, Timeouts, WorkerEntry, blocking,
     delivery::LocalPool as _,
     request::{request, request_leader},
 };
@@ -129,6 +130,7 @@ impl Pool {
             timeout_ms: offer.timeout_ms,
             traceparent: offer.traceparent,
             saved: offer.saved,
+            journal: offer.journal,
             renewal: offer.renewal,
         };
         let worker = self.assign(Box::new(assignment), NodeId(offer.from), offer.more);
@@ -185,11 +187,18 @@ impl Pool {
 
     /// Has a task's leader save results, across leader changes, and tells the worker.
     async fn save(self: Arc<Self>, worker: u64, id: TaskId, tenant: String, save: api::Save) {
+        let lengths = save.results.iter().map(|saved| match &saved.result {
+            Some(saved_result::Result::OutputJson(json)) => json.len(),
+            _ => 0,
+        });
+        let longest = lengths.max().unwrap_or(0);
         let saved = loop {
-            if let Some(refused) = self.refusal() {
-                break api::Saved { task: save.task.clone(), refused: Some(refused) };
+            let refusal =
+                self.refusal().or_else(|| self.oversize(id, ("result_too_large", "a result"), longest));
+            if let Some(refused) = refusal {
+                break api::Saved { task: save.task.clone(), refused: Some(refused), journal: None };
             }
-            match self.save_at_leader(id, &tenant, &save).await {
+            match self.save_at_leader(id, &tenant, blocking(longest, || save.clone())).await {
                 Some(saved) => break saved,
                 None => tokio::time::sleep(RETRY_PAUSE).await,
             }
@@ -206,12 +215,18 @@ impl Pool {
         self.matching.get()?.upgrade()?.refusal()
     }
 
-    async fn save_at_leader(&self, id: TaskId, tenant: &str, save: &api::Save) -> Option<api::Saved> {
+    /// The failure for a value that is too large, if it is. Such a value is not sent to the leader.
+    fn oversize(&self, id: TaskId, (code, what): (&str, &str), len: usize) -> Option<TaskFailure> {
+        let message = self.matching.get()?.upgrade()?.oversize(id, what, len)?;
+        Some(TaskFailure { code: code.to_owned(), message, permanent: true })
+    }
+
+    async fn save_at_leader(&self, id: TaskId, tenant: &str, save: api::Save) -> Option<api::Saved> {
         let leader = self.peers.leader(id.session.shard())?;
         if leader == self.peers.me() {
-            return self.matching.get()?.upgrade()?.save(id, tenant, save.clone()).await;
+            return self.matching.get()?.upgrade()?.save(id, tenant, save).await;
         }
-        let (id, tenant, save) = (Some(id.message()), tenant.to_owned(), Some(save.clone()));
+        let (id, tenant, save) = (Some(id.message()), tenant.to_owned(), Some(save));
         match request(&self.peers, leader, question::Body::Save(peer::Save { id, tenant, save })).await {
             Ok(answer::Body::Saved(saved)) => Some(saved),
             _ => None,

@@ -40,6 +40,7 @@ fn assignment(number: u64, queue_name: &str) -> Box<Assignment> {
         traceparent: String::new(),
         renewal: None,
         saved: Vec::new(),
+        journal: None,
     })
 }
 

@@ -1,0 +1,147 @@
+//! What the workers of a task have saved: a chain of events, in which each leads to the one before it.
+//!
+//! It is read from its end, so the cost of a page does not depend on how long the chain is.
+
+use ids::{Digest, Seq, SessionId};
+use machine::{EventData, FailureClass, Key, Read, Row, SavedResult, Value};
+use proto::api::{self, saved_result::Result as Saved};
+
+use crate::blocking;
+
+/// What a result takes in a message beside its texts, at most.
+const RESULT_BYTES: usize = 32;
+
+/// The event with this number is missing, or its value is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Missing(pub Seq);
+
+/// Consecutive results, and where they are in the journal.
+#[derive(Debug, Default)]
+pub struct Page {
+    /// Oldest first.
+    pub results: Vec<api::SavedResult>,
+    /// Without its key.
+    pub journal: api::Journal,
+}
+
+/// Which results a page has.
+#[derive(Debug, Clone, Copy)]
+pub struct Bounds {
+    /// The event at which the journal ends.
+    pub last: Seq,
+    /// The number of results up to there.
+    pub count: u32,
+    /// The number of the oldest results, which are left out.
+    pub known: u32,
+    /// Maximum size of all results.
+    pub bytes_max: usize,
+    /// Whether the newest result is included whatever its size.
+    pub needs_one: bool,
+}
+
+/// An event of a journal.
+#[derive(Debug)]
+pub struct Link {
+    /// Its hash, which covers everything before it in the session.
+    pub digest: Digest,
+    /// The event before it.
+    pub previous: Option<Seq>,
+    /// Whether the task started over with it.
+    pub is_renewal: bool,
+    result: Option<(String, Stored)>,
+}
+
+/// A result whose value has not been read.
+#[derive(Debug)]
+enum Stored {
+    Output(Value),
+    Other(Saved),
+}
+
+impl Link {
+    /// Reads an event of a journal.
+    ///
+    /// # Errors
+    ///
+    /// It is missing, or of another kind.
+    pub fn read(view: &impl Read, session: SessionId, seq: Seq) -> Result<Self, Missing> {
+        let Some(Row::Event(event, digest)) = view.get(&Key::Event(session, seq)) else {
+            return Err(Missing(seq));
+        };
+        let (previous, result) = match &event.data {
+            EventData::ResultSaved { previous, saved: SavedResult { name, result } } => {
+                let stored = match result {
+                    Ok(output) => Stored::Output(output.clone()),
+                    Err(failure) => Stored::Other(Saved::Failure(api::TaskFailure {
+                        permanent: failure.class != FailureClass::Transient,
+                        code: failure.code.clone(),
+                        message: failure.message.clone(),
+                    })),
+                };
+                (*previous, Some((name.clone(), stored)))
+            }
+            EventData::TaskResumed { previous, name, signal } => {
+                let stored = match *signal {
+                    Some(signal) => Stored::Output(view.value(session, signal).ok_or(Missing(signal))?),
+                    None => Stored::Other(Saved::Elapsed(true)),
+                };
+                (Some(*previous), Some((name.clone(), stored)))
+            }
+            // The wait has not ended, or its end is the event after this one.
+            EventData::TaskSuspended { previous, .. } => (*previous, None),
+            EventData::TaskRenewed { .. } => (None, None),
+            _ => return Err(Missing(seq)),
+        };
+        Ok(Self { digest, previous, is_renewal: matches!(event.data, EventData::TaskRenewed { .. }), result })
+    }
+}
+
+/// Stands for an event and all before it. After a takeover or a restore, another event may have its number.
+pub(crate) fn mark(seq: Seq, digest: Digest) -> String {
+    format!("{}-{:.32}", seq.0, digest.to_string())
+}
+
+/// The number of the event in a mark.
+pub(crate) fn marked_event(mark: &str) -> Option<Seq> {
+    mark.split_once('-')?.0.parse().ok().map(Seq)
+}
+
+/// Reads the newest results within some bounds.
+///
+/// # Errors
+///
+/// An event or a value is missing.
+pub fn read(view: &impl Read, session: SessionId, bounds: Bounds) -> Result<Page, Missing> {
+    let (mut page, mut next, mut bytes) = (Page::default(), Some(bounds.last), 0);
+    page.journal.earlier = bounds.count;
+    while page.journal.earlier > 0 {
+        let seq = next.ok_or(Missing(bounds.last))?;
+        let link = Link::read(view, session, seq)?;
+        next = link.previous;
+        let Some((name, stored)) = link.result else { continue };
+        if page.results.is_empty() {
+            page.journal.mark = mark(seq, link.digest);
+        }
+        let len = match &stored {
+            Stored::Output(value) => machine::value_len(value),
+            Stored::Other(result) => result.encoded_len(),
+        };
+        bytes += RESULT_BYTES + name.len() + len;
+        let fits = bytes <= bounds.bytes_max || bounds.needs_one && page.results.is_empty();
+        if !fits || page.journal.earlier <= bounds.known {
+            page.journal.earlier_mark = mark(seq, link.digest);
+            break;
+        }
+        let result = match stored {
+            Stored::Output(value) => {
+                let text = blocking(len, || String::from_utf8(view.content(&value)?.into()).ok());
+                Saved::OutputJson(text.ok_or(Missing(seq))?)
+            }
+            Stored::Other(result) => result,
+        };
+        page.results.push(api::SavedResult { name, result: Some(result) });
+        page.journal.earlier -= 1;
+    }
+    page.results.reverse();
+    Ok(page)
+}

@@ -1,0 +1,103 @@
+//! Reads saved results for this node's workers. Its own replica has them, so they need not come from the leader.
+
+use std::{sync::Weak, time::Duration};
+
+use consensus::Group;
+use machine::Read as _;
+use prost::Message;
+use proto::{
+    api::{Fetch, TaskFailure},
+    pieces::{PIECE_BYTES_MAX, WHOLE_BYTES_MAX},
+};
+use tokio::time::{Instant, sleep};
+
+use super::Pool;
+use crate::{
+    Assignment, TaskId, blocking,
+    journal::{self, Bounds, Link, Missing, Page},
+};
+
+/// How long this replica may take to apply what the leader had when it assigned a task.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
+const CATCH_UP_POLL: Duration = Duration::from_millis(5);
+/// What a task takes in its message beside its input and results, at most.
+const TASK_BYTES: usize = 16 << 10;
+
+impl Pool {
+    /// Reads a page for a worker.
+    pub(super) async fn fetch(&self, id: TaskId, tenant: &str, fetch: &Fetch) -> Result<Page, TaskFailure> {
+        self.read_page(id, tenant, fetch, (PIECE_BYTES_MAX, true)).await
+    }
+
+    /// Adds all saved results to a task for a worker that takes nothing but one message of ordinary size.
+    pub(super) async fn complete(&self, task: &mut Assignment) -> Result<(), TaskFailure> {
+        let too_large = || TaskFailure {
+            code: "task_too_large".to_owned(),
+            message: format!(
+                "the input and the saved results exceed the {WHOLE_BYTES_MAX} bytes that this worker can receive: \
+                 use an SDK of release 0.4 or later"
+            ),
+            permanent: false,
+        };
+        let len = TASK_BYTES + task.input.len() + task.saved.iter().map(Message::encoded_len).sum::<usize>();
+        let room = WHOLE_BYTES_MAX.checked_sub(len).ok_or_else(too_large)?;
+        let Some(journal) = task.journal.take().filter(|journal| journal.earlier > 0) else { return Ok(()) };
+        let fetch = Fetch { count: journal.earlier, mark: journal.earlier_mark, ..Fetch::default() };
+        let mut page = self.read_page(task.id, &task.queue.tenant, &fetch, (room, false)).await?;
+        if page.journal.earlier > 0 {
+            return Err(too_large());
+        }
+        page.results.append(&mut task.saved);
+        task.saved = page.results;
+        Ok(())
+    }
+
+    async fn read_page(
+        &self,
+        id: TaskId,
+        tenant: &str,
+        fetch: &Fetch,
+        (bytes_max, needs_one): (usize, bool),
+    ) -> Result<Page, TaskFailure> {
+        let unavailable = |problem: &str| TaskFailure {
+            code: "journal_unavailable".to_owned(),
+            message: format!("cannot read the saved results: {problem}"),
+            permanent: false,
+        };
+        let last = journal::marked_event(&fetch.mark).filter(|_| fetch.known < fetch.count);
+        let last =
+            last.ok_or_else(|| unavailable("expected a mark of the task, and `known` below `count`"))?;
+        let bounds = Bounds { last, count: fetch.count, known: fetch.known, bytes_max, needs_one };
+        let matching = self.matching.get().and_then(Weak::upgrade);
+        let group = matching.and_then(|matching| matching.group(id).cloned());
+        let group = group.ok_or_else(|| unavailable("the node is stopping"))?;
+        let deadline = Instant::now() + CATCH_UP_TIMEOUT;
+        loop {
+            match read_marked(&group, (tenant, id), &fetch.mark, bounds) {
+                Ok(page) => return Ok(page),
+                Err(Missing(seq)) if Instant::now() >= deadline => {
+                    return Err(unavailable(&format!("the worker's node lacks event {seq}")));
+                }
+                Err(_) => sleep(CATCH_UP_POLL).await,
+            }
+        }
+    }
+}
+
+fn read_marked(
+    group: &Group,
+    (tenant, id): (&str, TaskId),
+    mark: &str,
+    bounds: Bounds,
+) -> Result<Page, Missing> {
+    let view = group.latest();
+    // A worker may claim any task until its leader has answered.
+    let is_own = view.session(id.session).is_some_and(|session| session.tenant == tenant);
+    let link = Link::read(&view, id.session, bounds.last)?;
+    if !is_own || journal::mark(bounds.last, link.digest) != mark {
+        return Err(Missing(bounds.last));
+    }
+    let page = blocking(bounds.bytes_max, || journal::read(&view, id.session, bounds));
+    view.check().map_err(|_| Missing(bounds.last))?;
+    page
+}

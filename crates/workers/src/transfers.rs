@@ -1,0 +1,56 @@
+//! Long requests of other nodes, while their pieces arrive.
+
+use std::{sync::Arc, time::Duration};
+
+use hashbrown::HashMap;
+use parking_lot::Mutex;
+use prost::Message as _;
+use proto::{
+    peer::{Empty, Question, Transfer, answer, question},
+    pieces::Joiner,
+};
+use tokio::time::Instant;
+
+use crate::blocking;
+
+/// A sender that is silent for this long has given up.
+const ABANDONED_AFTER: Duration = Duration::from_secs(10);
+
+/// The unfinished requests by their ids, each with the time of its latest piece.
+#[derive(Debug, Default)]
+pub(crate) struct Transfers(Mutex<HashMap<u64, (Joiner, Instant)>>);
+
+/// What follows from a piece.
+pub(crate) enum Received {
+    /// It was the last one of this request.
+    Request(Box<question::Body>),
+    /// The answer to any other piece.
+    Answer(answer::Body),
+}
+
+impl Transfers {
+    /// Adds a piece. If earlier ones are missing, the answer makes its sender start over.
+    pub(crate) fn add(&self, transfer: Transfer) -> Received {
+        self.join(transfer).unwrap_or(Received::Answer(answer::Body::NotLeader(Empty {})))
+    }
+
+    fn join(&self, Transfer { id, offset, piece }: Transfer) -> Option<Received> {
+        let mut joiner = self.0.lock().remove(&id).map(|(joiner, _)| joiner).unwrap_or_default();
+        if joiner.received() as u64 != offset {
+            return None;
+        }
+        let Some(encoded) = joiner.push(&piece?).ok()? else {
+            self.0.lock().insert(id, (joiner, Instant::now()));
+            return Some(Received::Answer(answer::Body::Done(Empty {})));
+        };
+        blocking(encoded.len(), || Question::decode(encoded)).ok()?.body.map(Box::new).map(Received::Request)
+    }
+}
+
+/// Frees the memory of requests whose senders are gone.
+pub(crate) async fn expire(transfers: Arc<Transfers>) {
+    loop {
+        tokio::time::sleep(ABANDONED_AFTER).await;
+        transfers.0.lock().retain(|_, (_, at)| at.elapsed() < ABANDONED_AFTER);
+    }
+}
