@@ -5,6 +5,7 @@ use machine::Decision;
 use schemars::{JsonSchema, Schema, json_schema};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use workflow::payload::Payload;
 
 use crate::{
     endpoint::{Describe, Done, Endpoint},
@@ -134,10 +135,10 @@ fn split_by_decision(schema: &mut Schema) {
 }
 
 /// Parses a decision.
-pub fn decision(decision: &str, value: Option<Value>, reason: String) -> Result<Decision> {
+pub fn decision(decision: &str, value: Option<Payload>, reason: String) -> Result<Decision> {
     match (decision, value) {
         ("approve", None) => Ok(Decision::Approve),
-        ("edit", Some(value)) => Ok(Decision::Edit(value.to_string().into())),
+        ("edit", Some(value)) => Ok(Decision::Edit(value.into_text())),
         ("edit", None) => Err(ApiError::invalid("value: `edit` needs the value to continue with")),
         ("reject", None) => Ok(Decision::Reject { reason }),
         ("approve" | "reject", Some(_)) => Err(ApiError::invalid("value: only allowed with `edit`")),

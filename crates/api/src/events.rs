@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use ids::{Digest, Timestamp};
-use schemars::JsonSchema;
+use schemars::{JsonSchema, json_schema};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -17,7 +17,7 @@ use crate::{
 /// Maximum number of events per page.
 pub const EVENTS_PAGE_MAX: usize = 500;
 
-pub(crate) const ENDPOINTS: &[&dyn Describe] = &[&LIST, &FOLLOW_CHANGES];
+pub(crate) const ENDPOINTS: &[&dyn Describe] = &[&LIST, &VALUE, &FOLLOW_CHANGES];
 
 /// Lists or streams the events of a session.
 pub const LIST: Endpoint<EventsQuery, (), EventPage> = Endpoint::new(Operation::ListSessionEvents, |doc| {
@@ -26,6 +26,14 @@ pub const LIST: Endpoint<EventsQuery, (), EventPage> = Endpoint::new(Operation::
         .response::<EventPage>(200, "Success")
         .media::<StreamedEvent>(200, "text/event-stream")
         .empty(204, "Streams only: the session has ended and the client already has every event");
+});
+
+/// Reads the value of one event.
+pub const VALUE: Endpoint<(), (), Value> = Endpoint::new(Operation::GetEventValue, |doc| {
+    doc.summary("Get the value of an event, whatever its size")
+        .description("That is its input, output or payload. Event 0 has the input of the session.")
+        .path("seq", json_schema!({"type": "integer", "minimum": 0}))
+        .response::<Value>(200, "The value");
 });
 
 /// Streams hints that something has changed.

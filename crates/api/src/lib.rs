@@ -29,6 +29,7 @@ pub mod queues;
 pub mod router;
 pub mod schedules;
 pub mod sessions;
+pub mod sizes;
 pub mod slos;
 pub mod standby;
 pub mod system;

@@ -14,8 +14,12 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use serde_json::{Map, Value, json};
 use tokio::{sync::Mutex, time::Instant};
+use workflow::payload;
 
-use crate::json::{Body, Json, parse};
+use crate::{
+    json::{Body, Json, parse, too_large_without},
+    upload::blocking,
+};
 
 /// Number of starts in flight. Those of one shard share their commits.
 const AT_ONCE: usize = 64;
@@ -63,7 +67,9 @@ pub async fn start_all<F: Future<Output = Result<Response, ApiError>>>(
     if uri.query().is_some_and(|query| !query.is_empty()) {
         return Err(ApiError::invalid("query: a batch takes no parameters"));
     }
-    let BatchRequest { sessions } = parse(body)?;
+    let body = body?;
+    let (body, inputs) = blocking(body.len(), || take_inputs(body))?;
+    let (BatchRequest { sessions }, inputs) = (parse(Ok(body))?, &inputs);
     if sessions.len() > BATCH_STARTS_MAX {
         let detail = format!("sessions: expected at most {BATCH_STARTS_MAX}, found {}", sessions.len());
         return Err(ApiError::invalid(detail));
@@ -75,7 +81,7 @@ pub async fn start_all<F: Future<Output = Result<Response, ApiError>>>(
             let undecided = tokio::time::timeout(ACCESS_TIMEOUT, access.lock()).await.ok();
             let undecided = undecided.filter(|access| **access != Access::Granted);
             let is_limited = undecided.as_deref() == Some(&Access::Limited);
-            let response = match request(headers, start) {
+            let response = match request(headers, start, inputs.get(&place)) {
                 Ok(_) if is_limited => Err(skipped("the rate limit is reached")),
                 Ok(_) if is_blocked => {
                     Err(skipped("an earlier start with the same key must be repeated first"))
@@ -100,6 +106,31 @@ pub async fn start_all<F: Future<Output = Result<Response, ApiError>>>(
     Ok(Json(BatchResults { results: results.into_iter().map(|(_, result)| result).collect() }))
 }
 
+/// Takes the inputs out of a large batch, by the places of their starts, so that only the rest is parsed.
+fn take_inputs(body: Bytes) -> Result<(Bytes, HashMap<usize, Bytes>), ApiError> {
+    let (mut rest, mut inputs, mut taken) = (Vec::new(), HashMap::new(), 0);
+    if body.len() <= BODY_BYTES_MAX {
+        return Ok((body, inputs));
+    }
+    let list = payload::field(&body, "sessions").unwrap_or_default();
+    for (place, start) in payload::elements(&body[list.clone()]).enumerate().take(BATCH_STARTS_MAX + 1) {
+        let offset = list.start + start.start;
+        let Some(input) = payload::field(&body[offset..offset + start.len()], "input") else { continue };
+        if rest.len() + offset + input.start - taken > BODY_BYTES_MAX {
+            break;
+        }
+        rest.extend_from_slice(&body[taken..offset + input.start]);
+        rest.push(b'0');
+        taken = offset + input.end;
+        inputs.insert(place, body.slice(offset + input.start..taken));
+    }
+    if rest.len() + body.len() - taken > BODY_BYTES_MAX {
+        return Err(too_large_without(&body, "input"));
+    }
+    rest.extend_from_slice(&body[taken..]);
+    Ok((rest.into(), inputs))
+}
+
 /// Groups the starts whose order matters, each with its place in the batch.
 fn sequences(starts: Vec<Start>) -> Vec<Vec<(usize, Start)>> {
     let (mut sequences, mut of_key) = (Vec::<Vec<_>>::new(), HashMap::new());
@@ -116,8 +147,12 @@ fn sequences(starts: Vec<Start>) -> Vec<Vec<(usize, Start)>> {
     sequences
 }
 
-/// Headers and body of the request that a start stands for.
-fn request(headers: &HeaderMap, mut start: Start) -> Result<(HeaderMap, Bytes), ApiError> {
+/// Headers and body of the request that a start stands for. `input` was taken out of it.
+fn request(
+    headers: &HeaderMap,
+    mut start: Start,
+    input: Option<&Bytes>,
+) -> Result<(HeaderMap, Bytes), ApiError> {
     let mut headers = headers.clone();
     if let Some(key) = start.remove("idempotency_key").filter(|key| !key.is_null()) {
         let key = key.as_str().filter(|key| key.trim() == *key);
@@ -125,7 +160,12 @@ fn request(headers: &HeaderMap, mut start: Start) -> Result<(HeaderMap, Bytes), 
         let invalid = || ApiError::invalid("idempotency_key: expected visible ASCII characters");
         headers.insert(KEY_HEADER, key.ok_or_else(invalid)?);
     }
-    Ok((headers, Value::Object(start).to_string().into()))
+    let Some(input) = input else { return Ok((headers, Value::Object(start).to_string().into())) };
+    start.remove("input");
+    let separator = if start.is_empty() { "" } else { "," };
+    let others = Value::Object(start).to_string().replacen('{', separator, 1);
+    let body = blocking(input.len(), || [&b"{\"input\":"[..], &input[..], others.as_bytes()].concat());
+    Ok((headers, body.into()))
 }
 
 fn skipped(reason: &str) -> ApiError {

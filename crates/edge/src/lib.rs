@@ -9,7 +9,8 @@ pub mod listeners;
 pub mod origin;
 pub mod problem;
 mod proxies;
+pub mod upload;
 
 pub use accept::{ConnectionLimits, Endpoints};
-pub use json::{Body, Json, parse};
+pub use json::{Body, Json, parse, parse_with_value};
 pub use proxies::Proxies;

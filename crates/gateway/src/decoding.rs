@@ -83,9 +83,20 @@ pub(crate) fn scope<F: Future>(request: F) -> impl Future<Output = F::Output> {
     CHARGE.scope(Charge::default(), request)
 }
 
-/// Charges the current request. Later messages of a stream arrive outside its scope, one at a time, and are free.
+/// Charges the current request. Later messages of a stream arrive outside its scope: see [`reserve`].
 pub(crate) fn charge(bytes: usize) -> Result<(), ApiError> {
     if CHARGE.try_with(|charge| charge.add(bytes)).unwrap_or(true) { Ok(()) } else { Err(overloaded()) }
+}
+
+/// Memory that counts until this is dropped.
+pub(crate) struct Reservation {
+    _charge: Charge,
+}
+
+/// Reserves memory for a message of a stream while it arrives.
+pub(crate) fn reserve(bytes: usize) -> Result<Reservation, ApiError> {
+    let charge = Charge::default();
+    if charge.add(bytes) { Ok(Reservation { _charge: charge }) } else { Err(overloaded()) }
 }
 
 /// Releases the memory of a request that has dropped what it decoded, and goes on to wait.
@@ -114,13 +125,20 @@ pub(crate) struct Metered<B: Body> {
     factor: usize,
     /// If it is JSON.
     footprint: Option<Footprint>,
+    /// How many more bytes may be parsed. Those after them are a large value, which stays where it has arrived.
+    parsed_bytes_left: usize,
     refuse: fn(ApiError) -> B::Error,
 }
 
 impl<B: Body> Metered<B> {
     /// A body of which `factor` copies may exist at a time. `refuse` makes the error that ends it.
     pub(crate) fn new(body: B, factor: usize, refuse: fn(ApiError) -> B::Error) -> Self {
-        Self { body, factor, footprint: None, refuse }
+        Self { body, factor, footprint: None, parsed_bytes_left: usize::MAX, refuse }
+    }
+
+    /// Charges only the size of what exceeds an ordinary body.
+    pub(crate) fn with_large_value(self) -> Self {
+        Self { parsed_bytes_left: api::BODY_BYTES_MAX, ..self }
     }
 
     /// Also charges what the body takes as parsed JSON.
@@ -129,13 +147,15 @@ impl<B: Body> Metered<B> {
     }
 
     fn charge(&mut self, piece: &[u8]) -> Result<(), ApiError> {
+        let (piece, unparsed) = piece.split_at(piece.len().min(self.parsed_bytes_left));
+        self.parsed_bytes_left -= piece.len();
         let parsed = self.footprint.as_mut().map_or(0, |estimate| {
             // A text beyond the limit is never parsed.
             let before = estimate.bytes().min(footprint::BYTES_MAX);
             estimate.push(piece);
             estimate.bytes().min(footprint::BYTES_MAX) - before
         });
-        charge(self.factor * piece.len() + parsed)
+        charge(self.factor * piece.len() + parsed + unparsed.len())
     }
 }
 

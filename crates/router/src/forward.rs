@@ -45,8 +45,9 @@ const OF_CONNECTION: [HeaderName; 7] = [
     header::UPGRADE,
 ];
 /// Headers of a request that the router has dealt with. To the node, a page of the router would be foreign.
-const OF_ROUTER: [HeaderName; 8] = [
+const OF_ROUTER: [HeaderName; 9] = [
     header::HOST,
+    header::EXPECT,
     header::CONTENT_LENGTH,
     header::ORIGIN,
     HeaderName::from_static("sec-fetch-site"),

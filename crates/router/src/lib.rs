@@ -41,6 +41,7 @@ mod state;
 mod status;
 mod topology;
 mod unlisted;
+mod uploads;
 
 pub use metrics::metric_families;
 pub use options::{Options, RegionOptions};

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use ids::SessionId;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use prost::Message;
-use proto::api::{GetSessionRequest, StartSessionRequest};
+use proto::api::GetSessionRequest;
 use serde::Deserialize;
 
 use crate::unlisted;
@@ -142,18 +142,20 @@ impl Plan {
         };
         match operation {
             Some(Operation::StartSession) => {
-                let start = StartSessionRequest::decode(message);
+                let start = StartCall::decode(message);
                 if !start.as_ref().is_ok_and(|start| start.wait_ms == 0) {
                     plan.service_level = ServiceLevel::Counted;
                 }
-                let StartSessionRequest { idempotency_key, lock_key, .. } = start.unwrap_or_default();
+                let StartCall { idempotency_key, lock_key, .. } = start.unwrap_or_default();
                 // A lock key selects the region too, but it does not identify the session.
                 plan.retry = retry(policy, !idempotency_key.is_empty());
                 let [lock, idempotency] =
                     [lock_key, idempotency_key].map(|key| (!key.is_empty()).then(|| Bytes::from(key)));
                 plan.subject = Subject::Start(StartKeys { lock, idempotency });
             }
-            Some(Operation::ListSessionEvents) => plan.transport = Transport::DedicatedChannel,
+            Some(Operation::ListSessionEvents | Operation::ReadValue) => {
+                plan.transport = Transport::DedicatedChannel
+            }
             Some(Operation::GetSession)
                 if GetSessionRequest::decode(message).is_ok_and(|call| call.stale) =>
             {
@@ -223,6 +225,17 @@ impl Lenient {
     }
 }
 
+/// The fields of `StartSessionRequest` that a router needs. The whole message would copy the input.
+#[derive(Message)]
+struct StartCall {
+    #[prost(string, tag = "4")]
+    idempotency_key: String,
+    #[prost(string, tag = "5")]
+    lock_key: String,
+    #[prost(uint32, tag = "7")]
+    wait_ms: u32,
+}
+
 /// All calls about a session or a name have it in the first field, so this also reads those of later releases.
 #[derive(Message)]
 struct FirstField {
@@ -234,7 +247,7 @@ struct FirstField {
 mod tests {
     use axum::http::{Method, Request};
     use ids::{RegionId, ShardId};
-    use proto::api::{GetScheduleRequest, SignalSessionRequest, WriteRecordsRequest};
+    use proto::api::{GetScheduleRequest, SignalSessionRequest, StartSessionRequest, WriteRecordsRequest};
 
     use super::*;
 

@@ -12,15 +12,16 @@ use api::{
 use axum::{
     Router,
     extract::{DefaultBodyLimit, Request, State},
-    handler::Handler as _,
     http::{StatusCode, Uri, header, request::Parts},
     middleware::{self, Next},
     response::{IntoResponse as _, Response},
     routing::{MethodFilter, MethodRouter, on, post},
 };
+use bytes::Bytes;
 use edge::{
-    Body, Json, batch,
+    Json, batch,
     origin::{self, Edge},
+    upload::blocking,
 };
 use proto::api::worker_service_server::WorkerServiceServer;
 use tokio::time::Instant;
@@ -35,7 +36,7 @@ use crate::{
     plan::{Plan, Subject, grpc_policy},
     relay, start_stream,
     state::Shared,
-    status,
+    status, uploads,
 };
 
 pub(crate) fn routes(shared: Arc<Shared>, edge: Edge) -> Router {
@@ -83,19 +84,29 @@ async fn refuse_pages(request: Request, next: Next) -> Response {
     ApiError::new(error::UNSUPPORTED_TYPE, detail).into_response()
 }
 
-async fn forward(State(router): State<Arc<Shared>>, parts: Parts, body: Body) -> Result<Response, ApiError> {
-    let body = body?;
-    Ok(dispatch::answer(&router, Plan::from_http(&parts, &body), parts, body).await)
+async fn forward(State(router): State<Arc<Shared>>, request: Request) -> Result<Response, ApiError> {
+    let (parts, body) = request.into_parts();
+    let operation = Operation::from_http(&parts.method, parts.uri.path());
+    let (body, _reservation) = uploads::receive(&router, operation, &parts.headers, body).await?;
+    Ok(answer(&router, parts, body).await)
+}
+
+async fn answer(router: &Arc<Shared>, parts: Parts, body: Bytes) -> Response {
+    let plan = blocking(body.len(), || Plan::from_http(&parts, &body));
+    dispatch::answer(router, plan, parts, body).await
 }
 
 /// Forwards each start of a batch to its own region.
-async fn start_batch(State(router): State<Arc<Shared>>, batch: Parts, body: Body) -> Response {
+async fn start_batch(State(router): State<Arc<Shared>>, request: Request) -> Result<Response, ApiError> {
+    let (batch, body) = request.into_parts();
+    let (router, operation) = (&router, Some(Operation::StartSessions));
+    let (body, _reservation) = uploads::receive(router, operation, &batch.headers, body).await?;
     let start_one = |headers, body| {
         let mut parts = batch.clone();
         (parts.uri, parts.headers) = (Uri::from_static(api::sessions::START.route().path), headers);
-        forward(State(Arc::clone(&router)), parts, Ok(body))
+        async move { Ok(answer(router, parts, body).await) }
     };
-    batch::start_all(&batch, body, start_one).await.into_response()
+    Ok(batch::start_all(&batch, Ok(body), start_one).await.into_response())
 }
 
 /// Handles any gRPC call.
@@ -108,14 +119,16 @@ async fn call(State(router): State<Arc<Shared>>, request: Request) -> Response {
             response.into_response()
         }
         _ if grpc_policy(path).retry == Retry::Streamed => stream(State(router), request).await,
-        _ => single_message.call(request, router).await,
+        _ => Box::pin(single_message(router, request)).await,
     }
 }
 
 /// Forwards a gRPC call that has a single request.
-async fn single_message(State(router): State<Arc<Shared>>, parts: Parts, body: Body) -> Response {
+async fn single_message(router: Arc<Shared>, request: Request) -> Response {
+    let (parts, body) = request.into_parts();
     let answer = async {
-        let body = body?;
+        let operation = Operation::from_grpc(parts.uri.path());
+        let (body, _reservation) = uploads::receive(&router, operation, &parts.headers, body).await?;
         if body.first().is_some_and(|is_compressed| *is_compressed != 0) {
             return Err(ApiError::not_supported("a compressed message to a router"));
         }

@@ -2,7 +2,7 @@
 
 use std::{collections::HashMap, sync::Arc};
 
-use api::{Operation, error, headers};
+use api::{Operation, error, headers, sizes};
 use axum::{
     body::Body,
     extract::Request,
@@ -10,6 +10,7 @@ use axum::{
     response::Response,
 };
 use bytes::Bytes;
+use edge::upload::{Messages, blocking};
 use futures_util::{
     FutureExt as _, StreamExt as _,
     future::{AbortHandle, Abortable, BoxFuture},
@@ -19,7 +20,7 @@ use prost::Message;
 use proto::api::StartError;
 use tonic::{Code, Status, Streaming};
 
-use crate::{dispatch, grpc, plan::Plan, state::Shared};
+use crate::{dispatch, grpc, plan::Plan, state::Shared, uploads::Reservation};
 
 /// Maximum unanswered starts of a stream, as at a node.
 const IN_FLIGHT_MAX: usize = edge::accept::STREAMS_MAX as usize;
@@ -67,7 +68,9 @@ pub(crate) async fn serve(router: Arc<Shared>, request: Request) -> Response {
         std::future::ready(Ok::<_, Status>(tonic::Response::new(responses.boxed())))
     });
     let mut server =
-        tonic::server::Grpc::new(tonic_prost::ProstCodec::<TaggedResult, TaggedStart>::default());
+        tonic::server::Grpc::new(tonic_prost::ProstCodec::<TaggedResult, TaggedStart>::default())
+            .max_decoding_message_size(sizes::LARGE_BODY_BYTES_MAX);
+    let request = request.map(|body| Messages::new(tonic::body::Body::new(body), Reservation::new));
     server.streaming(service, request).await.map(Body::new)
 }
 
@@ -136,8 +139,10 @@ impl Starts {
         }
         let router = Arc::clone(&self.router);
         let call = async move {
-            let response =
-                dispatch::answer(&router, Plan::from_grpc(path, &start), parts, grpc::frame(&start)).await;
+            let _reservation = Reservation::new(start.len())?;
+            let (plan, body) =
+                blocking(start.len(), move || (Plan::from_grpc(path, &start), grpc::frame(&start)));
+            let response = dispatch::answer(&router, plan, parts, body).await;
             grpc::read(response).await
         };
         let (abort, registration) = AbortHandle::new_pair();

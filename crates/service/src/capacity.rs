@@ -13,8 +13,8 @@ use engine::{FILES, FileLimit};
 use ids::{SessionId, StepId};
 use machine::{Key, Read, SessionLimits};
 use parking_lot::Mutex;
-use serde_json::Value;
 use tokio::time::Instant;
+use workflow::payload::Payload;
 
 /// Cache lifetimes of the session count and of the measured disk usage. Sessions admitted meanwhile are added.
 const COUNT_TTL: Duration = Duration::from_secs(1);
@@ -75,11 +75,11 @@ impl Capacity {
     /// # Errors
     ///
     /// There are too many.
-    pub(crate) fn check_files(&self, input: &Value) -> Result<(), ApiError> {
-        let Some(files) = input.get(FILES).and_then(Value::as_array) else { return Ok(()) };
+    pub(crate) fn check_files(&self, input: &Payload) -> Result<(), ApiError> {
+        let Some(files) = input.list_len(FILES) else { return Ok(()) };
         let refused =
             |detail: String| ApiError::new(error::CAPACITY_EXCEEDED, format!("input.{FILES}: {detail}"));
-        self.files.check(files.len()).map_err(refused)
+        self.files.check(files).map_err(refused)
     }
 
     /// Reserves room for another session.

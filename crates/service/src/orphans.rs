@@ -138,7 +138,9 @@ fn select(view: &View<'_>, row: (Key, Row), since: Timestamp) -> Option<(String,
 }
 
 async fn save_session(sessions: &Sessions, tenant: &str, id: SessionId, files: &mut Files) -> Result<()> {
-    let session = Box::new(sessions.get(tenant, id, true).await?);
+    let mut session = Box::new(sessions.get(tenant, id, true).await?);
+    // The events have all values.
+    sessions.link_large(&mut session)?;
     let export = match sessions.export(tenant, id, true).await {
         Ok(export) => Some(Box::new(export)),
         Err(failure) if failure.code == error::TOO_LARGE => None,
@@ -150,7 +152,7 @@ async fn save_session(sessions: &Sessions, tenant: &str, id: SessionId, files: &
     if let Some(fields) = fields.as_object_mut() {
         fields.shift_remove("events");
     }
-    let mut text = encode(&fields)?;
+    let mut text = sessions.render_text(id, &fields)?.into_bytes();
     // The object stays open for the events, which may not fit into memory.
     text.pop();
     text.extend_from_slice(b",\"events\":[");
@@ -167,7 +169,7 @@ async fn save_session(sessions: &Sessions, tenant: &str, id: SessionId, files: &
             if event.seq > 0 {
                 text.push(b',');
             }
-            text.extend(encode(event)?);
+            text.extend_from_slice(sessions.render_text(id, event)?.as_bytes());
         }
         files.write(tenant, &text).await?;
         text.clear();

@@ -117,6 +117,10 @@ operations! {
     ListSessionEvents: Api, Tenant,
         http(GET "/v1/sessions/{id}/events", Session, Read, Counted)
         grpc(SessionService.StreamEvents, Session, Read, Unmeasured);
+    GetEventValue: Api, Tenant,
+        http(GET "/v1/sessions/{id}/events/{seq}/value", Session, Read, Timed);
+    ReadValue: Api, Tenant,
+        grpc(SessionService.ReadValue, Session, Read, Timed);
     DescribeSession: Api, Tenant,
         http(GET "/v1/sessions/{id}/describe", Session, Read, Timed)
         grpc(SessionService.DescribeSession, Session, Read, Timed);

@@ -53,7 +53,7 @@ pub const START: Endpoint<StartQuery, StartRequest, Started> =
 /// Starts many sessions.
 pub const START_BATCH: Endpoint<(), BatchRequest, BatchResults> =
     Endpoint::new(Operation::StartSessions, |doc| {
-        doc.summary("Start up to 1,000 sessions, with a body of at most 1 MiB")
+        doc.summary("Start up to 1,000 sessions, with a body of at most 65 MiB")
             .description(
                 "Each start succeeds or fails by itself, and counts towards the rate limits. Those with the \
                  same lock key are started in order. Those that the batch has not reached after 10 seconds \

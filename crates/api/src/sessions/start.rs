@@ -52,7 +52,7 @@ pub struct StartRequest {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "String", length(min = 1, max = limits::NAME_BYTES_MAX))]
     pub queue: Option<String>,
-    /// JSON of at most 256 KiB. It must match the inputs that the workflow declares; if it declares none, any JSON
+    /// JSON of at most 64 MiB. It must match the inputs that the workflow declares; if it declares none, any JSON
     /// is valid.
     #[serde(default)]
     pub input: Value,
@@ -141,7 +141,7 @@ pub struct Started {
     /// The output of the session, if the request waited and the session has completed.
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     pub output: Option<Value>,
-    /// Where to get an output of more than 8 MiB or 127 levels.
+    /// Where to get an output of more than 127 levels.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub output_url: Option<String>,
     /// `degraded` is a `geo` session whose latest state no other region may have, by an operator's decision.

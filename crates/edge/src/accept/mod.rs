@@ -3,6 +3,7 @@
 //! HTTP is served here because neither axum nor hyper closes a connection that sends half a request head, or none.
 //! gRPC is served by tonic; its connections pass through [`gated`].
 
+mod body;
 mod coalesce;
 mod gate;
 mod grpc;
@@ -40,7 +41,6 @@ use tokio::{
 };
 use tokio_util::task::TaskTracker;
 use tower::ServiceExt as _;
-use tower_http::timeout::TimeoutBody;
 
 use self::gate::ConnectionPermit;
 pub use self::{
@@ -145,11 +145,7 @@ async fn serve_connection<Io>(
             let (router, in_flight) = (router.clone(), activity.begin());
             let is_last = is_proxy && request.version() == Version::HTTP_11 && *stopping.borrow();
             async move {
-                let mut request = if request.body().is_end_stream() {
-                    request.map(Body::new)
-                } else {
-                    request.map(|body| Body::new(TimeoutBody::new(body_timeout, body)))
-                };
+                let mut request = body::wrap(request, body_timeout);
                 request.extensions_mut().insert(ConnectInfo(endpoints));
                 let mut response = router.oneshot(request).await?;
                 if is_last {

@@ -4,9 +4,11 @@ use ::api::{
     ApiError, approvals, error,
     events::Event,
     sessions::{Summary, default_limit, durability},
+    sizes,
 };
 use ids::TraceContext;
-use machine::SessionLimits;
+use machine::{SessionLimits, limits::VALUE_BYTES_MAX};
+use prost::Message;
 use proto::api;
 use serde::Serialize;
 use serde_json::Value;
@@ -14,6 +16,25 @@ use service::{
     WorkflowRef,
     sessions::{BeginFields, Start},
 };
+use workflow::payload::Payload;
+
+/// Refuses a request that is too large apart from its value.
+pub(super) fn check_rest(request: &impl Message, name: &str, value: &str) -> Result<(), ApiError> {
+    if request.encoded_len() - value.len() > sizes::MESSAGE_BYTES_MAX {
+        return Err(sizes::too_large(&format!("the message without `{name}`"), sizes::MESSAGE_BYTES_MAX));
+    }
+    Ok(())
+}
+
+/// Checks a value of any size.
+pub(super) fn parse_value(what: &str, text: String) -> Result<Payload, ApiError> {
+    if text.len() <= VALUE_BYTES_MAX {
+        return parse_json(what, &text).map(Payload::Parsed);
+    }
+    crate::decoding::charge(text.len())?;
+    let read = edge::upload::blocking(text.len(), || Payload::read(text.into()));
+    read.map_err(|error| ApiError::from_json(what, &error))
+}
 
 pub(super) fn parse_json(what: &str, text: &str) -> Result<Value, ApiError> {
     if text.is_empty() {
@@ -29,6 +50,7 @@ pub(super) fn parse_start(
     request: api::StartSessionRequest,
     trace: Option<TraceContext>,
 ) -> Result<Start, ApiError> {
+    check_rest(&request, "input_json", &request.input_json)?;
     let given = [request.workflow, request.workflow_source, request.queue].map(optional);
     let workflow = match given {
         [Some(name), None, None] => WorkflowRef::Name(name),
@@ -53,7 +75,7 @@ pub(super) fn parse_start(
     };
     Ok(Start {
         workflow,
-        input: parse_json("input_json", &request.input_json)?,
+        input: parse_value("input_json", request.input_json)?,
         id: None,
         idempotency_key: optional(request.idempotency_key),
         begin: begin.parse()?,
@@ -100,20 +122,20 @@ pub(super) fn to_session(session: &Summary, json: String) -> api::Session {
     }
 }
 
-pub(super) fn to_event(event: &Event) -> api::Event {
+pub(super) fn to_event(event: &Event, data_json: String) -> api::Event {
     api::Event {
         seq: event.seq,
         at: event.at.to_string(),
         r#type: event.kind.to_string(),
         step: event.step.clone().unwrap_or_default(),
-        data_json: event.data.to_string(),
+        data_json,
         hash: event.hash.to_string(),
     }
 }
 
 pub(super) fn parse_decision(
     decision: &str,
-    value: Option<Value>,
+    value: Option<Payload>,
     reason: String,
 ) -> Result<machine::Decision, ApiError> {
     approvals::decision(if decision.is_empty() { "approve" } else { decision }, value, reason)

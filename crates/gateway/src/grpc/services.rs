@@ -2,8 +2,9 @@
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
-use api::{Operation, Permission};
+use api::{Operation, Permission, sizes};
 use axum::http::{Extensions, HeaderMap};
+use edge::upload::Messages;
 use proto::api::{
     DESCRIPTORS, memory_service_server::MemoryServiceServer, schedule_service_server::ScheduleServiceServer,
     session_service_server::SessionServiceServer, worker_service_server::WorkerServiceServer,
@@ -39,6 +40,8 @@ pub(super) struct Services {
     gateway: Arc<Gateway>,
     /// Gets most calls, so it bypasses the router, which copies the path and boxes both bodies of each call.
     sessions: SessionServiceServer<Service>,
+    /// The same for the calls that carry a value.
+    large_sessions: SessionServiceServer<Service>,
     others: Routes,
 }
 
@@ -51,6 +54,7 @@ impl Services {
             .build_v1()
             .map_err(|error| error.to_string())?;
         let sessions = SessionServiceServer::new(Service { gateway: Arc::clone(gateway) });
+        let large_sessions = sessions.clone().max_decoding_message_size(sizes::LARGE_BODY_BYTES_MAX);
         let others = Routes::new(MemoryServiceServer::new(Service { gateway: Arc::clone(gateway) }))
             .add_service(ScheduleServiceServer::new(Service { gateway: Arc::clone(gateway) }))
             .add_service(WorkerServiceServer::new(Service { gateway: Arc::clone(gateway) }))
@@ -58,7 +62,7 @@ impl Services {
             .add_service(gateway.regions.witness())
             .add_service(health.max_decoding_message_size(PUBLIC_MESSAGE_BYTES_MAX))
             .add_service(reflection.max_decoding_message_size(PUBLIC_MESSAGE_BYTES_MAX));
-        Ok(Self { gateway: Arc::clone(gateway), sessions, others: others.prepare() })
+        Ok(Self { gateway: Arc::clone(gateway), sessions, large_sessions, others: others.prepare() })
     }
 
     /// Admits a call before its message is buffered, runs it and measures it. The services for other clusters have no
@@ -72,14 +76,22 @@ impl Services {
         let admitted = admission.admit(gateway, &mut request, address);
         let tenant = admission.tenant().unwrap_or_default();
         let measured = MeasuredCall::begin(gateway, tenant, rpc, &mut request);
-        if rpc.is_some() {
+        let carries_value = operation.is_some_and(sizes::carries_value);
+        if operation == Some(Operation::StartSessions) {
+            request = request.map(|body| Body::new(Messages::new(body, decoding::reserve)));
+        } else if carries_value {
+            // The decoded copy of a large value is charged when it is checked.
+            let metered = |body: Body| Metered::new(body, 2, Status::from).with_large_value();
+            request = request.map(|body| Body::new(Messages::new(metered(body), |_| Ok(()))));
+        } else if rpc.is_some() {
             // A message exists in the buffer of its call, and decoded.
             request = request.map(|body| Body::new(Metered::new(body, 2, Status::from)));
         }
         let Ok(mut response) = match admitted {
             Err(refusal) => Ok(Status::from(refusal).into_http()),
             Ok(()) if rpc.is_some_and(|rpc| rpc.service == SESSIONS) => {
-                decoding::scope(self.sessions.clone().oneshot(request)).await
+                let sessions = if carries_value { &self.large_sessions } else { &self.sessions };
+                decoding::scope(sessions.clone().oneshot(request)).await
             }
             Ok(()) => Box::pin(decoding::scope(self.others.clone().oneshot(request))).await,
         };

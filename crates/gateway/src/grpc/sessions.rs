@@ -14,7 +14,9 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::{
     Reply, Service,
-    convert::{optional, page_size, parse_decision, parse_json, to_event, to_json, to_session, to_text},
+    convert::{
+        check_rest, optional, page_size, parse_decision, parse_value, to_event, to_json, to_session, to_text,
+    },
     measure::Call,
     starts, workflows,
 };
@@ -53,8 +55,25 @@ impl SessionService for Service {
         let tenant = self.tenant(&request)?;
         let request = request.into_inner();
         let id = parse_id(&request.id)?;
-        let session = self.gateway.sessions.get(&tenant, id, request.stale).await?;
-        Ok(Response::new(to_session(&session.summary, to_json(&session)?)))
+        let mut session = self.gateway.sessions.get(&tenant, id, request.stale).await?;
+        self.gateway.sessions.link_large(&mut session)?;
+        let json = self.gateway.sessions.render_text(id, &session)?;
+        Ok(Response::new(to_session(&session.summary, json)))
+    }
+
+    type ReadValueStream = BoxStream<'static, Result<api::ReadValueResponse, Status>>;
+
+    async fn read_value(&self, request: Request<api::ReadValueRequest>) -> Reply<Self::ReadValueStream> {
+        let tenant = self.tenant(&request)?;
+        let api::ReadValueRequest { id, url } = request.into_inner();
+        let chunks = self.gateway.sessions.stream_linked(&tenant, parse_id(&id)?, &url).await?;
+        let chunks = stream::unfold(chunks, |mut chunks| async { Some((chunks.recv().await?, chunks)) });
+        let messages = |chunk: Vec<u8>| {
+            let pieces = proto::pieces::cut(chunk.into());
+            stream::iter(pieces.map(|data| Ok::<_, Status>(api::ReadValueResponse { data })))
+        };
+        let chunks = chunks.map_err(|error| Status::internal(error.to_string()));
+        Ok(Response::new(chunks.map_ok(messages).try_flatten().boxed()))
     }
 
     async fn describe_session(
@@ -120,7 +139,11 @@ impl SessionService for Service {
         let reset = is_reset.then(|| Ok(api::Event { r#type: "reset".to_owned(), ..api::Event::default() }));
         let from = Seq(if is_reset { 0 } else { request.from_seq });
         let events = sessions.stream_events(tenant, id, from, request.follow).await?;
-        Ok(Response::new(stream::iter(reset).chain(events.encode(to_event).map_err(Status::from)).boxed()))
+        let sessions = Arc::clone(sessions);
+        let events = events
+            .encode(move |event| sessions.render_event_data(id, event).map(|data| to_event(event, data)))
+            .map(|event| event.and_then(std::convert::identity).map_err(Status::from));
+        Ok(Response::new(stream::iter(reset).chain(events).boxed()))
     }
 
     async fn signal_session(
@@ -130,9 +153,10 @@ impl SessionService for Service {
         let tenant = self.tenant(&request)?;
         let id = self.session(&request, &tenant, &request.get_ref().id)?;
         let request = request.into_inner();
-        let payload = parse_json("payload_json", &request.payload_json)?;
+        check_rest(&request, "payload_json", &request.payload_json)?;
+        let payload = parse_value("payload_json", request.payload_json)?;
         let key = optional(request.idempotency_key);
-        self.gateway.sessions.signal(&tenant, id, request.name, &payload, key.as_deref()).await?;
+        self.gateway.sessions.signal(&tenant, id, request.name, payload, key.as_deref()).await?;
         Ok(Response::new(api::SignalSessionResponse {}))
     }
 
@@ -143,7 +167,8 @@ impl SessionService for Service {
         let tenant = self.tenant(&request)?;
         let id = self.session(&request, &tenant, &request.get_ref().id)?;
         let request = request.into_inner();
-        let value = optional(request.value_json).map(|text| parse_json("value_json", &text)).transpose()?;
+        check_rest(&request, "value_json", &request.value_json)?;
+        let value = optional(request.value_json).map(|text| parse_value("value_json", text)).transpose()?;
         let decision = parse_decision(&request.decision, value, request.reason)?;
         let (step, key) = (optional(request.step), optional(request.idempotency_key));
         let digest = optional(request.digest);

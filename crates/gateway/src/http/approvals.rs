@@ -12,12 +12,10 @@ use axum::{
     http::HeaderMap,
     response::Response,
 };
+use edge::parse_with_value;
 use service::sessions::ApprovalRef;
 
-use super::{
-    Body, Json, Tenant, parse,
-    sessions::{idempotency_key, streamed},
-};
+use super::{Body, Json, Tenant, large::streamed, sessions::idempotency_key};
 use crate::state::Gateway;
 
 pub(super) async fn inbox(
@@ -48,8 +46,8 @@ pub(super) async fn approve(
     body: Body,
 ) -> Result<Json<Done>, ApiError> {
     let key = idempotency_key(&headers)?;
-    let body: ApproveRequest = parse(body)?;
-    let decision = decision(&body.decision, body.value, body.reason)?;
+    let (body, large) = parse_with_value::<ApproveRequest>(body, "value")?;
+    let decision = decision(&body.decision, large.or_else(|| body.value.map(Into::into)), body.reason)?;
     let target = ApprovalRef { step: body.step.as_deref(), digest: body.digest.as_deref() };
     gateway.sessions.approve(&tenant, parse_id(&id)?, target, decision, key.as_deref()).await?;
     Ok(Json(Done {}))

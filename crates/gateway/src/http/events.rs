@@ -15,7 +15,7 @@ use axum::{
 use futures_util::{StreamExt as _, stream};
 use ids::{Seq, SessionId};
 
-use super::{Json, Tenant, UNBUFFERED, accepts};
+use super::{Tenant, UNBUFFERED, accepts, large};
 use crate::state::Gateway;
 
 /// Keep-alive interval of an idle stream.
@@ -35,7 +35,7 @@ pub(super) async fn events(
     if !accepts(&headers, "text/event-stream") {
         let stale = is_stale(query.consistency.as_deref())?;
         let page = gateway.sessions.list_events(&tenant, id, Seq(query.from), query.limit, stale).await?;
-        return Ok(Json(page).into_response());
+        return large::whole(&gateway, id, &page);
     }
     let from = match headers.get("last-event-id") {
         Some(last) => resume(&gateway, &tenant, id, last).await?,
@@ -51,11 +51,12 @@ pub(super) async fn events(
     }
     let keep_alive = sse::KeepAlive::new().interval(KEEP_ALIVE);
     let events = events.encode(move |event| {
-        let data = serde_json::to_string(event).unwrap_or_default();
-        sse::Event::default().id(event_id(&gateway, event)).event(&event.kind).data(data)
+        let data = gateway.sessions.render_text(id, event).ok()?;
+        let message = sse::Event::default().id(event_id(&gateway, event)).event(&event.kind);
+        Some(edge::upload::blocking(data.len(), || message.data(&data)))
     });
     // After an error the stream just ends, and the client resumes it.
-    let events = events.filter_map(|event| ready(event.ok().map(Ok::<_, Infallible>)));
+    let events = events.scan((), |_, event| ready(event.ok().flatten().map(Ok::<_, Infallible>)));
     let stream = Sse::new(stream::iter(reset).chain(events)).keep_alive(keep_alive);
     Ok((UNBUFFERED, stream).into_response())
 }

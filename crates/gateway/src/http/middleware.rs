@@ -17,6 +17,7 @@ use edge::Endpoints;
 use telemetry::{metrics::RequestLabels, traces::client_context};
 use tokio::time::Instant;
 
+use super::large;
 use crate::{
     decoding::{self, Metered},
     pipeline::{About, Admission, Waited},
@@ -42,7 +43,7 @@ pub(super) async fn admit_and_measure(
     let admitted =
         gateway.edge.check(&request).and_then(|()| admission.admit(&gateway, &mut request, address));
     let mut response = match admitted {
-        Ok(()) => decoding::scope(run_metered(next, request, operation)).await,
+        Ok(()) => decoding::scope(run_metered(&gateway, next, request, operation)).await,
         Err(refusal) => refusal.into_response(),
     };
     admission.add_headers(response.headers_mut());
@@ -70,7 +71,20 @@ pub(super) async fn admit_and_measure(
 }
 
 /// Runs the handler, and charges the request for its body.
-async fn run_metered(next: Next, request: Request, operation: Option<Operation>) -> Response {
+async fn run_metered(
+    gateway: &Gateway,
+    next: Next,
+    request: Request,
+    operation: Option<Operation>,
+) -> Response {
+    if large::may_be_large(&request, operation) {
+        let is_batch = operation == Some(Operation::StartSessions);
+        // Boxed, as few requests need the space.
+        return match Box::pin(large::receive(gateway, request, is_batch)).await {
+            Ok(request) => next.run(request).await,
+            Err(error) => decoding::refusal().unwrap_or(error).into_response(),
+        };
+    }
     // An import is decoded from base64, then as a message, then into events, and is encoded again for the log.
     let copies = if operation == Some(Operation::ImportSession) { 6 } else { 2 };
     let metered = |body: Body| Body::new(Metered::new(body, copies, axum::Error::new).json());

@@ -10,6 +10,7 @@ mod doctor;
 mod events;
 mod health;
 mod history;
+mod large;
 mod memory;
 mod middleware;
 mod routes;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use api::{BODY_BYTES_MAX, Operation, operations::Route};
+use api::{BODY_BYTES_MAX, Operation, operations::Route, sizes};
 use axum::{
     Router,
     extract::DefaultBodyLimit,
@@ -11,7 +11,7 @@ use axum::{
 };
 
 use super::{
-    approvals, backups, cache, changes, cluster, doctor, events, health, history, memory, middleware,
+    approvals, backups, cache, changes, cluster, doctor, events, health, history, large, memory, middleware,
     schedules, sessions, slos, standby, system, workers, workflows,
 };
 use crate::state::Gateway;
@@ -19,7 +19,10 @@ use crate::state::Gateway;
 /// All routes of a node.
 pub fn routes(gateway: Arc<Gateway>) -> Router {
     let routes = from_table(|operation, route, method| {
-        handler(operation, method).inspect(|_| middleware::create_error_series(&gateway, route))
+        let handler = handler(operation, method)?;
+        middleware::create_error_series(&gateway, route);
+        let limit = DefaultBodyLimit::max(sizes::LARGE_BODY_BYTES_MAX);
+        Some(if sizes::carries_value(operation) { handler.layer(limit) } else { handler })
     });
     routes
         .fallback(system::not_found)
@@ -61,6 +64,7 @@ fn handler(operation: Operation, method: MethodFilter) -> Option<MethodRouter<Ar
         Operation::DeleteSession => on(method, sessions::delete),
         Operation::GetSessionOutput => on(method, sessions::output),
         Operation::ListSessionEvents => on(method, events::events),
+        Operation::GetEventValue => on(method, large::event_value),
         Operation::DescribeSession => on(method, sessions::describe),
         Operation::AuditSession => on(method, sessions::audit),
         Operation::GetResultFile => on(method, sessions::file),
@@ -137,6 +141,8 @@ fn handler(operation: Operation, method: MethodFilter) -> Option<MethodRouter<Ar
         Operation::GetRunbook => on(method, doctor::runbook),
         Operation::GetLogLevels => on(method, system::log),
         Operation::SetLogLevels => on(method, system::set_log),
+        // Over HTTP, each kind of value has a route of its own.
+        Operation::ReadValue => return None,
         // The first exists only over gRPC, and the others only at routers.
         Operation::Work | Operation::ListRegions | Operation::FailOverRegion | Operation::DrainRegion => {
             return None;

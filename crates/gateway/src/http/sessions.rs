@@ -8,28 +8,30 @@ use std::sync::{
 use api::{
     ApiError, Done, WholeNumber,
     sessions::{
-        Audit, BatchResults, CancelRequest, Description, ListQuery, ReadQuery, Session, SessionPage,
-        SignalRequest, StartQuery, StartRequest, Started, durability, is_stale, parse_id,
+        Audit, BatchResults, CancelRequest, Description, ListQuery, ReadQuery, SessionPage, SignalRequest,
+        StartQuery, StartRequest, Started, durability, is_stale, parse_id,
     },
 };
 use axum::{
     Extension,
-    body::Body as ResponseBody,
     extract::{ConnectInfo, Path, Query, State, rejection::QueryRejection},
     http::{HeaderMap, StatusCode, header, request::Parts},
     response::{IntoResponse as _, Response},
 };
-use edge::{Endpoints, batch};
-use futures_util::stream;
+use edge::{Endpoints, batch, parse_with_value};
 use ids::TRACE_LABEL;
 use machine::limits;
 use serde_json::Value;
 use service::{
     WorkflowRef,
-    sessions::{BeginFields, Chunks, Filter, Output, Start},
+    sessions::{BeginFields, Filter, INLINE_BYTES_MAX, Output, Start, output_placeholder},
 };
 
-use super::{Body, Json, Tenant, parse};
+use super::{
+    Body, Json, Tenant,
+    large::{streamed, whole},
+    parse,
+};
 use crate::{
     decoding,
     pipeline::{About, Waited},
@@ -67,9 +69,14 @@ pub(super) async fn start(
         }
     };
     let started = gateway.sessions.start_and_wait(&tenant, start, query.wait_ms, on_commit).await?;
-    let (output, output_url) = match started.output.map(|output| output.parse(started.id)) {
-        Some(Output::Inline(output)) => (Some(output), None),
-        Some(Output::Url(url)) => (None, Some(url)),
+    let (output, output_url) = match started.output {
+        Some(Output::Inline(text)) if text.len() <= INLINE_BYTES_MAX => {
+            match Output::Inline(text).parse(started.id) {
+                Output::Inline(output) => (Some(output), None),
+                Output::Url(url) => (None, Some(url)),
+            }
+        }
+        Some(_) => (Some(output_placeholder()), None),
         None => (None, None),
     };
     let body = Started {
@@ -82,7 +89,11 @@ pub(super) async fn start(
         warnings: started.warnings.as_deref().unwrap_or_default().to_vec(),
     };
     let code = if started.created { StatusCode::CREATED } else { StatusCode::OK };
-    let mut response = (code, Extension(About(started.id, trace)), Json(body)).into_response();
+    let body = match body.output {
+        Some(_) => whole(&gateway, started.id, &body)?,
+        None => Json(body).into_response(),
+    };
+    let mut response = (code, Extension(About(started.id, trace)), body).into_response();
     if started.permit.is_some() {
         response.extensions_mut().insert(Waited);
     }
@@ -90,7 +101,7 @@ pub(super) async fn start(
 }
 
 fn parse_start(headers: &HeaderMap, body: Body) -> Result<Start, ApiError> {
-    let body: StartRequest = parse(body)?;
+    let (body, large_input) = parse_with_value::<StartRequest>(body, "input")?;
     if body.deadline.is_some() {
         return Err(ApiError::not_supported("deadline (use budget.duration_ms)"));
     }
@@ -117,7 +128,7 @@ fn parse_start(headers: &HeaderMap, body: Body) -> Result<Start, ApiError> {
     let key = idempotency_key(headers)?;
     Ok(Start {
         workflow,
-        input: body.input,
+        input: large_input.unwrap_or_else(|| body.input.into()),
         id: body.id.as_deref().map(parse_id).transpose()?,
         idempotency_key: key,
         begin: begin.parse()?,
@@ -175,9 +186,10 @@ pub(super) async fn get(
     Tenant(tenant): Tenant,
     Path(id): Path<String>,
     query: Result<Query<ReadQuery>, QueryRejection>,
-) -> Reply<Json<Session>> {
-    let Query(query) = query?;
-    Ok(Json(gateway.sessions.get(&tenant, parse_id(&id)?, query.is_stale()?).await?))
+) -> Reply {
+    let (Query(query), id) = (query?, parse_id(&id)?);
+    let session = gateway.sessions.get(&tenant, id, query.is_stale()?).await?;
+    whole(&gateway, id, &session)
 }
 
 pub(super) async fn describe(
@@ -205,12 +217,6 @@ pub(super) async fn output(
     gateway.sessions.stream_output(&tenant, parse_id(&id)?).await.map(streamed)
 }
 
-pub(super) fn streamed(chunks: Chunks) -> Response {
-    let headers = [(header::CONTENT_TYPE, "application/json")];
-    let chunks = stream::unfold(chunks, |mut chunks| async { Some((chunks.recv().await?, chunks)) });
-    (headers, ResponseBody::from_stream(chunks)).into_response()
-}
-
 pub(super) async fn file(
     State(gateway): State<Arc<Gateway>>,
     Tenant(tenant): Tenant,
@@ -227,9 +233,10 @@ pub(super) async fn signal(
     headers: HeaderMap,
     body: Body,
 ) -> Reply<Json<Done>> {
-    let body: SignalRequest = parse(body)?;
+    let (SignalRequest { name, payload }, large) = parse_with_value(body, "payload")?;
+    let payload = large.unwrap_or_else(|| payload.into());
     let key = idempotency_key(&headers)?;
-    gateway.sessions.signal(&tenant, parse_id(&id)?, body.name, &body.payload, key.as_deref()).await?;
+    gateway.sessions.signal(&tenant, parse_id(&id)?, name, payload, key.as_deref()).await?;
     Ok(Json(Done {}))
 }
 

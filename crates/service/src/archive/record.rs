@@ -4,7 +4,6 @@ use api::{ApiError, Result, error, sessions::Session};
 use backup::archive::{Packed, Packer};
 use ids::{Seq, SessionId};
 use machine::SessionRow;
-use serde::Serialize;
 
 use crate::sessions::Sessions;
 
@@ -17,7 +16,9 @@ const BYTES_MAX: usize = 256 << 20;
 pub(super) async fn pack(sessions: &Sessions, id: SessionId, row: &SessionRow) -> Result<Packed> {
     let tenant = row.tenant.as_str();
     // Without the time of the read, every leader writes the same bytes.
-    let session = Session { as_of: None, ..sessions.get(tenant, id, true).await? };
+    let mut session = Session { as_of: None, ..sessions.get(tenant, id, true).await? };
+    // The events have all values.
+    sessions.link_large(&mut session)?;
     let mut fields = serde_json::to_value(session).map_err(failed)?;
     fields["export"] = match sessions.export(tenant, id, true).await {
         Ok(export) => serde_json::to_value(export).map_err(failed)?,
@@ -28,8 +29,7 @@ pub(super) async fn pack(sessions: &Sessions, id: SessionId, row: &SessionRow) -
     if let Some(fields) = fields.as_object_mut() {
         fields.shift_remove("events");
     }
-    let mut text = Vec::new();
-    append(&mut text, &fields)?;
+    let mut text = sessions.render_text(id, &fields)?.into_bytes();
     // The object stays open for the events, which may not fit into memory before they are compressed.
     text.pop();
     text.extend_from_slice(b",\"events\":[");
@@ -43,9 +43,9 @@ pub(super) async fn pack(sessions: &Sessions, id: SessionId, row: &SessionRow) -
             if event.seq > 0 {
                 text.push(b',');
             }
-            append(&mut text, event)?;
+            text.extend_from_slice(sessions.render_text(id, event)?.as_bytes());
         }
-        packer.write(&text).map_err(failed)?;
+        workers::blocking(text.len(), || packer.write(&text)).map_err(failed)?;
         text.clear();
         if packer.compressed_bytes() > BYTES_MAX {
             let detail =
@@ -57,10 +57,6 @@ pub(super) async fn pack(sessions: &Sessions, id: SessionId, row: &SessionRow) -
     }
     packer.write(b"]}\n").map_err(failed)?;
     packer.finish().map_err(failed)
-}
-
-fn append(text: &mut Vec<u8>, value: &impl Serialize) -> Result<()> {
-    serde_json::to_writer(text, value).map_err(failed)
 }
 
 fn failed(cause: impl std::fmt::Display) -> ApiError {

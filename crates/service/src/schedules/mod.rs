@@ -91,7 +91,10 @@ impl Schedules {
         let (definition, start) = self.start_of(tenant, &schedule).await?;
         let declared = self.sessions.workflows.declared(&definition);
         self.sessions.capacity.check_files(&start.input)?;
-        declared.inputs.complete(start.input).map_err(|error| ApiError::invalid(error.to_string()))?;
+        declared
+            .inputs
+            .complete_payload(start.input)
+            .map_err(|error| ApiError::invalid(error.to_string()))?;
         self.sessions.check_durability(schedule.durability.unwrap_or(declared.durability))?;
         self.sessions.capacity.bounded(schedule.limits)?;
         schedule.cron = self.storable_pattern(group, schedule.cron).await?;
@@ -210,7 +213,7 @@ impl Schedules {
         let (_, definition) = self.sessions.workflows.definition(tenant, &workflow).await?;
         let start = Start {
             workflow,
-            input: serde_json::from_slice(&schedule.input).unwrap_or_default(),
+            input: serde_json::from_slice::<serde_json::Value>(&schedule.input).unwrap_or_default().into(),
             id: None,
             idempotency_key: None,
             begin: Begin::default(),

@@ -28,8 +28,11 @@ const EVENTS_SEARCHED_MAX: usize = 10_000;
 const PAGE_MAX: usize = 500;
 /// Size of its values at which a page ends. Parsed, they can take thirty times as much memory.
 const PAGE_BYTES: usize = 1 << 20;
-/// Maximum size of the values in one response. Further ones have a URL instead.
-pub(super) const SHOWN_BYTES_MAX: usize = engine::values::OUTPUT_BYTES_MAX;
+/// Maximum size of the values in one response. Further ones have a URL instead. With the rest of a page, they fit into
+/// the 4 MiB that most gRPC clients accept.
+pub(super) const SHOWN_BYTES_MAX: usize = 2 << 20;
+/// What a value with a URL counts towards a page. It is not sent, but all of it is read for its digest.
+const LINKED_BYTES: usize = PAGE_BYTES / 8;
 
 /// A page of the inbox, and when each of its `geo` sessions last changed.
 type Inbox = (InboxPage, Vec<(SessionId, Timestamp)>);
@@ -90,6 +93,8 @@ impl Sessions {
             let InboxEntry { since, session, step } = entry;
             let (row, definition) = self.owned(view, tenant, session)?;
             let (values, mut room) = (Values::new(view, session, &definition), SHOWN_BYTES_MAX);
+            let shown = read_shown(&values, (session, step), &mut room)?;
+            bytes += if shown.value_url.is_some() { LINKED_BYTES } else { 0 };
             approvals.push(WaitingApproval {
                 session: Text(session),
                 workflow: row.workflow.clone(),
@@ -97,7 +102,7 @@ impl Sessions {
                 number: Text(step),
                 since: Text(since),
                 until: view.step(session, step).and_then(|row| row.timer).map(Text),
-                shown: read_shown(&values, (session, step), &mut room)?,
+                shown,
             });
             geo.extend((row.durability == Durability::Geo).then_some((session, row.updated_at)));
             (bytes, last) = (bytes + SHOWN_BYTES_MAX - room, Some(entry));
@@ -117,7 +122,9 @@ impl Sessions {
     ) -> Result<()> {
         let digest = target.digest.map(parse_digest).transpose()?;
         let group = self.check_owner(tenant, id).await?;
-        let text = fingerprint::decision(&decision);
+        let len = if let Decision::Edit(value) = &decision { value.len() } else { 0 };
+        self.check_size(group, "the value", len).await?;
+        let text = workers::blocking(len, || fingerprint::decision(&decision));
         let parts = ["approve", target.step.unwrap_or_default(), &text].into_iter().chain(target.digest);
         let request = Request { tenant, key, parts: &parts.collect::<Vec<_>>() };
         let mut step = None;

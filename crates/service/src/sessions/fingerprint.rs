@@ -6,7 +6,7 @@
 use std::fmt::Write as _;
 
 use ids::Digest;
-use machine::{Decision, Durability, IfLocked, SessionLimits};
+use machine::{Decision, Durability, IfLocked, SessionLimits, limits::VALUE_BYTES_MAX};
 use sha2::Digest as _;
 
 use super::{
@@ -72,10 +72,19 @@ fn admission(begin: &Begin) -> String {
     format!("{weight}{lock} {hold_ms} {} {delay} {fairness_key}", priority.name())
 }
 
+/// The text that stands for a value in the fingerprint of its request: the value itself, unless it is large.
+pub(super) fn value(json: &[u8]) -> String {
+    if json.len() > VALUE_BYTES_MAX {
+        return format!("sha256:{}", Digest(sha2::Sha256::digest(json).into()));
+    }
+    String::from_utf8_lossy(json).into_owned()
+}
+
 /// The text that stands for a decision in the fingerprint of its request.
 pub(super) fn decision(decision: &Decision) -> String {
     match decision {
         Decision::Approve => "Approve".to_owned(),
+        Decision::Edit(edited) if edited.len() > VALUE_BYTES_MAX => format!("Edit({})", value(edited)),
         Decision::Edit(value) => {
             let mut text = "Edit(b\"".to_owned();
             for &byte in value {
@@ -148,7 +157,7 @@ mod tests {
     fn starts_keep_their_fingerprints() {
         let plain = Start {
             workflow: WorkflowRef::Name("w".into()),
-            input: Value::Null,
+            input: Value::Null.into(),
             id: None,
             idempotency_key: Some("key".into()),
             begin: Begin::default(),

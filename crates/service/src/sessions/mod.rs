@@ -7,6 +7,7 @@ mod ended;
 mod filter;
 mod fingerprint;
 mod history;
+mod large;
 mod output;
 mod progress;
 mod read;
@@ -31,7 +32,8 @@ pub use self::{
     approvals::ApprovalRef,
     filter::Filter,
     history::check_export,
-    output::{Chunks, Output},
+    large::{Chunks, INLINE_BYTES_MAX, Rendered, output_placeholder},
+    output::Output,
     types::{Start, Started},
     updates::EventStream,
 };

@@ -1,23 +1,25 @@
-//! Outputs of completed sessions, and values of approvals. One too large for a response is streamed.
+//! Outputs of completed sessions, and values of approvals and events. One too large for a response is streamed.
 
-use std::{io, sync::Arc};
-
-use api::{ApiError, Result, error};
-use consensus::Group;
-use engine::values::{Error, Values};
-use ids::{ScopeId, SessionId, StepId};
-use machine::{Definition, OutputRef, Read as _, SessionStatus};
+use api::{ApiError, Result, error, sessions::Session};
+use engine::values::Values;
+use ids::{Seq, SessionId, StepId};
+use machine::{OutputRef, Read as _, SessionStatus, limits};
 use serde_json::Value;
-use tokio::sync::mpsc;
+use tokio::task::block_in_place;
+use workflow::payload;
 
-use super::Sessions;
+use super::{
+    Sessions,
+    large::{self, Chunks, OUTPUT, internal, read_within},
+};
 use crate::errors;
 
-/// Chunks buffered ahead of the reader.
-const CHUNKS_AHEAD: usize = 4;
-
-/// The JSON text of a value, piece by piece.
-pub type Chunks = mpsc::Receiver<io::Result<Vec<u8>>>;
+/// Maximum size of an output in a gRPC message. With the input and the steps, it fits into the 4 MiB of most clients.
+const MESSAGE_BYTES_MAX: usize = 2 << 20;
+/// The same for a session without large values, as in release 0.3.
+const OLD_MESSAGE_BYTES_MAX: usize = 8 << 20;
+/// Maximum size of an output in which a result file is looked for.
+const SEARCHED_BYTES_MAX: usize = limits::LARGE_VALUE_BYTES_MAX;
 
 /// The output of a completed session, for a response.
 #[derive(Debug)]
@@ -55,75 +57,129 @@ impl Sessions {
         let definition = view.definition(row.definition);
         let definition =
             definition.ok_or_else(|| ApiError::new(error::INTERNAL, "the definition is missing"))?;
-        let output = Values::new(&view, id, &definition).session_output_text();
-        view.check().map_err(errors::storage)?;
-        match output {
-            Ok(output) => Ok(Output::Inline(output)),
-            Err(Error::TooLarge) => Ok(Output::Url(path(id))),
-            Err(reason) => Err(ApiError::new(error::INTERNAL, format!("cannot read the output: {reason}"))),
+        let values = Values::new(&view, id, &definition);
+        let mut output = read_within(&values, OUTPUT, MESSAGE_BYTES_MAX);
+        if matches!(output, Ok(None)) {
+            output = block_in_place(|| {
+                let mut stored = (0..row.next_seq.0).filter_map(|seq| view.value(id, Seq(seq)));
+                let has_large = stored.any(|value| machine::is_chunked(&value));
+                if has_large { Ok(None) } else { read_within(&values, OUTPUT, OLD_MESSAGE_BYTES_MAX) }
+            });
         }
+        view.check().map_err(errors::storage)?;
+        match output.map_err(internal)? {
+            Some(text) => String::from_utf8(text).map(Output::Inline).map_err(internal),
+            None => Ok(Output::Url(path(id))),
+        }
+    }
+
+    /// Replaces an input or output that is too large for a gRPC message by its URL. The session still has to be
+    /// rendered.
+    pub fn link_large(&self, session: &mut Session) -> Result<()> {
+        let id = session.summary.id.0;
+        self.link_input(session);
+        if large::source(&session.output).is_some()
+            && let Output::Url(url) = self.output(id)?
+        {
+            (session.output, session.output_url) = (Value::Null, Some(url));
+        }
+        Ok(())
+    }
+
+    /// Streams the value of an event.
+    pub async fn stream_event_value(&self, tenant: &str, id: SessionId, seq: Seq) -> Result<Chunks> {
+        let group = self.shards.group_of(id)?;
+        self.shards.read(group).await?;
+        let has_value = {
+            let view = group.view();
+            self.owned(&view, tenant, id)?;
+            // The turn of an agent is stored in a form that is not part of the API.
+            let data = view.event(id, seq).map(|event| event.data);
+            let data = data.filter(|data| !matches!(data, machine::EventData::ToolsCalled { .. }));
+            view.check().map_err(errors::storage)?;
+            data.is_some_and(|data| data.value().is_some())
+        };
+        self.until_durable(id).await?;
+        if !has_value {
+            return Err(ApiError::not_found(format!("value in event {} of session {id}", seq.0)));
+        }
+        Ok(large::stream(group.clone(), id, OutputRef::Event(seq)))
+    }
+
+    /// Streams the value that a response has left out and named by its URL.
+    pub async fn stream_linked(&self, tenant: &str, id: SessionId, url: &str) -> Result<Chunks> {
+        let invalid = || {
+            ApiError::invalid(format!(
+                "url: expected an `input_url`, `output_url` or `value_url` of session {id}"
+            ))
+        };
+        let path = url.strip_prefix(&format!("/v1/sessions/{id}/")).ok_or_else(invalid)?;
+        if let Some(step) = path.strip_prefix("approvals/") {
+            let step = step.parse::<StepId>().map_err(|_| invalid())?;
+            return self.stream_approval(tenant, id, step).await;
+        }
+        if path == "output" {
+            return self.stream_output(tenant, id).await;
+        }
+        let seq = path.strip_prefix("events/").and_then(|rest| rest.strip_suffix("/value")?.parse().ok());
+        self.stream_event_value(tenant, id, Seq(seq.ok_or_else(invalid)?)).await
     }
 
     /// Streams the whole output of a session as JSON text. If a part is missing, the last chunk is an error.
     pub async fn stream_output(&self, tenant: &str, id: SessionId) -> Result<Chunks> {
         let group = self.shards.group_of(id)?;
         self.shards.read(group).await?;
-        let (row, definition) = self.owned(&group.view(), tenant, id)?;
+        let (row, _) = self.owned(&group.view(), tenant, id)?;
         self.until_durable(id).await?;
         if row.status != SessionStatus::Completed {
             let detail = format!("session {id} is {} and has no output", row.status.name());
             return Err(ApiError::new(error::CONFLICT, detail));
         }
-        Ok(stream(group.clone(), id, definition, OutputRef::Scope(ScopeId(0))))
+        Ok(large::stream(group.clone(), id, OUTPUT))
     }
 
     /// The content of a result file: an element `{path, content}` of the session's output, or of its field `files`.
     pub async fn file(&self, tenant: &str, id: SessionId, path: &str) -> Result<String> {
         let session = self.get(tenant, id, false).await?;
-        let output = &session.output;
-        let files = output.get("files").unwrap_or(output).as_array().map(Vec::as_slice).unwrap_or_default();
-        let found = files.iter().find(|file| file["path"].as_str() == Some(path));
-        if let Some(content) = found.and_then(|file| file["content"].as_str()) {
-            return Ok(content.to_owned());
+        let (mut is_whole, mut found) = (true, None);
+        if *session.summary.status == SessionStatus::Completed {
+            let view = self.shards.group_of(id)?.latest();
+            let (_, definition) = self.owned(&view, tenant, id)?;
+            block_in_place(|| {
+                let output = read_within(&Values::new(&view, id, &definition), OUTPUT, SEARCHED_BYTES_MAX)?;
+                (is_whole, found) = (output.is_some(), output.and_then(|output| find_file(&output, path)));
+                Ok::<_, engine::values::Error>(())
+            })
+            .map_err(internal)?;
+            view.check().map_err(errors::storage)?;
         }
-        let hint = session.output_url.map(|url| format!("; the full output is at {url}")).unwrap_or_default();
-        Err(ApiError::not_found(format!("file {path:?} in the output of session {id}{hint}")))
+        let hint =
+            if is_whole { String::new() } else { format!("; the full output is at {}", self::path(id)) };
+        found.ok_or_else(|| ApiError::not_found(format!("file {path:?} in the output of session {id}{hint}")))
     }
 
     /// Streams the value of a step that waits for approval, or has waited for it.
     pub async fn stream_approval(&self, tenant: &str, id: SessionId, step: StepId) -> Result<Chunks> {
         let group = self.shards.group_of(id)?;
         self.shards.read(group).await?;
-        let (definition, output) = {
+        let output = {
             let view = group.view();
             let (_, definition) = self.owned(&view, tenant, id)?;
             let values = Values::new(&view, id, &definition);
             let has_waited = view.step(id, step).is_some_and(|row| row.started_at.is_some());
             let output = (has_waited && values.is_approval(step)).then(|| values.to_approve(step));
             view.check().map_err(errors::storage)?;
-            (definition, output)
+            output
         };
         self.until_durable(id).await?;
         let output = output.ok_or_else(|| ApiError::not_found(format!("approval {step} in session {id}")))?;
-        Ok(stream(group.clone(), id, definition, output))
+        Ok(large::stream(group.clone(), id, output))
     }
 }
 
-/// Streams the output of something that has ended.
-fn stream(group: Group, id: SessionId, definition: Arc<Definition>, output: OutputRef) -> Chunks {
-    let (sender, chunks) = mpsc::channel(CHUNKS_AHEAD);
-    tokio::task::spawn_blocking(move || {
-        let view = group.latest();
-        let mut send = |chunk| sender.blocking_send(Ok(chunk)).is_ok();
-        let written = Values::new(&view, id, &definition).stream(output, &mut send);
-        let problem = match (written, view.check()) {
-            (Ok(()), Ok(())) | (Err(Error::SinkClosed), _) => return,
-            (Err(missing), Ok(())) => missing.to_string(),
-            (_, Err(damaged)) => damaged.to_string(),
-        };
-        tracing::error!(session = %id, problem, "cannot read the full output");
-        // The client must not mistake a partial output for a complete one.
-        let _ = sender.blocking_send(Err(io::Error::other(problem)));
-    });
-    chunks
+fn find_file(output: &[u8], path: &str) -> Option<String> {
+    let text = |file: &[u8], name| serde_json::from_slice::<String>(&file[payload::field(file, name)?]).ok();
+    let list = payload::field(output, "files").map_or(output, |files| &output[files]);
+    let mut files = payload::elements(list).map(|file| &list[file]);
+    text(files.find(|file| text(file, "path").as_deref() == Some(path))?, "content")
 }

@@ -1,5 +1,7 @@
 //! Reading sessions.
 
+use std::sync::Arc;
+
 use api::{
     ApiError, Result, Text,
     cursor::{Scan, cursor_of, page, parse_cursor},
@@ -13,13 +15,14 @@ use machine::{
     StepStatus, limits,
 };
 use serde_json::{Value, json};
+use tokio::task::block_in_place;
 use workers::Running;
 use workflow::SpecCache;
 
 use super::{
     Filter, Sessions, admission,
     approvals::{SHOWN_BYTES_MAX, read_shown},
-    output, pending, progress,
+    large, output, pending, progress,
     show::{self, failure_of, kind, needs, unusable_answer, waits_for},
 };
 use crate::errors;
@@ -47,23 +50,28 @@ impl Sessions {
         let (row, definition) = self.owned(&view, tenant, id)?;
         let values = Values::new(&view, id, &definition);
         let unavailable = |error: engine::values::Error| json!({"unavailable": error.to_string()});
-        let output = match row.status {
-            SessionStatus::Completed => values.session_output(),
-            _ => Ok(Value::Null),
-        };
+        let output = (row.status == SessionStatus::Completed)
+            .then(|| large::read_within(&values, large::OUTPUT, large::INLINE_BYTES_MAX));
         let (output, output_url) = match output {
-            Err(engine::values::Error::TooLarge | engine::values::Error::TooDeep) => {
-                (Value::Null, Some(output::path(id)))
-            }
-            output => (output.unwrap_or_else(unavailable), None),
+            None => (Value::Null, None),
+            // Every part of it was checked before it was stored, so only the depth of the whole can be wrong.
+            Some(Ok(Some(text))) => match serde_json::from_slice(&text) {
+                Ok(output) => (output, None),
+                Err(_) => (Value::Null, Some(output::path(id))),
+            },
+            Some(Ok(None)) => (large::output_placeholder(), None),
+            Some(Err(error)) => (unavailable(error), None),
         };
         let (steps, steps_truncated) = steps(&view, id, &definition, &self.specs, &running);
-        let input = values.input().unwrap_or_else(unavailable);
+        let input = match view.value(id, Seq(0)) {
+            Some(stored) if machine::is_chunked(&stored) => large::placeholder(Seq(0)),
+            _ => values.input().unwrap_or_else(unavailable),
+        };
         let as_of = stale.then(|| Text(view.shard().now));
         view.check().map_err(errors::storage)?;
         let progress = progress::latest(&running).filter(|_| row.status == SessionStatus::Running);
         let summary = Summary { progress, ..show::summary(id, row) };
-        Ok(Session { summary, input, output, output_url, steps, steps_truncated, as_of })
+        Ok(Session { summary, input, input_url: None, output, output_url, steps, steps_truncated, as_of })
     }
 
     /// The tenant's sessions, newest first. Also returns the `geo` sessions on whose state the page depends, and when
@@ -162,13 +170,25 @@ impl Sessions {
         let limit = limit.clamp(1, EVENTS_PAGE_MAX);
         let (mut events, mut next, mut bytes) = (Vec::new(), from, 0);
         while next < row.next_seq && events.len() < limit && bytes < EVENTS_PAGE_BYTES {
-            let Some(Row::Event(event, digest)) = rows.get(&Key::Event(id, next)) else {
+            let Some(Row::Event(mut event, digest)) = rows.get(&Key::Event(id, next)) else {
                 // The removal of a large session takes several commits, and its own row goes last.
                 return Err(ApiError::not_found(format!("event {next} of session {id} any more")));
             };
+            let chunked = event.data.value().filter(|value| machine::is_chunked(value)).cloned();
+            let chunked_len = chunked.as_ref().map_or(0, machine::value_len);
+            if chunked_len >= EVENTS_PAGE_BYTES && !events.is_empty() {
+                break;
+            }
+            // A turn is shown in another form than it is stored in.
+            if let Some(stored) = chunked.filter(|_| matches!(event.data, EventData::ToolsCalled { .. }))
+                && let Some(answer) = Arc::make_mut(&mut event).data.value_mut()
+            {
+                let content = block_in_place(|| rows.content(&stored));
+                *answer = content.ok_or_else(|| large::internal(format!("event {next} lacks a chunk")))?;
+            }
             next = Seq(next.0 + 1);
             events.push(show::event(&event, digest, event.step.map(|step| values.path(step))));
-            bytes += event.data.content_len();
+            bytes += event.data.content_len().max(chunked_len);
         }
         Ok((
             EventPage { events, next: next.0, ended: row.status.is_ended() && next >= row.next_seq },
@@ -254,7 +274,9 @@ impl Sessions {
                 }
                 _ => waits_for((signal.as_deref(), approval), step_row.timer),
             };
-            let shown = approval.then(|| read_shown(&values, (id, step), &mut room)).transpose()?;
+            let shown = approval
+                .then(|| block_in_place(|| read_shown(&values, (id, step), &mut room)))
+                .transpose()?;
             pending_steps.push(PendingStep {
                 shown,
                 signal,

@@ -16,6 +16,8 @@ use machine::{
 use serde_json::{Value, json};
 use workflow::{Spec, SpecCache, Task};
 
+use super::large;
+
 /// What a waiting step waits for, given the signal and the approval that it needs.
 pub(super) fn waits_for((signal, approval): (Option<&str>, bool), until: Option<Timestamp>) -> String {
     let what = match signal {
@@ -151,14 +153,17 @@ fn report_json(report: &Report) -> Value {
     json
 }
 
-/// `path` is that of the step that the event is about.
+/// `path` is that of the step that the event is about. A large value is left as a placeholder.
 pub(super) fn event(event: &machine::Event, hash: Digest, path: Option<String>) -> Event {
     let (seq, at, kind) = (event.seq.0, Text(event.at), event.data.kind().into());
-    Event { seq, at, kind, step: path, data: data_json(&event.data), hash: Text(hash) }
+    Event { seq, at, kind, step: path, data: data_json(&event.data, event.seq), hash: Text(hash) }
 }
 
-fn data_json(data: &EventData) -> Value {
-    let parsed = |value: &Bytes| serde_json::from_slice::<Value>(value).unwrap_or(Value::Null);
+fn data_json(data: &EventData, seq: Seq) -> Value {
+    let parsed = |value: &Bytes| match machine::is_chunked(value) {
+        true => large::placeholder(seq),
+        false => serde_json::from_slice::<Value>(value).unwrap_or(Value::Null),
+    };
     match data {
         EventData::SessionStarted { tenant, workflow, definition, input } => json!({"tenant": tenant,
             "workflow": workflow, "definition": definition.to_string(), "input": parsed(input)}),

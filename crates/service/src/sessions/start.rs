@@ -100,7 +100,10 @@ impl Sessions {
         if start.is_away && definition.nodes.iter().any(|node| node.kind == NodeKind::Memory) {
             Box::pin(self.check_memory(group, tenant, id, start)).await?;
         }
-        let mut prepared = self.prepare(tenant, id, (workflow, &definition), start)?;
+        let len = start.input.unparsed_len();
+        let mut prepared =
+            workers::blocking(len, || self.prepare(tenant, id, (workflow, &definition), start))?;
+        self.check_size(group, "the input", prepared.input.len()).await?;
         prepared.admission = self.admission(group, &start.begin).await?;
         let (input, durability) = (prepared.input.clone(), prepared.durability);
         match self.capacity.admit(self.shards.node()).and_then(|()| self.check_durability(durability)) {
@@ -112,7 +115,7 @@ impl Sessions {
             Ok(Outcome::Started { session, created }) => (session, created),
             Ok(_) => return Err(ApiError::new(error::INTERNAL, "unexpected outcome of a start")),
             Err(refused) if [error::KEY_REUSED.name, error::ID_REUSED.name].contains(&refused.code.name) => {
-                let earlier = self.find_started(group, tenant, id, start, &input);
+                let earlier = workers::blocking(len, || self.find_started(group, tenant, id, start, &input));
                 if earlier.is_none() {
                     self.until_all_durable(group).await?;
                 }
@@ -167,11 +170,10 @@ impl Sessions {
         start: &mut Start,
     ) -> Result<StartSession> {
         let declared = self.workflows.declared(definition);
-        let input = declared.inputs.complete(std::mem::take(&mut start.input));
+        let input = declared.inputs.complete_payload(std::mem::take(&mut start.input));
         let input = input.map_err(|error| ApiError::invalid(error.to_string()))?;
         self.capacity.check_files(&input)?;
-        // A value always serializes. `to_string` is slower, as it writes through a formatter.
-        let input = Bytes::from(serde_json::to_vec(&input).unwrap_or_default());
+        let input = input.into_text();
         // In a copy: the trace label is not part of the request's fingerprint.
         let mut labels: Vec<(String, String)> = start.labels.clone().into_iter().collect();
         if let Some(trace) = start.trace
@@ -249,7 +251,7 @@ impl Sessions {
                 .then_some(used.session);
         }
         let first = view.session(id).filter(is_of).and_then(|_| view.event(id, Seq(0)))?;
-        (first.data.value() == Some(input)).then_some(id)
+        (view.content(first.data.value()?).as_ref() == Some(input)).then_some(id)
     }
 
     /// A session and its definition, if the tenant owns it.

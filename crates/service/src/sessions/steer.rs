@@ -5,13 +5,12 @@
 use std::time::Duration;
 
 use api::{ApiError, Result, error};
-use bytes::Bytes;
 use consensus::Group;
 use ids::SessionId;
 use machine::{Command, Durability, Feature, Key, Read, hash};
-use serde_json::Value;
+use workflow::payload::Payload;
 
-use super::Sessions;
+use super::{Sessions, fingerprint};
 use crate::errors;
 
 /// How often to check whether a session is gone.
@@ -94,16 +93,17 @@ impl Sessions {
         tenant: &str,
         id: SessionId,
         name: String,
-        payload: &Value,
+        payload: Payload,
         key: Option<&str>,
     ) -> Result<()> {
         let group = self.check_owner(tenant, id).await?;
-        let payload = payload.to_string();
+        let payload = payload.into_text();
+        self.check_size(group, "the payload", payload.len()).await?;
+        let text = key.map(|_| workers::blocking(payload.len(), || fingerprint::value(&payload)));
         // Below feature level 3, shards recognize a repeated signal by this id alone.
         let signal = key.map_or_else(random::any, |key| hash(&[tenant, "signal", key]));
-        let parts = ["signal", &name, &payload];
+        let parts = ["signal", &name, text.as_deref().unwrap_or_default()];
         let request = Request { tenant, key, parts: &parts };
-        let payload = Bytes::from(payload.clone());
         let command = Command::Signal { session: id, name: name.clone(), payload, id: signal };
         self.propose_once(group, id, &request, command).await
     }

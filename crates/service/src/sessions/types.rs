@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use consensus::Copied;
 use ids::{SessionId, TraceContext};
 use machine::{Durability, SessionLimits, SessionStatus};
-use serde_json::Value;
+use workflow::payload::Payload;
 
 use super::{Begin, Output};
 use crate::{waits::WaitPermit, workflows::WorkflowRef};
@@ -16,7 +16,7 @@ pub struct Start {
     /// The workflow to run.
     pub workflow: WorkflowRef,
     /// The input, without the defaults of the workflow.
-    pub input: Value,
+    pub input: Payload,
     /// The id, if the client has chosen one.
     pub id: Option<SessionId>,
     /// The key by which a repeated request is recognized.

@@ -1,0 +1,170 @@
+//! Large requests while they arrive: their limits are checked before their bytes are held.
+
+use std::{
+    future::poll_fn,
+    pin::Pin,
+    task::{Context, Poll, ready},
+};
+
+use api::{ApiError, sizes};
+use bytes::Bytes;
+use http_body::{Body, Frame, SizeHint};
+use tokio::runtime::{Handle, RuntimeFlavor};
+use tonic::Status;
+
+/// Each gRPC message follows a flag and its length.
+pub const PREFIX_LEN: usize = 5;
+/// Room behind a body, so that the defaults of a workflow can be added to its input in place.
+const SPARE_BYTES: usize = 4 << 10;
+/// Work on more bytes than this would hold up the other requests of its thread.
+const INLINE_BYTES_MAX: usize = 256 << 10;
+
+/// Does work whose duration grows with `bytes`. For many, other tasks move to another thread meanwhile.
+pub fn blocking<T>(bytes: usize, work: impl FnOnce() -> T) -> T {
+    let has_threads =
+        || Handle::try_current().is_ok_and(|of| of.runtime_flavor() == RuntimeFlavor::MultiThread);
+    if bytes > INLINE_BYTES_MAX && has_threads() { tokio::task::block_in_place(work) } else { work() }
+}
+
+/// The length that a body has announced; 0 if it has not.
+#[must_use]
+pub fn declared_len(body: &axum::body::Body) -> usize {
+    usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX)
+}
+
+/// The length of the gRPC message with which these bytes begin, once they include its prefix.
+#[must_use]
+pub fn message_len(bytes: &[u8]) -> Option<usize> {
+    let [_, length @ ..] = *bytes.first_chunk::<PREFIX_LEN>()?;
+    usize::try_from(u32::from_be_bytes(length)).ok()
+}
+
+/// Reads a body into one buffer. The extractor of axum would hold all pieces and their copy at once.
+#[derive(Debug)]
+pub struct Upload {
+    body: axum::body::Body,
+    limit: usize,
+    received: Vec<u8>,
+}
+
+impl Upload {
+    /// Refuses a body that announces more than `limit` bytes.
+    pub fn new(body: axum::body::Body, limit: usize) -> Result<Self, ApiError> {
+        if declared_len(&body) > limit {
+            return Err(sizes::too_large("the body", limit));
+        }
+        Ok(Self { body, limit, received: Vec::new() })
+    }
+
+    /// Reads the next piece. Returns `false` at the end.
+    pub async fn advance(&mut self) -> Result<bool, ApiError> {
+        let Some(frame) = poll_fn(|context| Pin::new(&mut self.body).poll_frame(context)).await else {
+            return Ok(false);
+        };
+        let frame = frame.map_err(|error| ApiError::invalid(format!("cannot read the body: {error}")))?;
+        let Some(piece) = frame.data_ref() else { return Ok(true) };
+        if self.received.len() + piece.len() > self.limit {
+            return Err(sizes::too_large("the body", self.limit));
+        }
+        // Only a client that has sent much gets room for all that it has announced.
+        if self.received.len() > INLINE_BYTES_MAX {
+            self.received.reserve(piece.len() + declared_len(&self.body).min(self.limit) + SPARE_BYTES);
+        }
+        self.received.extend_from_slice(piece);
+        Ok(true)
+    }
+
+    /// What has arrived so far.
+    #[must_use]
+    pub fn received(&self) -> &[u8] {
+        &self.received
+    }
+
+    /// Returns what has arrived.
+    #[must_use]
+    pub fn finish(self) -> Vec<u8> {
+        self.received
+    }
+}
+
+/// The body of a gRPC call that carries values. It refuses a message by its length, before that is buffered.
+pub struct Messages<B, Held> {
+    body: B,
+    prefix: [u8; PREFIX_LEN],
+    prefix_len: usize,
+    /// Bytes of the current message that have not arrived.
+    missing: usize,
+    reserve: fn(usize) -> Result<Held, ApiError>,
+    held: Option<Held>,
+}
+
+impl<B, Held> Messages<B, Held> {
+    /// `reserve` gets the length of each message. What it returns is kept until the message has arrived.
+    pub fn new(body: B, reserve: fn(usize) -> Result<Held, ApiError>) -> Self {
+        Self { body, prefix: [0; PREFIX_LEN], prefix_len: 0, missing: 0, reserve, held: None }
+    }
+
+    fn push(&mut self, mut piece: &[u8]) -> Result<(), ApiError> {
+        loop {
+            let skipped = self.missing.min(piece.len());
+            (self.missing, piece) = (self.missing - skipped, &piece[skipped..]);
+            if self.missing == 0 {
+                self.held = None;
+            }
+            let Some((byte, rest)) = piece.split_first() else { return Ok(()) };
+            self.prefix[self.prefix_len] = *byte;
+            (self.prefix_len, piece) = (self.prefix_len + 1, rest);
+            if let Some(len) = message_len(&self.prefix[..self.prefix_len]) {
+                (self.prefix_len, self.missing) = (0, len);
+                if len > sizes::LARGE_BODY_BYTES_MAX {
+                    return Err(sizes::too_large("the message", sizes::LARGE_BODY_BYTES_MAX));
+                }
+                self.held = Some((self.reserve)(len)?);
+            }
+        }
+    }
+}
+
+impl<B: Body<Data = Bytes, Error = Status> + Unpin, Held: Unpin> Body for Messages<B, Held> {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let this = self.get_mut();
+        let frame = ready!(Pin::new(&mut this.body).poll_frame(context));
+        if let Some(Ok(frame)) = &frame
+            && let Some(piece) = frame.data_ref()
+            && let Err(refusal) = this.push(piece)
+        {
+            return Poll::Ready(Some(Err(refusal.into())));
+        }
+        Poll::Ready(frame)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_message_is_refused_by_its_prefix_wherever_the_pieces_end() {
+        let bytes = [0, 0, 0, 0, 2, 255, 255, 0, 0, 0, 0, 0, 0, 5, 0, 0, 0];
+        for at in 0..bytes.len() {
+            let mut messages = Messages::new((), Ok);
+            messages.push(&bytes[..at]).unwrap();
+            assert_eq!(messages.held, (5..7).contains(&at).then_some(2));
+            assert!(messages.push(&bytes[at..]).unwrap_err().detail.contains("67108864"));
+        }
+    }
+}

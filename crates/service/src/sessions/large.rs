@@ -1,0 +1,226 @@
+//! Large values: their limits on the way in, and how they get into responses without being parsed.
+//!
+//! A response is built with a placeholder for each large value, serialized, and then passed through a function of this
+//! module, which puts the stored text in its place.
+
+use std::{io, ops::Range, sync::LazyLock};
+
+use api::{ApiError, Result, error, events::Event, sessions::Session, sizes};
+use consensus::Group;
+use engine::values::{self, Values};
+use ids::{ScopeId, Seq, SessionId};
+use machine::{
+    Feature, OutputRef, Read,
+    limits::{LARGE_VALUE_BYTES_MAX, VALUE_BYTES_MAX},
+};
+use serde::Serialize;
+use serde_json::Value;
+use tokio::{sync::mpsc, task::block_in_place};
+
+use super::Sessions;
+use crate::errors;
+
+/// Chunks buffered ahead of the reader.
+const CHUNKS_AHEAD: usize = 4;
+/// Maximum size of an output that is parsed for a response, and of an input or an event's value in a gRPC message.
+pub const INLINE_BYTES_MAX: usize = 1 << 20;
+/// The output of a session.
+pub(super) const OUTPUT: OutputRef = OutputRef::Scope(ScopeId(0));
+
+/// What every placeholder begins with. It is random, so that no value of a client can look like one.
+static MARK: LazyLock<String> = LazyLock::new(|| format!("{:032x}:", random::any::<u128>()));
+
+/// The JSON text of a value, piece by piece.
+pub type Chunks = mpsc::Receiver<io::Result<Vec<u8>>>;
+
+/// The JSON text of a response.
+#[derive(Debug)]
+pub enum Rendered {
+    /// It has no large value.
+    Whole(Vec<u8>),
+    /// If a part is missing, the last chunk is an error.
+    Streamed(Chunks),
+}
+
+/// Stands for the output of the session that a response is about.
+#[must_use]
+pub fn output_placeholder() -> Value {
+    format!("{}output", *MARK).into()
+}
+
+/// Stands for the value of an event.
+pub(super) fn placeholder(seq: Seq) -> Value {
+    format!("{}{}", *MARK, seq.0).into()
+}
+
+/// The value that a placeholder stands for.
+pub(super) fn source(value: &Value) -> Option<OutputRef> {
+    value.as_str()?.strip_prefix(MARK.as_str()).map(parse_source)
+}
+
+fn parse_source(name: &str) -> OutputRef {
+    name.parse().map_or(OUTPUT, |seq| OutputRef::Event(Seq(seq)))
+}
+
+/// A response as JSON text, and where its placeholders are, with their quotes.
+struct Template {
+    text: String,
+    gaps: Vec<(Range<usize>, OutputRef)>,
+}
+
+impl Template {
+    fn new(response: &impl Serialize) -> Result<Self> {
+        let text = serde_json::to_string(response).map_err(internal)?;
+        let gap = |(at, _): (usize, &str)| {
+            let name = text[at + MARK.len()..].split('"').next()?;
+            Some((at.checked_sub(1)?..at + MARK.len() + name.len() + 1, parse_source(name)))
+        };
+        // This search is much faster than the one for positions, and most responses have no placeholder.
+        let has_gaps = text.contains(MARK.as_str());
+        let gaps =
+            if has_gaps { text.match_indices(MARK.as_str()).filter_map(gap).collect() } else { Vec::new() };
+        Ok(Self { text, gaps })
+    }
+
+    /// Passes the text on with its values, until `sink` returns false.
+    fn write(&self, group: &Group, id: SessionId, sink: &mut dyn FnMut(Vec<u8>) -> bool) -> Result<()> {
+        // What has been written no longer changes, so there is no need for a consistent view.
+        let view = group.latest();
+        let definition = view.session(id).and_then(|row| view.definition(row.definition));
+        let definition = definition.ok_or_else(|| ApiError::not_found(format!("session {id} any more")))?;
+        let (values, text, mut at) = (Values::new(&view, id, &definition), self.text.as_bytes(), 0);
+        for (gap, source) in &self.gaps {
+            if at < gap.start && !sink(text[at..gap.start].to_vec()) {
+                return Ok(());
+            }
+            let written = values.stream(*source, sink);
+            view.check().map_err(errors::storage)?;
+            match written {
+                Ok(()) => at = gap.end,
+                Err(values::Error::SinkClosed) => return Ok(()),
+                Err(missing) => return Err(internal(missing)),
+            }
+        }
+        if at < text.len() {
+            sink(text[at..].to_vec());
+        }
+        Ok(())
+    }
+
+    fn stream(self, group: Group, id: SessionId) -> Chunks {
+        let (sender, chunks) = mpsc::channel(CHUNKS_AHEAD);
+        tokio::task::spawn_blocking(move || {
+            let written = self.write(&group, id, &mut |chunk| sender.blocking_send(Ok(chunk)).is_ok());
+            if let Err(ApiError { detail: problem, .. }) = written {
+                tracing::error!(session = %id, problem, "cannot read the full output");
+                // The client must not mistake a partial value for a complete one.
+                let _ = sender.blocking_send(Err(io::Error::other(problem)));
+            }
+        });
+        chunks
+    }
+}
+
+/// Streams a value that no longer changes.
+pub(super) fn stream(group: Group, id: SessionId, source: OutputRef) -> Chunks {
+    Template { text: String::new(), gaps: vec![(0..0, source)] }.stream(group, id)
+}
+
+/// The text of a value; `None` if it has more than `limit` bytes.
+pub(super) fn read_within<R: Read>(
+    values: &Values<'_, R>,
+    source: OutputRef,
+    limit: usize,
+) -> std::result::Result<Option<Vec<u8>>, values::Error> {
+    let mut text = Vec::new();
+    let read = values.stream(source, &mut |chunk| {
+        if text.is_empty() {
+            text = chunk;
+        } else {
+            text.extend_from_slice(&chunk);
+        }
+        text.len() <= limit
+    });
+    match read {
+        Ok(()) => Ok(Some(text)),
+        Err(values::Error::SinkClosed) => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+pub(super) fn internal(error: impl std::fmt::Display) -> ApiError {
+    ApiError::new(error::INTERNAL, format!("cannot read a value: {error}"))
+}
+
+impl Sessions {
+    /// Whether the cluster has the feature level for large values.
+    pub async fn takes_large_values(&self) -> Result<bool> {
+        let Some(group) = self.shards.node().groups().values().next() else { return Ok(false) };
+        self.shards.node().reaches_level(group, Feature::LargeValues.level()).await.map_err(errors::request)
+    }
+
+    /// Refuses a value that the shard would refuse, before it is replicated.
+    pub(super) async fn check_size(&self, group: &Group, what: &str, len: usize) -> Result<()> {
+        if len <= VALUE_BYTES_MAX {
+            return Ok(());
+        }
+        // Boxed, as few requests need the space.
+        let is_reached = Box::pin(self.shards.node().reaches_level(group, Feature::LargeValues.level()));
+        match is_reached.await.map_err(errors::request)? {
+            true if len <= LARGE_VALUE_BYTES_MAX => Ok(()),
+            true => Err(sizes::too_large(&format!("{what}, with {len} bytes,"), LARGE_VALUE_BYTES_MAX)),
+            false => Err(sizes::too_large_for_level(&format!("{what}, with {len} bytes,"), VALUE_BYTES_MAX)),
+        }
+    }
+
+    /// Serializes a response about a session with all its values. The caller has checked the owner.
+    pub fn render(&self, id: SessionId, response: &impl Serialize) -> Result<Rendered> {
+        let template = Template::new(response)?;
+        if template.gaps.is_empty() {
+            return Ok(Rendered::Whole(template.text.into_bytes()));
+        }
+        Ok(Rendered::Streamed(template.stream(self.shards.group_of(id)?.clone(), id)))
+    }
+
+    /// Like [`Self::render`], for protocols that need the text in one piece.
+    pub fn render_text(&self, id: SessionId, response: &impl Serialize) -> Result<String> {
+        let template = Template::new(response)?;
+        if template.gaps.is_empty() {
+            return Ok(template.text);
+        }
+        block_in_place(|| {
+            let mut text = Vec::new();
+            template.write(self.shards.group_of(id)?, id, &mut |chunk| {
+                text.extend_from_slice(&chunk);
+                true
+            })?;
+            String::from_utf8(text).map_err(internal)
+        })
+    }
+
+    /// The data of an event for a gRPC message. A value that is too large for that is null, and `value_url` is added.
+    pub fn render_event_data(&self, id: SessionId, event: &Event) -> Result<String> {
+        let mut fields = event.data.as_object().into_iter().flatten();
+        let large = fields.find_map(|(name, value)| Some((name, self.url_if_large(id, value)?)));
+        let Some((name, url)) = large else { return self.render_text(id, &event.data) };
+        let mut data = event.data.clone();
+        data[name] = Value::Null;
+        data["value_url"] = url.into();
+        self.render_text(id, &data)
+    }
+
+    /// Replaces an input that is too large for a gRPC message by its URL.
+    pub(super) fn link_input(&self, session: &mut Session) {
+        session.input_url = self.url_if_large(session.summary.id.0, &session.input);
+        if session.input_url.is_some() {
+            session.input = Value::Null;
+        }
+    }
+
+    fn url_if_large(&self, id: SessionId, value: &Value) -> Option<String> {
+        let OutputRef::Event(seq) = source(value)? else { return None };
+        let stored = self.shards.group_of(id).ok()?.latest().value(id, seq)?;
+        let is_large = machine::value_len(&stored) > INLINE_BYTES_MAX;
+        is_large.then(|| format!("/v1/sessions/{id}/events/{}/value", seq.0))
+    }
+}
