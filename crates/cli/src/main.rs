@@ -12,6 +12,7 @@ mod progress;
 #[cfg(test)]
 mod reference;
 mod systemd;
+mod values;
 mod workdir;
 
 use std::process::ExitCode;

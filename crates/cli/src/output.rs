@@ -35,6 +35,9 @@ const PADDING: usize = 3;
 const COLUMN_WIDTH_MIN: usize = 12;
 /// Length of a shortened value, in characters.
 const SHORTENED_CHARS: usize = 60;
+/// A longer value would flood a terminal, which gets only its beginning.
+const TERMINAL_BYTES_MAX: usize = 256 << 10;
+const BEGINNING_BYTES: usize = 2 << 10;
 /// Only a rule below the header.
 const PLAIN: TableStyle = TableStyle::new().header_separator(LineStyle::none().fill('─').junction('─'));
 
@@ -199,6 +202,20 @@ pub(crate) fn pretty(value: &Value) -> String {
 /// Like [`pretty`], for a value that is JSON text already.
 pub(crate) fn json_block(json: String) -> String {
     if MARKDOWN.load(Ordering::Relaxed) { format!("\n{}\n", escape::fenced(&json)) } else { json }
+}
+
+/// Whether a formatted value is too long for a terminal.
+pub(crate) fn floods(text: &str) -> bool {
+    text.len() > TERMINAL_BYTES_MAX
+}
+
+/// On a terminal, cuts a formatted value that would flood it. `save` are the arguments of `sessions save` for it.
+pub(crate) fn bounded(text: String, save: &str) -> String {
+    if !floods(&text) || !std::io::stdout().is_terminal() {
+        return text;
+    }
+    let beginning = &text[..text.floor_char_boundary(BEGINNING_BYTES)];
+    format!("{beginning}…\n({} bytes: `orchestra sessions save {save}` writes all of it)", text.len())
 }
 
 /// Formats a value as JSON in one line, which ends in `…` if the value is too long.

@@ -82,7 +82,7 @@ impl Client {
         if response.status() == StatusCode::NO_CONTENT {
             return Ok(true);
         }
-        let (mut stream, mut buffer, mut received) = (response.bytes_stream(), Vec::new(), false);
+        let (mut stream, mut buffer, mut received) = (response.bytes_stream(), Vec::<u8>::new(), false);
         // A session that was retried goes on after its failure. The node closes the stream after the last event.
         let mut has_ended = false;
         loop {
@@ -95,9 +95,11 @@ impl Client {
                     return Ok(false);
                 }
             };
+            // An event may have megabytes, so what has been searched is not searched again.
+            let mut searched = buffer.len().saturating_sub(1);
             buffer.extend_from_slice(&piece);
-            while let Some(end) = buffer.windows(2).position(|pair| pair == b"\n\n") {
-                let block: Vec<u8> = buffer.drain(..end + 2).collect();
+            while let Some(end) = buffer[searched..].windows(2).position(|pair| pair == b"\n\n") {
+                let block: Vec<u8> = buffer.drain(..std::mem::take(&mut searched) + end + 2).collect();
                 let block = String::from_utf8_lossy(&block);
                 let Some(data) = block.lines().find_map(|line| line.strip_prefix("data:")) else { continue };
                 let value: Value = serde_json::from_str(data.trim()).context("cannot parse an event")?;

@@ -135,6 +135,13 @@ impl Client {
         }
     }
 
+    /// Whether the cluster takes large values. If no node tells its feature level, a request itself will say what is
+    /// too large.
+    pub(crate) async fn takes_large_values(&self) -> bool {
+        let activity = self.call(&api::health::ACTIVE).send().await.ok();
+        activity.is_none_or(|reply| machine::Feature::LargeValues.is_in(reply.body.feature_level))
+    }
+
     /// The region of all requests, if one was given.
     pub(crate) fn region(&self) -> Option<&str> {
         self.region.as_ref()?.to_str().ok()

@@ -13,7 +13,7 @@ use tokio::sync::{mpsc, oneshot};
 use super::inbox::whole_value;
 use crate::{
     client::{Client, Problem, Streamed},
-    output::{escape, line, prompt, text, warn},
+    output::{escape, floods, line, prompt, text, warn},
 };
 
 /// Why it is time to look at what a session is waiting for.
@@ -91,6 +91,14 @@ async fn handle_waits(
                         .ok(),
                     None => None,
                 };
+                if value.as_deref().is_some_and(floods) {
+                    let save = format!("orchestra sessions save {id} PATH --approval {}", step.number);
+                    tell(
+                        bar,
+                        &instructions(id, step, Some(&format!("the value is too long to show: {save}"))),
+                    );
+                    continue;
+                }
                 let (Some(bar), Some(value)) = (bar.filter(|_| is_interactive), &value) else {
                     tell(bar, &instructions(id, step, value.as_deref()));
                     continue;

@@ -5,7 +5,7 @@ use std::{path::Path, process::ExitCode};
 use anyhow::{Context as _, ensure};
 use api::sessions::{START, StartRequest};
 use futures_util::{StreamExt as _, stream};
-use machine::limits::{NAME_BYTES_MAX, VALUE_BYTES_MAX};
+use machine::limits::{LARGE_VALUE_BYTES_MAX, NAME_BYTES_MAX, VALUE_BYTES_MAX};
 use serde_json::Value;
 use workflow::Inputs;
 
@@ -19,10 +19,14 @@ use crate::{
 const AT_ONCE: usize = 64;
 
 /// Reads the inputs, and refuses the first one that a node would refuse.
-pub(super) fn read(path: &Path, declared: &Inputs) -> anyhow::Result<Records> {
+pub(super) async fn read(client: &Client, path: &Path, declared: &Inputs) -> anyhow::Result<Records> {
+    let (limit, advice) = match client.takes_large_values().await {
+        true => (LARGE_VALUE_BYTES_MAX, ""),
+        false => (VALUE_BYTES_MAX, "; `orchestra cluster finalize` raises the limit"),
+    };
     let check = |input: Value| {
         let bytes = declared.complete(input.clone())?.to_string().len();
-        ensure!(bytes <= VALUE_BYTES_MAX, "input: expected at most {VALUE_BYTES_MAX} bytes, found {bytes}");
+        ensure!(bytes <= limit, "input: expected at most {limit} bytes, found {bytes}{advice}");
         Ok(input)
     };
     Records::read(path, check).context("nothing was started")

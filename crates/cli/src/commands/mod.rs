@@ -23,6 +23,7 @@ pub(crate) mod node;
 mod ollama;
 pub(crate) mod recover;
 pub(crate) mod regions;
+mod save;
 pub(crate) mod schedules;
 mod selection;
 pub(crate) mod sessions;

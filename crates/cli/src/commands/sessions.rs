@@ -2,7 +2,6 @@
 
 use std::process::ExitCode;
 
-use anyhow::Context as _;
 use api::{
     approvals::{APPROVE, ApproveRequest},
     events::EventsQuery,
@@ -12,11 +11,16 @@ use api::{
 use clap::Subcommand;
 use serde_json::Value;
 
-use super::{inbox::whole_value, selection::Selection};
+use super::{
+    inbox::whole_value,
+    save::{SaveArgs, save},
+    selection::Selection,
+};
 use crate::{
     Remote,
     client::{Reply, Streamed, random_key},
-    output::{Format, json as print_json, json_block, line, message, pretty, table, text},
+    output::{Format, bounded, json as print_json, json_block, line, message, pretty, table, text},
+    values::{self, Attachment},
 };
 
 /// Statuses of sessions that have ended.
@@ -57,6 +61,8 @@ pub(crate) enum Command {
         #[command(flatten)]
         remote: Remote,
     },
+    /// Write the output of a session to a file: a file object byte for byte, a string as it is, anything else as JSON.
+    Save(SaveArgs),
     /// Explain what a session is waiting for.
     Describe {
         /// Session id.
@@ -83,9 +89,12 @@ pub(crate) enum Command {
         id: String,
         /// Name of the signal.
         name: String,
-        /// Payload of the signal (JSON).
+        /// Payload of the signal: JSON, @PATH for a file that has it, or `-` for standard input.
         #[arg(default_value = "null")]
         payload: String,
+        /// Add a file, such as a PDF or a picture, to the payload as the field NAME. May be repeated.
+        #[arg(long = "file", value_name = "NAME=PATH", value_parser = Attachment::parse)]
+        files: Vec<Attachment>,
         #[command(flatten)]
         remote: Remote,
     },
@@ -96,7 +105,7 @@ pub(crate) enum Command {
         /// Step to decide on; required if several are waiting.
         #[arg(long)]
         step: Option<String>,
-        /// Approve with this value instead (JSON).
+        /// Approve with this value instead: JSON, @PATH for a file that has it, or `-` for standard input.
         #[arg(long, conflicts_with = "reject")]
         edit: Option<String>,
         /// Reject with this reason.
@@ -157,11 +166,11 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
                 Format::Table | Format::Markdown => show(&session.body),
             }
         }
+        Command::Save(args) => save(args).await?,
         Command::Describe { id, remote } => describe(&id, &remote).await?,
         Command::Events { id, follow, from, remote } => events(&id, follow, from, &remote).await?,
-        Command::Signal { id, name, payload, remote } => {
-            let payload: Value =
-                workflow::json::parse(payload.as_bytes()).context("payload: expected JSON")?;
+        Command::Signal { id, name, payload, files, remote } => {
+            let payload = values::attach(values::read("payload", &payload)?, &files)?;
             let client = remote.client()?;
             let signal = client.call(&sessions::SIGNAL).path(id).body(&SignalRequest { name, payload });
             signal.idempotency_key(&random_key()).send_with_retries().await?;
@@ -172,8 +181,7 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
                 (None, Some(_)) => "reject",
                 (None, None) => "approve",
             };
-            let value = edit.map(|value| workflow::json::parse(value.as_bytes()));
-            let value = value.transpose().context("--edit: expected JSON")?;
+            let value = edit.map(|value| values::read("--edit", &value)).transpose()?;
             let reason = reject.unwrap_or_default();
             let body = ApproveRequest { decision: decision.to_owned(), step, digest, value, reason };
             remote.client()?.call(&APPROVE).path(id).body(&body).send().await?;
@@ -265,7 +273,8 @@ fn show(session: &Session) {
     if let Some(error) = &session.summary.error {
         line(format!("error: {} ({})", message(&error.message), text(&error.code)));
     }
-    line(format!("output: {}", pretty(&session.output)));
+    let save = format!("{} PATH", session.summary.id);
+    line(format!("output: {}", bounded(pretty(&session.output), &save)));
 }
 
 async fn describe(id: &str, remote: &Remote) -> anyhow::Result<()> {
@@ -298,7 +307,8 @@ async fn describe(id: &str, remote: &Remote) -> anyhow::Result<()> {
             let Some(shown) = &step.shown else { continue };
             let (name, digest) = (text(&step.path), shown.digest);
             line(format!("\n{name} asks for approval of this value, with the digest {digest}:"));
-            line(format!("{}\n", json_block(whole_value(&client, shown).await?)));
+            let save = format!("{} PATH --approval {}", session.id, step.number);
+            line(format!("{}\n", bounded(json_block(whole_value(&client, shown).await?), &save)));
         }
     }
     if let Some(error) = &session.error {

@@ -12,7 +12,7 @@ use api::{
     sessions::{self, Session, StartRequest, Started},
     workflows,
 };
-use clap::Args;
+use clap::{Args, error::ErrorKind};
 use machine::SessionStatus;
 use serde_json::{Value, json};
 
@@ -20,7 +20,8 @@ use super::{follow::follow, inputs, memory::duration};
 use crate::{
     Remote,
     client::{Client, Problem, Reply},
-    output::{Format, json as print_json, line, message, pretty, table, text, warn},
+    output::{Format, bounded, json as print_json, line, message, pretty, table, text, warn},
+    values::{self, Attachment},
     workdir,
 };
 
@@ -37,14 +38,18 @@ pub(crate) struct StartArgs {
     /// Name of the workflow.
     #[arg(long, default_value = "code")]
     workflow: String,
-    /// Workflow file to apply and run, instead of a name.
-    #[arg(long, conflicts_with = "workflow")]
+    /// Workflow file to apply and run, instead of a name. Or NAME=PATH, which may be repeated: adds a file, such as a
+    /// PDF or a picture, to the input as the field NAME.
+    #[arg(long = "file", value_name = "FILE")]
+    files: Vec<PathBuf>,
+    /// The workflow among `files`.
+    #[arg(skip)]
     file: Option<PathBuf>,
     /// Queue whose workers do the session's only task, instead of a workflow. They get the input, and their result is
     /// the output.
-    #[arg(long, conflicts_with_all = ["workflow", "file", "task", "workdir", "ask_approval", "approve"])]
+    #[arg(long, conflicts_with_all = ["workflow", "task", "workdir", "ask_approval", "approve"])]
     queue: Option<String>,
-    /// Input as JSON, for workflows that take other inputs.
+    /// Input, for workflows that take other inputs: JSON, @PATH for a file that has it, or `-` for standard input.
     #[arg(long, conflicts_with_all = ["task", "workdir", "ask_approval", "approve"])]
     input: Option<String>,
     /// Start a session for each line of this file, which has its input as JSON. `-` for standard input. Nothing is
@@ -115,7 +120,8 @@ pub(crate) struct StartArgs {
     remote: Remote,
 }
 
-pub(crate) async fn start(args: StartArgs) -> anyhow::Result<ExitCode> {
+pub(crate) async fn start(mut args: StartArgs) -> anyhow::Result<ExitCode> {
+    let attachments = sort_files(&mut args);
     let client = args.remote.client()?;
     if args.approve {
         warn("--approve is deprecated: use --ask-approval");
@@ -123,7 +129,7 @@ pub(crate) async fn start(args: StartArgs) -> anyhow::Result<ExitCode> {
     if let Some(task) = args.task.as_deref().filter(|task| args.file.is_none() && is_workflow_file(task)) {
         bail!("{task} is a workflow, not a task: use `orchestra start --file {task}`");
     }
-    let input = input(&args, &client).await?;
+    let input = values::attach(input(&args, &client, !attachments.is_empty()).await?, &attachments)?;
     if args.dry_run {
         print_files(&input["files"], args.remote.output);
         return Ok(ExitCode::SUCCESS);
@@ -135,7 +141,7 @@ pub(crate) async fn start(args: StartArgs) -> anyhow::Result<ExitCode> {
     };
     // Before the request is built, which applies the workflow of --file.
     let records = match &args.inputs {
-        Some(path) => Some(inputs::read(path, &declared_inputs(&args, &client).await?)?),
+        Some(path) => Some(inputs::read(&client, path, &declared_inputs(&args, &client).await?).await?),
         None => None,
     };
     let body = request(&args, &client, input).await?;
@@ -165,6 +171,26 @@ pub(crate) async fn start(args: StartArgs) -> anyhow::Result<ExitCode> {
         (session.body.output, session.json["output"]) = (output.body, output.json);
     }
     finish(&args, &session)
+}
+
+/// Sets the workflow file among those of `--file`, and returns the others. A path that exists is a workflow even if it
+/// has a `=`.
+fn sort_files(args: &mut StartArgs) -> Vec<Attachment> {
+    let conflict = |text: &str| clap::Error::raw(ErrorKind::ArgumentConflict, format!("{text}\n"));
+    let mut attachments = Vec::new();
+    for path in std::mem::take(&mut args.files) {
+        match path.to_str().filter(|_| !path.exists()).and_then(|text| Attachment::parse(text).ok()) {
+            Some(_) if args.inputs.is_some() => {
+                conflict("--file NAME=PATH cannot be used with --inputs").exit()
+            }
+            Some(attachment) => attachments.push(attachment),
+            None if args.file.is_some() || args.queue.is_some() || args.workflow != "code" => {
+                conflict("a workflow's --file cannot be used with another one, --workflow or --queue").exit()
+            }
+            None => args.file = Some(path),
+        }
+    }
+    attachments
 }
 
 /// Starts the session, or finds the one that the same command has started.
@@ -260,11 +286,11 @@ pub(super) fn label(text: &str) -> Result<(String, String), String> {
     Ok((key.to_owned(), value.to_owned()))
 }
 
-async fn input(args: &StartArgs, client: &Client) -> anyhow::Result<Value> {
+async fn input(args: &StartArgs, client: &Client, has_attachments: bool) -> anyhow::Result<Value> {
     if let Some(input) = &args.input {
-        return workflow::json::parse(input.as_bytes()).context("--input: expected JSON");
+        return values::read("--input", input);
     }
-    let has_own = args.file.is_some() && args.task.is_none() && args.workdir.is_none();
+    let has_own = (args.file.is_some() || has_attachments) && args.task.is_none() && args.workdir.is_none();
     if has_own || args.queue.is_some() || args.inputs.is_some() {
         return Ok(json!({}));
     }
@@ -279,7 +305,9 @@ async fn input(args: &StartArgs, client: &Client) -> anyhow::Result<Value> {
     let files = match &args.workdir {
         None => Vec::new(),
         Some(root) => {
-            let read = workdir::read(root)?;
+            let limits =
+                if client.takes_large_values().await { workdir::LIMITS } else { workdir::OLD_LIMITS };
+            let read = workdir::read(root, limits)?;
             let listed = if args.dry_run { usize::MAX } else { LISTED_MAX };
             for skipped in read.skipped.iter().take(listed) {
                 warn(&format!("skipped {skipped}"));
@@ -349,7 +377,8 @@ fn finish(args: &StartArgs, reply: &Reply<Session>) -> anyhow::Result<ExitCode> 
         Format::Json => print_json(&reply.json),
         Format::Table | Format::Markdown => {
             if let Some(answer) = answer(&session.output, args.out.is_some()) {
-                line(format!("output:\n{}", format_answer(&answer, args.remote.output)));
+                let save = format!("{} PATH", session.summary.id);
+                line(format!("output:\n{}", bounded(format_answer(&answer, args.remote.output), &save)));
             }
             let usage = &session.summary.usage;
             line(format!(

@@ -20,8 +20,8 @@ use crate::{
     process::{Commands, Sink},
 };
 
-/// Maximum bytes kept of a command's output. The limit for stored values is lower; the node enforces it.
-const OUTPUT_BYTES_MAX: usize = 4 << 20;
+/// Maximum bytes kept of a command's output. Below feature level 4, the node has a lower limit.
+const OUTPUT_BYTES_MAX: usize = machine::limits::LARGE_VALUE_BYTES_MAX;
 /// Bytes kept from the end of a command's standard error.
 const STDERR_BYTES_MAX: usize = 4096;
 /// Minimum interval between progress reports.

@@ -31,7 +31,6 @@ async fn invalid_requests_get_specific_errors() {
     let node = Fixture::start("").await;
     let bad = StatusCode::BAD_REQUEST;
     let unprocessable = StatusCode::UNPROCESSABLE_ENTITY;
-    let big = "x".repeat(300 * 1024);
     let many: Vec<Value> = (0..10_001).map(|i| json!({"id": format!("s{i}"), "value": "1"})).collect();
     let cases = [
         ("{", bad, "invalid_request", "EOF"),
@@ -70,10 +69,8 @@ async fn invalid_requests_get_specific_errors() {
     for (body, status, code, detail) in cases {
         refused(&node, body, status, code, detail).await;
     }
-    let body = json!({"workflow": "code", "input": {"task": big}}).to_string();
-    refused(&node, &body, StatusCode::PAYLOAD_TOO_LARGE, "too_large", "262144").await;
-    let body = json!({"workflow": "code", "input": {"task": "x".repeat(2 << 20)}}).to_string();
-    refused(&node, &body, StatusCode::PAYLOAD_TOO_LARGE, "too_large", "bytes").await;
+    let body = json!({"workflow": "code", "lock_key": "x".repeat(2 << 20)}).to_string();
+    refused(&node, &body, StatusCode::PAYLOAD_TOO_LARGE, "too_large", "1048576 bytes").await;
     let body = json!({"workflow": {"name": "w", "steps": many}}).to_string();
     refused(&node, &body, unprocessable, "invalid_workflow", "more than 10000 steps").await;
 

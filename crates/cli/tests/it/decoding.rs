@@ -32,7 +32,7 @@ async fn dense_requests_are_refused_before_they_are_decoded() {
     let import =
         json!({"format": "orchestra-history/1", "workflow": "", "history": STANDARD.encode(history)});
     for (path, body) in [
-        ("/v1/sessions", format!(r#"{{"queue": "q", "input": {}}}"#, nested_lists(900_000))),
+        ("/v1/sessions", format!(r#"{{"queue": "q", "input": {}}}"#, nested_lists(250_000))),
         ("/v1/sessions/import", format!(r#"{{"session": {}}}"#, nested_lists(7_000_000))),
         ("/v1/sessions/import", import.to_string()),
     ] {
@@ -48,7 +48,7 @@ async fn dense_requests_are_refused_before_they_are_decoded() {
     let refused =
         MemoryServiceClient::connect(url.clone()).await.unwrap().write_records(write).await.unwrap_err();
     assert!(refused.message().contains(NAMES_THE_LIMIT), "{refused}");
-    let input_json = nested_lists(3_000_000);
+    let input_json = nested_lists(250_000);
     let start = api::StartSessionRequest { queue: "q".into(), input_json, ..Default::default() };
     let refused = SessionServiceClient::connect(url).await.unwrap().start_session(start).await.unwrap_err();
     assert!(refused.message().contains(NAMES_THE_LIMIT), "{refused}");

@@ -40,7 +40,7 @@ async fn requests_repeated_with_an_idempotency_key_run_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn large_outputs_have_their_own_url() {
+async fn large_outputs_come_back_whole() {
     let node = Fixture::start("").await;
     let each = json!({"items": "input.items", "steps": [{"id": "text", "value": "input.text"}]});
     let workflow = json!({"name": "w", "steps": [{"id": "all", "map": each}]});
@@ -48,10 +48,10 @@ async fn large_outputs_have_their_own_url() {
     let body = json!({"workflow": workflow, "input": input});
     let (status, started) = node.post("/v1/sessions?wait_ms=60000", &body).await;
     assert_eq!((status, &started["status"]), (StatusCode::CREATED, &json!("completed")), "{started}");
-    let url = started["output_url"].as_str().unwrap();
-    let (_, session) = node.get(&format!("/v1/sessions/{}", started["id"].as_str().unwrap())).await;
-    assert_eq!((&session["output"], &session["output_url"]), (&Value::Null, &json!(url)));
-    let (status, output) = node.get(url).await;
+    let url = format!("/v1/sessions/{}", started["id"].as_str().unwrap());
+    let (_, session) = node.get(&url).await;
+    let (status, output) = node.get(&format!("{url}/output")).await;
+    assert!(started["output"] == output && session["output"] == output);
     assert_eq!(status, StatusCode::OK);
     let output = output.as_array().unwrap();
     assert!(output.len() == 45 && output.iter().all(|text| *text == input["text"]));

@@ -62,7 +62,7 @@ async fn a_bad_line_names_itself_before_anything_is_started_or_written() {
     let mut damaged = exported.clone();
     damaged["export"]["history"] = "AAAA".into();
     let (task, record) = (json!({"task": "t"}), json!({"content": "c"}));
-    let large = json!("x".repeat(300_000)).to_string();
+    let large = format!("\"{}\"", "x".repeat(64 << 20));
     let cases: [(&[&str], &Value, &str, &str); 6] = [
         (&["start", "--queue", "mail", "--inputs"], &task, "# the second list", "not JSON"),
         (&["start", "--queue", "mail", "--inputs"], &task, &large, "input: expected at most"),

@@ -27,6 +27,8 @@ mod hardening;
 mod history;
 mod http_semantics;
 mod json_lines;
+mod large_tasks;
+mod large_values;
 mod logs;
 mod memory;
 mod metrics_reference;

@@ -101,8 +101,8 @@ async fn starts_on_one_stream_are_independent() {
 
     let reused = start(&starter, request(ECHO, 0)).await.unwrap_err();
     assert_eq!(codes(&reused), (Code::FailedPrecondition, "idempotency_key_reused"));
-    let large = StartSessionRequest { input_json: " ".repeat(4 << 20), ..request(ECHO, 301) };
-    assert_eq!(codes(&start(&starter, large).await.unwrap_err()), (Code::InvalidArgument, "too_large"));
+    let large = StartSessionRequest { input_json: " ".repeat(4 << 20) + "301", ..request(ECHO, 301) };
+    assert_eq!(start(&starter, large).await.unwrap().output_json, "301");
     let quoted = StartSessionRequest { durability: "x".repeat(1 << 20), ..request(ECHO, 302) };
     assert_eq!(start(&starter, quoted).await.unwrap_err().message().len(), 4 << 10);
 
@@ -152,10 +152,10 @@ async fn an_oversized_message_breaks_only_its_stream() {
     let (requests, queue) = mpsc::channel(1);
     let other = timeout(TIMEOUT, client.start_sessions(ReceiverStream::new(queue))).await.unwrap().unwrap();
 
-    let large = StartSessionsRequest { traceparent: " ".repeat(4 << 20), ..tagged(ECHO, 1) };
+    let large = StartSessionsRequest { traceparent: " ".repeat(66 << 20), ..tagged(ECHO, 1) };
     let call = async { client.start_sessions(tokio_stream::once(large)).await?.into_inner().message().await };
     let error = timeout(TIMEOUT, call).await.unwrap().unwrap_err();
-    assert_eq!(error.code(), Code::OutOfRange, "{error}");
+    assert_eq!(codes(&error), (Code::InvalidArgument, "too_large"), "{error}");
 
     requests.send(tagged(ECHO, 1)).await.unwrap();
     let response = timeout(TIMEOUT, other.into_inner().message()).await.unwrap().unwrap().unwrap();

@@ -46,6 +46,7 @@ impl Raw {
             queues: vec!["q".into()],
             capacity: 1,
             in_hand: assigned.iter().map(|id| (*id).to_owned()).collect(),
+            ..Hello::default()
         };
         let mut raw_hello = Some(from_worker::Message::Hello(hello));
         sender.send(FromWorker { message: raw_hello.take() }).await.unwrap();
@@ -180,7 +181,7 @@ async fn run_worker_executes_tasks_with_a_command() {
     });
     waits.await.unwrap();
     let endpoint = format!("http://{}", node.grpc);
-    let script = r#"read -r input || true; case "$input" in *fail*) echo no way >&2; exit 65;; *much*) head -c 5000000 /dev/zero;; *) echo "$input";; esac"#;
+    let script = r#"read -r input || true; case "$input" in *fail*) echo no way >&2; exit 65;; *much*) head -c 70000000 /dev/zero;; *) echo "$input";; esac"#;
     let _worker = WorkerProcess::start(&endpoint, "shell", &["sh", "-c", script]);
     let done = node.until(&id, &["completed", "failed"]).await;
     assert_eq!((&done["status"], &done["output"]), (&json!("completed"), &json!(2)), "{done}");
@@ -201,7 +202,7 @@ async fn run_worker_executes_tasks_with_a_command() {
         "{error}"
     );
     let message = error["message"].as_str().unwrap();
-    assert!(message.contains("5000000 bytes") && message.contains("the limit is 4194304"), "{message}");
+    assert!(message.contains("70000000 bytes") && message.contains("the limit is 67108864"), "{message}");
 
     let (_, queues) = node.get("/v1/queues").await;
     assert_eq!(
@@ -444,7 +445,7 @@ async fn invalid_worker_registrations_get_the_reason() {
         instance: "instance-1".into(),
         queues: vec!["q".into()],
         capacity: 1,
-        in_hand: vec![],
+        ..Hello::default()
     };
     let bad = [
         (Hello { queues: vec![], ..good() }, "1 to 64 queues"),

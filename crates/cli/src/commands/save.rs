@@ -1,0 +1,46 @@
+//! `sessions save`: writes a value of a session, or a file in it, to disk.
+
+use std::path::PathBuf;
+
+use anyhow::Context as _;
+use api::{approvals, events, sessions};
+use clap::Args;
+use serde_json::Value;
+
+use crate::{Remote, values};
+
+#[derive(Debug, Args)]
+pub(crate) struct SaveArgs {
+    /// Session id.
+    id: String,
+    /// File to write. It is replaced if it exists.
+    path: PathBuf,
+    /// Save only this part of the value, as a JSON Pointer such as /report or /pages/0.
+    #[arg(long, value_name = "POINTER")]
+    at: Option<String>,
+    /// Save the value of this event instead of the output. Event 0 has the input.
+    #[arg(long, value_name = "SEQ")]
+    event: Option<u64>,
+    /// Save the value of this approval instead of the output: the `ref` of its step.
+    #[arg(long, value_name = "REF", conflicts_with = "event")]
+    approval: Option<String>,
+    #[command(flatten)]
+    remote: Remote,
+}
+
+pub(super) async fn save(args: SaveArgs) -> anyhow::Result<()> {
+    let client = args.remote.client()?;
+    let json = match (args.event, &args.approval) {
+        (Some(seq), _) => client.call(&events::VALUE).path(&args.id).path(seq).text().await?,
+        (None, Some(step)) => client.call(&approvals::VALUE).path(&args.id).path(step).text().await?,
+        (None, None) => client.call(&sessions::OUTPUT).path(&args.id).text().await?,
+    };
+    let value: Value = serde_json::from_str(&json).context("cannot read the value")?;
+    let pointer = args.at.as_deref().unwrap_or_default();
+    let part = value.pointer(pointer).with_context(|| {
+        format!(
+            "--at {pointer}: the value has no such part; expected a JSON Pointer, such as /report or /pages/0"
+        )
+    })?;
+    std::fs::write(&args.path, values::content(part)?).with_context(|| args.path.display().to_string())
+}
