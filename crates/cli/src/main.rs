@@ -13,6 +13,7 @@ mod progress;
 mod reference;
 mod systemd;
 mod utf8;
+mod values;
 mod workdir;
 
 use std::process::ExitCode;

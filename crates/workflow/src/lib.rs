@@ -20,6 +20,7 @@ mod expression;
 pub mod footprint;
 mod inputs;
 pub mod json;
+pub mod payload;
 pub mod plain;
 mod references;
 pub mod selection;

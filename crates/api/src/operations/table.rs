@@ -120,6 +120,10 @@ operations! {
     StreamSession: Api, Tenant,
         http(GET "/v1/sessions/{id}/stream", Session, Read, Counted)
         grpc(SessionService.StreamSession, Session, Read, Unmeasured);
+    GetEventValue: Api, Tenant,
+        http(GET "/v1/sessions/{id}/events/{seq}/value", Session, Read, Timed);
+    ReadValue: Api, Tenant,
+        grpc(SessionService.ReadValue, Session, Read, Timed);
     DescribeSession: Api, Tenant,
         http(GET "/v1/sessions/{id}/describe", Session, Read, Timed)
         grpc(SessionService.DescribeSession, Session, Read, Timed);

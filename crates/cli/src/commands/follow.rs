@@ -14,7 +14,7 @@ use tokio::sync::{mpsc, oneshot};
 use super::{inbox::whole_value, stream::show_tokens};
 use crate::{
     client::{Client, Problem, Streamed},
-    output::{escape, line, prompt, text, warn},
+    output::{escape, floods, line, prompt, text, warn},
 };
 
 /// How long the last tokens may take, once the session has ended.
@@ -110,6 +110,14 @@ async fn handle_waits(
                         .ok(),
                     None => None,
                 };
+                if value.as_deref().is_some_and(floods) {
+                    let save = format!("orchestra sessions save {id} PATH --approval {}", step.number);
+                    tell(
+                        bar,
+                        &instructions(id, step, Some(&format!("the value is too long to show: {save}"))),
+                    );
+                    continue;
+                }
                 let (Some(bar), Some(value)) = (bar.filter(|_| is_interactive), &value) else {
                     tell(bar, &instructions(id, step, value.as_deref()));
                     continue;

@@ -32,6 +32,8 @@ mod http_semantics;
 mod json_lines;
 mod language;
 mod large_evaluation;
+mod large_tasks;
+mod large_values;
 mod logs;
 mod memory;
 mod metrics_reference;

@@ -9,6 +9,7 @@ mod ended;
 mod filter;
 mod fingerprint;
 mod history;
+mod large;
 mod output;
 mod progress;
 mod read;
@@ -35,7 +36,8 @@ pub use self::{
     approvals::ApprovalRef,
     filter::Filter,
     history::check_export,
-    output::{Chunks, Output},
+    large::{Chunks, INLINE_BYTES_MAX, Rendered, output_placeholder},
+    output::Output,
     stream::SessionStream,
     types::{Start, Started},
     updates::EventStream,
