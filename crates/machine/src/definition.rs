@@ -117,6 +117,8 @@ pub enum NodeKind {
     },
     /// Work that uses agent memory and yields a value. Since feature level 3.
     Memory,
+    /// Work of the leader that has effects outside the cluster and yields a value. Since feature level 4.
+    Call,
 }
 
 /// A case of a branch. Its condition is in the node's `spec`.
@@ -253,6 +255,7 @@ impl Definition {
         let level = |node: &Node| match node.kind {
             NodeKind::Agent { .. } => Some(Feature::Tools.level()),
             NodeKind::Memory => Some(Feature::Memory.level()),
+            NodeKind::Call => Some(Feature::Calls.level()),
             _ => None,
         };
         self.nodes.iter().filter_map(level).fold(crate::MACHINE_VERSION_FIRST.max(self.level_min), u32::max)
@@ -263,7 +266,11 @@ impl Definition {
     pub fn blocks_of(&self, node: u16) -> Vec<u16> {
         let Some(node) = self.nodes.get(usize::from(node)) else { return Vec::new() };
         let mut blocks = match &node.kind {
-            NodeKind::Work | NodeKind::Memory | NodeKind::Task { .. } | NodeKind::Wait(_) => Vec::new(),
+            NodeKind::Work
+            | NodeKind::Memory
+            | NodeKind::Call
+            | NodeKind::Task { .. }
+            | NodeKind::Wait(_) => Vec::new(),
             NodeKind::Branch { cases, otherwise } => {
                 cases.iter().map(|case| case.block).chain(*otherwise).collect()
             }

@@ -73,6 +73,8 @@ pub enum Feature {
     WorkflowRevisions,
     /// Expired sessions can wait for an archive. The retention of an ended session starts over when it is imported.
     Archive,
+    /// Steps and tools that are HTTP requests or calls of MCP servers, and the resources of tasks.
+    Calls,
 }
 
 impl Feature {
@@ -105,6 +107,7 @@ impl Feature {
             | Self::CronSpellings
             | Self::Origins
             | Self::WorkflowRevisions
+            | Self::Calls
             | Self::Archive => 4,
         }
     }

@@ -120,6 +120,8 @@ pub struct Assignment {
     pub saved: Vec<api::SavedResult>,
     /// Number of the event with which the task last started over.
     pub renewal: Option<u64>,
+    /// What the step needs of its worker.
+    pub resources: Option<api::Resources>,
 }
 
 impl From<Assignment> for api::Task {
@@ -146,6 +148,7 @@ impl From<Assignment> for api::Task {
             step: of.path,
             traceparent: of.traceparent,
             saved: of.saved,
+            resources: of.resources,
         }
     }
 }
@@ -224,6 +227,7 @@ mod tests {
                 input: Bytes::new(),
                 timeout_ms: 0,
                 traceparent: String::new(),
+                resources: None,
                 saved: Vec::new(),
                 renewal,
             });

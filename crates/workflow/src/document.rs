@@ -164,7 +164,13 @@ impl Read for Steps {
         if matches!(&tree.kind, Kind::List(items) if items.is_empty()) {
             reader.diagnostics.add(tree.at, "a list of steps must not be empty");
         }
-        Read::read(tree, reader).map(Self)
+        Read::read(tree, reader).map(steps::with_list_steps).map(Self)
+    }
+}
+
+impl From<Vec<Step>> for Steps {
+    fn from(steps: Vec<Step>) -> Self {
+        Self(steps)
     }
 }
 

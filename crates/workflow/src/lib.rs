@@ -11,6 +11,7 @@
 //! - **Not here:** network, storage, clocks.
 
 mod builtin;
+mod call;
 mod compile;
 mod diagnostics;
 mod document;
@@ -21,6 +22,7 @@ mod inputs;
 pub mod json;
 pub mod plain;
 mod references;
+mod resources;
 mod spec;
 mod spec_cache;
 mod steps;
@@ -29,10 +31,12 @@ mod template;
 mod tree;
 
 pub use builtin::{BUILTIN, builtin, task};
-pub use compile::{compile, digest, duration_ms, warnings};
+pub use call::{HttpCall, ListSource, Listing, McpCall, UrlTemplate, Use};
+pub use compile::{Uses, compile, digest, duration_ms, warnings};
 pub use diagnostics::{Error, Errors};
 pub use inputs::{Declared, Inputs, Mismatch, Type, declared};
 pub use references::steps_used;
+pub use resources::Resources;
 pub use spec::{
     Agent, CacheUse, Format, Memory, MemoryLife, MemoryOperation, MemoryReason, Spec, Task, Tool,
 };

@@ -2,6 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::{
+    call::{HttpCall, Listing, McpCall},
+    resources::Resources,
+};
+
 /// The part of a node that is evaluated.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Spec {
@@ -10,6 +15,9 @@ pub struct Spec {
     pub when: Option<String>,
     /// What the step does.
     pub task: Task,
+    /// What a task needs of its worker.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub resources: Option<Resources>,
 }
 
 impl Spec {
@@ -41,6 +49,10 @@ pub enum Task {
     Loop(String),
     /// Uses agent memory.
     Memory(Box<Memory>),
+    /// Sends an HTTP request.
+    Http(Box<HttpCall>),
+    /// Calls a tool of an MCP server.
+    Mcp(Box<McpCall>),
     /// Nothing to evaluate, as for a fork or a wait.
     Nothing,
 }
@@ -99,6 +111,9 @@ pub struct Tool {
     /// Whether a call gets the result of an earlier one with the same arguments. The model is not told.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub reuse: bool,
+    /// For a tool of an MCP server: what replaces its description and arguments.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub listing: Option<Listing>,
 }
 
 /// A use of agent memory.

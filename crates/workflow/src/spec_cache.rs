@@ -7,9 +7,9 @@ use machine::{Definition, Node, NodeKind, Wait};
 use parking_lot::Mutex;
 use quick_cache::{Weighter, unsync};
 
-use crate::{Declared, Errors, Spec, compile, declared, digest};
+use crate::{Declared, Errors, Spec, Uses, compile, declared, digest};
 
-/// Approximate memory of each of the three caches, in bytes.
+/// Approximate memory of each of the caches, in bytes.
 const BYTES_MAX: u64 = 64 << 20;
 /// Approximate memory of an entry without its texts and values, in bytes.
 const ENTRY_BYTES: usize = 1 << 10;
@@ -20,6 +20,7 @@ pub struct SpecCache {
     definitions: Parsed<Digest, Definition>,
     specs: Parsed<(Digest, u16), Spec>,
     declared: Parsed<Digest, Declared>,
+    uses: Parsed<Digest, Uses>,
 }
 
 impl SpecCache {
@@ -77,6 +78,19 @@ impl SpecCache {
             self.declared.insert(definition.hash, declared, bytes)
         })
     }
+
+    /// Returns what a definition needs permission for, if that is cached.
+    pub fn cached_uses(&self, definition: &Definition) -> Option<Arc<Uses>> {
+        self.uses.get(&definition.hash)
+    }
+
+    /// Returns what a definition needs permission for. Compiles its source, unless the result is cached.
+    pub fn uses(&self, definition: &Definition) -> Arc<Uses> {
+        self.cached_uses(definition).unwrap_or_else(|| {
+            let bytes = definition.nodes.iter().map(node_bytes).sum();
+            self.uses.insert(definition.hash, Uses::find(&definition.source), bytes)
+        })
+    }
 }
 
 /// Approximate memory of a node, in bytes. The source does not bound it, because aliases can repeat long texts.
@@ -91,6 +105,7 @@ fn node_bytes(node: &Node) -> usize {
         | NodeKind::Map { .. }
         | NodeKind::Loop { .. }
         | NodeKind::Wait(_)
+        | NodeKind::Call
         | NodeKind::Memory => 0,
     };
     let edges = size_of_val(&node.after[..]) + size_of_val(&node.next[..]);

@@ -139,7 +139,7 @@ pub struct Step {
     pub inside: Option<String>,
     /// The kind of step.
     #[schemars(extend("enum" = [
-        "agent", "task", "value", "memory", "branch", "fork", "map", "loop", "wait", "unknown",
+        "agent", "task", "value", "memory", "branch", "fork", "map", "loop", "wait", "http", "mcp", "unknown",
     ]))]
     pub kind: Cow<'static, str>,
     /// The status of the step.

@@ -36,6 +36,7 @@ impl<T: Tables> Update<'_, T> {
             // The leader does the work, or evaluates what the step needs to start.
             NodeKind::Work
             | NodeKind::Memory
+            | NodeKind::Call
             | NodeKind::Task { .. }
             | NodeKind::Branch { .. }
             | NodeKind::Map { .. }
@@ -54,7 +55,7 @@ pub(crate) fn accepts(node: &Node, row: &StepRow, resolution: &Resolution) -> bo
     }
     let enters = matches!(resolution, Resolution::Entered) && node.conditional && is_first;
     match &node.kind {
-        NodeKind::Work | NodeKind::Memory => matches!(resolution, Resolution::Completed(_)),
+        NodeKind::Work | NodeKind::Memory | NodeKind::Call => matches!(resolution, Resolution::Completed(_)),
         NodeKind::Task { .. } => match resolution {
             Resolution::Completed(_) | Resolution::Renewed(_) => true,
             Resolution::Saved { after, .. } => *after <= task::saved(row).0,

@@ -38,7 +38,7 @@ const WORKFLOWS: [&str; 6] = [
      - {name: t, description: d, task: {queue: q}}\n        \
      - {name: s, description: d, steps: [{id: v, value: '1'}, {id: w, wait: {approval: v}}]}\n",
     "name: f\nsteps:\n  - id: f\n    fork: {one: [{id: p, value: '1'}], two: [{id: q, value: '1'}]}\n    \
-     recover: {max_attempts: 1, steps: [{id: r, value: '1'}]}\n  - {id: z, value: '1'}\n",
+     recover: {max_attempts: 1, steps: [{id: r, value: '1'}]}\n  - {id: z, http: {get: 'https://h.example'}}\n",
 ];
 
 struct World {
@@ -228,7 +228,7 @@ impl World {
                         results: vec![saved; usize::from(how % 4)],
                     }
                 }
-                NodeKind::Work | NodeKind::Memory | NodeKind::Task { .. } => {
+                NodeKind::Work | NodeKind::Memory | NodeKind::Call | NodeKind::Task { .. } => {
                     Resolution::Completed(Value::from_static(b"4"))
                 }
                 NodeKind::Agent { .. } if how > 60 => {

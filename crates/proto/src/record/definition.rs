@@ -89,6 +89,7 @@ fn encode_kind(kind: &NodeKind) -> Kind {
     match kind {
         NodeKind::Work => Kind::Work(Empty {}),
         NodeKind::Memory => Kind::Memory(Empty {}),
+        NodeKind::Call => Kind::Call(Empty {}),
         NodeKind::Task { queue } => Kind::Task(storage::Task { queue: queue.clone() }),
         NodeKind::Branch { cases, otherwise } => Kind::Branch(storage::Branch {
             cases: cases.iter().map(|case| case.block.into()).collect(),
@@ -159,6 +160,7 @@ fn decode_kind(kind: Kind) -> Result<NodeKind, Error> {
     Ok(match kind {
         Kind::Work(_) => NodeKind::Work,
         Kind::Memory(_) => NodeKind::Memory,
+        Kind::Call(_) => NodeKind::Call,
         Kind::Task(task) => NodeKind::Task { queue: task.queue },
         Kind::Branch(branch) => NodeKind::Branch {
             cases: narrow(&branch.cases)?.into_iter().map(|block| Case { block }).collect(),

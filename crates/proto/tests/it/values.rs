@@ -219,6 +219,8 @@ pub(crate) fn commands() -> Vec<(String, Command)> {
         }
     }));
     all.extend([Command::SetArchiving(true), Command::Archived(vec![(Timestamp(306), session())])]);
+    let call = Node { kind: NodeKind::Call, ..agent() };
+    all.push(Command::PutDefinition(Arc::new(Definition { nodes: vec![call], ..definition() })));
     all.into_iter().map(|command| (command_name(&command).to_owned(), command)).collect()
 }
 

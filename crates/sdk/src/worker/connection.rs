@@ -356,6 +356,8 @@ where
             idempotency_key: task.idempotency_key,
             traceparent: task.traceparent,
             timeout,
+            memory_bytes: task.resources.map(|needs| needs.memory_bytes).filter(|bytes| *bytes > 0),
+            millicpus: task.resources.map(|needs| needs.millicpus).filter(|millicpus| *millicpus > 0),
             parts: Arc::clone(&parts),
         });
         let work = tokio::spawn(async move {

@@ -92,6 +92,10 @@ pub struct Task {
     pub traceparent: String,
     /// Time limit of the attempt; `None` for no limit.
     pub timeout: Option<Duration>,
+    /// The memory that the step declares in `resources`, in bytes.
+    pub memory_bytes: Option<u64>,
+    /// The processors that the step declares in `resources`, in thousandths.
+    pub millicpus: Option<u32>,
     parts: Arc<Parts>,
 }
 

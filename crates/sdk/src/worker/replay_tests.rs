@@ -75,6 +75,8 @@ impl Store {
                 idempotency_key: String::new(),
                 traceparent: String::new(),
                 timeout: None,
+                memory_bytes: None,
+                millicpus: None,
                 parts: Arc::clone(&parts),
             };
             let ended = tokio::select! {

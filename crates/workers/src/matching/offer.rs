@@ -96,6 +96,7 @@ impl Matching {
             traceparent: assignment.traceparent,
             saved: assignment.saved,
             renewal: assignment.renewal,
+            resources: assignment.resources,
             from: me.0,
             more,
         };

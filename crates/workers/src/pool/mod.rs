@@ -130,6 +130,7 @@ impl Pool {
             traceparent: offer.traceparent,
             saved: offer.saved,
             renewal: offer.renewal,
+            resources: offer.resources,
         };
         let worker = self.assign(Box::new(assignment), NodeId(offer.from), offer.more);
         peer::Offered { worker: worker.as_deref().unwrap_or_default().to_owned() }

@@ -2,14 +2,16 @@
 
 pub(crate) mod scope;
 mod unedited;
+mod uses;
 mod width;
 
-use std::collections::HashMap;
+use std::{cell::RefCell, collections::HashMap};
 
 use ids::Digest;
 use machine::{Backoff, Block, Definition, Node, NodeKind, Recover, Retry, SessionLimits, limits};
 use scope::{Order, Scope, When};
 use sha2::Digest as _;
+pub use uses::Uses;
 
 use crate::{
     Spec, Task,
@@ -17,6 +19,7 @@ use crate::{
     document::{self, Document, Step},
     expression::Expression,
     references::{References, steps_used},
+    steps::Action,
     suggestion::unknown,
     tree::{Read as _, Reader, Text, Tree},
 };
@@ -26,6 +29,8 @@ const COMPILER: &str = "orchestra.workflow.1\n";
 /// Default timeout of one attempt of an agent, in milliseconds. It leaves time for the next provider after one has been
 /// silent for as long as a model may reason.
 const AGENT_TIMEOUT_MS: u64 = 1_800_000;
+/// Default timeout of one attempt of an HTTP request or of a call to an MCP server, in milliseconds.
+const CALL_TIMEOUT_MS: u64 = 60_000;
 
 /// Maximum number of warnings about one workflow.
 const WARNINGS_MAX: usize = 50;
@@ -55,7 +60,7 @@ pub fn digest(source: &str) -> Digest {
 ///
 /// All errors, with their positions in the source. If the source is not valid YAML, only that is reported.
 pub fn compile(file: &str, source: &str) -> Result<Definition, Errors> {
-    compile_with(file, source, None)
+    compile_with(file, source, None, None)
 }
 
 /// What a workflow does that is valid, but probably not meant.
@@ -70,12 +75,17 @@ pub fn compile(file: &str, source: &str) -> Result<Definition, Errors> {
 #[must_use]
 pub fn warnings(file: &str, source: &str) -> Vec<Error> {
     let warnings = Diagnostics::new(file);
-    let is_valid = compile_with(file, source, Some(&warnings)).is_ok();
+    let is_valid = compile_with(file, source, Some(&warnings), None).is_ok();
     let found = warnings.into_result(Some(())).err().filter(|_| is_valid);
     found.map(|found| found.iter().take(WARNINGS_MAX).cloned().collect()).unwrap_or_default()
 }
 
-fn compile_with(file: &str, source: &str, warnings: Option<&Diagnostics<'_>>) -> Result<Definition, Errors> {
+fn compile_with(
+    file: &str,
+    source: &str,
+    warnings: Option<&Diagnostics<'_>>,
+    uses: Option<&RefCell<Uses>>,
+) -> Result<Definition, Errors> {
     let diagnostics = Diagnostics::new(file);
     if source.len() > limits::VALUE_BYTES_MAX * 4 {
         let message = format!("a workflow can have at most {} bytes", limits::VALUE_BYTES_MAX * 4);
@@ -95,6 +105,7 @@ fn compile_with(file: &str, source: &str, warnings: Option<&Diagnostics<'_>>) ->
         let compiler = Compiler {
             diagnostics: &diagnostics,
             warnings,
+            uses,
             default_retry: Retry {
                 attempts_max: 3,
                 backoff: Backoff::Exponential,
@@ -117,6 +128,8 @@ pub(crate) struct Compiler<'a> {
     pub(crate) diagnostics: &'a Diagnostics<'a>,
     /// `None` unless somebody reads them.
     warnings: Option<&'a Diagnostics<'a>>,
+    /// `None` unless somebody reads them.
+    uses: Option<&'a RefCell<Uses>>,
     default_retry: Retry,
     blocks: Vec<Block>,
     nodes: Vec<Node>,
@@ -291,15 +304,26 @@ impl Compiler<'_> {
             block: self.block(&recover.steps, scope, depth + 1),
             attempts_max: recover.max_attempts,
         });
-        let default_timeout = if matches!(task, Task::Agent(_)) { AGENT_TIMEOUT_MS } else { 0 };
+        let default_timeout = match task {
+            Task::Agent(_) => AGENT_TIMEOUT_MS,
+            Task::Http(_) | Task::Mcp(_) => CALL_TIMEOUT_MS,
+            _ => 0,
+        };
         let timeout_ms = self.duration_or(step.timeout.as_deref(), default_timeout);
-        if let Some(timeout) =
-            step.timeout.as_ref().filter(|_| !matches!(task, Task::Agent(_) | Task::External(_)))
+        if let Some(timeout) = step
+            .timeout
+            .as_ref()
+            .filter(|_| !matches!(task, Task::Agent(_) | Task::External(_) | Task::Http(_) | Task::Mcp(_)))
         {
-            let message = "only agent and task steps have a `timeout`; for a wait, set it inside `wait`";
+            let message =
+                "only agent, task, http and mcp steps have a `timeout`; for a wait, set it inside `wait`";
             self.diagnostics.add(timeout.at, message);
         }
-        let spec = Spec { when: step.when.as_ref().map(|when| when.value.clone()), task };
+        let resources = if let Action::Task(task) = action { task.resources } else { None };
+        if resources.is_some() {
+            self.requires(machine::Feature::Calls);
+        }
+        let spec = Spec { when: step.when.as_ref().map(|when| when.value.clone()), task, resources };
         let node = &mut self.nodes[number];
         node.conditional = spec.when.is_some();
         node.retry = retry;

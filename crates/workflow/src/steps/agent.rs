@@ -6,7 +6,10 @@ use std::collections::HashSet;
 use machine::NodeKind;
 use serde_json::{Value, json};
 
-use super::{Task, parallel};
+use super::{
+    Task, parallel,
+    toolset::{McpTool, Toolset},
+};
 use crate::{
     compile::{Compiler, duration_ms, scope::Scope},
     diagnostics::Position,
@@ -50,7 +53,7 @@ impl Read for Agent {
         if temperature.is_some_and(|temperature| !(0.0..=2.0).contains(&temperature)) {
             reader.diagnostics.add(fields.position("temperature"), "temperature must be between 0 and 2");
         }
-        let tools: Vec<Tool> = fields.optional("tools").unwrap_or_default();
+        let tools = fields.optional("tools").map(|Toolset(tools)| tools).unwrap_or_default();
         for name in ["turns", "calls", "parallel"] {
             if fields.has(name) && !fields.has("tools") {
                 reader.diagnostics.add(fields.position(name), format!("{name} requires `tools`"));
@@ -178,6 +181,7 @@ fn described(tool: &Tool) -> spec::Tool {
         description: tool.description.value.clone(),
         arguments,
         reuse: tool.reuse,
+        listing: tool.mcp.as_ref().and_then(|mcp| mcp.listing.clone()),
     }
 }
 
@@ -210,6 +214,7 @@ pub(crate) struct Tool {
     pub(crate) arguments: Option<(Value, Position)>,
     pub(crate) steps: Steps,
     pub(crate) reuse: bool,
+    pub(crate) mcp: Option<McpTool>,
 }
 
 impl Read for Tool {
@@ -224,10 +229,21 @@ impl Read for Tool {
         if reuse && given.1 {
             reader.diagnostics.add(fields.position("reuse"), "reuse requires `task` instead of `steps`");
         }
+        // A `Toolset` reads the tools that have these. Here they are only suggested.
+        let _ = (fields.has("http"), fields.has("mcp"));
         // A misspelt field has already been reported.
         if fields.deny_unknown() && given.0 == given.1 {
-            reader.diagnostics.add(tree.at, "a tool must have either `task` or `steps`");
+            reader
+                .diagnostics
+                .add(tree.at, "a tool must have either `task` or `steps`, or else `http` or `mcp`");
         }
-        Some(Self { name: name?, description: description?, arguments, steps: steps.or(task)?, reuse })
+        Some(Self {
+            name: name?,
+            description: description?,
+            arguments,
+            steps: steps.or(task)?,
+            reuse,
+            mcp: None,
+        })
     }
 }

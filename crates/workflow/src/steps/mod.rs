@@ -4,15 +4,19 @@
 mod agent;
 mod branch;
 mod fork;
+mod http;
 mod map;
+mod mcp;
 mod memory;
 mod repeat;
 mod task;
+mod toolset;
 mod wait;
 
 use machine::NodeKind;
 
 pub(crate) use task::Task;
+pub(crate) use toolset::with_list_steps;
 pub(crate) use wait::WaitFor;
 
 use self::{agent::Agent, branch::Branch, fork::Fork, map::Map, memory::Memory, repeat::Loop, wait::Wait};
@@ -34,12 +38,14 @@ pub(crate) enum Action {
     Loop(Box<Loop>),
     Wait(Box<Wait>),
     Memory(Box<Memory>),
+    Http(Box<http::Http>),
+    Mcp(Box<mcp::Mcp>),
 }
 
 type ReadAction = fn(&mut Fields<'_, '_>) -> Option<Action>;
 
 /// The field of a step that says what it does, and how to read it.
-pub(crate) const KINDS: [(&str, ReadAction); 9] = [
+pub(crate) const KINDS: [(&str, ReadAction); 11] = [
     ("agent", |fields| fields.optional("agent").map(Action::Agent)),
     ("task", |fields| fields.optional("task").map(Action::Task)),
     ("value", |fields| fields.optional("value").map(Action::Value)),
@@ -49,6 +55,8 @@ pub(crate) const KINDS: [(&str, ReadAction); 9] = [
     ("loop", |fields| fields.optional("loop").map(Action::Loop)),
     ("wait", |fields| fields.optional("wait").map(Action::Wait)),
     ("memory", |fields| fields.optional("memory").map(Action::Memory)),
+    ("http", |fields| fields.optional("http").map(Action::Http)),
+    ("mcp", |fields| fields.optional("mcp").map(Action::Mcp)),
 ];
 
 impl Action {
@@ -72,6 +80,8 @@ impl Action {
             Self::Loop(repeat) => repeat.compile(compiler, scope, depth),
             Self::Wait(wait) => wait.compile(compiler, scope),
             Self::Memory(memory) => (NodeKind::Memory, memory.compile(compiler, scope)),
+            Self::Http(http) => http.compile(compiler, scope),
+            Self::Mcp(mcp) => mcp.compile(compiler, scope),
         }
     }
 }

@@ -3,7 +3,9 @@
 use machine::NodeKind;
 
 use crate::{
+    call::Use,
     compile::{Compiler, scope::Scope},
+    resources::Resources,
     spec,
     tree::{Fields, Read, Reader, Text, Tree},
 };
@@ -12,20 +14,27 @@ use crate::{
 pub(crate) struct Task {
     pub(crate) queue: Text,
     pub(crate) input: Option<Text>,
+    pub(crate) resources: Option<Resources>,
 }
 
 impl Read for Task {
     fn read(tree: &Tree, reader: Reader<'_>) -> Option<Self> {
         let mut fields = Fields::of(tree, "a task", reader)?;
         let (queue, input) = (fields.required("queue"), fields.optional("input"));
+        let resources = fields.optional("resources");
         fields.deny_unknown();
-        Some(Self { queue: queue?, input })
+        Some(Self { queue: queue?, input, resources })
     }
 }
 
 impl Task {
+    pub(super) fn new(queue: Text, input: Option<Text>) -> Self {
+        Self { queue, input, resources: None }
+    }
+
     pub(super) fn compile(&self, compiler: &Compiler<'_>, scope: &Scope<'_>) -> (NodeKind, spec::Task) {
         compiler.name(&self.queue, "a queue's name");
+        compiler.uses(Use::Queue(self.queue.value.clone()), self.queue.at);
         if let Some(input) = &self.input {
             compiler.expression(input, scope);
         }

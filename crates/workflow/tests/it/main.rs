@@ -1,5 +1,6 @@
 //! The workflow language: what compiles, and the message for each error.
 
+mod calls;
 mod fuzz;
 
 use workflow::{BUILTIN, compile};

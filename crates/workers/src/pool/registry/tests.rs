@@ -38,6 +38,7 @@ fn assignment(number: u64, queue_name: &str) -> Box<Assignment> {
         input: Bytes::new(),
         timeout_ms: 1_000,
         traceparent: String::new(),
+        resources: None,
         renewal: None,
         saved: Vec::new(),
     })

@@ -1,0 +1,54 @@
+//! `http` and `mcp` steps and tools, and the resources of tasks.
+
+use workflow::{ListSource, Spec, Task, Uses};
+
+const SOURCE: &str = "\
+name: desk
+steps:
+  - {id: first, http: {get: 'https://h.example/{{ input }}', headers: {accept: text/csv}, secret: key}}
+  - {id: second, mcp: {server: wiki, tool: find, arguments: \"{'q': steps.first.output.body}\"}, timeout: 5s}
+  - {id: third, task: {queue: q, resources: {memory: 1GiB, cpus: 0.5}}}
+  - id: desk
+    after: [first]
+    agent:
+      role: r
+      prompt: '{{ steps.first.output.status }}'
+      tools:
+        - {name: pay, description: d, approve: arguments.n > 1, http: {post: 'https://h.example/{{ arguments.n }}'}}
+        - {name: fs, mcp: {queue: files, tools: [read, dir.list]}, approve: always}
+";
+
+#[test]
+fn calls_compile_to_steps_that_wait_for_feature_level_4() {
+    let definition = workflow::compile("w", SOURCE).unwrap();
+    assert_eq!((definition.machine_version(), workflow::warnings("w", SOURCE)), (4, Vec::new()));
+    let [first, second, _, list, agent] = &definition.nodes[..5] else { panic!("five steps") };
+    assert_eq!((first.timeout_ms, second.timeout_ms), (60_000, 5_000));
+    assert_eq!((list.name.as_str(), &list.after[..], &agent.after[..]), ("desk_tools_1", &[0][..], &[3][..]));
+    let Task::Agent(agent) = Spec::parse(&agent.spec).unwrap().task else { panic!("an agent") };
+    let listing = agent.tools[2].listing.clone().unwrap();
+    assert_eq!((agent.tools[2].name.as_str(), listing.tool.as_str()), ("fs_dir_list", "dir.list"));
+    assert_eq!(listing.source, ListSource::Step("desk_tools_1".into()));
+
+    let errors = Uses::find(SOURCE).check("w", |used| Err(format!("{used:?}"))).unwrap_err();
+    assert_eq!(errors.iter().map(|error| error.line).collect::<Vec<_>>(), [3, 3, 4, 5, 12, 13], "{errors}");
+}
+
+#[test]
+fn mistakes_in_calls_are_reported() {
+    for (from, to, expected) in [
+        ("h.example/{{ input }}", "{{ input }}", "a URL must have a fixed host"),
+        ("{{ input }}", "{{ steps.third.output }}", "may not have run yet"),
+        ("get:", "gett:", "did you mean `get`"),
+        ("accept: text/csv", "Host: h", "the header `host` cannot be set"),
+        ("secret: key", "json: input", "json requires post"),
+        ("server: wiki", "server: wiki, queue: q", "either `server` or `queue`"),
+        ("[read, dir.list]", "[]", "at least one tool"),
+        ("dir.list", "\"it's\"", "the name of an MCP tool"),
+        ("approve: always", "approve: always, reuse: true", "reuse cannot be combined"),
+        ("1GiB", "1024", "expected memory such as"),
+    ] {
+        let errors = workflow::compile("w", &SOURCE.replace(from, to)).unwrap_err().to_string();
+        assert!(errors.contains(expected), "{to}: {errors}");
+    }
+}
