@@ -114,6 +114,7 @@ impl Local {
             groups: Arc::new(node.groups().clone()),
             sweep: Duration::from_secs(3_600),
             files: Arc::default(),
+            tools: Arc::default(),
         };
         for group in node.groups().values() {
             engines.push(Engine::start(group.clone(), &services));

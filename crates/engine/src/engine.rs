@@ -71,6 +71,8 @@ pub struct Services {
     pub sweep: Duration,
     /// Limits the items of a map of files.
     pub files: Arc<crate::files::FileLimit>,
+    /// Sends HTTP requests and calls MCP servers, and has the allow-lists of tenants.
+    pub tools: Arc<tools::Tools>,
 }
 
 impl std::fmt::Debug for Services {

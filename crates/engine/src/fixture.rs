@@ -58,6 +58,7 @@ impl Fixture {
             groups: Arc::new(node.groups().clone()),
             sweep: Duration::MAX,
             files: Arc::default(),
+            tools: Arc::default(),
         };
         let context = Arc::new(Context::new(group, services));
         let mut fixture = Self { context, definition: Digest::default(), node, _temp: temp };

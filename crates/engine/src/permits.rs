@@ -26,6 +26,8 @@ pub(crate) enum Line {
     Role(String, usize),
     /// The vectors of search texts.
     Search,
+    /// The responses to HTTP requests and MCP calls.
+    Calls,
 }
 
 /// The permits and lines of a shard.
@@ -89,7 +91,7 @@ impl Permit<'_> {
     ) -> Option<OwnedSemaphorePermit> {
         let calls = match line {
             Line::Role(_, concurrency) => concurrency,
-            Line::Search => 0,
+            Line::Search | Line::Calls => 0,
         };
         let new = || Arc::new(Semaphore::new(calls.saturating_add(LINE_SPARE).min(Semaphore::MAX_PERMITS)));
         let line = Arc::clone(self.permits.lines.lock().entry((tenant, line)).or_insert_with(new));

@@ -136,7 +136,7 @@ impl Job {
             let spec = self.context.services.specs.get(rows.definition, self.work.step.node);
             let has_effects = matches!(
                 spec.as_ref().map(|spec| &spec.task),
-                Ok(Task::Agent(_) | Task::External(_) | Task::Memory(_))
+                Ok(Task::Agent(_) | Task::External(_) | Task::Memory(_) | Task::Http(_) | Task::Mcp(_))
             );
             Ok(has_effects.then_some(rows.session.updated_at))
         };

@@ -1,6 +1,7 @@
 //! What the leader does for each kind of step: one file per kind, and `control` for those that run blocks.
 
 mod agent;
+mod call;
 mod control;
 mod memory;
 mod model;
@@ -11,9 +12,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use ids::{TRACE_LABEL, TraceContext};
-use machine::{Definition, Failure, FailureClass, Resolution, StepDetail};
+use machine::{Definition, Failure, FailureClass, NodeKind, Resolution, StepDetail};
 use workers::{Assignment, Rank};
-use workflow::{Spec, Task};
+use workflow::{Spec, Task, Use};
 
 use self::model::ModelCall;
 use crate::{
@@ -106,6 +107,9 @@ impl Job {
                 return Ok(Plan::Resolved(Resolution::Skipped));
             }
         }
+        if let (NodeKind::Task { queue }, Some(task)) = (&node.kind, &task) {
+            self.check_policy(&task.tenant, || Use::Queue(queue.clone()))?;
+        }
         Ok(match &spec.task {
             Task::Agent(agent) => {
                 let call = Box::pin(self.prepare_call(agent, node.timeout_ms, trace, permit)).await?;
@@ -121,7 +125,7 @@ impl Job {
                 let renewal = task.as_ref().and_then(|task| task.journal.renewal.as_ref());
                 let stored = renewal.map(|(_, input)| input.clone()).or(stored);
                 let Some(input) = self.value(text, stored).await? else { return Ok(Plan::Gone) };
-                let assignment = self.assignment(node, input, task, trace)?;
+                let assignment = self.assignment(node, input, task, trace, spec.resources)?;
                 assignment.map_or(Plan::Gone, |(assignment, rank)| Plan::Assign(assignment, rank))
             }
             Task::Value(text) => self.value(text, stored).await?.map(completed).transpose()?.into(),
@@ -130,6 +134,8 @@ impl Job {
             Task::Loop(until) => self.repeat(until, detail).await?.into(),
             // On the heap, as only few steps need the space.
             Task::Memory(memory) => Box::pin(self.use_memory(memory, permit)).await?.into(),
+            Task::Http(call) => Box::pin(self.send_http(call, permit)).await?,
+            Task::Mcp(call) => Box::pin(self.call_mcp(call, permit)).await?,
             Task::Nothing => Plan::Resolved(Resolution::Entered),
         })
     }

@@ -35,13 +35,14 @@ impl Job {
         permit: &mut Permit<'_>,
     ) -> Result<Option<Box<ModelCall>>, Failure> {
         let Some(tenant) = self.read(|rows| Ok(rows.session.tenant.clone()))? else { return Ok(None) };
+        let Some(agent) = Box::pin(self.with_mcp_tools(agent, permit)).await? else { return Ok(None) };
         let (role, concurrency) = self.context.services.router.capacity(&agent.role);
         let flag = self.context.permits.wait_flag(self.work.session, self.work.step);
         let line = Line::Role(role.to_owned(), concurrency);
         let _room = permit.enter(tenant.clone(), line, || flag.set(true)).await;
         drop(flag);
-        let Some(request) = Box::pin(self.request(agent)).await? else { return Ok(None) };
-        Ok(Some(Box::new(ModelCall { agent: agent.clone(), request, tenant, timeout_ms, trace, _room })))
+        let Some(request) = Box::pin(self.request(&agent)).await? else { return Ok(None) };
+        Ok(Some(Box::new(ModelCall { agent: agent.into_owned(), request, tenant, timeout_ms, trace, _room })))
     }
 
     pub(crate) async fn ask_model(

@@ -9,7 +9,7 @@ use workers::{
     Assignment, Ended, Lease, OfferResult, QueueKey, Rank, Slot, TaskId, redispatch, resolution, short_text,
     until_durable,
 };
-use workflow::{Spec, Task};
+use workflow::{Resources, Spec, Task};
 
 use super::{Plan, TaskInfo};
 use crate::work::{Job, check_len, completed};
@@ -45,6 +45,7 @@ impl Job {
         input: Bytes,
         task: Option<TaskInfo>,
         trace: TraceContext,
+        resources: Option<Resources>,
     ) -> Result<Option<(Box<Assignment>, Rank)>, Failure> {
         check_len("the input", input.len(), limits::VALUE_BYTES_MAX)?;
         let (NodeKind::Task { queue }, Some(TaskInfo { tenant, path, journal, rank })) = (&node.kind, task)
@@ -56,8 +57,20 @@ impl Job {
         let id = TaskId::from(self.work);
         let (timeout_ms, traceparent) = (node.timeout_ms, short_text(trace.of_step(step, dispatch)));
         let (attempt, saved, renewal) = (attempt.0, journal.results, journal.renewal.map(|(seq, _)| seq.0));
-        let assignment =
-            Assignment { id, queue, path, attempt, input, timeout_ms, traceparent, saved, renewal };
+        let resources = resources
+            .map(|Resources { memory_bytes, millicpus }| proto::api::Resources { memory_bytes, millicpus });
+        let assignment = Assignment {
+            id,
+            queue,
+            path,
+            attempt,
+            input,
+            timeout_ms,
+            traceparent,
+            saved,
+            renewal,
+            resources,
+        };
         Ok(Some((Box::new(assignment), rank)))
     }
 

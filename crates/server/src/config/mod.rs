@@ -29,6 +29,7 @@ mod slos;
 mod sources;
 mod tenant;
 mod tier;
+mod tools;
 mod traces;
 mod variables;
 mod world;
@@ -38,6 +39,7 @@ use std::{collections::BTreeMap, num::NonZeroUsize, path::PathBuf};
 use providers::simulated;
 use serde::{Deserialize, Serialize};
 
+pub use self::tools::{AllowList, McpServer, ToolSecret, Tools};
 pub use archive::Archive;
 pub use backup::Backup;
 pub use cache::{Cache, RoleCache};
@@ -102,6 +104,9 @@ pub struct Config {
     pub cache: Cache,
     /// Agent memory.
     pub memory: Memory,
+    /// What workflows may reach: hosts, MCP servers, queues and other workflows. Give all nodes the same settings.
+    #[serde(skip_serializing_if = "Tools::is_default")]
+    pub tools: Tools,
     /// Where nodes share the answers of models. By default they do not.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub redis: Option<Redis>,
@@ -295,6 +300,7 @@ impl Config {
         Scrub::interval(self.scrub.as_ref()).map_err(Error::Invalid)?;
         self.alerts.check().map_err(Error::Invalid)?;
         self.evaluation.check().map_err(Error::Invalid)?;
+        self.tools.check(&self.tokens).map_err(Error::Invalid)?;
         self.cache.check().map_err(Error::Invalid)?;
         self.memory.check(&self.providers).map_err(Error::Invalid)?;
         self.redis.as_ref().map_or(Ok(()), Redis::check).map_err(Error::Invalid)?;
@@ -351,7 +357,8 @@ impl Config {
         let backup = redacted.backup.iter_mut().map(|backup| &mut backup.to);
         let backup = backup.chain(redacted.archive.iter_mut().map(|archive| &mut archive.to));
         let redis = redacted.redis.iter_mut().filter_map(|redis| redis.url.as_mut());
-        let log = redacted.log.url.iter_mut();
+        let log =
+            redacted.log.url.iter_mut().chain(redacted.tools.mcp.values_mut().map(|server| &mut server.url));
         for url in
             providers.chain(webhook).chain(heartbeat).chain(traces).chain(backup).chain(redis).chain(log)
         {

@@ -98,6 +98,7 @@ impl Server {
         };
         let rejoin = rejoin::resume(&mut config)?;
         let access = Access::read(&config, &redactor)?;
+        let tools = Arc::new(config.tools.build(&redactor).map_err(StartError::Secret)?);
         let (quic, losses) = listen_quic(&config, access.tls.as_ref())?;
         let vendor = vendors::start_simulated(&config).await?;
         let notifier = config.alerts.notifier(&redactor).map_err(StartError::Secret)?;
@@ -127,7 +128,7 @@ impl Server {
 
         let node = Arc::new(Node::start(options, peer_listener, Arc::new(SystemClock)).await?);
         traces.iter().for_each(|traces| traces.start(&node));
-        let services = parts::services(&config, &node, router, redis.as_ref()).await?;
+        let services = parts::services(&config, &node, router, tools, redis.as_ref()).await?;
         let guard_task = tokio::spawn(Arc::clone(&services.guard).report_suspects(node.groups().clone()));
         let ((stop, stopping), grpc_port) = (watch::channel(false), grpc.port());
         let foundation =

@@ -87,6 +87,7 @@ pub(super) fn gateway(
         backups: Arc::clone(&backups),
         regions: regions.clone(),
         providers: Arc::clone(&services.router),
+        tools: Arc::clone(&services.tools),
         gates: [&access.http_gate, &access.grpc_gate].map(Arc::clone),
         tls: access.tls.clone(),
         redis,
@@ -147,6 +148,7 @@ pub(super) async fn services(
     config: &Config,
     node: &Node,
     router: Arc<Router>,
+    tools: Arc<tools::Tools>,
     redis: Option<&Arc<Redis>>,
 ) -> Result<Services, StartError> {
     let timeouts = Timeouts {
@@ -173,5 +175,18 @@ pub(super) async fn services(
     let memory = Arc::new(Memory::new(config.memory.index_mib << 20, embedder, shared));
     let groups = Arc::new(node.groups().clone());
     let files = Arc::new(FileLimit::new(config.capacity.files));
-    Ok(Services { router, clock, workers, evaluator, guard, specs, cache, memory, groups, sweep, files })
+    Ok(Services {
+        router,
+        clock,
+        workers,
+        evaluator,
+        guard,
+        specs,
+        cache,
+        memory,
+        groups,
+        sweep,
+        files,
+        tools,
+    })
 }

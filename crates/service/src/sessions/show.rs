@@ -80,6 +80,10 @@ pub(super) fn kind(specs: &SpecCache, definition: &Definition, step: StepId) -> 
             Ok(Spec { task: Task::Agent(_), .. }) => "agent",
             _ => "value",
         },
+        NodeKind::Call => match specs.get(definition, step.node).as_deref() {
+            Ok(Spec { task: Task::Mcp(_), .. }) => "mcp",
+            _ => "http",
+        },
         NodeKind::Task { .. } => "task",
         NodeKind::Branch { .. } => "branch",
         NodeKind::Fork { .. } => "fork",

@@ -68,6 +68,9 @@ impl Sessions {
     /// What few starts need is boxed here and in the callees, because the future is copied several times.
     async fn start(&self, tenant: &str, start: &mut Start) -> Result<Committed> {
         let (workflow, definition) = self.workflows.definition(tenant, &start.workflow).await?;
+        if matches!(start.workflow, WorkflowRef::Source(_)) {
+            self.workflows.check_policy(tenant, &definition)?;
+        }
         // A built-in workflow has no misspelt roles, and its user may well leave some of them to `default`.
         let warnings = self
             .workflows

@@ -1,5 +1,6 @@
 //! Workflows: resolving names and sources to definitions.
 
+mod policy;
 mod roles;
 
 use std::{collections::BTreeSet, sync::Arc};
@@ -34,6 +35,7 @@ pub struct Workflows {
     shards: Shards,
     evaluator: Arc<Evaluator>,
     specs: Arc<SpecCache>,
+    tools: Arc<tools::Tools>,
     pub(crate) roles: Roles,
 }
 
@@ -45,6 +47,7 @@ impl Workflows {
             shards,
             evaluator: Arc::clone(&services.evaluator),
             specs: Arc::clone(&services.specs),
+            tools: Arc::clone(&services.tools),
             roles: Roles::new(roles),
         }
     }
@@ -81,6 +84,7 @@ impl Workflows {
         revision: Option<Revision>,
     ) -> Result<AppliedWorkflow> {
         let definition = self.compile("workflow", source).await?;
+        self.check_policy(tenant, &definition)?;
         let (name, hash) = (definition.name.clone(), definition.hash);
         let group = self.shards.group(ShardId(0))?;
         let of_roles = self.roles.check(&definition).unwrap_or_default();

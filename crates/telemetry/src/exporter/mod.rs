@@ -3,6 +3,7 @@
 //! The functions that add to a [`Snapshot`] take their source as an option. Without one they only describe their
 //! metrics, which is how the reference lists them without a running node.
 
+mod calls;
 mod certificates;
 mod gauges;
 mod load;
@@ -53,6 +54,8 @@ pub struct Exporter {
     pub regions: Regions,
     /// The providers of each role.
     pub providers: Arc<providers::Router>,
+    /// HTTP requests and MCP calls of steps.
+    pub tools: Arc<tools::Tools>,
     /// Connections of HTTP and of gRPC, in this order.
     pub gates: [Arc<Gate>; 2],
     /// Certificates, if TLS is configured.
@@ -132,6 +135,7 @@ fn snapshot(slos: &Slos, exporter: Option<&Exporter>, desired_workers: Vec<([Str
     load::desired_workers(&mut snapshot, desired_workers);
     certificates::collect(&mut snapshot, exporter);
     upkeep::collect(&mut snapshot, exporter);
+    calls::collect(&mut snapshot, exporter);
     load::evaluations(&mut snapshot, exporter);
     load::connections(&mut snapshot, exporter);
     gauges::collect(&mut snapshot, exporter);

@@ -7,7 +7,7 @@ use std::{
 
 use crate::tidy::{root, sources};
 
-const WITHOUT_CIRCLES: [&str; 11] = [
+const WITHOUT_CIRCLES: [&str; 12] = [
     "api",
     "auth",
     "dashboard",
@@ -18,6 +18,7 @@ const WITHOUT_CIRCLES: [&str; 11] = [
     "server",
     "service",
     "telemetry",
+    "tools",
     "workers",
 ];
 

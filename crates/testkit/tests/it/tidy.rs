@@ -8,7 +8,7 @@ use std::{
 };
 
 /// The crates that each crate may use. The diagram in docs/ARCHITECTURE.md is generated from this table and the next.
-const MAY_USE: [(&str, &[&str]); 34] = [
+const MAY_USE: [(&str, &[&str]); 35] = [
     ("ids", &[]),
     ("random", &[]),
     ("machine", &["ids"]),
@@ -21,6 +21,7 @@ const MAY_USE: [(&str, &[&str]); 34] = [
     ("evaluator", &["workflow"]),
     ("storage", &["ids", "machine", "proto"]),
     ("providers", &["ids", "machine"]),
+    ("tools", &["providers", "workflow"]),
     ("consensus", &["ids", "machine", "proto", "random", "storage", "tls"]),
     ("memory", &["consensus", "ids", "machine", "redis-tier", "storage"]),
     ("workers", &["consensus", "ids", "machine", "proto", "random", "workflow"]),
@@ -36,6 +37,7 @@ const MAY_USE: [(&str, &[&str]); 34] = [
             "providers",
             "random",
             "storage",
+            "tools",
             "workers",
             "workflow",
         ],
@@ -61,6 +63,7 @@ const MAY_USE: [(&str, &[&str]); 34] = [
             "random",
             "redis-tier",
             "storage",
+            "tools",
             "workers",
             "workflow",
         ],
@@ -86,6 +89,7 @@ const MAY_USE: [(&str, &[&str]); 34] = [
             "sla",
             "storage",
             "tls",
+            "tools",
             "workflow",
         ],
     ),
@@ -132,6 +136,7 @@ const MAY_USE: [(&str, &[&str]); 34] = [
             "storage",
             "telemetry",
             "tls",
+            "tools",
             "workers",
         ],
     ),
@@ -154,6 +159,7 @@ const MAY_USE: [(&str, &[&str]); 34] = [
             "service",
             "telemetry",
             "tls",
+            "tools",
             "workflow",
         ],
     ),

@@ -1,0 +1,266 @@
+//! Sends the request of an `http` step, follows its redirects, and turns the response into an output.
+
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use bytes::Bytes;
+use reqwest::{
+    Method, Response, Url,
+    header::{ACCEPT, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, LOCATION},
+};
+use serde_json::{Map, Value, json};
+use workflow::{HttpCall, footprint};
+
+use crate::{
+    client::Client,
+    error::{Error, is_transient_status},
+    policy::Policy,
+    secrets::{Secrets, Spellings},
+    url,
+};
+
+const REDIRECTS_MAX: usize = 5;
+/// How much of an error's body is read, in bytes. It is more than is quoted, so that no secret is quoted in part.
+const ERROR_BYTES_MAX: usize = 32 << 10;
+/// How much of an error's body is quoted, in bytes.
+const QUOTED_BYTES_MAX: usize = 2 << 10;
+const UNAVAILABLE: &str = "http_unavailable";
+
+/// A request whose templates are rendered.
+#[derive(Debug)]
+pub struct HttpRequest<'a> {
+    /// What the workflow says.
+    pub call: &'a HttpCall,
+    /// The values in its URL.
+    pub values: Vec<String>,
+    /// The fields of its query.
+    pub query: Vec<(String, String)>,
+    /// Its headers.
+    pub headers: Vec<(String, String)>,
+    /// Its body.
+    pub body: Option<Body>,
+}
+
+/// The body of a request.
+#[derive(Debug)]
+pub enum Body {
+    /// JSON text.
+    Json(Bytes),
+    /// Plain text.
+    Text(String),
+}
+
+/// A request on its way to its next host.
+pub(crate) struct Hop {
+    method: Method,
+    url: Url,
+    headers: HeaderMap,
+    body: Option<Bytes>,
+}
+
+impl Hop {
+    pub(crate) fn first(request: HttpRequest<'_>, idempotency_key: &str) -> Result<Self, Error> {
+        let invalid = |message: String| Error::permanent("invalid_request", message);
+        let url = url::expand(&request.call.url, &request.values, &request.query)?;
+        let method =
+            Method::from_bytes(request.call.method.as_bytes()).map_err(|error| invalid(error.to_string()))?;
+        let body = request.body.map(|body| match body {
+            Body::Json(json) => ("application/json", json),
+            Body::Text(text) => ("text/plain; charset=utf-8", Bytes::from(text)),
+        });
+        let (media_type, body) = body.unzip();
+        let defaults = media_type.map(|media_type| ("content-type", media_type)).into_iter();
+        let given = request.headers.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+        let mut headers = HeaderMap::new();
+        for (name, value) in defaults.chain([("idempotency-key", idempotency_key)]).chain(given) {
+            let (Ok(parsed), Ok(value)) =
+                (HeaderName::from_bytes(name.as_bytes()), HeaderValue::from_str(value))
+            else {
+                return Err(invalid(format!(
+                    "the header `{name}` contains a line break or another control character"
+                )));
+            };
+            headers.try_insert(parsed, value).map_err(|_| invalid("too many headers".to_owned()))?;
+        }
+        // Some servers insist on a length, which is sent only with a body.
+        let body =
+            body.or_else(|| [Method::POST, Method::PUT, Method::PATCH].contains(&method).then(Bytes::new));
+        Ok(Self { method, url, headers, body })
+    }
+
+    /// Sends the request until a response is no redirect. Returns that if it completes the step.
+    pub(crate) async fn send(
+        mut self,
+        (policy, client, secrets): (&Policy, &Client, &Secrets),
+        tenant: &str,
+        call: &HttpCall,
+    ) -> Result<Response, Error> {
+        policy.permit_url(tenant, &self.url).map_err(Error::policy_violation)?;
+        let mut credential: Option<(HeaderName, HeaderValue)> = None;
+        if let Some(name) = &call.secret {
+            let found = policy.credential(tenant, name, &self.url).map_err(Error::policy_violation)?;
+            credential = Some(secrets.header(name, found)?);
+        }
+        for _ in 0..=REDIRECTS_MAX {
+            let mut headers = self.headers.clone();
+            if let Some((name, value)) = credential.clone() {
+                headers.insert(name, value);
+            }
+            let mut request =
+                client.for_url(&self.url)?.request(self.method.clone(), self.url.clone()).headers(headers);
+            if let Some(body) = &self.body {
+                request = request.body(body.clone());
+            }
+            let response =
+                request.send().await.map_err(|error| Error::from_transport(UNAVAILABLE, &error))?;
+            let status = response.status().as_u16();
+            if response.status().is_success() || call.accept.contains(&status) {
+                return Ok(response);
+            }
+            let Some(target) = self.redirect_target(&response) else {
+                return Err(self.failure(response, &secrets.spellings()).await);
+            };
+            let permitted = policy.permit_url(tenant, &target);
+            permitted.map_err(|reason| Error::policy_violation(format!("redirected, but {reason}")))?;
+            if target.origin() != self.url.origin() {
+                // Any header of the workflow may be a credential too.
+                credential = None;
+                let is_kept =
+                    |name: &HeaderName| name == ACCEPT || name == CONTENT_TYPE || name == "idempotency-key";
+                let kept = self.headers.iter().filter(|(name, _)| is_kept(name));
+                self.headers = kept.map(|(name, value)| (name.clone(), value.clone())).collect();
+            }
+            if (status == 303 && self.method != Method::HEAD) || (status < 303 && self.method == Method::POST)
+            {
+                (self.method, self.body) = (Method::GET, None);
+                self.headers.remove(CONTENT_TYPE);
+            }
+            self.url = target;
+        }
+        Err(Error::permanent("http_status", format!("more than {REDIRECTS_MAX} redirects")))
+    }
+
+    fn redirect_target(&self, response: &Response) -> Option<Url> {
+        let is_redirect = matches!(response.status().as_u16(), 301..=303 | 307 | 308);
+        let location = response.headers().get(LOCATION).filter(|_| is_redirect)?;
+        let target = self.url.join(location.to_str().ok()?).ok()?;
+        // The client would send a user in the URL as a credential.
+        (target.username().is_empty() && target.password().is_none()).then_some(target)
+    }
+
+    async fn failure(&self, mut response: Response, secrets: &Spellings) -> Error {
+        let mut body = Vec::new();
+        // The status is the error, whether or not its body arrives.
+        let _ = read(&mut response, &mut body, ERROR_BYTES_MAX).await;
+        secrets.redact_bytes(&mut body);
+        body.truncate(QUOTED_BYTES_MAX);
+        let (status, origin) = (response.status(), self.url.origin().ascii_serialization());
+        let (path, body) = (self.url.path(), String::from_utf8_lossy(&body));
+        Error {
+            code: "http_status",
+            message: format!("{status} from {} {origin}{path}: {}", self.method, body.trim()),
+            is_transient: is_transient_status(status.as_u16()),
+            retry_after: providers::retry_after(response.headers()).unwrap_or_default(),
+        }
+    }
+}
+
+/// Reads a body until it ends, or exceeds `bytes_max`.
+async fn read(response: &mut Response, body: &mut Vec<u8>, bytes_max: usize) -> Result<(), Error> {
+    while body.len() <= bytes_max {
+        let chunk = response.chunk().await.map_err(|error| Error::from_transport(UNAVAILABLE, &error))?;
+        let Some(chunk) = chunk else { break };
+        body.extend_from_slice(&chunk);
+    }
+    Ok(())
+}
+
+/// A response that has arrived.
+pub(crate) struct Received {
+    status: u16,
+    headers: Map<String, Value>,
+    /// Without its parameters, and in lower case.
+    media_type: String,
+    body: Vec<u8>,
+}
+
+impl Received {
+    pub(crate) async fn read(
+        mut response: Response,
+        call: &HttpCall,
+        bytes_max: usize,
+    ) -> Result<Self, Error> {
+        if response.content_length().is_some_and(|length| length > bytes_max as u64) {
+            return Err(Error::too_large(bytes_max));
+        }
+        let mut body = Vec::new();
+        read(&mut response, &mut body, bytes_max).await?;
+        if body.len() > bytes_max {
+            return Err(Error::too_large(bytes_max));
+        }
+        let header = |name: &str| {
+            let values = response.headers().get_all(name).iter();
+            let values: Vec<_> = values.map(|value| String::from_utf8_lossy(value.as_bytes())).collect();
+            (!values.is_empty()).then(|| values.join(", "))
+        };
+        let headers =
+            call.response_headers.iter().map(|name| (name.clone(), Value::from(header(name)))).collect();
+        let content_type = header("content-type").unwrap_or_default();
+        let media_type = content_type.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
+        Ok(Self { status: response.status().as_u16(), headers, media_type, body })
+    }
+
+    /// The output of the step. The caller still has to remove secrets from its strings.
+    pub(crate) fn into_output(self, secrets: &Spellings) -> Result<Value, Error> {
+        let mut output = json!({"status": self.status});
+        output["headers"] = Value::Object(self.headers);
+        output["body"] = body_value(&self.media_type, self.body, secrets)?;
+        Ok(output)
+    }
+}
+
+/// A body as JSON if it is that, or else as text if it is that, or else as a file.
+fn body_value(media_type: &str, mut body: Vec<u8>, secrets: &Spellings) -> Result<Value, Error> {
+    if body.is_empty() {
+        return Ok(Value::Null);
+    }
+    let format = media_type.rsplit(['/', '+']).next().unwrap_or_default();
+    if format == "json" {
+        footprint::check(&body)
+            .map_err(|error| Error::permanent("output_too_large", format!("the response: {error}")))?;
+        if let Ok(value) = workflow::json::parse(&body) {
+            return Ok(value);
+        }
+    }
+    let text_formats = ["", "json", "xml", "yaml", "javascript", "x-ndjson", "x-www-form-urlencoded"];
+    if media_type.starts_with("text/") || text_formats.contains(&format) {
+        match String::from_utf8(body) {
+            Ok(text) => return Ok(Value::String(text)),
+            Err(error) => body = error.into_bytes(),
+        }
+    }
+    secrets.redact_bytes(&mut body);
+    let mut file =
+        json!({"media_type": if media_type.is_empty() { "application/octet-stream" } else { media_type }});
+    file["base64"] = Value::String(STANDARD.encode(body));
+    Ok(file)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_body_is_json_or_text_or_a_file() {
+        let value = |media_type: &str, body: &[u8]| {
+            body_value(media_type, body.to_vec(), &Spellings::default()).unwrap()
+        };
+        assert_eq!(value("application/problem+json", b"[1]"), json!([1]));
+        assert_eq!(value("application/json", b"[1"), json!("[1"));
+        assert_eq!(value("application/json", b""), json!(null));
+        assert_eq!(value("text/csv", b"[1]"), json!("[1]"));
+        assert_eq!(value("text/plain", b"\xff"), json!({"media_type": "text/plain", "base64": "/w=="}));
+        assert_eq!(
+            value("application/pdf", b"%PDF"),
+            json!({"media_type": "application/pdf", "base64": "JVBERg=="})
+        );
+    }
+}

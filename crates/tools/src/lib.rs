@@ -1,0 +1,24 @@
+//! HTTP requests and MCP calls of workflows, and the allow-lists of tenants.
+//!
+//! - **Invariant:** a request goes only to a host that the [`Policy`] allows, at an address that passes the [`Guard`].
+//! - **Invariant:** no output and no error contains a configured secret.
+//! - **Not here:** templates, retries, starting processes.
+
+mod client;
+mod error;
+mod guard;
+mod hosts;
+mod http;
+pub mod mcp;
+mod policy;
+mod secrets;
+mod tools;
+mod url;
+
+pub use error::Error;
+pub use guard::Guard;
+pub use hosts::HostPattern;
+pub use http::{Body, HttpRequest};
+pub use policy::{AllowList, McpServer, Policy};
+pub use secrets::Credential;
+pub use tools::{CallTotals, Caller, Tools};

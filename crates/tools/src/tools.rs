@@ -1,0 +1,212 @@
+//! What all calls of a node have in common: the policy, a time limit, the removal of secrets, and counters.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use providers::Redactor;
+use serde_json::Value;
+use tokio::time::Instant;
+use workflow::Use;
+
+use crate::{
+    client::Client,
+    error::Error,
+    guard::Guard,
+    http::{Hop, HttpRequest, Received},
+    mcp::{
+        self,
+        pool::{Endpoint, Lease, Pool},
+    },
+    policy::Policy,
+    secrets::{Secrets, Spellings},
+};
+
+/// Time limit for the list of a server's tools.
+const LIST_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Makes the calls of a node. The default allows none.
+#[derive(Default)]
+pub struct Tools {
+    policy: Policy,
+    client: Client,
+    secrets: Secrets,
+    servers: Pool,
+    totals: Mutex<BTreeMap<[&'static str; 2], CallTotals>>,
+}
+
+/// On whose behalf a call is made, and within which limits.
+#[derive(Debug, Clone)]
+pub struct Caller {
+    /// The tenant of the session.
+    pub tenant: String,
+    /// The same for all attempts of the step.
+    pub idempotency_key: String,
+    /// Time limit of the call; zero for none.
+    pub timeout: Duration,
+    /// Maximum size of its output as JSON.
+    pub bytes_max: usize,
+}
+
+/// The calls of one kind with one outcome.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct CallTotals {
+    /// Their number.
+    pub count: u64,
+    /// The sum of their durations.
+    pub duration: Duration,
+}
+
+impl Tools {
+    /// Reads all secrets once, and tells `redactor` about them.
+    ///
+    /// # Errors
+    ///
+    /// A secret is missing or unusable.
+    pub fn new(policy: Policy, guard: Guard, redactor: Redactor) -> Result<Self, Error> {
+        let secrets = Secrets::new(redactor);
+        for (name, credential) in &policy.secrets {
+            secrets.header(name, credential)?;
+        }
+        Ok(Self { policy, client: Client::new(guard), secrets, ..Self::default() })
+    }
+
+    /// The allow-lists.
+    #[must_use]
+    pub fn policy(&self) -> &Policy {
+        &self.policy
+    }
+
+    /// Checks, when a step runs, that its tenant may use a queue or a workflow. Calls check for themselves.
+    ///
+    /// # Errors
+    ///
+    /// `policy_violation`.
+    pub fn permit(&self, tenant: &str, used: &Use) -> Result<(), Error> {
+        let kind = if matches!(used, Use::Workflow(_)) { "child" } else { "task" };
+        let permitted = self.policy.permit(tenant, used).map_err(Error::policy_violation);
+        permitted.inspect_err(|error| self.count([kind, error.code], Duration::ZERO))
+    }
+
+    /// The calls so far, by their kind and by `ok` or the code of their failure.
+    #[must_use]
+    pub fn totals(&self) -> Vec<([&'static str; 2], CallTotals)> {
+        self.totals.lock().iter().map(|(labels, totals)| (*labels, *totals)).collect()
+    }
+
+    /// Sends a request. Returns the output of its step as JSON.
+    ///
+    /// # Errors
+    ///
+    /// It is not allowed, fails, or has a status that it does not accept.
+    pub async fn http(&self, caller: &Caller, request: HttpRequest<'_>) -> Result<Bytes, Error> {
+        let call = async {
+            let call = request.call;
+            let hop = Hop::first(request, &caller.idempotency_key)?;
+            let response =
+                hop.send((&self.policy, &self.client, &self.secrets), &caller.tenant, call).await?;
+            let received = Received::read(response, call, caller.bytes_max).await?;
+            self.encode(caller.bytes_max, move |secrets| received.into_output(secrets)).await
+        };
+        self.run("http", caller.timeout, Box::pin(call)).await
+    }
+
+    /// Calls a tool of an MCP server. Returns the output of its step as JSON.
+    ///
+    /// # Errors
+    ///
+    /// It is not allowed, the server is unavailable, or the tool fails.
+    pub async fn mcp(
+        &self,
+        caller: &Caller,
+        server: &str,
+        tool: &str,
+        arguments: Value,
+    ) -> Result<Bytes, Error> {
+        let call = async {
+            let lease = self.connect(caller, server, tool).await?;
+            let result = lease.connection.call(tool, arguments, &caller.idempotency_key).await;
+            let output = lease.finish(result).await?;
+            self.encode(caller.bytes_max, move |_| Ok(output)).await
+        };
+        self.run("mcp", caller.timeout, Box::pin(call)).await
+    }
+
+    /// The description of an MCP server's tool, and the schema of its arguments.
+    ///
+    /// # Errors
+    ///
+    /// It is not allowed, or the server is unavailable or has no such tool.
+    pub async fn describe(
+        &self,
+        caller: &Caller,
+        server: &str,
+        tool: &str,
+    ) -> Result<(String, Value), Error> {
+        let call = async {
+            let lease = self.connect(caller, server, tool).await?;
+            let result = lease.connection.list().await;
+            let list: Arc<Value> = lease.finish(result).await?;
+            mcp::describe(&list, tool)
+        };
+        let (mut description, mut schema) = self.run("mcp_list", LIST_TIMEOUT, Box::pin(call)).await?;
+        let secrets = self.secrets.spellings();
+        secrets.redact_text(&mut description);
+        secrets.redact_value(&mut schema);
+        Ok((description, schema))
+    }
+
+    async fn connect(&self, caller: &Caller, name: &str, tool: &str) -> Result<Lease, Error> {
+        let server = self.policy.server(&caller.tenant, name, tool).map_err(Error::policy_violation)?;
+        let secret = server.secret.as_ref().and_then(|name| self.policy.secrets.get_key_value(name));
+        let credential =
+            secret.map(|(name, credential)| self.secrets.header(name, credential)).transpose()?;
+        let client = self.client.for_url(&server.url)?;
+        let endpoint = Endpoint { client, url: &server.url, credential, bytes_max: caller.bytes_max };
+        self.servers.connect(&caller.tenant, name, endpoint).await
+    }
+
+    /// Builds an output and writes it without secrets. It may have megabytes, so another thread does that.
+    async fn encode(
+        &self,
+        bytes_max: usize,
+        output: impl FnOnce(&Spellings) -> Result<Value, Error> + Send + 'static,
+    ) -> Result<Bytes, Error> {
+        let secrets = self.secrets.spellings();
+        let encoded = tokio::task::spawn_blocking(move || {
+            let mut output = output(&secrets)?;
+            secrets.redact_value(&mut output);
+            let json = output.to_string();
+            if json.len() > bytes_max { Err(Error::too_large(bytes_max)) } else { Ok(Bytes::from(json)) }
+        });
+        encoded.await.map_err(|error| Error::transient("value_unavailable", error.to_string()))?
+    }
+
+    async fn run<T>(
+        &self,
+        kind: &'static str,
+        timeout: Duration,
+        call: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
+        let began = Instant::now();
+        let result = if timeout.is_zero() {
+            call.await
+        } else {
+            let timed_out =
+                |_| Err(Error::transient("timeout", format!("timed out after {} ms", timeout.as_millis())));
+            tokio::time::timeout(timeout, call).await.unwrap_or_else(timed_out)
+        };
+        self.count([kind, result.as_ref().map_or_else(|error| error.code, |_| "ok")], began.elapsed());
+        result.map_err(|mut error| {
+            self.secrets.spellings().redact_text(&mut error.message);
+            error
+        })
+    }
+
+    fn count(&self, labels: [&'static str; 2], duration: Duration) {
+        let mut all = self.totals.lock();
+        let totals = all.entry(labels).or_default();
+        totals.count += 1;
+        totals.duration += duration;
+    }
+}
