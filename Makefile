@@ -52,6 +52,8 @@ test: setup ## Runs every test.
 	@deploy/dev/setup.sh testing
 	@deploy/dev/previous.sh || { [ -z "$$CI" ] && echo "NOT RUN: upgrade tests between two releases"; }
 	@deploy/dev/redis.sh || { [ -z "$$CI" ] && echo "NOT RUN: tests of vectors in Redis"; }
+	@{ deploy/dev/python.sh mcp-1 mcp==1.30.0 && deploy/dev/python.sh mcp-2 mcp==2.4.1; } >/dev/null || \
+	  { [ -z "$$CI" ] && echo "NOT RUN: tests with the MCP SDK"; }
 	$(BUILD)
 	cargo test --locked --workspace
 

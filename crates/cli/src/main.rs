@@ -5,6 +5,7 @@
 mod client;
 mod commands;
 mod json_lines;
+mod limits;
 mod log;
 mod output;
 mod process;

@@ -8,6 +8,7 @@ use std::{
     io,
     os::fd::AsFd,
     process::{ExitStatus, Stdio},
+    sync::OnceLock,
     time::Duration,
 };
 
@@ -21,7 +22,7 @@ use tokio::{
 use tokio_util::task::{TaskTracker, task_tracker::TaskTrackerToken};
 
 /// Time between SIGTERM and SIGKILL.
-const GRACE: Duration = Duration::from_secs(5);
+pub(crate) const GRACE: Duration = Duration::from_secs(5);
 const POLL: Duration = Duration::from_millis(20);
 /// Size of the read buffer.
 const BUFFER_BYTES: usize = 32 << 10;
@@ -42,18 +43,15 @@ impl Commands {
         command: &mut Command,
         input: &[u8],
         (output, errors): (&mut impl Sink, &mut impl Sink),
+        group: &OnceLock<Pid>,
     ) -> anyhow::Result<ExitStatus> {
-        let mut child = command
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .process_group(0)
-            .spawn()?;
+        let command = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        let mut running = self.spawn(command, group)?;
+        let child = &mut running.child;
         let (stdin, stdout, stderr) = (child.stdin.take(), child.stdout.take(), child.stderr.take());
         let (mut stdin, mut stdout) =
             (stdin.context("no standard input")?, stdout.context("no standard output")?);
         let mut stderr = stderr.context("no standard error")?;
-        let mut running = ProcessGroup::new(self, child)?;
         let exchange = async {
             let write = async {
                 // The command may exit without reading its input.
@@ -71,6 +69,13 @@ impl Commands {
         drain(&stdout, output);
         drain(&stderr, errors);
         Ok(status)
+    }
+
+    /// Starts a command, and sets `group` to its process group. Dropping the result terminates it.
+    pub(crate) fn spawn(&self, command: &mut Command, group: &OnceLock<Pid>) -> io::Result<ProcessGroup> {
+        let running = ProcessGroup::new(self, command.process_group(0).spawn()?)?;
+        group.get_or_init(|| running.group);
+        Ok(running)
     }
 
     /// Waits until all process groups have ended or were killed.
@@ -96,8 +101,8 @@ fn drain(from: &impl AsFd, to: &mut impl Sink) {
 }
 
 /// A process group and the child that leads it.
-struct ProcessGroup {
-    child: Child,
+pub(crate) struct ProcessGroup {
+    pub(crate) child: Child,
     group: Pid,
     commands: Commands,
     _token: TaskTrackerToken,
@@ -145,8 +150,10 @@ mod tests {
     async fn run(commands: &Commands, script: &str) -> (Option<i32>, String) {
         let (mut output, mut errors) = (Vec::new(), Vec::new());
         let mut command = Command::new("sh");
-        let status =
-            commands.run(command.args(["-c", script]), b"in", (&mut output, &mut errors)).await.unwrap();
+        let status = commands
+            .run(command.args(["-c", script]), b"in", (&mut output, &mut errors), &OnceLock::new())
+            .await
+            .unwrap();
         (status.code(), String::from_utf8(output).unwrap())
     }
 

@@ -23,6 +23,6 @@ pub use logs::WithLogs;
 pub use node::{NodeProcess, NodeSpec, binary, wait_until};
 pub use ports::free_address;
 pub use redis::RedisServer;
-pub use requirements::{not_run, previous_binary};
+pub use requirements::{not_run, previous_binary, python_with};
 pub use skewed_clock::skewed_clock;
 pub use small_disk::SmallDisk;

@@ -42,3 +42,18 @@ pub fn previous_binary() -> Option<PathBuf> {
     }
     found
 }
+
+/// The Python of an environment that `make test` installs. `None`, with a message, if it has not.
+///
+/// # Panics
+///
+/// Like [`not_run`].
+#[must_use]
+pub fn python_with(environment: &str) -> Option<PathBuf> {
+    let found =
+        installed(&format!("environments/{environment}")).filter(|found| found.join("installed").is_file());
+    if found.is_none() {
+        not_run(&format!("the Python environment {environment}, which `make test` installs"));
+    }
+    found.map(|directory| directory.join("bin/python"))
+}

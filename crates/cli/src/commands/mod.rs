@@ -16,6 +16,7 @@ mod follow;
 pub(crate) mod inbox;
 mod inputs;
 pub(crate) mod lock;
+mod mcp_servers;
 pub(crate) mod memory;
 mod memory_import;
 mod merged;

@@ -1,21 +1,29 @@
 //! `workers` and `run-worker`.
 
-use std::{ops::RangeInclusive, process::ExitCode, sync::Arc, time::Duration};
+use std::{
+    ops::RangeInclusive,
+    process::ExitCode,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use anyhow::Context as _;
 use api::queues::{self, QueueList, SetQueueRequest};
 use clap::{Args, Subcommand};
+use futures_util::FutureExt as _;
 use sdk::worker::{Failure, Options, Task};
 use serde::Serialize;
 use serde_json::{Map, Value};
-use tokio::{process::Command as Process, sync::watch};
+use tokio::sync::watch;
 
 use super::{
+    mcp_servers::McpServers,
     memory::duration,
     merged::{in_region, warn_of_missing},
 };
 use crate::{
     Remote,
+    limits::{Limiter, Limits},
     output::{Format, json, line, table, text, warn},
     process::{Commands, Sink},
 };
@@ -97,6 +105,11 @@ pub(crate) struct RunWorkerArgs {
     /// Bearer token.
     #[arg(long, env = "ORCHESTRA_TOKEN", hide_env_values = true)]
     token: Option<String>,
+    #[command(flatten)]
+    limits: Limits,
+    /// The command is an MCP server on standard input and output. Workflows call its tools with `mcp` and `queue`.
+    #[arg(long)]
+    mcp: bool,
     /// Command to run, with its arguments.
     #[arg(last = true, required = true)]
     command: Vec<String>,
@@ -240,9 +253,15 @@ pub(crate) async fn run_worker(args: RunWorkerArgs) -> anyhow::Result<ExitCode> 
         let _ = tokio::time::timeout(Duration::from_secs(drain_seconds), again).await;
     };
     let (command, commands) = (Arc::new(args.command), Commands::default());
+    let limiter = Limiter::new(args.limits);
+    let servers =
+        args.mcp.then(|| Arc::new(McpServers::new(Vec::clone(&command), commands.clone(), limiter.clone())));
     let handler = {
-        let commands = commands.clone();
-        move |task| run_command(commands.clone(), Arc::clone(&command), task)
+        let (commands, servers) = (commands.clone(), servers.clone());
+        move |task: Task| match servers.clone() {
+            Some(servers) => async move { servers.serve(task).await }.boxed(),
+            None => run_command(commands.clone(), limiter.clone(), Arc::clone(&command), task).boxed(),
+        }
     };
     let result = tokio::select! {
         result = sdk::worker::run(options, handler, stop) => result,
@@ -251,6 +270,9 @@ pub(crate) async fn run_worker(args: RunWorkerArgs) -> anyhow::Result<ExitCode> 
             Ok(())
         }
     };
+    if let Some(servers) = servers {
+        servers.close();
+    }
     commands.end().await;
     result?;
     Ok(ExitCode::SUCCESS)
@@ -303,15 +325,21 @@ async fn report(task: Task, mut lines: watch::Receiver<String>) {
     }
 }
 
-async fn run_command(commands: Commands, command: Arc<Vec<String>>, task: Task) -> Result<Value, Failure> {
+async fn run_command(
+    commands: Commands,
+    limiter: Limiter,
+    command: Arc<Vec<String>>,
+    task: Task,
+) -> Result<Value, Failure> {
     let failed = |code: &str, permanent, message: String| Failure { code: code.into(), message, permanent };
     let mut output = Stdout::default();
     let (latest, lines) = watch::channel(String::new());
     tokio::spawn(report(task.clone(), lines));
     let mut errors = Stderr { latest, kept: Vec::new(), line: Vec::new() };
-    let mut process = Process::new(&command[0]);
+    let confined = limiter.confine(&command, limiter.limits.for_task(&task)?);
+    let (mut process, mut confinement) =
+        confined.map_err(|error| failed("command_not_run", false, format!("cgroup: {error}")))?;
     process
-        .args(&command[1..])
         .env("ORCHESTRA_SESSION", &task.session)
         .env("ORCHESTRA_STEP", &task.step)
         .env("ORCHESTRA_QUEUE", &task.queue)
@@ -319,7 +347,9 @@ async fn run_command(commands: Commands, command: Arc<Vec<String>>, task: Task) 
         .env("ORCHESTRA_IDEMPOTENCY_KEY", &task.idempotency_key)
         .env("TRACEPARENT", &task.traceparent);
     let input = task.input.to_string();
-    let status = commands.run(&mut process, input.as_bytes(), (&mut output, &mut errors)).await;
+    let group = OnceLock::new();
+    let running = commands.run(&mut process, input.as_bytes(), (&mut output, &mut errors), &group);
+    let status = confinement.enforce(&group, running).await?;
     let status =
         status.map_err(|error| failed("command_not_run", false, format!("{}: {error:#}", command[0])))?;
     if !status.success() {

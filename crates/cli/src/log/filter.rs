@@ -33,6 +33,10 @@ const ALIASES: &[(&str, &str)] = &[
 /// Builds the filter for these levels. An error says what was expected.
 pub(crate) fn parse(levels: &str) -> Result<EnvFilter, String> {
     let mut directives = aliased_directives(levels);
+    if !levels.is_empty() {
+        // The MCP library logs what servers say, which may echo a secret. Its errors are in the failures of steps.
+        directives.push("rmcp=off".to_owned());
+    }
     directives.push(levels.to_owned());
     EnvFilter::try_new(directives.join(",")).map_err(|error| {
         format!("{levels:?}: {error}; expected a level, or levels per module, such as warn,engine=debug")
