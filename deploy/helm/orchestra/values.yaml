@@ -97,6 +97,8 @@ workerDefaults:
   command: []
   # With false, `command` (or the image's own) is a whole worker, written with an SDK.
   runWorker: true
+  # Further options of `orchestra run-worker`, such as [--mcp, --memory=256MiB].
+  options: []
   # Tasks at a time in each pod.
   capacity: 1
   # Seconds that running tasks get to finish when a pod stops.
@@ -144,6 +146,9 @@ networkPolicy:
         matchLabels: {kubernetes.io/metadata.name: monitoring}
   # In a world, the addresses of the other regions; [] is everybody.
   regions: []
+  # Where nodes may connect, as the `egress` of a NetworkPolicy; [] is everywhere. The release's own pods, DNS and
+  # `regions` are added. List the model vendors, the hosts and MCP servers of [tools], object stores and webhooks.
+  egress: []
 
 # Both need the Prometheus Operator.
 monitoring:

@@ -41,6 +41,23 @@ spec:
       {{- end }}
     {{- end }}
     {{- end }}
+{{- with $policy.egress }}
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  {{- include "orchestra.metadata" (list $ "node" "-egress") | nindent 2 }}
+spec:
+  {{- toYaml $nodes | nindent 2 }}
+  policyTypes: [Egress]
+  egress:
+    - to: {{ toJson (append $policy.regions $release) }}
+    - ports: [{port: 53, protocol: UDP}, {port: 53, protocol: TCP}]
+    {{- toYaml . | nindent 4 }}
+{{- if and $.Values.world.file (empty $policy.regions) }}
+{{- fail "networkPolicy.egress needs networkPolicy.regions, or the nodes could not reach the other regions" }}
+{{- end }}
+{{- end }}
 {{- if .Values.routers.replicas }}
 ---
 apiVersion: networking.k8s.io/v1

@@ -58,7 +58,8 @@ spec:
           {{- $command = concat
                 (list "orchestra" "run-worker" (print "--endpoints=" $plan.grpc) (print "--queue=" $queue)
                 (print "--capacity=" (int $worker.capacity))
-                      (print "--drain-seconds=" (int $worker.drainSeconds)) "--") $command }}
+                      (print "--drain-seconds=" (int $worker.drainSeconds)))
+                $worker.options (list "--") $command }}
           {{- end }}
           {{- with $command }}
           command: {{ toJson . | replace "$" "$$" }}
