@@ -73,6 +73,8 @@ pub struct Services {
     pub files: Arc<crate::files::FileLimit>,
     /// Admits and counts child sessions.
     pub children: Arc<crate::ChildAdmission>,
+    /// Sends HTTP requests and calls MCP servers, and has the allow-lists of tenants.
+    pub tools: Arc<tools::Tools>,
 }
 
 impl std::fmt::Debug for Services {

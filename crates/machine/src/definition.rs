@@ -119,6 +119,8 @@ pub enum NodeKind {
     Memory,
     /// Runs another workflow as a session of its own, and yields its output. Since feature level 4.
     Child,
+    /// Work of the leader that has effects outside the cluster and yields a value. Since feature level 4.
+    Call,
 }
 
 /// A case of a branch. Its condition is in the node's `spec`.
@@ -263,6 +265,7 @@ impl Definition {
             NodeKind::Agent { .. } => Some(Feature::Tools.level()),
             NodeKind::Memory => Some(Feature::Memory.level()),
             NodeKind::Child => Some(Feature::Children.level()),
+            NodeKind::Call => Some(Feature::Calls.level()),
             _ => None,
         };
         self.nodes.iter().filter_map(level).fold(crate::MACHINE_VERSION_FIRST.max(self.level_min), u32::max)
@@ -276,6 +279,7 @@ impl Definition {
             NodeKind::Work
             | NodeKind::Memory
             | NodeKind::Child
+            | NodeKind::Call
             | NodeKind::Task { .. }
             | NodeKind::Wait(_) => Vec::new(),
             NodeKind::Branch { cases, otherwise } => {

@@ -88,6 +88,8 @@ pub enum Feature {
     Children,
     /// Limits say what happens when they are reached, and sessions pause.
     Pauses,
+    /// Steps and tools that are HTTP requests or calls of MCP servers, and the resources of tasks.
+    Calls,
 }
 
 impl Feature {
@@ -127,6 +129,7 @@ impl Feature {
             | Self::DeclaredAdmission
             | Self::Children
             | Self::Pauses
+            | Self::Calls
             | Self::Archive => 4,
         }
     }

@@ -128,6 +128,8 @@ pub struct Assignment {
     pub journal: Option<api::Journal>,
     /// Number of the event with which the task last started over.
     pub renewal: Option<u64>,
+    /// What the step needs of its worker.
+    pub resources: Option<api::Resources>,
 }
 
 impl From<Assignment> for api::Task {
@@ -155,6 +157,7 @@ impl From<Assignment> for api::Task {
             traceparent: of.traceparent,
             saved: of.saved,
             journal: of.journal,
+            resources: of.resources,
         }
     }
 }
@@ -233,6 +236,7 @@ mod tests {
                 input: Bytes::new(),
                 timeout_ms: 0,
                 traceparent: String::new(),
+                resources: None,
                 saved: Vec::new(),
                 journal: None,
                 renewal,

@@ -12,6 +12,7 @@
 
 mod admission;
 mod builtin;
+mod call;
 mod compile;
 mod diagnostics;
 mod document;
@@ -23,6 +24,7 @@ pub mod json;
 pub mod payload;
 pub mod plain;
 mod references;
+mod resources;
 pub mod selection;
 mod spec;
 mod spec_cache;
@@ -33,10 +35,12 @@ mod tree;
 
 pub use admission::DeclaredAdmission;
 pub use builtin::{BUILTIN, builtin, task};
-pub use compile::{compile, digest, duration_ms, warnings};
+pub use call::{HttpCall, ListSource, Listing, McpCall, UrlTemplate, Use};
+pub use compile::{Uses, compile, digest, duration_ms, warnings};
 pub use diagnostics::{Error, Errors};
 pub use inputs::{Declared, Inputs, Mismatch, Type, declared};
 pub use references::{VARIABLES, steps_used};
+pub use resources::Resources;
 pub use spec::{
     Agent, CacheUse, Format, Memory, MemoryLife, MemoryOperation, MemoryReason, Spec, Task, Tool,
 };

@@ -153,7 +153,8 @@ pub struct Step {
     pub inside: Option<String>,
     /// The kind of step.
     #[schemars(extend("enum" = [
-        "agent", "task", "value", "memory", "branch", "fork", "map", "loop", "wait", "child", "unknown",
+        "agent", "task", "value", "memory", "branch", "fork", "map", "loop", "wait", "child", "http", "mcp",
+        "unknown",
     ]))]
     pub kind: Cow<'static, str>,
     /// The status of the step.

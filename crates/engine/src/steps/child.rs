@@ -16,7 +16,7 @@ use machine::{
     Resolution, Row, SessionStatus, child_of, limits,
 };
 use tokio::task::spawn_blocking;
-use workflow::{Agent, Declared, Inputs, Task};
+use workflow::{Agent, Declared, Inputs, Task, Use};
 
 use super::Plan;
 use crate::{
@@ -121,6 +121,7 @@ impl Job {
             Some((Some(_), _)) => return Ok(Plan::Resolved(Resolution::Entered)),
             Some((None, origin)) => origin,
         };
+        self.check_policy(&origin.tenant, || Use::Workflow(workflow.to_owned()))?;
         let (definition, declared) =
             permit.released(pin!(self.find_workflow(&origin.tenant, workflow))).await?;
         origin.check(workflow, &declared)?;

@@ -1,6 +1,7 @@
 //! What the leader does for each kind of step: one file per kind, and `control` for those that run blocks.
 
 mod agent;
+mod call;
 pub(crate) mod child;
 mod control;
 mod memory;
@@ -14,9 +15,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use ids::{TRACE_LABEL, TraceContext};
-use machine::{Definition, Failure, FailureClass, Report, Resolution, StepDetail};
+use machine::{Definition, Failure, FailureClass, NodeKind, Report, Resolution, StepDetail};
 use workers::{Assignment, Rank};
-use workflow::{Spec, Task};
+use workflow::{Spec, Task, Use};
 
 use self::model::ModelCall;
 use crate::{permits::Permit, values::saved::Journal, work::Job};
@@ -110,6 +111,9 @@ impl Job {
                 return Ok(Plan::Resolved(Resolution::Skipped));
             }
         }
+        if let (NodeKind::Task { queue }, Some(task)) = (&node.kind, &task) {
+            self.check_policy(&task.tenant, || Use::Queue(queue.clone()))?;
+        }
         Ok(match &spec.task {
             Task::Agent(agent) => {
                 let call = Box::pin(self.prepare_call(agent, node.timeout_ms, trace, permit)).await?;
@@ -125,7 +129,7 @@ impl Job {
                 let renewal = task.as_ref().and_then(|task| task.journal.renewal.as_ref());
                 let stored = renewal.map(|(_, input)| input.clone()).or(stored);
                 let Some(input) = self.value(text, stored).await? else { return Ok(Plan::Gone) };
-                let assignment = self.assignment(node, input, task, trace)?;
+                let assignment = self.assignment(node, input, task, trace, spec.resources)?;
                 assignment.map_or(Plan::Gone, |(assignment, rank)| Plan::Assign(assignment, rank))
             }
             Task::Value(text) => self.complete_with(text, stored).await?.into(),
@@ -137,6 +141,8 @@ impl Job {
             Task::Child { workflow, input } => {
                 Box::pin(self.run_child((workflow, input), stored, trace, permit)).await?
             }
+            Task::Http(call) => Box::pin(self.send_http(call, permit)).await?,
+            Task::Mcp(call) => Box::pin(self.call_mcp(call, permit)).await?,
             Task::Nothing => Plan::Resolved(Resolution::Entered),
         })
     }

@@ -41,12 +41,13 @@ impl Job {
     ) -> Result<Option<Box<ModelCall>>, Failure> {
         let session = self.read(|rows| Ok((rows.session.tenant.clone(), rows.session.next_seq, rows.session.is_guarded())))?;
         let Some((tenant, since, is_guarded)) = session else { return Ok(None) };
+        let Some(agent) = Box::pin(self.with_mcp_tools(agent, permit)).await? else { return Ok(None) };
         let (role, concurrency) = self.context.services.router.capacity(&agent.role);
         let flag = self.context.permits.wait_flag(self.work.session, self.work.step);
         let line = Line::Role(role.to_owned(), concurrency);
         let _room = permit.enter(tenant.clone(), line, || flag.set(true)).await;
         drop(flag);
-        let mut agent = agent.clone();
+        let mut agent = agent.into_owned();
         if agent.tools.iter().any(Tool::is_incomplete) {
             permit.released(Box::pin(self.describe_tools(&tenant, &mut agent)).as_mut()).await?;
         }

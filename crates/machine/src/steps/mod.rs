@@ -39,6 +39,7 @@ impl<T: Tables> Update<'_, T> {
             NodeKind::Work
             | NodeKind::Memory
             | NodeKind::Child
+            | NodeKind::Call
             | NodeKind::Task { .. }
             | NodeKind::Branch { .. }
             | NodeKind::Map { .. }
@@ -57,7 +58,7 @@ pub(crate) fn accepts(node: &Node, row: &StepRow, resolution: &Resolution) -> bo
     }
     let enters = matches!(resolution, Resolution::Entered) && node.conditional && is_first;
     match &node.kind {
-        NodeKind::Work | NodeKind::Memory => matches!(resolution, Resolution::Completed(_)),
+        NodeKind::Work | NodeKind::Memory | NodeKind::Call => matches!(resolution, Resolution::Completed(_)),
         NodeKind::Task { .. } => match resolution {
             Resolution::Completed(_) | Resolution::Renewed(_) => true,
             Resolution::Saved { after, .. } => *after <= task::saved(row).0,

@@ -90,6 +90,7 @@ fn encode_kind(kind: &NodeKind) -> Kind {
         NodeKind::Work => Kind::Work(Empty {}),
         NodeKind::Child => Kind::Child(Empty {}),
         NodeKind::Memory => Kind::Memory(Empty {}),
+        NodeKind::Call => Kind::Call(Empty {}),
         NodeKind::Task { queue } => Kind::Task(storage::Task { queue: queue.clone() }),
         NodeKind::Branch { cases, otherwise } => Kind::Branch(storage::Branch {
             cases: cases.iter().map(|case| case.block.into()).collect(),
@@ -161,6 +162,7 @@ fn decode_kind(kind: Kind) -> Result<NodeKind, Error> {
         Kind::Work(_) => NodeKind::Work,
         Kind::Child(_) => NodeKind::Child,
         Kind::Memory(_) => NodeKind::Memory,
+        Kind::Call(_) => NodeKind::Call,
         Kind::Task(task) => NodeKind::Task { queue: task.queue },
         Kind::Branch(branch) => NodeKind::Branch {
             cases: narrow(&branch.cases)?.into_iter().map(|block| Case { block }).collect(),

@@ -230,6 +230,8 @@ pub(crate) fn commands() -> Vec<(String, Command)> {
     all.extend(chunks::chunks().map(Command::PutChunk));
     all.push(resolve(Resolution::Skipped, Some(Report { transcript: Some("{}".into()), ..report() })));
     all.extend(crate::trees::commands(&definition()));
+    let call = Node { kind: NodeKind::Call, ..agent() };
+    all.push(Command::PutDefinition(Arc::new(Definition { nodes: vec![call], ..definition() })));
     all.into_iter().map(|command| (command_name(&command).to_owned(), command)).collect()
 }
 

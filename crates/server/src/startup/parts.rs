@@ -87,6 +87,7 @@ pub(super) fn gateway(
         backups: Arc::clone(&backups),
         regions: regions.clone(),
         providers: Arc::clone(&services.router),
+        tools: Arc::clone(&services.tools),
         gates: [&access.http_gate, &access.grpc_gate].map(Arc::clone),
         tls: access.tls.clone(),
         redis,
@@ -147,6 +148,7 @@ pub(super) async fn services(
     config: &Config,
     node: &Node,
     router: Arc<Router>,
+    tools: Arc<tools::Tools>,
     redis: Option<&Arc<Redis>>,
 ) -> Result<Services, StartError> {
     let timeouts = Timeouts {
@@ -188,5 +190,6 @@ pub(super) async fn services(
         sweep,
         files,
         children: Arc::default(),
+        tools,
     })
 }

@@ -97,6 +97,7 @@ impl Matching {
             saved: assignment.saved,
             journal: assignment.journal,
             renewal: assignment.renewal,
+            resources: assignment.resources,
             from: me.0,
             more,
         };

@@ -135,6 +135,7 @@ impl Pool {
             saved: offer.saved,
             journal: offer.journal,
             renewal: offer.renewal,
+            resources: offer.resources,
         };
         let worker = self.assign(Box::new(assignment), NodeId(offer.from), offer.more);
         peer::Offered { worker: worker.as_deref().unwrap_or_default().to_owned() }

@@ -6,7 +6,10 @@ use std::collections::HashSet;
 use machine::{Feature, NodeKind};
 use serde_json::{Value, json};
 
-use super::{Child, Task, parallel};
+use super::{
+    Child, Task, parallel,
+    toolset::{McpTool, Toolset},
+};
 use crate::{
     compile::{Compiler, duration_ms, scope::Scope},
     diagnostics::Position,
@@ -60,7 +63,7 @@ impl Read for Agent {
         if temperature.is_some_and(|temperature| !(0.0..=2.0).contains(&temperature)) {
             reader.diagnostics.add(fields.position("temperature"), "temperature must be between 0 and 2");
         }
-        let tools: Vec<Tool> = fields.optional("tools").unwrap_or_default();
+        let tools = fields.optional("tools").map(|Toolset(tools)| tools).unwrap_or_default();
         for name in ["turns", "calls", "parallel"] {
             if fields.has(name) && !fields.has("tools") {
                 reader.diagnostics.add(fields.position(name), format!("{name} requires `tools`"));
@@ -206,6 +209,7 @@ fn described(tool: &Tool) -> spec::Tool {
         description: tool.description.value.clone(),
         arguments,
         reuse: tool.reuse,
+        listing: tool.mcp.as_ref().and_then(|mcp| mcp.listing.clone()),
     }
 }
 
@@ -251,6 +255,7 @@ pub(crate) struct Tool {
     pub(crate) reuse: bool,
     /// Whether it is a workflow, which says what the tool does not.
     pub(crate) is_child: bool,
+    pub(crate) mcp: Option<McpTool>,
 }
 
 impl Read for Tool {
@@ -272,9 +277,11 @@ impl Read for Tool {
         if reuse && (given.1 || is_child) {
             reader.diagnostics.add(fields.position("reuse"), "reuse requires `task` instead of `steps`");
         }
+        // A `Toolset` reads the tools that have these. Here they are only suggested.
+        let _ = (fields.has("http"), fields.has("mcp"));
         // A misspelt field has already been reported.
         if fields.deny_unknown() && u8::from(given.0) + u8::from(given.1) + u8::from(is_child) != 1 {
-            reader.diagnostics.add(tree.at, "a tool must have either `task` or `steps` or `child`");
+            reader.diagnostics.add(tree.at, "a tool must have either `task` or `steps`, or else `child`, `http` or `mcp`");
         }
         Some(Self {
             name: name?,
@@ -283,6 +290,7 @@ impl Read for Tool {
             steps: steps.or(task)?,
             reuse,
             is_child,
+            mcp: None,
         })
     }
 }

@@ -5,16 +5,20 @@ mod agent;
 mod branch;
 mod child;
 mod fork;
+mod http;
 mod map;
+mod mcp;
 mod memory;
 mod repeat;
 mod task;
+mod toolset;
 mod wait;
 
 use machine::NodeKind;
 
 pub(crate) use child::Child;
 pub(crate) use task::Task;
+pub(crate) use toolset::with_list_steps;
 pub(crate) use wait::WaitFor;
 
 use self::{agent::Agent, branch::Branch, fork::Fork, map::Map, memory::Memory, repeat::Loop, wait::Wait};
@@ -37,12 +41,14 @@ pub(crate) enum Action {
     Wait(Box<Wait>),
     Memory(Box<Memory>),
     Child(Box<Child>),
+    Http(Box<http::Http>),
+    Mcp(Box<mcp::Mcp>),
 }
 
 type ReadAction = fn(&mut Fields<'_, '_>) -> Option<Action>;
 
 /// The field of a step that says what it does, and how to read it.
-pub(crate) const KINDS: [(&str, ReadAction); 10] = [
+pub(crate) const KINDS: [(&str, ReadAction); 12] = [
     ("agent", |fields| fields.optional("agent").map(Action::Agent)),
     ("task", |fields| fields.optional("task").map(Action::Task)),
     ("value", |fields| fields.optional("value").map(Action::Value)),
@@ -53,6 +59,8 @@ pub(crate) const KINDS: [(&str, ReadAction); 10] = [
     ("wait", |fields| fields.optional("wait").map(Action::Wait)),
     ("memory", |fields| fields.optional("memory").map(Action::Memory)),
     ("child", |fields| fields.optional("child").map(Action::Child)),
+    ("http", |fields| fields.optional("http").map(Action::Http)),
+    ("mcp", |fields| fields.optional("mcp").map(Action::Mcp)),
 ];
 
 impl Action {
@@ -77,6 +85,8 @@ impl Action {
             Self::Wait(wait) => wait.compile(compiler, scope),
             Self::Child(child) => child.compile(compiler, scope),
             Self::Memory(memory) => (NodeKind::Memory, memory.compile(compiler, scope)),
+            Self::Http(http) => http.compile(compiler, scope),
+            Self::Mcp(mcp) => mcp.compile(compiler, scope),
         }
     }
 }
