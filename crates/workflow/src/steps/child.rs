@@ -3,6 +3,7 @@
 use machine::NodeKind;
 
 use crate::{
+    Use,
     compile::{Compiler, scope::Scope},
     spec,
     tree::{Fields, Read, Reader, Text, Tree},
@@ -26,6 +27,7 @@ impl Read for Child {
 impl Child {
     pub(super) fn compile(&self, compiler: &Compiler<'_>, scope: &Scope<'_>) -> (NodeKind, spec::Task) {
         compiler.name(&self.workflow, "a workflow's name");
+        compiler.uses(Use::Workflow(self.workflow.value.clone()), self.workflow.at);
         if let Some(input) = &self.input {
             compiler.expression(input, scope);
         }
