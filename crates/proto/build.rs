@@ -17,11 +17,12 @@ const API: [&str; 5] = [
     "orchestra/v1/schedules.proto",
 ];
 /// Large fields of stored records, which would make every command and event as large.
-const BOXED: [&str; 5] = [
+const BOXED: [&str; 6] = [
     "report",
     "Command.kind.put_definition",
     "Command.kind.start_session",
     "Command.kind.import_session",
+    "Command.kind.import_stage",
     "Command.kind.update_schedule",
 ];
 

@@ -246,6 +246,8 @@ fn sessions_of(command: &Command) -> Vec<SessionId> {
         | Command::Approve { session, .. }
         | Command::Cancel { session, .. }
         | Command::Retry { session }
+        | Command::Correct { session, .. }
+        | Command::Import { session, .. }
         | Command::Delete { session }
         | Command::Once { session, .. }
         | Command::ImportSession { session, .. } => vec![*session],

@@ -10,7 +10,8 @@ use crate::{
     Command, Effect, Feature, Input, Key, Outcome, Output, PendingRow, Read, Refusal, Row, ShardRow, Tables,
     Value, Work, alert, cache, catalog, chunk, inbox, is_chunked, limits, memory, origin, queue, schedule,
     session::{
-        approve, cancel, expiry, import, once, redispatch, resolve, retry, signal, start, suspect, timers,
+        approve, cancel, expiry, import, once, redispatch, resolve, retry, signal, stages, start, suspect,
+        timers,
     },
     value_len,
 };
@@ -48,7 +49,13 @@ pub(crate) fn apply_one<T: Tables>(
             approve::approve(tables, now, *session, *step, approval, effects)
         }
         Command::Cancel { session, reason } => cancel::cancel(tables, now, *session, reason, effects),
-        Command::Retry { session } => retry::retry(tables, now, *session, effects),
+        Command::Retry { session } => retry::retry(tables, now, *session, None, effects),
+        Command::Correct { session, definition } => {
+            retry::retry(tables, now, *session, Some(*definition), effects)
+        }
+        Command::Import { session, tenant, stage } => {
+            stages::stage(tables, now, (*session, tenant), stage, effects)
+        }
         Command::Delete { session } => expiry::delete(tables, now, *session, effects),
         Command::SetArchiving(archives) => expiry::set_archiving(tables, now, *archives, effects),
         Command::Archived(sessions) => expiry::archived(tables, now, sessions, effects),

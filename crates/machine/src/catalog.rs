@@ -113,7 +113,10 @@ impl DefinitionSearch {
             match entry {
                 (Key::Definition(definition), _) => self.unreferenced.insert(definition),
                 (_, Row::Workflow(row)) => self.unreferenced.remove(&row.definition),
-                (_, Row::Session(row)) => self.unreferenced.remove(&row.definition),
+                (_, Row::Session(row)) => {
+                    self.keep(row.definitions());
+                    continue;
+                }
                 _ => continue,
             };
         }
@@ -122,7 +125,23 @@ impl DefinitionSearch {
                 self.next = key;
                 None
             }
-            _ => Some((self.unreferenced.iter().copied().collect(), self.at)),
+            _ => {
+                // An import that has ended meanwhile has removed the marks of its definitions.
+                let from = Key::Import(SessionId::default());
+                let to = Key::Staged(SessionId::default(), Box::new(Key::Shard));
+                for (_, row) in tables.scan(&from, &to, usize::MAX) {
+                    if let Row::Import(row) = row {
+                        self.keep(row.definitions.iter().copied());
+                    }
+                }
+                Some((self.unreferenced.iter().copied().collect(), self.at))
+            }
+        }
+    }
+
+    fn keep(&mut self, definitions: impl Iterator<Item = Digest>) {
+        for definition in definitions {
+            self.unreferenced.remove(&definition);
         }
     }
 }

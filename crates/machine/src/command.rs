@@ -5,8 +5,8 @@ use alloc::{boxed::Box, collections::BTreeMap, string::String, sync::Arc, vec::V
 use ids::{Digest, Dispatch, Epoch, Position, SessionId, StepId, Timestamp};
 
 use crate::{
-    Admission, AlertState, Chunk, Definition, Durability, Event, EventData, Failure, Feature, MemoryUpdate,
-    OwnershipRow, QueueLimit, Report, ScheduleUpdate, SessionLimits, UncleanEnd, Value, limits,
+    Admission, AlertState, Chunk, Definition, Durability, Event, EventData, Failure, Feature, ImportStage,
+    MemoryUpdate, OwnershipRow, QueueLimit, Report, ScheduleUpdate, SessionLimits, UncleanEnd, Value, limits,
 };
 
 /// A command and the shard time at which it applies.
@@ -87,6 +87,22 @@ pub enum Command {
     Retry {
         /// The session.
         session: SessionId,
+    },
+    /// Like `Retry`, but the session goes on with another workflow; since feature level 4.
+    Correct {
+        /// The session.
+        session: SessionId,
+        /// The corrected workflow, which must already be stored.
+        definition: Digest,
+    },
+    /// Advances an import that is too large for `ImportSession`; since feature level 4.
+    Import {
+        /// The new session, which exists only after the last stage.
+        session: SessionId,
+        /// Owning tenant.
+        tenant: String,
+        /// The stage. It may be repeated.
+        stage: Arc<ImportStage>,
     },
     /// Removes a session that has ended, with everything about it; since feature level 3.
     Delete {
@@ -281,6 +297,7 @@ impl History {
             EventData::ToolsCalled { report, .. } => {
                 report.as_ref().and_then(|report| report.feature()).or(Some(Feature::Tools))
             }
+            EventData::SessionCorrected { .. } => Some(Feature::Corrections),
             EventData::StepSuspected { .. } => Some(Feature::Suspects),
             EventData::SessionQueued { .. } | EventData::SessionAdmitted => Some(Feature::Admission),
             EventData::ResultSaved { .. }

@@ -215,6 +215,11 @@ pub enum EventData {
     },
     /// A failed session was retried.
     SessionRetried,
+    /// A failed session got a corrected workflow. `SessionRetried` follows. Since feature level 4.
+    SessionCorrected {
+        /// Digest of the corrected workflow.
+        definition: Digest,
+    },
     /// Earlier events happened in another session, later ones in this one.
     SessionImported {
         /// The other session.
@@ -295,6 +300,7 @@ impl EventData {
             Self::SessionFailed { .. } => "session_failed",
             Self::SessionCanceled { .. } => "session_canceled",
             Self::SessionRetried => "session_retried",
+            Self::SessionCorrected { .. } => "session_corrected",
             Self::SessionImported { .. } => "session_imported",
         }
     }

@@ -75,6 +75,10 @@ pub enum Feature {
     Archive,
     /// Large values are stored in chunks, and a session counts the bytes that it stores.
     LargeValues,
+    /// A failed session can go on with a corrected workflow.
+    Corrections,
+    /// Imports and forks of any size, in stages.
+    StagedImports,
 }
 
 impl Feature {
@@ -108,6 +112,8 @@ impl Feature {
             | Self::Origins
             | Self::WorkflowRevisions
             | Self::LargeValues
+            | Self::Corrections
+            | Self::StagedImports
             | Self::Archive => 4,
         }
     }

@@ -10,8 +10,8 @@
 //! - **Invariant:** after every command, the effects emitted minus those resolved equal [`pending_effects`], so a
 //!   new leader finds all its work in the tables.
 //! - **Invariant:** completing a step touches `O(1 + successors made ready)` rows, whatever the size of its
-//!   session. Failures, approvals and cancellations also scan its pending steps; `Retry` and `ImportSession` visit
-//!   all of it.
+//!   session. Failures, approvals and cancellations also scan its pending steps; `Retry`, `Correct` and
+//!   `ImportSession` visit all of it.
 //! - **Not here:** I/O, clocks, randomness, serialization formats, hash maps, threads.
 
 #![cfg_attr(not(test), no_std)]
@@ -19,6 +19,7 @@
 extern crate alloc;
 
 mod alert;
+mod alignment;
 mod apply;
 mod cache;
 mod catalog;
@@ -28,6 +29,7 @@ mod definition;
 mod event;
 mod feature;
 mod hash;
+mod history;
 mod inbox;
 pub mod limits;
 mod lineage;
@@ -40,6 +42,7 @@ mod report;
 mod row;
 mod schedule;
 mod session;
+mod staging;
 mod steps;
 mod tables;
 
@@ -64,6 +67,7 @@ pub use definition::{
 pub use event::{Event, EventData, Failure, FailureClass};
 pub use feature::{Feature, MACHINE_VERSION, MACHINE_VERSION_FIRST, MACHINE_VERSION_OLDEST};
 pub use hash::hash;
+pub use history::{HistoryHead, HistoryPart, ImportRow, ImportStage};
 pub use inbox::{InboxEntry, inbox, is_inbox_incomplete};
 pub use lineage::{Discontinuity, Lineage, Link};
 pub use memory::{
@@ -83,6 +87,7 @@ pub use schedule::{Fired, Schedule, ScheduleRow, ScheduleSlot, ScheduleUpdate, S
 pub use session::{
     admission::{Admission, IfLocked, Lock, LockRow, Priority, QueuedRow},
     chain::{chain, event_digest},
+    correct::Corrections,
     expiry::expired_sessions,
     once::request_id,
     replay::{limits_at_start, replay},

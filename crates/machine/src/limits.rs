@@ -135,7 +135,7 @@ pub const SWEEP_ROWS_PER_COMMAND: usize = 1_024;
 /// Archived sessions that one command removes.
 pub const ARCHIVED_PER_COMMAND: usize = 32;
 
-/// Events of an imported or forked session. One command replays them all.
+/// Events of a session that one command imports or forks. Larger ones go in stages, since feature level 4.
 pub const IMPORT_EVENTS_MAX: usize = 10_000;
 
 /// Retries in the history of an imported or forked session. Replaying one visits every step.
@@ -146,6 +146,24 @@ pub const IMPORT_ROWS_MAX: usize = 200_000;
 
 /// Encoded bytes of an imported or forked session.
 pub const IMPORT_BYTES_MAX: usize = 4 << 20;
+
+/// Events in a part of a history, which one stage of an import replays at most.
+pub const PART_EVENTS_MAX: usize = 1_024;
+
+/// Bytes of values and items after which a part of a history ends.
+pub const PART_BYTES: usize = 512 * 1024;
+
+/// Chunks that one stage of an import takes hold of.
+pub const PART_CHUNKS_MAX: usize = 256;
+
+/// Rows that a stage of an import scans or writes before it leaves the rest of its events to the next stage.
+pub const STAGE_ROWS: usize = 16_384;
+
+/// How long an import waits for its next stage before it is removed, in milliseconds.
+pub const IMPORT_IDLE_MS: u64 = 3_600_000;
+
+/// Corrections of the workflow of a session. Its row names every earlier definition.
+pub const CORRECTIONS_MAX: usize = 32;
 
 /// Longest retry delay that a vendor can request, in milliseconds.
 pub const PAUSE_MS_MAX: u32 = 3_600_000;

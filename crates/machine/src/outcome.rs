@@ -88,6 +88,13 @@ pub enum Refusal {
     NotReplayable(Seq),
     /// A value refers to a chunk that the shard does not have: store it, then retry.
     MissingChunk(Digest),
+    /// A step cannot go on under the corrected workflow.
+    NotCorrectable {
+        /// Its id, behind those of the steps around it.
+        step: String,
+        /// Why, and what to do instead. It continues a sentence that begins with the step.
+        reason: String,
+    },
     /// The session has too many buffered signals.
     SignalsFull,
     /// A record of agent memory does not have the version that the request expects.

@@ -6,9 +6,9 @@ use core::ops::Range;
 use ids::{Digest, NamespaceId, Position, ScopeId, Seq, SessionId, StepId, Timestamp};
 
 use crate::{
-    AlertRow, Chunk, ChunkHoldersRow, Definition, Event, IdempotencyRow, LockRow, MemoryChangeRow, MemoryRow,
-    MemoryUsageRow, NamespaceRow, OwnershipRow, PendingRow, QueueLimit, QueuedRow, ScheduleRow, ScopeRow,
-    SessionRow, ShardRow, StepRow, UnreferencedRow, Value, WorkflowRow, chunk::manifest,
+    AlertRow, Chunk, ChunkHoldersRow, Definition, Event, IdempotencyRow, ImportRow, LockRow, MemoryChangeRow,
+    MemoryRow, MemoryUsageRow, NamespaceRow, OwnershipRow, PendingRow, QueueLimit, QueuedRow, ScheduleRow,
+    ScopeRow, SessionRow, ShardRow, StepRow, UnreferencedRow, Value, WorkflowRow, chunk::manifest,
 };
 
 /// A key of a table. Keys sort in the same order as their stored bytes.
@@ -93,6 +93,10 @@ pub enum Key {
     ChunkHolders(Digest),
     /// When a chunk is removed, unless it has holders.
     ChunkTimer(Timestamp, Digest),
+    /// An import in stages, by its new session.
+    Import(SessionId),
+    /// A row of such an import, which gets the inner key with the last stage. That key is never staged itself.
+    Staged(SessionId, Box<Key>),
 }
 
 impl Key {
@@ -211,6 +215,8 @@ pub enum Row {
     Chunk(Chunk),
     /// Of [`Key::ChunkHolders`].
     ChunkHolders(ChunkHoldersRow),
+    /// Of [`Key::Import`].
+    Import(Box<ImportRow>),
     /// Of keys that carry all their information themselves.
     Present,
 }

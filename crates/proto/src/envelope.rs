@@ -35,6 +35,10 @@ pub enum Kind {
     Measured = 9,
     /// Exported history of a session.
     History = 10,
+    /// Head of a history that is exported in parts.
+    HistoryHead = 11,
+    /// A part of such a history.
+    HistoryPart = 12,
 }
 
 /// Why bytes are not a valid record.

@@ -78,6 +78,26 @@ pub fn check_history(sealed: &[u8]) -> Result<(), TooLarge> {
         .map_or(Ok(()), |body| check(".orchestra.storage.v1.SessionHistory", body))
 }
 
+/// The same for the head of a history in parts.
+///
+/// # Errors
+///
+/// It would take more memory than the limit.
+pub fn check_history_head(sealed: &[u8]) -> Result<(), TooLarge> {
+    envelope::open(Kind::HistoryHead, sealed)
+        .map_or(Ok(()), |body| check(".orchestra.storage.v1.HistoryHead", body))
+}
+
+/// The same for a part of a history.
+///
+/// # Errors
+///
+/// It would take more memory than the limit.
+pub fn check_history_part(sealed: &[u8]) -> Result<(), TooLarge> {
+    envelope::open(Kind::HistoryPart, sealed)
+        .map_or(Ok(()), |body| check(".orchestra.storage.v1.HistoryPart", body))
+}
+
 /// Checks that a message of the API may be decoded.
 pub(crate) fn check_api<M>(encoded: &[u8]) -> Result<(), TooLarge> {
     if encoded.len() < SMALL_BYTES {

@@ -52,6 +52,8 @@ enum Tag {
     Chunk = 37,
     ChunkHolders = 38,
     ChunkTimer = 39,
+    Import = 40,
+    Staged = 41,
 }
 
 /// Key prefix of one incarnation of a shard.
@@ -161,6 +163,8 @@ pub(crate) fn append_key(out: &mut Vec<u8>, key: &Key) {
         Key::Chunk(digest) => out.tag(Tag::Chunk).raw(&digest.0),
         Key::ChunkHolders(digest) => out.tag(Tag::ChunkHolders).raw(&digest.0),
         Key::ChunkTimer(at, digest) => out.tag(Tag::ChunkTimer).number(at.0).raw(&digest.0),
+        Key::Import(id) => out.tag(Tag::Import).session(*id),
+        Key::Staged(id, inner) => out.tag(Tag::Staged).session(*id).raw(&encode_key(inner)),
         Key::InboxCursor(id, step) => out.tag(Tag::InboxCursor).session(*id).step(*step),
         Key::Inbox(tenant, since, id, step) => {
             out.tag(Tag::Inbox).text(tenant).number(since.0).session(*id).step(*step)
@@ -233,6 +237,8 @@ pub fn decode_key(bytes: &[u8]) -> Option<Key> {
         37 => Key::Chunk(Digest(read.take()?)),
         38 => Key::ChunkHolders(Digest(read.take()?)),
         39 => Key::ChunkTimer(Timestamp(read.number()?), Digest(read.take()?)),
+        40 => Key::Import(read.session()?),
+        41 => Key::Staged(read.session()?, Box::new(read.inner_key()?)),
         _ => return None,
     };
     read.0.is_empty().then_some(key)
@@ -286,6 +292,12 @@ impl Reader<'_> {
 
     fn number(&mut self) -> Option<u64> {
         self.take().map(u64::from_be_bytes)
+    }
+
+    /// All the rest, as a key that is not staged itself.
+    fn inner_key(&mut self) -> Option<Key> {
+        let bytes = std::mem::take(&mut self.0);
+        if bytes.first() == Some(&(Tag::Staged as u8)) { None } else { decode_key(bytes) }
     }
 
     fn namespace(&mut self) -> Option<NamespaceId> {
@@ -412,6 +424,9 @@ mod tests {
                 name
             )),
             session().prop_map(Key::Queued),
+            session().prop_map(Key::Import),
+            (session(), session(), step())
+                .prop_map(|(id, of, step)| Key::Staged(id, Box::new(Key::Pending(of, step)))),
             (0u64..3, session()).prop_map(|(at, id)| Key::Expired(Timestamp(at), id)),
             (session(), step()).prop_map(|(id, step)| Key::InboxCursor(id, step)),
             (text(), 0u64..3, session(), step()).prop_map(|(tenant, since, id, step)| Key::Inbox(

@@ -29,7 +29,8 @@ pub fn check_chunks(tables: &impl Read) -> Result<(), String> {
     each_row(tables, Key::Holding(session, digest)..timer(u64::MAX), |key, row| match (key, row) {
         (Key::Holding(session, digest), _) => {
             *counted.entry(*digest).or_default() += 1;
-            let holds = tables.session(*session).is_some_and(|row| row.usage.chunks > 0);
+            let holds = tables.session(*session).is_some_and(|row| row.usage.chunks > 0)
+                || tables.get(&Key::Import(*session)).is_some();
             ensure(holds, || format!("{session} is gone or counts no chunks, but holds {digest}"))
         }
         (Key::Chunk(digest), Row::Chunk(chunk)) => {

@@ -83,6 +83,8 @@ impl Command {
             | Self::Approve { .. }
             | Self::Cancel { .. }
             | Self::Retry { .. }
+            | Self::Correct { .. }
+            | Self::Import { .. }
             | Self::Delete { .. }
             | Self::SetArchiving(_)
             | Self::Archived(_)

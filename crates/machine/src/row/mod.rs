@@ -11,7 +11,7 @@ pub use self::{
     memory::{Embedding, MemoryChangeRow, MemoryRow, MemoryUsageRow, NamespaceRow},
     step::{OutputRef, PendingRow, ScopeKind, ScopeRow, StepDetail, StepRow, StepStatus, UncleanEnd},
 };
-use crate::{Admission, Failure, Idempotency, SessionLimits, Usage};
+use crate::{Admission, Corrections, Failure, Idempotency, SessionLimits, Usage};
 
 /// The shard's own row.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -45,6 +45,8 @@ pub struct ShardRow {
     pub first_start_at: Timestamp,
     /// Whether sessions wait for the archive when their retention is over. Since feature level 4.
     pub archives: bool,
+    /// Number of imports in stages that have a row. Without any, a start need not look for one. Since feature level 4.
+    pub imports: u32,
     /// Number of its chunks. Since feature level 4.
     pub chunks: u64,
     /// Their size as they are stored, in bytes.
@@ -98,6 +100,8 @@ pub struct SessionRow {
     pub idempotency: Option<Arc<Idempotency>>,
     /// When it may begin. It keeps its lock until it ends.
     pub admission: Admission,
+    /// Set once its workflow has been corrected. Since feature level 4.
+    pub corrections: Option<Arc<Corrections>>,
 }
 
 impl SessionRow {

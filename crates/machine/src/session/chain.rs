@@ -219,6 +219,7 @@ impl Hash {
             EventData::SessionCompleted { usage } => self.usage(usage),
             EventData::SessionFailed { failure } => self.failure(failure),
             EventData::SessionCanceled { reason } => self.text(reason),
+            EventData::SessionCorrected { definition } => self.raw(&definition.0),
             EventData::SessionImported { origin, events } => {
                 self.number(origin.region().0.into());
                 self.number(origin.shard().0.into());

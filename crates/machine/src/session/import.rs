@@ -1,18 +1,19 @@
 //! `ImportSession`: rebuilds a session from another one's events and continues it from there.
 
-use alloc::vec::Vec;
+use alloc::{string::String, vec::Vec};
 
 use ids::{Seq, SessionId, Timestamp};
 
 use crate::{
-    Admission, Durability, Effect, EventData, Feature, History, Key, Outcome, PendingRow, Refusal, Row,
-    SessionLimits, SessionRow, StartSession, Tables, TimerKind, Work,
+    Admission, Durability, Effect, Event, EventData, Feature, History, Key, Outcome, PendingRow, Refusal,
+    Row, SessionLimits, SessionRow, ShardRow, StartSession, Tables, TimerKind, Work,
     apply::{Result, check_len, check_value},
     catalog::reference_definition,
     chunk::lifetime::add_holder,
     limits::{IMPORT_EVENTS_MAX, IMPORT_RETRIES_MAX},
     replay,
     session::update::Update,
+    staging::is_staged,
     value_len,
 };
 
@@ -32,38 +33,16 @@ pub(crate) fn import<T: Tables>(
             Err(Refusal::IdReused(id))
         };
     }
+    if is_staged(&*tables, id) {
+        return Err(Refusal::IdReused(id));
+    }
     check_len("events", history.events.len(), IMPORT_EVENTS_MAX)?;
     // Replaying a retry visits every step, and the whole import is one command.
     let retries = history.events.iter().filter(|event| event.data == EventData::SessionRetried).count();
     check_len("retries", retries, IMPORT_RETRIES_MAX)?;
-    for event in &history.events {
-        match &event.data {
-            EventData::ToolsCalled { answer, .. } => {
-                check_len("value", value_len(answer), tables.shard().turn_bytes_max())?
-            }
-            data => data.value().map_or(Ok(()), |value| check_value("value", value))?,
-        }
-    }
+    check_values(&tables.shard(), &history.events)?;
     let mut events = history.events.clone();
-    let Some(EventData::SessionStarted { tenant, workflow, definition, input }) =
-        events.first_mut().map(|event| &mut event.data)
-    else {
-        return Err(Refusal::NotReplayable(Seq(0)));
-    };
-    // The session belongs to the importing tenant.
-    *tenant = owner.into();
-    let start = StartSession {
-        session: id,
-        tenant: owner.into(),
-        workflow: workflow.clone(),
-        definition: *definition,
-        input: input.clone(),
-        labels: history.labels.clone(),
-        limits: history.limits,
-        durability,
-        idempotency: None,
-        admission: Admission::default(),
-    };
+    let start = start_of((id, owner, durability), (&history.labels, history.limits), &mut events)?;
     let definition =
         tables.definition(start.definition).ok_or(Refusal::UnknownDefinition(start.definition))?;
     let (limits, hash) = (definition.limits.tightened(&start.limits), definition.hash);
@@ -78,30 +57,81 @@ pub(crate) fn import<T: Tables>(
     effects.extend(marked.into_iter().filter(|effect| matches!(effect, Effect::Appended { .. })));
     reference_definition(tables, hash);
     for (key, row) in replayed.iter() {
-        match (key, row) {
-            (Key::Shard | Key::Definition(_), _) => continue,
-            (Key::Pending(_, step), Row::Pending(PendingRow { attempt, dispatch, work: true, external })) => {
-                let (step, attempt, dispatch, external) = (*step, *attempt, *dispatch, *external);
-                effects.push(Effect::Dispatch(Work { session: id, step, attempt, dispatch, external }));
-            }
-            // Otherwise a session from the archive would be removed as soon as it is back.
-            (Key::Timer(_, _, TimerKind::Retention), _) if Feature::Archive.is_in(machine_version) => {
-                let at = now.plus_millis(definition.retention_ms);
-                effects.push(Effect::Timer { at });
-                tables.put(Key::Timer(at, id, TimerKind::Retention), Row::Present);
-                continue;
-            }
-            (Key::Holding(_, digest), _) => add_holder(tables, *digest),
-            (Key::Timer(at, ..), _) => effects.push(Effect::Timer { at: *at }),
-            _ => {}
+        if !matches!(key, Key::Shard | Key::Definition(_)) {
+            publish(tables, now.plus_millis(definition.retention_ms), (key.clone(), row.clone()), effects);
         }
-        tables.put(key.clone(), row.clone());
     }
     Ok(Outcome::Started { session: id, created: true })
 }
 
+/// Checks the sizes of the values of events.
+pub(super) fn check_values(shard: &ShardRow, events: &[Event]) -> core::result::Result<(), Refusal> {
+    events.iter().try_for_each(|event| match &event.data {
+        EventData::ToolsCalled { answer, .. } => {
+            check_len("value", value_len(answer), shard.turn_bytes_max())
+        }
+        data => data.value().map_or(Ok(()), |value| check_value("value", value)),
+    })
+}
+
+/// The command that starts the copy of a session. Makes its first event name the importing tenant.
+pub(super) fn start_of(
+    (id, owner, durability): (SessionId, &str, Durability),
+    (labels, limits): (&[(String, String)], SessionLimits),
+    events: &mut [Event],
+) -> core::result::Result<StartSession, Refusal> {
+    let Some(EventData::SessionStarted { tenant, workflow, definition, input }) =
+        events.first_mut().map(|event| &mut event.data)
+    else {
+        return Err(Refusal::NotReplayable(Seq(0)));
+    };
+    *tenant = owner.into();
+    Ok(StartSession {
+        session: id,
+        tenant: owner.into(),
+        workflow: workflow.clone(),
+        definition: *definition,
+        input: input.clone(),
+        labels: labels.to_vec(),
+        limits,
+        durability,
+        idempotency: None,
+        admission: Admission::default(),
+    })
+}
+
+/// Puts a replayed row into the shard, and asks for the work or the timer that it stands for. A session that has ended
+/// stays until `retained_until`.
+pub(super) fn publish<T: Tables>(
+    tables: &mut T,
+    retained_until: Timestamp,
+    (mut key, row): (Key, Row),
+    effects: &mut Vec<Effect>,
+) {
+    match (&mut key, &row) {
+        (
+            Key::Pending(session, step),
+            Row::Pending(PendingRow { attempt, dispatch, work: true, external }),
+        ) => {
+            let (session, step, attempt, dispatch, external) =
+                (*session, *step, *attempt, *dispatch, *external);
+            effects.push(Effect::Dispatch(Work { session, step, attempt, dispatch, external }));
+        }
+        (Key::Holding(_, digest), _) => add_holder(tables, *digest),
+        (Key::Timer(at, _, kind), _) => {
+            // Otherwise a session from the archive would be removed as soon as it is back.
+            if *kind == TimerKind::Retention && tables.shard().has(Feature::Archive) {
+                *at = retained_until;
+            }
+            effects.push(Effect::Timer { at: *at });
+        }
+        _ => {}
+    }
+    tables.put(key, row);
+}
+
 /// Marks the point from which the session is independent. Unless it has ended, it counts as created now, with the
-/// limits of its start.
+/// limits of its start or of its last correction.
 pub(crate) fn mark_imported<T: Tables>(
     tables: &mut T,
     now: Timestamp,
@@ -125,7 +155,8 @@ pub(crate) fn mark_imported<T: Tables>(
             update.tables.delete(&Key::Timer(at, id, TimerKind::Deadline));
         }
         (update.row.created_at, update.row.admitted_at) = (now, None);
-        (update.row.limits, update.row.extended_ms) = (*limits, 0);
+        let limits = if update.row.corrections.is_some() { update.row.unextended_limits() } else { *limits };
+        (update.row.limits, update.row.extended_ms) = (limits, 0);
         update.tables.put(index_key(&update.row), Row::Present);
         if !update.has_begun() {
             update.begin_session();

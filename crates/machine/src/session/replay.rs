@@ -9,10 +9,10 @@ use alloc::{boxed::Box, collections::BTreeMap, sync::Arc, vec, vec::Vec};
 use ids::{Seq, SessionId, StepId, Timestamp};
 
 use crate::{
-    Admission, Approval, Command, Decision, Definition, Event, EventData, Failure, Feature, IfLocked, Key,
-    Lock, MemoryTables, NodeKind, Pause, Read as _, Refusal, Resolution, ResolveStep, Row, SessionLimits,
-    SessionRow, ShardRow, StartSession, StepDetail, StepRow, StepStatus, Tables as _, TaskWait, TimerKind,
-    Value, Wait,
+    Admission, Approval, Command, Decision, Definition, Event, EventData, Failure, Feature, HistoryPart,
+    IfLocked, Key, Lock, MemoryTables, NodeKind, Pause, Read as _, Refusal, Resolution, ResolveStep, Row,
+    SessionLimits, SessionRow, ShardRow, StartSession, StepDetail, StepRow, StepStatus, Tables, TaskWait,
+    TimerKind, Value, Wait,
     apply::{apply_one, check_len},
     limits::IMPORT_ROWS_MAX,
     session::{
@@ -20,6 +20,7 @@ use crate::{
         import::mark_imported,
         timers::{end_backoff, fire_one},
     },
+    staging::Staging,
 };
 
 /// Rebuilds the rows of a session from its events.
@@ -36,17 +37,15 @@ use crate::{
 pub fn replay(
     definition: &Arc<Definition>,
     machine_version: u32,
-    mut start: StartSession,
+    start: StartSession,
     events: &[Event],
     items: &BTreeMap<StepId, Vec<Value>>,
 ) -> Result<MemoryTables, Refusal> {
-    if let Some(EventData::SessionQueued { lock, until }) = events.get(1).map(|event| &event.data) {
-        // A lock that nobody may hold, so that the session waits until an event says that it began.
-        let lock = lock.clone().map(|key| Lock { key, limit: 0, if_locked: IfLocked::Wait, hold_ms: 0 });
-        start.admission = Admission { not_before: *until, lock, ..start.admission };
-    }
+    let start = queued_as_before(start, events);
     let limits = definition.limits.tightened(&start.limits);
-    let mut replay = Replay { id: start.session, limits, definition, items, tables: MemoryTables::default() };
+    let (started, tables) = (&BTreeMap::new(), MemoryTables::default());
+    let mut replay =
+        Replay { id: start.session, limits, definition: Arc::clone(definition), items, started, tables };
     replay.tables.put(Key::Shard, Row::Shard(Box::new(ShardRow { machine_version, ..ShardRow::default() })));
     replay.tables.put(Key::Definition(definition.hash), Row::Definition(Arc::clone(definition)));
     let first = events.first().ok_or(Refusal::NotReplayable(Seq(0)))?;
@@ -67,16 +66,58 @@ pub fn replay(
     Ok(replay.tables)
 }
 
+/// Replays events of a part until the stage is full, and at least one. Returns how many. `events` follow those that
+/// were replayed before; with `start`, they are the first. `limits` are the session's at its start.
+pub(super) fn replay_part<'a>(
+    tables: Staging<'a>,
+    (id, limits): (SessionId, SessionLimits),
+    start: Option<StartSession>,
+    events: &[Event],
+    part: &HistoryPart,
+) -> Result<(Staging<'a>, usize), Refusal> {
+    let current = tables.session(id).map(|row| row.definition);
+    let hash = current.or_else(|| Some(start.as_ref()?.definition)).ok_or(Refusal::UnknownSession(id))?;
+    let definition = tables.definition(hash).ok_or(Refusal::UnknownDefinition(hash))?;
+    let mut replay = Replay { id, limits, definition, items: &part.items, started: &part.started, tables };
+    if let (Some(start), Some(first)) = (start, events.first()) {
+        let start = Command::StartSession(queued_as_before(start, events).into());
+        replay.apply(first.at, start).ok_or(Refusal::NotReplayable(Seq(0)))?;
+    }
+    for (index, event) in events.iter().enumerate() {
+        // Otherwise the command behind an earlier event has produced it, perhaps in an earlier stage.
+        if replay.tables.session(id).is_some_and(|row| row.next_seq <= event.seq) {
+            if index > 0 && replay.tables.is_full() {
+                return Ok((replay.tables, index));
+            }
+            replay.apply_cause(event, &events[index + 1..]).ok_or(Refusal::NotReplayable(event.seq))?;
+        }
+        if replay.tables.event(id, event.seq).as_ref() != Some(event) {
+            return Err(Refusal::NotReplayable(event.seq));
+        }
+    }
+    Ok((replay.tables, events.len()))
+}
+
+/// Makes a start wait if the session's second event says that it did.
+fn queued_as_before(mut start: StartSession, events: &[Event]) -> StartSession {
+    if let Some(EventData::SessionQueued { lock, until }) = events.get(1).map(|event| &event.data) {
+        // A lock that nobody may hold, so that the session waits until an event says that it began.
+        let lock = lock.clone().map(|key| Lock { key, limit: 0, if_locked: IfLocked::Wait, hold_ms: 0 });
+        start.admission = Admission { not_before: *until, lock, ..start.admission };
+    }
+    start
+}
+
 /// The limits that a session had at its start.
 ///
 /// Every retry extends the time limit, and the session's row holds only the extended one.
 #[must_use]
 pub fn limits_at_start(row: &SessionRow, events: &[Event]) -> SessionLimits {
+    if let Some(corrections) = &row.corrections {
+        return corrections.limits;
+    }
     if row.extended_ms > 0 {
-        return SessionLimits {
-            duration_ms: row.limits.duration_ms.saturating_sub(row.extended_ms),
-            ..row.limits
-        };
+        return row.unextended_limits();
     }
     // Before feature level 3, the extensions add up, and only the events show them.
     let (mut limits, mut ended) = (row.limits, false);
@@ -95,16 +136,19 @@ pub fn limits_at_start(row: &SessionRow, events: &[Event]) -> SessionLimits {
     limits
 }
 
-struct Replay<'a> {
+struct Replay<'a, T> {
     id: SessionId,
     /// Limits at its start.
     limits: SessionLimits,
-    definition: &'a Definition,
+    /// Its definition as of the last replayed event.
+    definition: Arc<Definition>,
     items: &'a BTreeMap<StepId, Vec<Value>>,
-    tables: MemoryTables,
+    /// As in [`HistoryPart`].
+    started: &'a BTreeMap<StepId, Timestamp>,
+    tables: T,
 }
 
-impl Replay<'_> {
+impl<T: Tables> Replay<'_, T> {
     fn apply(&mut self, now: Timestamp, command: Command) -> Option<()> {
         // These tables have no chunks. Whoever imports the rows checks that the shard has them.
         apply_one(&mut self.tables, now, &command, &mut Vec::new()).ok().map(drop)
@@ -145,6 +189,11 @@ impl Replay<'_> {
             }
             EventData::SessionCanceled { reason } => Command::Cancel { session, reason: reason.clone() },
             EventData::SessionRetried => Command::Retry { session },
+            EventData::SessionCorrected { definition } => {
+                self.apply(now, Command::Correct { session, definition: *definition })?;
+                self.definition = self.tables.definition(self.tables.session(session)?.definition)?;
+                return Some(());
+            }
             EventData::SessionImported { origin, events } => {
                 let (from, effects) = ((*origin, *events), &mut Vec::new());
                 return mark_imported(&mut self.tables, now, session, from, &self.limits, effects).ok();
@@ -209,11 +258,14 @@ impl Replay<'_> {
             | EventData::ToolsCalled { started_at, report, .. } => (*started_at, report.clone()),
             // When the work began is recorded only in the step's completion.
             _ => {
-                let started_at =
-                    later.iter().filter(|next| next.step == event.step).find_map(|next| match next.data {
-                        EventData::StepCompleted { started_at, .. } => Some(started_at),
-                        _ => None,
-                    });
+                let completion = |next: &Event| match next.data {
+                    EventData::StepCompleted { started_at, .. } if next.step == event.step => {
+                        Some(started_at)
+                    }
+                    _ => None,
+                };
+                let started_at = self.started.get(&event.step?).copied();
+                let started_at = started_at.or_else(|| later.iter().find_map(completion));
                 (started_at.unwrap_or(event.at), None)
             }
         };
@@ -260,8 +312,13 @@ impl Replay<'_> {
                 if row.detail == StepDetail::None { Resolution::Entered } else { Resolution::Again(true) }
             }
             EventData::BranchChosen { case } => Resolution::Chosen(*case),
-            EventData::MapExpanded { .. } => {
-                Resolution::Items(self.items.get(&event.step?).cloned().unwrap_or_default())
+            EventData::MapExpanded { count } => {
+                let mut items = self.items.get(&event.step?).cloned().unwrap_or_default();
+                // A map that has started over has written its new list over the old one, and kept the rest of that.
+                if self.tables.shard().has(Feature::Corrections) {
+                    items.truncate(*count as usize);
+                }
+                Resolution::Items(items)
             }
             _ => return None,
         })

@@ -2,20 +2,21 @@
 
 use alloc::vec::Vec;
 
-use ids::{Attempt, Dispatch, ScopeId, SessionId, StepId, Timestamp};
+use ids::{Attempt, Digest, Dispatch, ScopeId, SessionId, StepId, Timestamp};
 
 use crate::{
     Effect, EventData, Feature, Key, Outcome, Refusal, Row, ScopeKind, SessionStatus, StepDetail, StepRow,
     StepStatus, Tables, TimerKind,
     apply::Result,
-    session::{admission::held_by, expiry::Expiry, update::Update},
+    session::{admission::held_by, correct::has_open_scopes, expiry::Expiry, update::Update},
 };
 
-/// Visits every step of the session once.
+/// Visits every step of the session once. With `workflow`, the session goes on with that definition.
 pub(crate) fn retry<T: Tables>(
     tables: &mut T,
     now: Timestamp,
     session: SessionId,
+    workflow: Option<Digest>,
     effects: &mut Vec<Effect>,
 ) -> Result {
     let mut update = Update::load_any(tables, now, session, effects)?;
@@ -33,6 +34,7 @@ pub(crate) fn retry<T: Tables>(
         Some(Expiry::Timer(timer)) => Some(timer),
         None => None,
     };
+    let correction = workflow.map(|workflow| update.plan_correction(workflow)).transpose()?.flatten();
     if !update.keep_lock() {
         if let Some(lock) = &update.row.admission.lock
             && let Some(holder) = held_by(update.tables, &update.row.tenant, lock)
@@ -48,6 +50,9 @@ pub(crate) fn retry<T: Tables>(
     }
     update.row.error = None;
     update.row.status = SessionStatus::Running;
+    if let Some(correction) = correction {
+        update.correct(correction);
+    }
     // The time limit starts over; used steps, tokens and cost still count.
     if update.row.limits.duration_ms > 0 {
         let row = &mut update.row;
@@ -89,16 +94,12 @@ pub(crate) fn retry<T: Tables>(
 }
 
 fn restart_step<T: Tables>(update: &mut Update<'_, T>, step: StepId, mut row: StepRow) {
+    if update.is_removed(step) {
+        update.skip(step, row);
+        return;
+    }
     row.ended_at = None;
-    let has_open_children = match row.detail {
-        StepDetail::None | StepDetail::Recovery { .. } | StepDetail::Saved { .. } => false,
-        StepDetail::Scopes { open, .. } => open > 0,
-        StepDetail::Turn { open, .. } => open > 0,
-        StepDetail::Iteration { scope, .. } => {
-            update.tables.scope(update.id, scope).is_some_and(|row| row.open > 0)
-        }
-    };
-    if has_open_children {
+    if has_open_scopes(&*update.tables, update.id, &row) {
         row.status = StepStatus::Running;
         update.put_step(step, row);
         return;
@@ -119,6 +120,14 @@ fn restart_step<T: Tables>(update: &mut Update<'_, T>, step: StepId, mut row: St
 }
 
 impl<T: Tables> Update<'_, T> {
+    /// Restarts a step whose new predecessors have ended, unless they have used up a limit.
+    pub(super) fn restart_postponed(&mut self, step: StepId, row: StepRow) {
+        match self.limit_reached(false) {
+            Some(failure) => self.fail_step_and_session(step, row, failure),
+            None => restart_step(self, step, row),
+        }
+    }
+
     /// Whether a step still affects the outcome of its session. Steps inside tolerated failures and
     /// recoveries do not, nor do those that a recovery has replaced.
     fn is_relevant(&self, step: StepId, is_newer: bool) -> bool {

@@ -15,6 +15,7 @@ use crate::{
         admission::{IfLocked, held_by, replace},
         update::Update,
     },
+    staging::is_staged,
 };
 
 pub(crate) fn start<T: Tables>(
@@ -43,6 +44,9 @@ pub(crate) fn start<T: Tables>(
         } else {
             Err(Refusal::IdReused(id))
         };
+    }
+    if is_staged(&*tables, id) {
+        return Err(Refusal::IdReused(id));
     }
     if let Some(lock) = start.admission.lock.as_ref().filter(|lock| lock.if_locked == IfLocked::Refuse)
         && let Some(holder) = held_by(tables, &start.tenant, lock)
@@ -84,6 +88,7 @@ pub(crate) fn start<T: Tables>(
         durability: start.durability,
         idempotency: start.idempotency.clone().map(Arc::new),
         admission: start.admission.clone(),
+        corrections: None,
     };
     if let (Some(key), Some(idempotency)) = (key, &start.idempotency) {
         let used = IdempotencyRow { session: id, fingerprint: idempotency.fingerprint };
@@ -131,7 +136,7 @@ fn check(start: &StartSession) -> core::result::Result<(), Refusal> {
 fn is_same_request(tables: &impl Tables, row: &SessionRow, start: &StartSession) -> bool {
     let Some(Row::Event(first, _)) = tables.get(&Key::Event(start.session, Seq(0))) else { return false };
     row.tenant == start.tenant
-        && row.definition == start.definition
+        && row.first_definition() == start.definition
         && first.data.value() == Some(&start.input)
 }
 

@@ -5,7 +5,11 @@ use alloc::{sync::Arc, vec::Vec};
 use ids::{SessionId, Timestamp};
 
 use crate::{
-    Effect, Key, Row, Tables, TimerKind, chunk::holding::remove_details, limits, session::admission::unlock,
+    Effect, Key, Row, SessionUsage, Tables, TimerKind,
+    chunk::holding::remove_details,
+    limits,
+    session::admission::unlock,
+    staging::{remove_import, staged_keys},
 };
 
 /// Removes rows of a session. If some remain, a timer is due at once, and the result is true.
@@ -15,7 +19,9 @@ pub(crate) fn sweep<T: Tables>(
     id: SessionId,
     effects: &mut Vec<Effect>,
 ) -> bool {
-    let Some(row) = tables.session(id).filter(|row| row.status.is_ended()) else { return false };
+    let Some(row) = tables.session(id).filter(|row| row.status.is_ended()) else {
+        return sweep_import(tables, now, id, effects);
+    };
     unlock(tables, now, (id, &row), effects);
     let limit = limits::SWEEP_ROWS_PER_COMMAND;
     if remove_details(tables, now, (id, &row.usage), limit, effects) == limit {
@@ -29,5 +35,21 @@ pub(crate) fn sweep<T: Tables>(
     }
     tables.delete(&Key::ByTenant(row.tenant, u64::MAX - row.created_at.0, id));
     tables.delete(&Key::Session(id));
+    false
+}
+
+/// The same for an import in stages that has been abandoned.
+fn sweep_import<T: Tables>(tables: &mut T, now: Timestamp, id: SessionId, effects: &mut Vec<Effect>) -> bool {
+    let Some(Row::Import(mut row)) = tables.get(&Key::Import(id)) else { return false };
+    let (usage, limit) =
+        (SessionUsage { chunks: row.chunks, ..SessionUsage::default() }, limits::SWEEP_ROWS_PER_COMMAND);
+    let staged = tables.delete_ranges(&[staged_keys(id)], limit);
+    if staged == limit || remove_details(tables, now, (id, &usage), limit, effects) == limit {
+        row.expires_at = None;
+        tables.put(Key::Import(id), Row::Import(row));
+        tables.put(Key::Timer(now, id, TimerKind::Retention), Row::Present);
+        return true;
+    }
+    remove_import(tables, id);
     false
 }

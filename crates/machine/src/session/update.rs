@@ -106,7 +106,8 @@ impl<'a, T: Tables> Update<'a, T> {
             match todo {
                 // The session ended first. Storing the row lets a retry find the step.
                 Todo::Activate(step) if self.row.status.is_ended() => {
-                    self.put_step(step, StepRow { status: StepStatus::Canceled, ..StepRow::blocked(0) });
+                    let row = self.postponed(step).unwrap_or_else(|| StepRow::blocked(0));
+                    self.put_step(step, StepRow { status: StepStatus::Canceled, ..row });
                 }
                 Todo::Activate(step) => self.activate(step),
                 Todo::Ended(step) => self.after_step(step),
@@ -186,6 +187,10 @@ impl<'a, T: Tables> Update<'a, T> {
     }
 
     fn activate(&mut self, step: StepId) {
+        if let Some(row) = self.postponed(step) {
+            self.restart_postponed(step, row);
+            return;
+        }
         let row = StepRow { ready_at: self.now, ..StepRow::blocked(0) };
         if let Some(failure) = self.limit_reached(true) {
             self.fail_step_and_session(step, row, failure);
@@ -387,7 +392,7 @@ impl<'a, T: Tables> Update<'a, T> {
 }
 
 impl StepRow {
-    fn blocked(remaining: u16) -> Self {
+    pub(super) fn blocked(remaining: u16) -> Self {
         Self {
             status: StepStatus::Blocked,
             attempt: Attempt(1),

@@ -5,6 +5,7 @@
 mod admission;
 mod archive;
 mod chunks;
+mod corrections;
 mod cost;
 mod definitions;
 mod golden;
@@ -15,4 +16,5 @@ mod recovery;
 mod removal;
 mod schedules;
 mod script;
+mod stages;
 mod tasks;

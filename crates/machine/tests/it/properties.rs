@@ -382,6 +382,8 @@ impl World {
                 | Key::Holding(id, _)
                 | Key::Queued(id)
                 | Key::Expired(_, id)
+                | Key::Import(id)
+                | Key::Staged(id, _)
                 | Key::LockPlace(_, _, _, id)
                 | Key::Inbox(_, _, id, _) => id,
                 Key::Shard

@@ -194,6 +194,8 @@ impl Script {
             "cancel" => Command::Cancel { session: id, reason: rest[1].into() },
             "delete" => Command::Delete { session: id },
             "retry" => Command::Retry { session: id },
+            // With the workflow that was defined last.
+            "correct" => Command::Correct { session: id, definition: self.definition.as_ref().unwrap().hash },
             // once SESSION KEY FINGERPRINT COMMAND SESSION …
             "once" => {
                 let (key, fingerprint) = (rest[1].parse().unwrap(), rest[2].parse().unwrap());
@@ -265,10 +267,11 @@ impl Script {
             row.active,
             row.waiting
         );
+        let definition = self.tables.definition(row.definition).unwrap();
         let (from, to) = (Key::Step(id, StepId::default()), Key::Step(id.successor(), StepId::default()));
         for (key, row) in self.tables.scan(&from, &to, usize::MAX) {
             if let (Key::Step(_, step), Row::Step(row)) = (key, row) {
-                let name = &self.definition.as_ref().unwrap().nodes[usize::from(step.node)].name;
+                let name = &definition.nodes[usize::from(step.node)].name;
                 writeln!(text, "  {step} {name} {} output {:?}", row.status.name(), row.output).unwrap();
             }
         }

@@ -14,13 +14,14 @@ use super::{
         to_digest, to_durability, to_failure, to_idempotency, to_labels, to_limits, to_ownership, to_report,
         to_saved_result, to_session, to_step, to_step_option, to_u16, to_u128, to_unclean_end, unclean_end,
     },
-    definition, history, memory, missing, schedule,
+    definition, history, import, memory, missing, schedule,
 };
 use crate::{
     envelope::Error,
     storage::{self, Empty, approve, command::Kind, resolve_step},
 };
 
+#[expect(clippy::too_many_lines, reason = "an arm for every command")]
 pub(super) fn encode(command: &Command) -> storage::Command {
     let kind = match command {
         Command::PutDefinition(put) => Kind::PutDefinition(Box::new(definition::encode(put))),
@@ -65,6 +66,12 @@ pub(super) fn encode(command: &Command) -> storage::Command {
             Kind::Cancel(storage::Cancel { session: session(*id), reason: reason.clone() })
         }
         Command::Retry { session: id } => Kind::Retry(session(*id)),
+        Command::Correct { session: id, definition } => {
+            Kind::Correct(storage::Correct { session: session(*id), definition: digest(*definition) })
+        }
+        Command::Import { session: id, tenant, stage } => {
+            Kind::ImportStage(Box::new(import::encode_stage(*id, tenant, stage)))
+        }
         Command::Delete { session: id } => Kind::Delete(session(*id)),
         Command::ImportSession { session: id, tenant, history: of, durability: needed } => {
             Kind::ImportSession(Box::new(storage::ImportSession {
@@ -258,6 +265,10 @@ pub(super) fn decode(command: storage::Command) -> Result<Command, Error> {
             Command::Cancel { session: to_session(&cancel.session)?, reason: cancel.reason }
         }
         Kind::Retry(session) => Command::Retry { session: to_session(&session)? },
+        Kind::Correct(of) => {
+            Command::Correct { session: to_session(&of.session)?, definition: to_digest(&of.definition)? }
+        }
+        Kind::ImportStage(stage) => import::decode_stage(*stage)?,
         Kind::Delete(session) => Command::Delete { session: to_session(&session)? },
         Kind::ImportSession(import) => Command::ImportSession {
             session: to_session(&import.session)?,

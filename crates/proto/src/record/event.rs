@@ -138,6 +138,7 @@ fn encode_data(data: &EventData) -> Data {
         EventData::SessionQueued { lock, until } => {
             Data::SessionQueued(storage::SessionQueued { lock: lock.clone(), until: until.map(|at| at.0) })
         }
+        EventData::SessionCorrected { definition } => Data::SessionCorrected(digest(*definition)),
         EventData::SessionAdmitted => Data::SessionAdmitted(Empty {}),
         EventData::SessionImported { origin, events } => {
             Data::SessionImported(storage::SessionImported { origin: session(*origin), events: *events })
@@ -229,6 +230,7 @@ fn decode_data(data: Data) -> Result<EventData, Error> {
         Data::SessionCanceled(reason) => EventData::SessionCanceled { reason },
         Data::SessionRetried(_) => EventData::SessionRetried,
         Data::SessionQueued(of) => EventData::SessionQueued { lock: of.lock, until: of.until.map(Timestamp) },
+        Data::SessionCorrected(hash) => EventData::SessionCorrected { definition: to_digest(&hash)? },
         Data::SessionAdmitted(_) => EventData::SessionAdmitted,
         Data::SessionImported(of) => {
             EventData::SessionImported { origin: to_session(&of.origin)?, events: of.events }

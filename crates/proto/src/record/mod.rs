@@ -8,6 +8,7 @@ mod common;
 mod definition;
 mod event;
 mod history;
+mod import;
 mod memory;
 mod outcome;
 mod row;
@@ -32,6 +33,7 @@ pub mod raft {
         membership::Config, raft_entry::Payload,
     };
 }
+pub use self::import::{decode_history_head, decode_history_part, encode_history_head, encode_history_part};
 pub use crate::storage::Empty;
 
 /// Body of a normal Raft entry: commands that are applied together, with the same time.
@@ -143,6 +145,7 @@ pub fn command_len(command: &Command) -> usize {
             let items = history.items.values().flatten().map(Bytes::len);
             history.events.len() * BASE + values.chain(items).sum::<usize>()
         }
+        Command::Import { stage, .. } => import::stage_len(stage, BASE),
         Command::Redispatch(steps) | Command::Suspect { steps, .. } => steps.len() * 32,
         Command::Archived(sessions) => sessions.len() * 36,
         Command::Unreferenced { definitions, .. } => definitions.len() * 34,
@@ -178,6 +181,7 @@ pub fn command_len(command: &Command) -> usize {
         },
         Command::ApplyWorkflow { .. }
         | Command::Retry { .. }
+        | Command::Correct { .. }
         | Command::Delete { .. }
         | Command::FireTimers
         | Command::CheckDigest { .. }

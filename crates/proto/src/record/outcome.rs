@@ -47,6 +47,9 @@ fn encode_refusal(refusal: &Refusal) -> storage::Refusal {
             Kind::TooLarge(refusal::Limit { what: what.clone(), limit: *limit })
         }
         Refusal::MissingChunk(hash) => Kind::MissingChunk(digest(*hash)),
+        Refusal::NotCorrectable { step, reason } => {
+            Kind::NotCorrectable(storage::NotCorrectable { step: step.clone(), reason: reason.clone() })
+        }
         Refusal::SignalsFull => Kind::SignalsFull(Empty {}),
         Refusal::Locked(id) => Kind::Locked(session(*id)),
         Refusal::OtherVersion { key, version } => {
@@ -90,6 +93,7 @@ fn decode_refusal(refusal: storage::Refusal) -> Result<Refusal, Error> {
         Kind::NotAwaitingApproval(waiting) => Refusal::NotAwaitingApproval { waiting },
         Kind::TooLarge(limit) => Refusal::TooLarge { what: limit.what, limit: limit.limit },
         Kind::MissingChunk(hash) => Refusal::MissingChunk(to_digest(&hash)?),
+        Kind::NotCorrectable(of) => Refusal::NotCorrectable { step: of.step, reason: of.reason },
         Kind::SignalsFull(_) => Refusal::SignalsFull,
         Kind::Locked(id) => Refusal::Locked(to_session(&id)?),
         Kind::OtherVersion(of) => Refusal::OtherVersion { key: of.key, version: of.version },
@@ -121,6 +125,7 @@ mod tests {
             Refusal::NotAwaitingApproval { waiting: 2 },
             Refusal::TooLarge { what: "input".into(), limit: 5 },
             Refusal::SignalsFull,
+            Refusal::NotCorrectable { step: "a/b".into(), reason: "has completed".into() },
             Refusal::Locked(id),
             Refusal::NotReplayable(Seq(8)),
             Refusal::OtherVersion { key: "k".into(), version: 9 },

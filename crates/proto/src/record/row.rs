@@ -17,7 +17,7 @@ use super::{
         to_digest, to_durability, to_failure, to_idempotency, to_labels, to_limits, to_optional_u128,
         to_ownership, to_session, to_step_option, to_u16, to_unclean_end, to_usage, unclean_end, usage,
     },
-    definition, event, memory, missing, schedule,
+    definition, event, import, memory, missing, schedule,
 };
 use crate::{
     envelope::{self, Error, Kind},
@@ -43,6 +43,7 @@ pub(super) fn encode(row: &Row, out: &mut Vec<u8>) {
                 founded_at: row.founded_at.0,
                 first_start_at: row.first_start_at.0,
                 archives: row.archives,
+                imports: row.imports,
                 chunks: row.chunks,
                 chunk_bytes: row.chunk_bytes,
             },
@@ -95,6 +96,7 @@ pub(super) fn encode(row: &Row, out: &mut Vec<u8>) {
         Row::Holding(bytes) => seal(out, &storage::HoldingRow { bytes: *bytes }),
         Row::Chunk(row) => seal(out, &chunk::encode(row)),
         Row::ChunkHolders(row) => seal(out, &chunk::encode_holders(row)),
+        Row::Import(row) => seal(out, &import::encode_row(row)),
         Row::Present => seal(out, &Empty {}),
     }
 }
@@ -170,6 +172,8 @@ pub(super) fn decode(key: &Key, bytes: &[u8]) -> Result<Row, Error> {
         Key::Holding(..) => Row::Holding(unseal::<storage::HoldingRow>(bytes)?.bytes),
         Key::Chunk(_) => Row::Chunk(chunk::decode(unseal(bytes)?)?),
         Key::ChunkHolders(_) => Row::ChunkHolders(chunk::decode_holders(unseal(bytes)?)),
+        Key::Import(_) => Row::Import(Box::new(import::decode_row(unseal(bytes)?)?)),
+        Key::Staged(_, inner) => decode(inner, bytes)?,
         Key::Listener(..)
         | Key::ChunkTimer(..)
         | Key::Signal(..)
@@ -205,6 +209,7 @@ fn decode_shard(row: &storage::ShardRow) -> Result<ShardRow, Error> {
         founded_at: Timestamp(row.founded_at),
         first_start_at: Timestamp(row.first_start_at),
         archives: row.archives,
+        imports: row.imports,
         chunks: row.chunks,
         chunk_bytes: row.chunk_bytes,
     })
@@ -254,6 +259,7 @@ fn encode_session(row: &SessionRow) -> storage::SessionRow {
         durability: durability(row.durability),
         idempotency: row.idempotency.as_deref().map(idempotency),
         admission: admission::encode(&row.admission),
+        corrections: row.corrections.as_deref().map(import::encode_corrections),
         admitted_at: row.admitted_at.map(|at| at.0),
         extended_ms: row.extended_ms,
     }
@@ -301,6 +307,7 @@ fn decode_session(row: storage::SessionRow) -> Result<SessionRow, Error> {
         durability: to_durability(row.durability)?,
         idempotency: to_idempotency(row.idempotency)?.map(Arc::new),
         admission: admission::decode(row.admission)?,
+        corrections: row.corrections.map(import::decode_corrections).transpose()?,
         admitted_at: row.admitted_at.map(Timestamp),
         extended_ms: row.extended_ms,
     })

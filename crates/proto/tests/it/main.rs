@@ -9,6 +9,7 @@ mod admission;
 mod chunks;
 mod events;
 mod fuzz;
+mod imports;
 mod memory;
 mod schedules;
 mod sdks;

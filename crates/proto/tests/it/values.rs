@@ -18,7 +18,7 @@ use machine::{
 use crate::{
     admission, chunks,
     events::{cached, events, newer_events, saved_results},
-    memory, schedules,
+    imports, memory, schedules,
 };
 
 pub(crate) fn session() -> SessionId {
@@ -220,6 +220,7 @@ pub(crate) fn commands() -> Vec<(String, Command)> {
     }));
     all.extend([Command::SetArchiving(true), Command::Archived(vec![(Timestamp(306), session())])]);
     all.extend(chunks::chunks().map(Command::PutChunk));
+    all.extend(imports::commands());
     all.into_iter().map(|command| (command_name(&command).to_owned(), command)).collect()
 }
 
@@ -245,6 +246,8 @@ fn command_name(command: &Command) -> &'static str {
         Command::Approve { .. } => "Approve",
         Command::Cancel { .. } => "Cancel",
         Command::Retry { .. } => "Retry",
+        Command::Correct { .. } => "Correct",
+        Command::Import { .. } => "Import",
         Command::Delete { .. } => "Delete",
         Command::SetArchiving(_) => "SetArchiving",
         Command::Archived(_) => "Archived",
@@ -313,6 +316,7 @@ pub(crate) fn rows() -> Vec<(String, Key, Row)> {
         admission: Admission::default(),
         admitted_at: None,
         extended_ms: 0,
+        corrections: None,
     };
     let scope = |kind| ScopeRow { parent: Some(step()), block: 60, kind, open: 61, failed: Some(Seq(62)) };
     let step_row = |status, output, detail| StepRow {
@@ -464,6 +468,7 @@ pub(crate) fn rows() -> Vec<(String, Key, Row)> {
     all.extend(schedules::rows());
     all.extend(admission::rows(&session_row));
     all.extend(chunks::rows(session(), &session_row));
+    all.extend(imports::rows(&session_row));
     let named = |(key, row): (Key, Row)| {
         let name = match &row {
             Row::Shard(_) => "Shard".to_owned(),
@@ -492,6 +497,7 @@ pub(crate) fn rows() -> Vec<(String, Key, Row)> {
             Row::Holding(_) => "Holding".to_owned(),
             Row::Chunk(_) => "Chunk".to_owned(),
             Row::ChunkHolders(_) => "ChunkHolders".to_owned(),
+            Row::Import(_) => "Import".to_owned(),
             Row::Present => "Present".to_owned(),
         };
         (name, key, row)
@@ -519,6 +525,7 @@ pub(crate) fn outcomes() -> Vec<(String, Outcome)> {
         Refusal::OtherVersion { key: "k".into(), version: 158 },
         Refusal::NotEnded(session()),
         Refusal::MissingChunk(Digest([24; 32])),
+        Refusal::NotCorrectable { step: "a/b".into(), reason: "has completed".into() },
     ];
     let mut all = vec![
         ("Done".to_owned(), Outcome::Done),

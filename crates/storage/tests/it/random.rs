@@ -87,6 +87,7 @@ fn session_row(steps: u8) -> SessionRow {
         admission: Admission::default(),
         admitted_at: None,
         extended_ms: 0,
+        corrections: None,
     }
 }
 

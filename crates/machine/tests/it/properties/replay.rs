@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use ids::{Seq, SessionId, StepId};
 use machine::{
-    Admission, Command, Durability, Event, EventData, History, Key, MemoryTables, Read as _, Row,
+    Admission, Command, Durability, Event, EventData, Feature, History, Key, MemoryTables, Read as _, Row,
     SessionLimits, SessionStatus, StartSession, StepStatus, TimerKind, Value, limits_at_start, replay,
 };
 
@@ -112,6 +112,9 @@ impl World {
         let new = session(78);
         let labels = self.tables.session(origin).unwrap().labels.clone();
         let history = History { origin, labels, limits, events: events.to_vec(), items: items.clone() };
+        if self.tables.shard().has(Feature::StagedImports) {
+            crate::stages::check_stages_equal_one_command(&self.tables, self.now, &history);
+        }
         let history = Arc::new(history);
         let (tenant, durability) = ("other".into(), Durability::Geo);
         let command = Command::ImportSession { session: new, tenant, history, durability };
