@@ -210,6 +210,9 @@ impl From<Refusal> for ApiError {
                 UNAVAILABLE,
                 "a part of a large value was removed before it was used; retry the request",
             ),
+            Refusal::NotCorrectable { step, reason } => {
+                Self::new(CONFLICT, format!("step `{step}` {reason}"))
+            }
             Refusal::SignalsFull => {
                 Self::new(SIGNALS_FULL, "too many signals are queued that no step has received yet")
             }

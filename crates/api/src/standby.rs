@@ -48,7 +48,7 @@ pub(crate) const ENDPOINTS: &[&dyn Describe] = &[&GET, &PROMOTE, &DEGRADE, &ORPH
 /// What all lines of saved orphans have in common.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct Orphan {
-    /// `session`, `memory` or `schedule`. A later release may have further kinds.
+    /// `session`, `history_part`, `memory` or `schedule`. A later release may have further kinds.
     pub kind: String,
 }
 

@@ -105,7 +105,7 @@ impl Plan {
                 id.map_or(Subject::Start(keys), Subject::Session)
             }
             // All routes of a name begin with the three segments of its own path.
-            Placement::Home if operation != Some(Operation::ImportSession) => {
+            Placement::Home if !operation.is_some_and(api::history::is_import) => {
                 Subject::Name(path.splitn(5, '/').take(4).collect::<Vec<_>>().join("/"))
             }
             placement => Subject::Other(placement),

@@ -57,7 +57,7 @@ enum Orphan {
 }
 
 /// Writes the sessions, records of memory and schedules that have changed in some shards since a time into an empty
-/// directory, and syncs the files. Returns the number of lines.
+/// directory, and syncs the files. Returns their number.
 pub async fn save(
     shards: &Shards,
     sessions: &Sessions,
@@ -83,9 +83,11 @@ pub async fn save(
                 for (tenant, orphan) in page.orphans {
                     match orphan {
                         Orphan::Session(id) => save_session(sessions, &tenant, id, &mut files).await?,
-                        Orphan::Complete(line) => files.write(&tenant, &encode(&line)?).await?,
+                        Orphan::Complete(line) => {
+                            files.write(&tenant, &encode(&line)?).await?;
+                            files.write(&tenant, b"\n").await?;
+                        }
                     }
-                    files.write(&tenant, b"\n").await?;
                     lines += 1;
                 }
                 // Most pages have no orphans, and would keep this thread from other tasks.
@@ -139,9 +141,10 @@ fn select(view: &View<'_>, row: (Key, Row), since: Timestamp) -> Option<(String,
 
 async fn save_session(sessions: &Sessions, tenant: &str, id: SessionId, files: &mut Files) -> Result<()> {
     let session = Box::new(sessions.get(tenant, id, true).await?);
-    let export = match sessions.export(tenant, id, true).await {
-        Ok(export) => Some(Box::new(export)),
-        Err(failure) if failure.code == error::TOO_LARGE => None,
+    let (export, parts) = match sessions.export_any(tenant, id).await {
+        Ok((export, parts)) => (Some(Box::new(export)), parts),
+        // The session is past its retention, and its last event is gone.
+        Err(failure) if failure.code == error::NOT_FOUND => (None, None),
         Err(failure) => return Err(failure),
     };
     let mut fields =
@@ -173,8 +176,17 @@ async fn save_session(sessions: &Sessions, tenant: &str, id: SessionId, files: &
         text.clear();
         next = Seq(page.next);
     }
-    text.extend_from_slice(b"]}");
-    files.write(tenant, &text).await
+    text.extend_from_slice(b"]}\n");
+    files.write(tenant, &text).await?;
+    let Some(mut parts) = parts else { return Ok(()) };
+    loop {
+        match parts.next_line() {
+            Ok(Some(line)) => files.write(tenant, &line).await?,
+            Err(failure) if failure.code != error::NOT_FOUND => return Err(failure),
+            // As above, if its removal has begun.
+            _ => return Ok(()),
+        }
+    }
 }
 
 fn encode(value: &impl Serialize) -> Result<Vec<u8>> {

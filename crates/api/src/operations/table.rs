@@ -148,6 +148,12 @@ operations! {
         http(GET "/v1/sessions/{id}/history", Session, Read, Timed);
     ImportSession: Api, Tenant,
         http(POST "/v1/sessions/import", Home, Streamed, Timed);
+    ExportSessionParts: Api, Tenant,
+        http(GET "/v1/sessions/{id}/history/parts", Session, Read, Counted);
+    BeginImport: Api, Tenant,
+        http(POST "/v1/imports", Home, Streamed, Timed);
+    ContinueImport: Api, Tenant,
+        http(POST "/v1/imports/{id}", Home, Streamed, Counted);
     FollowChanges: Api, Tenant,
         http(GET "/v1/changes", Local, Read, Counted);
 

@@ -10,7 +10,9 @@ use serde_json::Value;
 pub(crate) use self::requests::CONSISTENCIES;
 pub use self::{
     budget::Budget,
-    requests::{CancelRequest, ListQuery, ReadQuery, SignalRequest, default_limit, is_stale, parse_id},
+    requests::{
+        CancelRequest, ListQuery, ReadQuery, RetryRequest, SignalRequest, default_limit, is_stale, parse_id,
+    },
     responses::{
         Audit, Circuit, Description, Failure, ModelUse, PendingStep, Progress, Session, SessionPage,
         SessionUsage, Shown, Step, Summary, Tokens,
@@ -104,8 +106,13 @@ pub const CANCEL: Endpoint<(), CancelRequest, Done> = Endpoint::new(Operation::C
 });
 
 /// Retries a failed session.
-pub const RETRY: Endpoint<(), (), Done> = Endpoint::new(Operation::RetrySession, |doc| {
-    doc.summary("Re-run the failed steps of a failed session").idempotency_key();
+pub const RETRY: Endpoint<(), RetryRequest, Done> = Endpoint::new(Operation::RetrySession, |doc| {
+    doc.summary("Re-run the failed steps of a failed session")
+        .description(
+            "With a corrected workflow, completed steps keep their outputs. That needs feature level 4.",
+        )
+        .optional_body()
+        .idempotency_key();
 });
 
 /// Deletes a session.

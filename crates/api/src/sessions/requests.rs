@@ -118,6 +118,18 @@ pub struct SignalRequest {
     pub payload: Value,
 }
 
+/// The workflow with which a failed session goes on; by default the one that it has.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RetryRequest {
+    /// The source of a corrected workflow, in YAML or JSON.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub workflow_source: String,
+    /// Instead of a source: the latest version that was applied under the name of the session's workflow.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub latest: bool,
+}
+
 /// The cancellation of a session.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]

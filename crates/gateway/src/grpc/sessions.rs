@@ -177,8 +177,9 @@ impl SessionService for Service {
     ) -> Reply<api::RetrySessionResponse> {
         let tenant = self.tenant(&request)?;
         let id = self.session(&request, &tenant, &request.get_ref().id)?;
-        let key = optional(request.into_inner().idempotency_key);
-        self.gateway.sessions.retry(&tenant, id, key.as_deref()).await?;
+        let api::RetrySessionRequest { idempotency_key, workflow_source, latest, .. } = request.into_inner();
+        let retry = ::api::sessions::RetryRequest { workflow_source, latest };
+        self.gateway.sessions.retry(&tenant, id, retry, optional(idempotency_key).as_deref()).await?;
         Ok(Response::new(api::RetrySessionResponse {}))
     }
 

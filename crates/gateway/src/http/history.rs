@@ -1,28 +1,26 @@
 //! Routes to export, import and fork sessions.
 
-use std::sync::Arc;
+use std::{io, sync::Arc};
 
 use api::{
     ApiError, error,
-    history::{Continued, ForkRequest},
+    history::{Continued, ForkRequest, IMPORT_BODY_BYTES_MAX, ImportProgress, PARTS_MEDIA_TYPE},
     sessions::{ReadQuery, parse_id},
 };
 use axum::{
+    body::Body as ResponseBody,
     extract::{Path, Query, State, rejection::QueryRejection},
-    http::{HeaderMap, StatusCode},
+    http::{HeaderMap, StatusCode, header},
     response::{IntoResponse as _, Response},
 };
+use futures_util::{StreamExt as _, stream};
 use ids::Seq;
-use machine::limits;
 use service::sessions::Started;
 
 use super::{Body, Json, Tenant, parse, sessions::idempotency_key};
 use crate::state::Gateway;
 
 type Reply = Result<Response, ApiError>;
-
-/// Maximum size of an import in bytes: a history at its limit in base64, and its workflow.
-pub(super) const BODY_BYTES_MAX: usize = limits::IMPORT_BYTES_MAX * 2;
 
 pub(super) async fn export(
     State(gateway): State<Arc<Gateway>>,
@@ -34,16 +32,56 @@ pub(super) async fn export(
     Ok(Json(gateway.sessions.export(&tenant, parse_id(&id)?, query.is_stale()?).await?).into_response())
 }
 
+pub(super) async fn export_parts(
+    State(gateway): State<Arc<Gateway>>,
+    Tenant(tenant): Tenant,
+    Path(id): Path<String>,
+    query: Result<Query<ReadQuery>, QueryRejection>,
+) -> Reply {
+    let Query(query) = query?;
+    let exporter = gateway.sessions.export_parts(&tenant, parse_id(&id)?, query.is_stale()?).await?;
+    let head = exporter.first_line()?;
+    // An error breaks the response off, so that no client takes it for complete.
+    let parts = stream::try_unfold(exporter, |mut exporter| async move {
+        let line = exporter.next_line().map_err(|error| io::Error::other(error.detail));
+        line.map(|line| line.map(|line| (line, exporter)))
+    });
+    let lines = ResponseBody::from_stream(stream::iter([Ok(head)]).chain(parts));
+    Ok(([(header::CONTENT_TYPE, PARTS_MEDIA_TYPE)], lines).into_response())
+}
+
 pub(super) async fn import(State(gateway): State<Arc<Gateway>>, Tenant(tenant): Tenant, body: Body) -> Reply {
-    let is_too_large =
-        body.as_ref().is_err_and(|rejection| rejection.status() == StatusCode::PAYLOAD_TOO_LARGE);
-    if is_too_large {
-        return Err(ApiError::new(
-            error::TOO_LARGE,
-            format!("the body exceeds the limit of {BODY_BYTES_MAX} bytes"),
-        ));
+    Ok(created(&gateway.sessions.import(&tenant, parse(within_limit(body)?)?).await?))
+}
+
+pub(super) async fn begin_import(
+    State(gateway): State<Arc<Gateway>>,
+    Tenant(tenant): Tenant,
+    headers: HeaderMap,
+    body: Body,
+) -> Reply {
+    let (key, request) = (idempotency_key(&headers)?, parse(within_limit(body)?)?);
+    let (id, started) = gateway.sessions.begin_import(&tenant, request, key.as_deref()).await?;
+    Ok(Json(ImportProgress { id: id.into(), session: started.as_ref().map(continued) }).into_response())
+}
+
+pub(super) async fn continue_import(
+    State(gateway): State<Arc<Gateway>>,
+    Tenant(tenant): Tenant,
+    Path(id): Path<String>,
+    body: Body,
+) -> Reply {
+    let (id, part) = (parse_id(&id)?, parse(within_limit(body)?)?);
+    let started = gateway.sessions.continue_import(&tenant, id, part).await?;
+    Ok(Json(ImportProgress { id: id.into(), session: started.as_ref().map(continued) }).into_response())
+}
+
+fn within_limit(body: Body) -> Result<Body, ApiError> {
+    if body.as_ref().is_err_and(|rejection| rejection.status() == StatusCode::PAYLOAD_TOO_LARGE) {
+        let detail = format!("the body exceeds the limit of {IMPORT_BODY_BYTES_MAX} bytes");
+        return Err(ApiError::new(error::TOO_LARGE, detail));
     }
-    Ok(created(&gateway.sessions.import(&tenant, parse(body)?).await?))
+    Ok(body)
 }
 
 pub(super) async fn fork(
@@ -61,13 +99,16 @@ pub(super) async fn fork(
     Ok(created(&gateway.sessions.fork(&tenant, parse_id(&id)?, at.transpose()?, key.as_deref()).await?))
 }
 
-fn created(started: &Started) -> Response {
-    let body = Continued {
+fn continued(started: &Started) -> Continued {
+    Continued {
         id: started.id.into(),
         status: started.status.into(),
         durability: started.durability.into(),
         position: started.position,
-    };
+    }
+}
+
+fn created(started: &Started) -> Response {
     let status = if started.created { StatusCode::CREATED } else { StatusCode::OK };
-    (status, Json(body)).into_response()
+    (status, Json(continued(started))).into_response()
 }

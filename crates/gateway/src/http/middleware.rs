@@ -72,7 +72,7 @@ pub(super) async fn admit_and_measure(
 /// Runs the handler, and charges the request for its body.
 async fn run_metered(next: Next, request: Request, operation: Option<Operation>) -> Response {
     // An import is decoded from base64, then as a message, then into events, and is encoded again for the log.
-    let copies = if operation == Some(Operation::ImportSession) { 6 } else { 2 };
+    let copies = if operation.is_some_and(api::history::is_import) { 6 } else { 2 };
     let metered = |body: Body| Body::new(Metered::new(body, copies, axum::Error::new).json());
     let response = next.run(request.map(metered)).await;
     // The handler knows only that its body could not be read.

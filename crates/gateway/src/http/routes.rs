@@ -72,9 +72,10 @@ fn handler(operation: Operation, method: MethodFilter) -> Option<MethodRouter<Ar
         Operation::RetrySession => on(method, sessions::retry),
         Operation::ForkSession => on(method, history::fork),
         Operation::ExportSession => on(method, history::export),
-        Operation::ImportSession => {
-            on(method, history::import).layer(DefaultBodyLimit::max(history::BODY_BYTES_MAX))
-        }
+        Operation::ExportSessionParts => on(method, history::export_parts),
+        Operation::ImportSession => on(method, history::import).layer(import_limit()),
+        Operation::BeginImport => on(method, history::begin_import).layer(import_limit()),
+        Operation::ContinueImport => on(method, history::continue_import).layer(import_limit()),
         Operation::FollowChanges => on(method, changes::changes),
         Operation::ListWorkflows => on(method, workflows::list),
         Operation::ApplyWorkflow => on(method, workflows::apply),
@@ -142,4 +143,8 @@ fn handler(operation: Operation, method: MethodFilter) -> Option<MethodRouter<Ar
             return None;
         }
     })
+}
+
+fn import_limit() -> DefaultBodyLimit {
+    DefaultBodyLimit::max(api::history::IMPORT_BODY_BYTES_MAX)
 }

@@ -251,9 +251,10 @@ pub(super) async fn retry(
     Tenant(tenant): Tenant,
     Path(id): Path<String>,
     headers: HeaderMap,
+    body: Body,
 ) -> Reply<Json<Done>> {
     let key = idempotency_key(&headers)?;
-    gateway.sessions.retry(&tenant, parse_id(&id)?, key.as_deref()).await?;
+    gateway.sessions.retry(&tenant, parse_id(&id)?, parse(body)?, key.as_deref()).await?;
     Ok(Json(Done {}))
 }
 

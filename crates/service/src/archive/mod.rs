@@ -11,25 +11,24 @@ mod record;
 use std::{sync::Arc, time::Duration};
 
 use api::{
-    Text,
+    ApiError, Text,
     upkeep::{ArchiveRun, ArchiveStatus},
 };
-use backup::archive::Archive;
+use backup::archive::{Archive, Writer};
 use consensus::Group;
 use futures_util::future::{join, join_all};
 use ids::{SessionId, Timestamp};
-use machine::{Command, Feature, Key, Read as _, expired_sessions, limits::ARCHIVED_PER_COMMAND};
+use machine::{Command, Feature, Key, Read as _, SessionRow, expired_sessions, limits::ARCHIVED_PER_COMMAND};
 use tokio::{
     sync::watch,
-    time::{MissedTickBehavior, interval, sleep, timeout},
+    time::{MissedTickBehavior, interval, sleep},
 };
 
+use self::record::Record;
 use crate::{sessions::Sessions, shards::Shards, upkeep::Upkeep};
 
 /// How often the shards are compared with the configuration.
 const MONITOR_INTERVAL: Duration = Duration::from_millis(500);
-/// How long the store may take for a session.
-const STORE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Commands for each shard in a run, so that a run is reported even while sessions keep expiring.
 const COMMANDS_PER_RUN: usize = 1_024;
 
@@ -245,21 +244,33 @@ impl Archiver {
 
     async fn write(&self, archive: &Archive, group: &Group, (at, id): (Timestamp, SessionId)) -> Attempt {
         let Some(row) = self.sessions.row_of(id) else { return Attempt::Gone };
-        let packed = record::pack(&self.sessions, id, &row).await;
-        // A deletion takes several commits, so the reads may have seen a part of the session.
-        let still_waits = group.latest().get(&Key::Expired(at, id)).is_some();
-        if !still_waits {
-            return Attempt::Gone;
-        }
-        let packed = match packed {
-            Ok(packed) => packed,
-            Err(error) => return Attempt::Unreadable(format!("cannot archive session {id}: {error}")),
+        let mut file = match archive.create(&row.tenant, id, row.head).await {
+            Ok(file) => file,
+            Err(error) => return Attempt::StoreFailed(error.to_string()),
         };
-        match timeout(STORE_TIMEOUT, archive.put(&row.tenant, id, &packed)).await {
-            Ok(Ok(())) => Attempt::Written,
-            Ok(Err(error)) => Attempt::StoreFailed(error.to_string()),
-            Err(_) => Attempt::StoreFailed(format!("the archive did not answer within {STORE_TIMEOUT:?}")),
+        let mut copied = self.copy(id, &row, &mut file).await;
+        // A deletion takes several commits, so the reads may have seen a part of the session.
+        if group.latest().get(&Key::Expired(at, id)).is_none() {
+            copied = Err(Attempt::Gone);
         }
+        if let Err(attempt) = copied {
+            file.abort().await;
+            return attempt;
+        }
+        file.finish()
+            .await
+            .map_or_else(|error| Attempt::StoreFailed(error.to_string()), |()| Attempt::Written)
+    }
+
+    async fn copy(&self, id: SessionId, row: &SessionRow, file: &mut Writer) -> Result<(), Attempt> {
+        let unreadable =
+            |error: ApiError| Attempt::Unreadable(format!("cannot archive session {id}: {error}"));
+        let mut record = Record::open(&self.sessions, id, row).await.map_err(unreadable)?;
+        while let Some(text) = record.next_piece().await.map_err(unreadable)? {
+            file.write(&text).await.map_err(|error| Attempt::StoreFailed(error.to_string()))?;
+            tokio::task::yield_now().await;
+        }
+        Ok(())
     }
 }
 

@@ -1,62 +1,68 @@
-//! A session as the archive has it: the line that `orchestra export` writes.
+//! A session as the archive has it: the lines that `orchestra export` writes.
 
 use api::{ApiError, Result, error, sessions::Session};
-use backup::archive::{Packed, Packer};
 use ids::{Seq, SessionId};
 use machine::SessionRow;
 use serde::Serialize;
 
-use crate::sessions::Sessions;
+use crate::sessions::{Exporter, Sessions};
 
 /// Events read at a time.
 const PAGE_LEN: usize = 128;
-/// Maximum compressed size of a session, which is in memory while it is written and read back.
-const BYTES_MAX: usize = 256 << 20;
 
-/// Reads and compresses a session that waits for the archive. This replica is current for it, as it no longer changes.
-pub(super) async fn pack(sessions: &Sessions, id: SessionId, row: &SessionRow) -> Result<Packed> {
-    let tenant = row.tenant.as_str();
-    // Without the time of the read, every leader writes the same bytes.
-    let session = Session { as_of: None, ..sessions.get(tenant, id, true).await? };
-    let mut fields = serde_json::to_value(session).map_err(failed)?;
-    fields["export"] = match sessions.export(tenant, id, true).await {
-        Ok(export) => serde_json::to_value(export).map_err(failed)?,
-        Err(failure) if failure.code == error::TOO_LARGE => serde_json::Value::Null,
-        Err(failure) => return Err(failure),
-    };
-    // The list of the events takes the place of their number.
-    if let Some(fields) = fields.as_object_mut() {
-        fields.shift_remove("events");
+/// Reads a session that waits for the archive, piece by piece. This replica is current for it, as it no longer changes.
+pub(super) struct Record<'a> {
+    sessions: &'a Sessions,
+    id: SessionId,
+    row: &'a SessionRow,
+    /// Text that has not been handed out.
+    text: Vec<u8>,
+    /// The next event to list.
+    next: Seq,
+    parts: Option<Exporter>,
+}
+
+impl<'a> Record<'a> {
+    pub(super) async fn open(sessions: &'a Sessions, id: SessionId, row: &'a SessionRow) -> Result<Self> {
+        let tenant = row.tenant.as_str();
+        // Without the time of the read, every leader writes the same bytes.
+        let session = Session { as_of: None, ..sessions.get(tenant, id, true).await? };
+        let mut fields = serde_json::to_value(session).map_err(failed)?;
+        let (export, parts) = sessions.export_any(tenant, id).await?;
+        fields["export"] = serde_json::to_value(export).map_err(failed)?;
+        // The list of the events takes the place of their number.
+        if let Some(fields) = fields.as_object_mut() {
+            fields.shift_remove("events");
+        }
+        let mut text = Vec::new();
+        append(&mut text, &fields)?;
+        // The object stays open for the events, which may not fit into memory.
+        text.pop();
+        text.extend_from_slice(b",\"events\":[");
+        Ok(Self { sessions, id, row, text, next: Seq(0), parts })
     }
-    let mut text = Vec::new();
-    append(&mut text, &fields)?;
-    // The object stays open for the events, which may not fit into memory before they are compressed.
-    text.pop();
-    text.extend_from_slice(b",\"events\":[");
-    let (mut packer, mut next) = (Packer::new(row.head), Seq(0));
-    while next < row.next_seq {
-        let page = sessions.read_events(tenant, id, next, PAGE_LEN, false).await?;
+
+    /// The next piece of text; `None` at the end.
+    pub(super) async fn next_piece(&mut self) -> Result<Option<Vec<u8>>> {
+        if self.next >= self.row.next_seq {
+            return self.parts.as_mut().map_or(Ok(None), Exporter::next_line);
+        }
+        let page = self.sessions.read_events(&self.row.tenant, self.id, self.next, PAGE_LEN, false).await?;
         if page.events.is_empty() {
-            return Err(failed(format!("event {next} is missing")));
+            return Err(failed(format!("event {} is missing", self.next)));
         }
         for event in &page.events {
             if event.seq > 0 {
-                text.push(b',');
+                self.text.push(b',');
             }
-            append(&mut text, event)?;
+            append(&mut self.text, event)?;
         }
-        packer.write(&text).map_err(failed)?;
-        text.clear();
-        if packer.compressed_bytes() > BYTES_MAX {
-            let detail =
-                format!("it has over {BYTES_MAX} bytes when compressed; export it, and then delete it");
-            return Err(ApiError::new(error::TOO_LARGE, detail));
+        self.next = Seq(page.next);
+        if self.next >= self.row.next_seq {
+            self.text.extend_from_slice(b"]}\n");
         }
-        next = Seq(page.next);
-        tokio::task::yield_now().await;
+        Ok(Some(std::mem::take(&mut self.text)))
     }
-    packer.write(b"]}\n").map_err(failed)?;
-    packer.finish().map_err(failed)
 }
 
 fn append(text: &mut Vec<u8>, value: &impl Serialize) -> Result<()> {

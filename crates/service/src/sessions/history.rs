@@ -9,23 +9,21 @@ use api::{
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use consensus::Group;
-use ids::{Digest, Seq, SessionId, ShardId, StepId, Timestamp};
-use machine::{
-    Command, Definition, Durability, EventData, History, Key, Outcome, Read as _, Row, hash, limits,
-};
-use proto::record::{decode_history, encode_history};
-use serde::de::IgnoredAny;
+use ids::{Seq, SessionId, StepId};
+use machine::{Command, Definition, Durability, Feature, History, Key, Outcome, Read as _, Row, limits};
+use proto::record::encode_history;
 
 use super::{
     Sessions,
+    export_check::{check_format, check_pinned, check_times, decode_whole},
+    exporter::check_until,
+    stages::Target,
     types::{Committed, Started},
 };
 use crate::{errors, workflows::WorkflowRef};
 
 /// Rows read at a time.
 const PAGE_LEN: usize = 64;
-/// How far the clock of an exporting cluster may be ahead: a day, in milliseconds.
-const CLOCK_LEAD_MS_MAX: u64 = 24 * 3600 * 1000;
 
 impl Sessions {
     /// Exports a session for import elsewhere; with `stale`, as this node has it.
@@ -41,9 +39,9 @@ impl Sessions {
 
     /// Starts a session that continues an exported one.
     pub async fn import(&self, tenant: &str, export: ImportRequest) -> Result<Started> {
-        check_format(&export.format)?;
-        let history = decode(&export.history)?;
-        check_times(&history, self.shards.node().clock().wall())?;
+        check_format(&export.format, FORMAT)?;
+        let history = decode_whole(&export.history)?;
+        check_times(&history.events, self.shards.node().clock().wall())?;
         let (_, definition) =
             self.workflows.definition(tenant, &WorkflowRef::Source(export.workflow)).await?;
         check_pinned(&history, definition.hash)?;
@@ -63,10 +61,7 @@ impl Sessions {
             Some(key) => {
                 let from = at.map(|at| at.0.to_string()).unwrap_or_default();
                 self.claim(tenant, id, key, &["fork", &from]).await?;
-                // Derive the id from the key, so that a repeated request makes the same session.
-                let identity = self.shards.node().identity();
-                let unique = hash(&[tenant, "fork", key, &id.to_string()]);
-                Some(SessionId::new(identity.region, self.shards.shard_of(unique), unique))
+                Some(self.derived_id(&[tenant, "fork", key, &id.to_string()]))
             }
             None => None,
         };
@@ -77,9 +72,20 @@ impl Sessions {
             if group.latest().session(new).is_some() {
                 return self.started(group, new, false).await;
             }
+            let target = Target { group, tenant, id: new };
+            if target.row().is_some() {
+                return Box::pin(self.fork_in_stages(tenant, (id, at), Some(new))).await;
+            }
         }
-        let (history, definition, durability) = self.history(tenant, id, at).await?;
-        self.start_from_history(tenant, (definition, durability), history, new).await
+        match self.history(tenant, id, at).await {
+            Ok((history, definition, durability)) => {
+                self.start_from_history(tenant, (definition, durability), history, new).await
+            }
+            Err(failure) if failure.code == error::TOO_LARGE && has_stages(self.shards.group_of(id)?) => {
+                Box::pin(self.fork_in_stages(tenant, (id, at), new)).await
+            }
+            Err(failure) => Err(failure),
+        }
     }
 
     /// History of a tenant's session, up to and including an event.
@@ -96,13 +102,13 @@ impl Sessions {
         }
         let view = group.view();
         let (row, definition) = self.owned(&view, tenant, id)?;
-        if let Some(until) = until.filter(|until| *until >= row.next_seq) {
-            let last = row.next_seq.0 - 1;
-            let what = format!("event {} in session {id}, which has events 0 to {last}", until.0);
-            return Err(ApiError::not_found(what));
+        check_until(id, row.next_seq, until)?;
+        if row.usage.chunks > 0 || row.corrections.is_some() {
+            return Err(too_large("large values or a corrected workflow"));
         }
-        if row.next_seq.0 > limits::IMPORT_EVENTS_MAX as u64 && until.is_none() {
-            return Err(too_large(format!("{} events", row.next_seq.0)));
+        // Stages read only the events that they copy.
+        if row.next_seq.0 > limits::IMPORT_EVENTS_MAX as u64 && (until.is_none() || has_stages(group)) {
+            return Err(too_large(&format!("{} events", row.next_seq.0)));
         }
         // In pages: a session may be far larger than what can be copied.
         let (mut events, mut bytes, mut next) = (Vec::new(), 0, Seq(0));
@@ -156,35 +162,42 @@ impl Sessions {
         self.capacity.admit(self.shards.node())?;
         self.check_durability(durability)?;
         history.limits = self.capacity.capped(history.limits);
-        let identity = self.shards.node().identity();
-        let id = id.unwrap_or_else(|| {
-            let shard = ShardId(random::any::<u16>() % identity.shards);
-            SessionId::mint(identity.region, shard, self.shards.node().clock().wall(), random::any())
-        });
+        let id = id.unwrap_or_else(|| self.mint_id(None));
         let group = self.shards.group(id.shard())?;
         let machine_version = history.machine_version();
         let history = Arc::new(history);
-        let command = Command::ImportSession { session: id, tenant: tenant.to_owned(), history, durability };
-        let bytes = proto::record::command_len(&command);
-        if bytes > limits::IMPORT_BYTES_MAX {
-            return Err(too_large(format!("about {bytes} bytes")));
-        }
+        let command = Command::ImportSession {
+            session: id,
+            tenant: tenant.to_owned(),
+            history: Arc::clone(&history),
+            durability,
+        };
         // The first command of a new shard sets its feature level, so check the level afterwards.
-        self.workflows.put(group, definition).await?;
+        self.workflows.put(group, Arc::clone(&definition)).await?;
         if group.latest().shard().machine_version < machine_version {
             return Err(ApiError::new(
                 error::NOT_SUPPORTED,
                 "the session needs a higher feature level: run `orchestra cluster finalize`",
             ));
         }
-        let Outcome::Started { session, created } = self.shards.propose(group, command).await? else {
-            return Err(ApiError::new(error::INTERNAL, "unexpected outcome of an import"));
+        let outcome = match proto::record::command_len(&command) {
+            bytes if bytes > limits::IMPORT_BYTES_MAX => Err(too_large(&format!("about {bytes} bytes"))),
+            _ => self.shards.propose(group, command).await,
         };
-        self.started(group, session, created).await
+        match outcome {
+            Ok(Outcome::Started { session, created }) => self.started(group, session, created).await,
+            Ok(_) => Err(ApiError::new(error::INTERNAL, "unexpected outcome of an import")),
+            // Only the replay shows whether the session has too many rows for one command.
+            Err(failure) if failure.code == error::TOO_LARGE && has_stages(group) => {
+                let (target, history) = (Target { group, tenant, id }, Arc::unwrap_or_clone(history));
+                Box::pin(self.import_in_stages(target, (definition, durability), history)).await
+            }
+            Err(failure) => Err(failure),
+        }
     }
 
     /// What a client gets to know about a new session.
-    async fn started(&self, group: &Group, session: SessionId, created: bool) -> Result<Started> {
+    pub(super) async fn started(&self, group: &Group, session: SessionId, created: bool) -> Result<Started> {
         let view = group.view();
         let row = view.session(session);
         let row =
@@ -207,87 +220,23 @@ impl Sessions {
     }
 }
 
-/// Checks what can be checked of an exported session without a cluster, so that a client can refuse a damaged file
-/// before it imports any of it.
-///
-/// # Errors
-///
-/// Those that an import would answer with.
-pub fn check_export(export: &serde_json::Value) -> Result<()> {
-    let field = |name: &str| {
-        export[name].as_str().ok_or_else(|| ApiError::invalid(format!("export.{name}: expected a string")))
-    };
-    check_format(field("format")?)?;
-    check_pinned(&decode(field("history")?)?, workflow::digest(field("workflow")?))
-}
-
-fn check_format(format: &str) -> Result<()> {
-    if format == FORMAT {
-        return Ok(());
-    }
-    Err(ApiError::invalid(format!("format: expected {FORMAT:?}, found {format:?}")))
-}
-
-fn decode(history: &str) -> Result<History> {
-    let bytes = STANDARD.decode(history).map_err(|error| invalid(&format!("not base64: {error}")))?;
-    proto::footprint::check_history(&bytes)
-        .map_err(|large| ApiError::new(error::TOO_LARGE, format!("history: {large}")))?;
-    let history = decode_history(&bytes).map_err(|error| invalid(&error.to_string()))?;
-    check_values(&history)?;
-    Ok(history)
-}
-
-/// Checks that a session was started with the definition that has this digest.
-fn check_pinned(history: &History, digest: Digest) -> Result<()> {
-    match history.events.first().map(|event| &event.data) {
-        Some(EventData::SessionStarted { definition, .. }) if *definition == digest => Ok(()),
-        Some(EventData::SessionStarted { definition, .. }) => Err(ApiError::invalid(format!(
-            "workflow: its digest is {digest}, but the session is pinned to {definition}"
-        ))),
-        _ => Err(invalid("the first event is not the start of a session")),
-    }
-}
-
-/// Checks that all values are JSON, as readers pass them on without parsing them.
-fn check_values(history: &History) -> Result<()> {
-    let is_json = |value: &Bytes| {
-        std::str::from_utf8(value).is_ok_and(|text| serde_json::from_str::<IgnoredAny>(text).is_ok())
-    };
-    if let Some(event) = history.events.iter().find(|event| !event.data.value().is_none_or(is_json)) {
-        return Err(invalid(&format!("the value of event {} is not JSON", event.seq)));
-    }
-    match history.items.iter().find(|(_, items)| !items.iter().all(is_json)) {
-        Some((step, _)) => Err(invalid(&format!("an item of step {step} is not JSON"))),
-        None => Ok(()),
-    }
-}
-
-/// Checks that a session has not ended in the future, which would postpone its removal.
-fn check_times(history: &History, now: Timestamp) -> Result<()> {
-    // Any event can cause the end, and a replay adds the end if the history stops short of it.
-    match history.events.iter().find(|event| event.at > now.plus_millis(CLOCK_LEAD_MS_MAX)) {
-        Some(event) => Err(invalid(&format!(
-            "event {} is more than a day in the future; check the clocks of both clusters",
-            event.seq
-        ))),
-        None => Ok(()),
-    }
+fn has_stages(group: &Group) -> bool {
+    group.latest().shard().has(Feature::StagedImports)
 }
 
 fn check_len(bytes: usize) -> Result<()> {
     if bytes <= limits::IMPORT_BYTES_MAX {
         Ok(())
     } else {
-        Err(too_large(format!("more than {bytes} bytes")))
+        Err(too_large(&format!("more than {bytes} bytes")))
     }
 }
 
-fn invalid(why: &str) -> ApiError {
-    ApiError::invalid(format!("history: {why}"))
-}
-
-fn too_large(what: String) -> ApiError {
+fn too_large(what: &str) -> ApiError {
     let (events, bytes) = (limits::IMPORT_EVENTS_MAX, limits::IMPORT_BYTES_MAX);
-    let detail = format!("the session has {what}; at most {events} events and {bytes} bytes can be copied");
+    let detail = format!(
+        "the session has {what}; at most {events} events and {bytes} bytes can be copied at once: export it in \
+         parts, which an import takes from feature level 4 on"
+    );
     ApiError::new(error::TOO_LARGE, detail)
 }

@@ -4,13 +4,17 @@ mod admission;
 mod approvals;
 mod durable;
 mod ended;
+mod export_check;
+mod exporter;
 mod filter;
 mod fingerprint;
 mod history;
 mod output;
 mod progress;
 mod read;
+mod retry;
 mod show;
+mod stages;
 mod start;
 mod steer;
 mod types;
@@ -29,8 +33,9 @@ use workflow::SpecCache;
 pub use self::{
     admission::{Begin, BeginFields},
     approvals::ApprovalRef,
+    export_check::{ExportCheck, check_export},
+    exporter::Exporter,
     filter::Filter,
-    history::check_export,
     output::{Chunks, Output},
     types::{Start, Started},
     updates::EventStream,

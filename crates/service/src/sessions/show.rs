@@ -212,6 +212,7 @@ fn data_json(data: &EventData) -> Value {
             "tokens_out": usage.tokens_out, "cost_microusd": usage.cost_microusd}),
         EventData::SessionFailed { failure } => json!({"error": to_failure(failure)}),
         EventData::SessionCanceled { reason } => json!({"reason": reason}),
+        EventData::SessionCorrected { definition } => json!({"definition": definition.to_string()}),
         EventData::SessionImported { origin, events } => {
             json!({"origin": origin.to_string(), "events": events})
         }

@@ -245,7 +245,7 @@ impl Sessions {
             let key = Key::Idempotency(tenant.into(), start.begin.lock_key().into(), key.clone());
             let Some(Row::Idempotency(used)) = view.get(&key) else { return None };
             let row = view.session(used.session).filter(is_of)?;
-            return (fingerprint::start(&row.definition, input, start) == used.fingerprint)
+            return (fingerprint::start(&row.first_definition(), input, start) == used.fingerprint)
                 .then_some(used.session);
         }
         let first = view.session(id).filter(is_of).and_then(|_| view.event(id, Seq(0)))?;

@@ -1,4 +1,4 @@
-//! Steering sessions: signals, cancellations, retries, deletions.
+//! Steering sessions: signals, cancellations, deletions.
 //!
 //! A request with an idempotency key is applied once; a different request under the same key is refused.
 
@@ -114,13 +114,6 @@ impl Sessions {
         let parts = ["cancel", &reason];
         let request = Request { tenant, key, parts: &parts };
         self.propose_once(group, id, &request, Command::Cancel { session: id, reason: reason.clone() }).await
-    }
-
-    /// Runs the failed steps of a failed session again.
-    pub async fn retry(&self, tenant: &str, id: SessionId, key: Option<&str>) -> Result<()> {
-        let group = self.check_owner(tenant, id).await?;
-        let request = Request { tenant, key, parts: &["retry"] };
-        self.propose_once(group, id, &request, Command::Retry { session: id }).await
     }
 
     /// Deletes a session that has ended, with everything about it.

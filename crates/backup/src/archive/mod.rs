@@ -7,18 +7,17 @@
 //!
 //! - **Invariant:** a file is never replaced by one with another history.
 
-use std::{
-    io::{self, Read as _, Write as _},
-    sync::Arc,
-};
+mod file;
 
-use bytes::Bytes;
-use flate2::{Compression, GzBuilder, bufread::GzDecoder, write::GzEncoder};
+use std::{sync::Arc, time::Duration};
+
 use futures_util::TryStreamExt as _;
 use ids::{Digest, SessionId, Timestamp};
-use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt as _, path::Path as Key};
+use object_store::{ObjectMeta, ObjectStore, path::Path as Key};
 use percent_encoding::percent_decode_str;
 
+use self::file::read_head;
+pub use self::file::{Reader, Writer};
 use crate::{Store, with_root_cause};
 
 const ROOT: &str = "sessions";
@@ -39,6 +38,9 @@ pub enum Error {
     /// A store operation failed. The library's error is no `source`: it quotes its causes, which would be repeated.
     #[error("archive: {}", with_root_cause(.0))]
     Store(object_store::Error),
+    /// A store operation took too long.
+    #[error("the archive did not answer within {0:?}")]
+    Silent(Duration),
     /// A file does not have what was written.
     #[error("{path} in the archive is damaged: {reason}")]
     Damaged {
@@ -47,55 +49,6 @@ pub enum Error {
         /// What is wrong with it.
         reason: String,
     },
-}
-
-/// A session that is being compressed.
-#[derive(Debug)]
-pub struct Packer {
-    head: String,
-    encoder: GzEncoder<Vec<u8>>,
-}
-
-impl Packer {
-    /// `head` is the digest of the session's last event, which stands for its whole history.
-    #[must_use]
-    pub fn new(head: Digest) -> Self {
-        let head = head.to_string();
-        // The fastest level, because a node compresses on the threads that answer its clients.
-        let encoder = GzBuilder::new().comment(head.as_bytes()).write(Vec::new(), Compression::fast());
-        Self { head, encoder }
-    }
-
-    /// Appends text.
-    ///
-    /// # Errors
-    ///
-    /// The compressor fails.
-    pub fn write(&mut self, text: &[u8]) -> io::Result<()> {
-        self.encoder.write_all(text)
-    }
-
-    /// The size so far, in compressed bytes.
-    #[must_use]
-    pub fn compressed_bytes(&self) -> usize {
-        self.encoder.get_ref().len()
-    }
-
-    /// Ends the file.
-    ///
-    /// # Errors
-    ///
-    /// The compressor fails.
-    pub fn finish(self) -> io::Result<Packed> {
-        Ok(Packed { head: self.head, bytes: self.encoder.finish()?.into() })
-    }
-}
-
-/// The file of a session.
-#[derive(Debug)]
-pub struct Packed {
-    head: String,
-    bytes: Bytes,
 }
 
 /// A file of the archive, as a listing shows it.
@@ -150,52 +103,37 @@ impl Archive {
         check_directory(&self.location).await
     }
 
-    /// Writes a session durably, and reads it back.
+    /// Begins to write a session. `head` is the digest of its last event, which stands for its whole history.
     ///
     /// # Errors
     ///
-    /// A store operation fails, or the file reads back differently.
-    pub async fn put(&self, tenant: &str, id: SessionId, packed: &Packed) -> Result<(), Error> {
-        let mut version = 1;
+    /// A store operation fails.
+    pub async fn create(&self, tenant: &str, id: SessionId, head: Digest) -> Result<Writer, Error> {
+        let (head, mut version) = (head.to_string(), 1);
         let key = loop {
             let key = key(tenant, id, version);
-            let head = self.read(&key).await?.and_then(|file| read_head(&file));
-            if head.is_none_or(|head| head == packed.head.as_bytes()) {
+            if read_head(&*self.objects, &key).await?.is_none_or(|found| found == head.as_bytes()) {
                 break key;
             }
             version += 1;
         };
         // Also if the file is there: its writer may have been killed before it was durable.
-        self.objects.put(&key, packed.bytes.clone().into()).await.map_err(Error::Store)?;
-        if self.read(&key).await?.as_ref() == Some(&packed.bytes) {
-            return Ok(());
-        }
-        Err(Error::Damaged {
-            path: key.to_string(),
-            reason: "it does not read back as it was written".into(),
-        })
+        Ok(Writer::new(Arc::clone(&self.objects), key, &head))
     }
 
-    /// The line of a session, as `orchestra export` writes it; `None` if the archive does not have it. Of several
-    /// histories, this is the one that was archived last.
+    /// Begins to read the lines of a session, as `orchestra export` writes them; `None` if the archive does not have
+    /// it. Of several histories, this is the one that was archived last.
     ///
     /// # Errors
     ///
-    /// A store operation fails, or the file is damaged.
-    pub async fn get(&self, tenant: &str, id: SessionId) -> Result<Option<String>, Error> {
+    /// A store operation fails.
+    pub async fn get(&self, tenant: &str, id: SessionId) -> Result<Option<Reader>, Error> {
         let mut last = None;
         for version in 1..=u32::MAX {
-            let key = key(tenant, id, version);
-            let Some(file) = self.read(&key).await? else { break };
-            last = Some((key, file));
+            let Some(file) = Reader::open(&*self.objects, key(tenant, id, version)).await? else { break };
+            last = Some(file);
         }
-        let Some((key, file)) = last else { return Ok(None) };
-        let mut text = String::new();
-        // The decoder checks the length and the checksum.
-        match GzDecoder::new(&file[..]).read_to_string(&mut text) {
-            Ok(_) => Ok(Some(text)),
-            Err(error) => Err(Error::Damaged { path: key.to_string(), reason: error.to_string() }),
-        }
+        Ok(last)
     }
 
     /// The files of one tenant or of all, by tenant and id. Reads none of them.
@@ -211,14 +149,6 @@ impl Archive {
         }
         entries.sort_unstable();
         Ok(entries)
-    }
-
-    async fn read(&self, key: &Key) -> Result<Option<Bytes>, Error> {
-        match self.objects.get(key).await {
-            Ok(found) => found.bytes().await.map(Some).map_err(Error::Store),
-            Err(object_store::Error::NotFound { .. }) => Ok(None),
-            Err(error) => Err(Error::Store(error)),
-        }
     }
 }
 
@@ -264,11 +194,6 @@ fn entry(object: &ObjectMeta) -> Option<Entry> {
     })
 }
 
-/// The history that a file has; `None` if its header is damaged.
-fn read_head(file: &[u8]) -> Option<Vec<u8>> {
-    GzDecoder::new(file).header()?.comment().map(<[u8]>::to_vec)
-}
-
 #[cfg(test)]
 mod tests {
     use ids::{RegionId, ShardId};
@@ -280,9 +205,37 @@ mod tests {
     }
 
     async fn put(archive: &Archive, tenant: &str, history: u8, text: &str) {
-        let mut packer = Packer::new(Digest([history; 32]));
-        packer.write(text.as_bytes()).unwrap();
-        archive.put(tenant, session(), &packer.finish().unwrap()).await.unwrap();
+        let mut file = archive.create(tenant, session(), Digest([history; 32])).await.unwrap();
+        file.write(text.as_bytes()).await.unwrap();
+        file.finish().await.unwrap();
+    }
+
+    async fn get(archive: &Archive, tenant: &str) -> Result<Option<String>, Error> {
+        let Some(mut file) = archive.get(tenant, session()).await? else { return Ok(None) };
+        let mut text = Vec::new();
+        while let Some(piece) = file.next_piece().await? {
+            text.extend(piece);
+        }
+        Ok(Some(String::from_utf8(text).unwrap()))
+    }
+
+    #[tokio::test]
+    async fn a_large_session_is_uploaded_in_parts_and_appears_only_when_it_is_complete() {
+        let temp = tempfile::tempdir().unwrap();
+        let archive = Archive::open(temp.path().to_str().unwrap()).await.unwrap();
+        // Printable text that hardly compresses.
+        let mut state = 1_u64;
+        let next = |_| {
+            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+            char::from(b' ' + state.to_be_bytes()[0] % 95)
+        };
+        let text: String = (0..7 << 20).map(next).collect();
+        let mut file = archive.create("t", session(), Digest([1; 32])).await.unwrap();
+        file.write(text.as_bytes()).await.unwrap();
+        assert_eq!(get(&archive, "t").await.unwrap(), None);
+        file.finish().await.unwrap();
+        assert!(archive.list(None).await.unwrap()[0].bytes > 5 << 20);
+        assert!(get(&archive, "t").await.unwrap() == Some(text), "the text differs");
     }
 
     #[tokio::test]
@@ -295,7 +248,7 @@ mod tests {
         let versions: Vec<u32> =
             archive.list(None).await.unwrap().iter().map(|entry| entry.version).collect();
         assert_eq!(versions, [1, 2]);
-        assert_eq!(archive.get("t", session()).await.unwrap().unwrap(), "second");
+        assert_eq!(get(&archive, "t").await.unwrap().unwrap(), "second");
     }
 
     #[tokio::test]
@@ -307,11 +260,11 @@ mod tests {
             put(&archive, tenant, 1, tenant).await;
         }
         for tenant in tenants {
-            assert_eq!(archive.get(tenant, session()).await.unwrap().unwrap(), tenant);
+            assert_eq!(get(&archive, tenant).await.unwrap().unwrap(), tenant);
             let listed = archive.list(Some(tenant)).await.unwrap();
             assert_eq!(listed.iter().map(|entry| entry.tenant.as_str()).collect::<Vec<_>>(), [tenant]);
         }
-        assert_eq!(archive.get("b", session()).await.unwrap(), None);
+        assert_eq!(get(&archive, "b").await.unwrap(), None);
     }
 
     #[tokio::test]
@@ -322,7 +275,7 @@ mod tests {
         let path = temp.path().join(key("t", session(), 1).to_string());
         let file = std::fs::read(&path).unwrap();
         std::fs::write(&path, &file[..file.len() - 1]).unwrap();
-        assert!(matches!(archive.get("t", session()).await, Err(Error::Damaged { .. })));
+        assert!(matches!(get(&archive, "t").await, Err(Error::Damaged { .. })));
 
         let missing = temp.path().join("unmounted");
         assert!(matches!(Archive::open(missing.to_str().unwrap()).await, Err(Error::Open { .. })));

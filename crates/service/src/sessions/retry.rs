@@ -1,0 +1,53 @@
+//! Retries of failed sessions, with their workflow or a corrected one.
+
+use std::sync::Arc;
+
+use api::{ApiError, Result, sessions::RetryRequest};
+use ids::{SessionId, ShardId};
+use machine::{Command, Feature};
+
+use super::{Sessions, steer::Request};
+use crate::workflows::WorkflowRef;
+
+impl Sessions {
+    /// Runs the failed steps of a failed session again.
+    pub async fn retry(
+        &self,
+        tenant: &str,
+        id: SessionId,
+        retry: RetryRequest,
+        key: Option<&str>,
+    ) -> Result<()> {
+        let group = self.check_owner(tenant, id).await?;
+        let RetryRequest { workflow_source: source, latest } = retry;
+        if source.is_empty() && !latest {
+            let request = Request { tenant, key, parts: &["retry"] };
+            return self.propose_once(group, id, &request, Command::Retry { session: id }).await;
+        }
+        if !source.is_empty() && latest {
+            return Err(ApiError::invalid("expected at most one of `workflow_source` and `latest`"));
+        }
+        self.shards.check_level(group, Feature::Corrections.level(), "a corrected workflow needs").await?;
+        let (row, current) = self.owned(&group.latest(), tenant, id)?;
+        let workflow = if latest {
+            // The correction was probably applied a moment ago, perhaps through another node.
+            self.shards.read(self.shards.group(ShardId(0))?).await?;
+            WorkflowRef::Name(row.workflow.clone())
+        } else {
+            WorkflowRef::Source(source.clone())
+        };
+        let (_, corrected) = self.workflows.definition(tenant, &workflow).await?;
+        let (wanted, allowed) =
+            (corrected.limits.duration_ms, self.capacity.capped(corrected.limits).duration_ms);
+        if wanted != current.limits.duration_ms && wanted != allowed {
+            let detail =
+                format!("limits.duration: expected at most {allowed}ms, because of `minutes` in [capacity]");
+            return Err(ApiError::invalid(detail));
+        }
+        self.workflows.put(group, Arc::clone(&corrected)).await?;
+        let parts = ["correct", &source];
+        let request = Request { tenant, key, parts: &parts };
+        self.propose_once(group, id, &request, Command::Correct { session: id, definition: corrected.hash })
+            .await
+    }
+}
