@@ -16,6 +16,8 @@ use tempfile::SpooledTempFile;
 
 /// Bytes of checked records that are kept in memory.
 const IN_MEMORY_BYTES: usize = 16 << 20;
+/// Bytes of a line that are read at a time.
+const PIECE_BYTES: u64 = 1 << 16;
 /// Maximum length of the part of a line that an error quotes, in characters.
 const QUOTED_CHARS_MAX: usize = 20;
 const CANNOT_KEEP: &str = "cannot keep the checked lines in a temporary file; TMPDIR names its directory";
@@ -40,17 +42,27 @@ impl Records {
         path: &Path,
         check: impl FnMut(Value) -> anyhow::Result<Value>,
     ) -> anyhow::Result<Self> {
+        Self::read_without(path, None, check)
+    }
+
+    /// The same, but the list in the field `omitted` of each line is read as an empty one. So its size does not matter.
+    pub(crate) fn read_without(
+        path: &Path,
+        omitted: Option<&'static str>,
+        check: impl FnMut(Value) -> anyhow::Result<Value>,
+    ) -> anyhow::Result<Self> {
         if path == Path::new("-") {
-            return Self::from_reader("standard input".to_owned(), io::stdin().lock(), check);
+            return Self::from_reader("standard input".to_owned(), io::stdin().lock(), omitted, check);
         }
         let name = path.display().to_string();
         let file = File::open(path).with_context(|| name.clone())?;
-        Self::from_reader(name, BufReader::new(file), check)
+        Self::from_reader(name, BufReader::new(file), omitted, check)
     }
 
-    fn from_reader(
+    pub(crate) fn from_reader(
         name: String,
         mut input: impl BufRead,
+        omitted: Option<&'static str>,
         mut check: impl FnMut(Value) -> anyhow::Result<Value>,
     ) -> anyhow::Result<Self> {
         let mut start = Vec::new();
@@ -59,7 +71,9 @@ impl Records {
         let mut input = start.as_slice().chain(input);
         let mut kept = BufWriter::new(SpooledTempFile::new(IN_MEMORY_BYTES));
         let (mut number, mut total) = (0, 0);
-        while let Some(text) = encoding.read_line(&mut input).with_context(|| place(&name, number + 1))? {
+        while let Some(text) =
+            encoding.read_line(&mut input, omitted).with_context(|| place(&name, number + 1))?
+        {
             // A carriage return alone ends a line too.
             for line in text.trim_end_matches(['\r', '\n']).split('\r') {
                 number += 1;
@@ -122,6 +136,58 @@ fn parse(line: &str) -> anyhow::Result<Value> {
     })
 }
 
+/// Drops the elements of the list in one field of an object, while its text is read.
+#[derive(Default)]
+struct ListFilter {
+    field: &'static str,
+    /// The start of the last string directly in the object.
+    name: Vec<u8>,
+    depth: usize,
+    is_in_string: bool,
+    is_escaped: bool,
+    is_dropping: bool,
+}
+
+impl ListFilter {
+    fn new(field: &'static str) -> Self {
+        Self { field, ..Self::default() }
+    }
+
+    /// Whether to keep the next code unit.
+    fn keeps(&mut self, unit: u16) -> bool {
+        let was_dropping = self.is_dropping;
+        match u8::try_from(unit).unwrap_or(u8::MAX) {
+            b'\n' | b'\r' => {
+                *self = Self::new(self.field);
+                return true;
+            }
+            _ if self.is_escaped => self.is_escaped = false,
+            b'\\' => self.is_escaped = true,
+            b'"' => {
+                self.is_in_string = !self.is_in_string;
+                if self.is_in_string && self.depth == 1 {
+                    self.name.clear();
+                }
+            }
+            byte if self.is_in_string => {
+                let is_name = self.depth == 1 && self.name.len() <= self.field.len();
+                self.name.extend(is_name.then_some(byte));
+            }
+            byte @ (b'[' | b'{') => {
+                self.is_dropping |= self.depth == 1 && byte == b'[' && self.name == self.field.as_bytes();
+                self.depth += 1;
+            }
+            b']' | b'}' => {
+                self.depth = self.depth.saturating_sub(1);
+                self.is_dropping &= self.depth > 1;
+            }
+            _ => {}
+        }
+        // The brackets stay.
+        !(was_dropping && self.is_dropping)
+    }
+}
+
 #[derive(Debug, Clone, Copy)]
 enum Encoding {
     Utf8,
@@ -143,11 +209,23 @@ impl Encoding {
     }
 
     /// Reads up to and including a line feed; `None` at the end. Nothing is replaced, as it would be lost.
-    fn read_line(self, input: &mut impl BufRead) -> anyhow::Result<Option<String>> {
+    fn read_line(
+        self,
+        input: &mut impl BufRead,
+        omitted: Option<&'static str>,
+    ) -> anyhow::Result<Option<String>> {
+        let mut filter = omitted.map(ListFilter::new);
+        let mut keeps = |unit: u16| filter.as_mut().is_none_or(|filter| filter.keeps(unit));
         let line = match self {
             Self::Utf8 => {
                 let mut bytes = Vec::new();
-                input.read_until(b'\n', &mut bytes)?;
+                while bytes.last() != Some(&b'\n') {
+                    let mut piece = Vec::new();
+                    if input.by_ref().take(PIECE_BYTES).read_until(b'\n', &mut piece)? == 0 {
+                        break;
+                    }
+                    bytes.extend(piece.into_iter().filter(|byte| keeps(u16::from(*byte))));
+                }
                 String::from_utf8(bytes).map_err(|error| {
                     let byte = error.utf8_error().valid_up_to() + 1;
                     anyhow!("byte {byte} is not UTF-8: save the file as UTF-8")
@@ -158,7 +236,7 @@ impl Encoding {
                 let (mut units, mut bytes) = (Vec::new(), [0; 2]);
                 while units.last() != Some(&u16::from(b'\n')) && !input.fill_buf()?.is_empty() {
                     input.read_exact(&mut bytes).context(INVALID)?;
-                    units.push(unit(bytes));
+                    units.extend(Some(unit(bytes)).filter(|unit| keeps(*unit)));
                 }
                 String::from_utf16(&units).ok().context(INVALID)?
             }
@@ -174,7 +252,8 @@ mod tests {
     use super::*;
 
     fn read(bytes: &[u8]) -> Result<Vec<(String, Value)>, String> {
-        let records = Records::from_reader("f".into(), bytes, Ok).map_err(|error| format!("{error:#}"))?;
+        let records =
+            Records::from_reader("f".into(), bytes, None, Ok).map_err(|error| format!("{error:#}"))?;
         Ok(records.map(|record| record.map(|record| (record.place, record.value)).unwrap()).collect())
     }
 
@@ -196,6 +275,19 @@ mod tests {
             }
         }
         assert_eq!(read(b""), Ok(Vec::new()));
+    }
+
+    #[test]
+    fn only_the_omitted_list_is_emptied() {
+        let line =
+            |events: Value| json!({"a": "events", "b": {"events": [1]}, "events": events, "events2": ["é"]});
+        let text = format!("{0}\n{0}", line(json!([{"x": "]\"}\\"}, [[]], "😀"])));
+        let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        for bytes in [text.as_bytes(), &utf16[..]] {
+            let records = Records::from_reader("f".into(), bytes, Some("events"), Ok).unwrap();
+            let values: Vec<Value> = records.map(|record| record.unwrap().value).collect();
+            assert_eq!(values, [line(json!([])), line(json!([]))]);
+        }
     }
 
     #[test]

@@ -68,7 +68,7 @@ enum Command {
     /// Write sessions with all their events to standard output, as JSON Lines, CSV or Markdown.
     Export(commands::export::ExportArgs),
     /// Create sessions from the output of `export`. They get new ids and continue from the exported state.
-    Import(commands::audit::ImportArgs),
+    Import(commands::import::ImportArgs),
     /// Show external workers, and limit their queues.
     #[command(subcommand, visible_alias = "agents")]
     Workers(commands::workers::Command),
@@ -207,7 +207,7 @@ async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Workflows(command) => commands::workflows::run(command).await,
         Command::Audit(command) => commands::audit::run(command).await,
         Command::Export(args) => commands::export::export(args).await,
-        Command::Import(args) => commands::audit::import(args).await,
+        Command::Import(args) => commands::import::import(args).await,
         Command::Workers(command) => commands::workers::run(command).await,
         Command::RunWorker(args) => commands::workers::run_worker(args).await,
         Command::Cluster(command) => commands::cluster::run(command).await,

@@ -54,10 +54,31 @@ pub(crate) fn content(text: &str) {
     if std::io::stdout().is_terminal() { line(text) } else { write_line(text) }
 }
 
+/// Prints text that arrives in pieces, which may end within a line or a character.
+#[derive(Default)]
+pub(crate) struct Pieces {
+    /// The first bytes of a character.
+    rest: Vec<u8>,
+}
+
+impl Pieces {
+    pub(crate) fn print(&mut self, piece: &[u8]) {
+        self.rest.extend_from_slice(piece);
+        let incomplete = std::str::from_utf8(&self.rest).err().filter(|error| error.error_len().is_none());
+        let end = incomplete.map_or(self.rest.len(), |error| error.valid_up_to());
+        write_text(format_args!("{}", escape::controls(&String::from_utf8_lossy(&self.rest[..end]))));
+        self.rest.drain(..end);
+    }
+}
+
+fn write_line(text: &str) {
+    write_text(format_args!("{text}\n"));
+}
+
 /// Like other tools, exits quietly if the pipe is closed. Any other error ends the program with 1, so that no script
 /// mistakes a truncated file for the whole output.
-fn write_line(text: &str) {
-    match writeln!(std::io::stdout(), "{text}") {
+fn write_text(text: std::fmt::Arguments<'_>) {
+    match std::io::stdout().write_fmt(text) {
         Ok(()) => {}
         Err(cause) if cause.kind() == ErrorKind::BrokenPipe => std::process::exit(0),
         Err(cause) => {

@@ -1,19 +1,28 @@
 //! `archive`.
 
-use std::process::ExitCode;
+use std::{
+    io::{BufReader, Seek as _, Write as _},
+    process::ExitCode,
+};
 
 use anyhow::Context as _;
-use api::history::IMPORT;
-use backup::archive::{Archive, Entry};
+use backup::archive::{Archive, Entry, Reader};
 use clap::{Args, Subcommand};
 use ids::SessionId;
-use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::json;
+use service::sessions::ExportCheck;
+use tempfile::SpooledTempFile;
 
+use super::import::{NOTHING_IMPORTED, UNREAD_FIELD, check_line, send};
 use crate::{
     Remote,
-    output::{self, Format, json, line, table, text},
+    json_lines::Records,
+    output::{self, Format, Pieces, json, table, text},
 };
+
+/// Bytes of unpacked sessions that are kept in memory.
+const IN_MEMORY_BYTES: usize = 16 << 20;
+const CANNOT_KEEP: &str = "cannot unpack the sessions into a temporary file; TMPDIR names its directory";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -56,19 +65,17 @@ pub(crate) struct Selection {
     tenant: String,
 }
 
-/// The part of an archived session that an import needs.
-#[derive(Deserialize)]
-struct Importable {
-    export: Option<Value>,
-}
-
 pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
         Command::List { from, tenant, output } => list(&from, tenant.as_deref(), output).await?,
         Command::Get { selection } => {
             let archive = Archive::open(&selection.from).await?;
             for id in &selection.ids {
-                line(fetch(&archive, &selection.tenant, id).await?.trim_end());
+                let (mut file, mut printed) =
+                    (fetch(&archive, &selection.tenant, id).await?, Pieces::default());
+                while let Some(piece) = file.next_piece().await? {
+                    printed.print(&piece);
+                }
             }
         }
         Command::Import { selection, remote } => import(&selection, &remote).await?,
@@ -95,7 +102,7 @@ async fn list(from: &str, tenant: Option<&str>, format: Format) -> anyhow::Resul
     Ok(())
 }
 
-async fn fetch(archive: &Archive, tenant: &str, id: &str) -> anyhow::Result<String> {
+async fn fetch(archive: &Archive, tenant: &str, id: &str) -> anyhow::Result<Reader> {
     let session = id.parse::<SessionId>().map_err(|error| anyhow::anyhow!("{error}"))?;
     archive.get(tenant, session).await?.with_context(|| {
         format!("the archive has no session {id} of tenant {tenant:?} (see `archive list`, and --tenant)")
@@ -105,27 +112,29 @@ async fn fetch(archive: &Archive, tenant: &str, id: &str) -> anyhow::Result<Stri
 /// Checks all sessions, and then imports them one by one. If the node refuses one, those before it stay imported.
 async fn import(selection: &Selection, remote: &Remote) -> anyhow::Result<()> {
     let (client, archive) = (remote.client()?, Archive::open(&selection.from).await?);
-    let mut exports = Vec::new();
+    let mut lines = SpooledTempFile::new(IN_MEMORY_BYTES);
     for id in &selection.ids {
-        exports.push(read_export(&archive, &selection.tenant, id).await.context("nothing was imported")?);
+        unpack(&archive, &selection.tenant, id, &mut lines).await.context(NOTHING_IMPORTED)?;
     }
-    for (id, export) in selection.ids.iter().zip(exports) {
-        let imported = client.call(&IMPORT).bytes("application/json", export).send().await;
-        let imported = imported.with_context(|| format!("cannot import {id}"))?;
-        match remote.output {
-            Format::Json => json(&imported.json),
-            Format::Table | Format::Markdown => line(format!("{id} -> {}", text(&imported.body.id))),
-        }
-    }
-    Ok(())
+    lines.rewind().context(CANNOT_KEEP)?;
+    let (name, mut check) = (selection.ids.join(", "), ExportCheck::default());
+    let records = Records::from_reader(name, BufReader::new(lines), Some(UNREAD_FIELD), |line| {
+        check_line(&mut check, line)
+    });
+    let records = records.context(NOTHING_IMPORTED)?;
+    check.finish().context(NOTHING_IMPORTED)?;
+    send(&client, records, remote.output).await
 }
 
-async fn read_export(archive: &Archive, tenant: &str, id: &str) -> anyhow::Result<String> {
-    let archived = fetch(archive, tenant, id).await?;
-    let Importable { export } =
-        serde_json::from_str(&archived).with_context(|| format!("cannot read {id}"))?;
-    let export =
-        export.with_context(|| format!("{id} is too large to be imported; `archive get` shows it"))?;
-    service::sessions::check_export(&export).with_context(|| format!("cannot read {id}"))?;
-    Ok(export.to_string())
+async fn unpack(
+    archive: &Archive,
+    tenant: &str,
+    id: &str,
+    lines: &mut SpooledTempFile,
+) -> anyhow::Result<()> {
+    let mut file = fetch(archive, tenant, id).await?;
+    while let Some(piece) = file.next_piece().await? {
+        lines.write_all(&piece).context(CANNOT_KEEP)?;
+    }
+    Ok(())
 }

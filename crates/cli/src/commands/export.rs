@@ -4,11 +4,13 @@ use std::process::ExitCode;
 
 use anyhow::Context as _;
 use api::{
-    error::{CONFLICT, NOT_FOUND},
-    events::{Event, EventsQuery},
+    error::{CONFLICT, NOT_FOUND, TOO_LARGE},
+    events::{Event, EventPage, EventsQuery},
+    history::{EXPORT, EXPORT_PARTS, PART_KIND},
     sessions::{ListQuery, ReadQuery, Session, Summary},
 };
 use clap::{Args, ValueEnum};
+use reqwest::Response;
 use serde::{Deserialize as _, Serialize};
 use serde_json::Value;
 
@@ -16,7 +18,7 @@ use super::{selection::matching, sessions::print_steps, standby::read_orphans};
 use crate::{
     Remote,
     client::{Client, Problem, Reply},
-    output::{self, escape, line, message, pretty, table, text, warn},
+    output::{self, Pieces, escape, line, message, pretty, table, text, warn},
 };
 
 #[derive(Debug, Args)]
@@ -37,7 +39,8 @@ pub(crate) struct ExportArgs {
 /// Output format. All formats are streamed session by session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Format {
-    /// Everything, as one JSON object per line. `import` reads this format.
+    /// Everything, as a line of JSON for each session; a large one has further lines with its parts. `import`
+    /// reads this format.
     Jsonl,
     /// One row per event, with a header (RFC 4180): session, workflow, status, seq, at, type, step, data, hash.
     Csv,
@@ -61,7 +64,11 @@ pub(crate) async fn export(args: ExportArgs) -> anyhow::Result<ExitCode> {
     let ids = if all { matching(&client, filter, &[]).await } else { Ok(args.ids) };
     let ids = match ids {
         Err(refusal) if args.orphaned && has_code(&refusal, CONFLICT.name) => {
-            return match read_orphans(&client, |orphan| print_saved(orphan, args.format)).await {
+            let printed = match args.format {
+                Format::Jsonl => copy_saved(&client).await,
+                format => read_orphans(&client, |orphan| print_saved(orphan, format)).await,
+            };
+            return match printed {
                 Err(failure) if has_code(&failure, NOT_FOUND.name) => Err(refusal),
                 printed => printed.map(|()| ExitCode::SUCCESS),
             };
@@ -69,41 +76,124 @@ pub(crate) async fn export(args: ExportArgs) -> anyhow::Result<ExitCode> {
         ids => ids?,
     };
     for id in ids {
-        let Reply { body: session, mut json } =
+        let Reply { body: session, json } =
             client.call(&api::sessions::GET).path(&id).query(&query).send().await?;
-        let events = events(&client, &id, &query).await?;
+        let mut events = Events::new(&client, &id, &query);
         match args.format {
-            Format::Jsonl => {
-                json["events"] = events.json;
-                json["export"] = history(&client, &id, &query).await;
-                line(json);
+            Format::Jsonl => print_session(&json, events, &query).await?,
+            Format::Csv => {
+                while let Some(page) = events.next_page().await? {
+                    line(csv(&rows(&session.summary, &page.body.events))?);
+                }
             }
-            Format::Csv if events.body.is_empty() => {}
-            Format::Csv => line(csv(&rows(&session.summary, &events.body))?),
-            Format::Markdown => markdown(&session, &events.body),
+            Format::Markdown => {
+                let mut all = Vec::new();
+                while let Some(page) = events.next_page().await? {
+                    // The table does not show their data.
+                    all.extend(
+                        page.body.events.into_iter().map(|event| Event { data: Value::Null, ..event }),
+                    );
+                }
+                markdown(&session, &all);
+            }
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Prints the line of a session, and those of its parts if it has any. Nothing that grows with it is held in memory.
+async fn print_session(session: &Value, mut events: Events<'_>, read: &ReadQuery) -> anyhow::Result<()> {
+    let (client, id, mut printed) = (events.client, events.id, Pieces::default());
+    printed.print(b"{");
+    for (name, value) in session.as_object().into_iter().flatten() {
+        // The list of the events takes the place of their number.
+        if name != "events" {
+            printed.print(format!("{}:{value},", Value::from(name.as_str())).as_bytes());
+            continue;
+        }
+        printed.print(b"\"events\":[");
+        let mut separator = "";
+        while let Some(mut page) = events.next_page().await? {
+            for event in page.take_json_list("events") {
+                printed.print(format!("{separator}{event}").as_bytes());
+                separator = ",";
+            }
+        }
+        printed.print(b"],");
+    }
+    printed.print(b"\"export\":");
+    let parts = match client.call(&EXPORT).path(id).query(read).send().await {
+        Ok(whole) if whole.body.fits_one_request() => {
+            printed.print(format!("{}}}\n", whole.json).as_bytes());
+            return Ok(());
+        }
+        Err(error) if !has_code(&error, TOO_LARGE.name) => Err(error),
+        _ => client.call(&EXPORT_PARTS).path(id).query(read).response().await,
+    };
+    match parts {
+        Ok(parts) => {
+            print_parts(parts, printed).await.with_context(|| format!("the export of {id} is incomplete"))
+        }
+        Err(error) => {
+            printed.print(b"null}\n");
+            warn(&format!("the export of {id} cannot be imported: {error:#}"));
+            Ok(())
+        }
+    }
+}
+
+/// Ends the line of a session with the first line of its export in parts, and prints the others behind it.
+async fn print_parts(mut parts: Response, mut printed: Pieces) -> anyhow::Result<()> {
+    let mut is_first_line = true;
+    while let Some(chunk) = parts.chunk().await? {
+        let end = if is_first_line { chunk.iter().position(|byte| *byte == b'\n') } else { None };
+        if let Some(end) = end {
+            printed.print(&[&chunk[..end], &b"}"[..], &chunk[end..]].concat());
+            is_first_line = false;
+        } else {
+            printed.print(&chunk);
+        }
+    }
+    Ok(())
+}
+
+/// Prints those lines of the orphans that a node has saved which are sessions or their parts.
+async fn copy_saved(client: &Client) -> anyhow::Result<()> {
+    // A node writes the kind first. Every line is longer than this.
+    const START_BYTES: usize = 24;
+    let wanted = ["session", PART_KIND].map(|kind| format!("{{\"kind\":\"{kind}\""));
+    let mut response = client.call(&api::standby::ORPHANS).response().await?;
+    let (mut printed, mut start, mut is_wanted) = (Pieces::default(), Vec::new(), None);
+    while let Some(chunk) = response.chunk().await.context("cannot read the orphans")? {
+        for piece in chunk.split_inclusive(|byte| *byte == b'\n') {
+            match is_wanted {
+                Some(true) => printed.print(piece),
+                Some(false) => {}
+                None => start.extend_from_slice(piece),
+            }
+            if is_wanted.is_none() && start.len() >= START_BYTES {
+                is_wanted = Some(wanted.iter().any(|kind| start.starts_with(kind.as_bytes())));
+                if is_wanted == Some(true) {
+                    printed.print(&start);
+                }
+            }
+            if piece.ends_with(b"\n") {
+                (start, is_wanted) = (Vec::new(), None);
+            }
+        }
+    }
+    anyhow::ensure!(start.is_empty(), "the orphans end in the middle of a line");
+    Ok(())
 }
 
 fn has_code(error: &anyhow::Error, code: &str) -> bool {
     error.downcast_ref::<Problem>().is_some_and(|problem| problem.code == code)
 }
 
-/// Prints a line of the orphans that a node has saved, if it is a session.
+/// Prints a line of the orphans that a node has saved as CSV or Markdown, if it is a session.
 fn print_saved(orphan: &str, format: Format) -> anyhow::Result<()> {
     let mut json: Value = serde_json::from_str(orphan).context("cannot read the orphans")?;
     if json["kind"] != "session" {
-        return Ok(());
-    }
-    if format == Format::Jsonl {
-        if json["export"].is_null() {
-            warn(&format!(
-                "the export of {} cannot be imported: the session is too large",
-                text(&json["id"])
-            ));
-        }
-        line(json);
         return Ok(());
     }
     let events = Vec::<Event>::deserialize(&json["events"]).context("cannot read the orphans")?;
@@ -118,28 +208,26 @@ fn print_saved(orphan: &str, format: Format) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn events(client: &Client, id: &str, read: &ReadQuery) -> anyhow::Result<Reply<Vec<Event>>> {
-    let mut query = EventsQuery { consistency: read.consistency.clone(), ..EventsQuery::default() };
-    let (mut events, mut json) = (Vec::new(), Vec::new());
-    loop {
-        let mut page = client.call(&api::events::LIST).path(id).query(&query).send().await?;
-        if page.body.events.is_empty() {
-            return Ok(Reply { body: events, json: json.into() });
-        }
-        query.from = page.body.next;
-        json.extend(page.take_json_list("events"));
-        events.extend(page.body.events);
-    }
+/// The events of a session, page by page.
+struct Events<'a> {
+    client: &'a Client,
+    id: &'a str,
+    query: EventsQuery,
 }
 
-/// Gets the history that `import` needs; null if the session cannot be exported for import.
-async fn history(client: &Client, id: &str, read: &ReadQuery) -> Value {
-    match client.call(&api::history::EXPORT).path(id).query(read).send().await {
-        Ok(history) => history.json,
-        Err(error) => {
-            warn(&format!("the export of {id} cannot be imported: {error:#}"));
-            Value::Null
+impl<'a> Events<'a> {
+    fn new(client: &'a Client, id: &'a str, read: &ReadQuery) -> Self {
+        Self {
+            client,
+            id,
+            query: EventsQuery { consistency: read.consistency.clone(), ..EventsQuery::default() },
         }
+    }
+
+    async fn next_page(&mut self) -> anyhow::Result<Option<Reply<EventPage>>> {
+        let page = self.client.call(&api::events::LIST).path(self.id).query(&self.query).send().await?;
+        self.query.from = page.body.next;
+        Ok(Some(page).filter(|page| !page.body.events.is_empty()))
     }
 }
 

@@ -26,15 +26,15 @@ const AT_ONCE: usize = 16;
 pub(crate) struct Selection {
     /// Session ids.
     #[arg(required_unless_present_any = ["workflow", "label"])]
-    ids: Vec<String>,
+    pub(super) ids: Vec<String>,
     /// Instead of ids: all sessions with this workflow name. Single tasks have the name of their queue.
     #[arg(long, conflicts_with = "ids")]
-    workflow: Option<String>,
+    pub(super) workflow: Option<String>,
     /// Instead of ids: all sessions with this label, as key=value.
     #[arg(long, conflicts_with = "ids")]
-    label: Option<String>,
+    pub(super) label: Option<String>,
     #[command(flatten)]
-    remote: Remote,
+    pub(super) remote: Remote,
 }
 
 impl Selection {

@@ -12,7 +12,11 @@ use api::{
 use clap::Subcommand;
 use serde_json::Value;
 
-use super::{inbox::whole_value, selection::Selection};
+use super::{
+    inbox::whole_value,
+    retry::{RetryArgs, retry},
+    selection::Selection,
+};
 use crate::{
     Remote,
     client::{Reply, Streamed, random_key},
@@ -130,7 +134,7 @@ pub(crate) enum Command {
     /// Retry the failed steps of failed sessions.
     Retry {
         #[command(flatten)]
-        selection: Selection,
+        args: RetryArgs,
     },
     /// Delete sessions that have ended, with everything about them.
     Delete {
@@ -193,12 +197,7 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
                 Format::Table | Format::Markdown => line(text(&forked.body.id)),
             }
         }
-        Command::Retry { selection } => {
-            let retried = selection.each(&["failed"], "retried", |client| {
-                client.call(&sessions::RETRY).idempotency_key(&random_key())
-            });
-            return retried.await;
-        }
+        Command::Retry { args } => return retry(args).await,
         Command::Delete { selection, status } => {
             let statuses = status.as_deref().map_or_else(|| ENDED.to_vec(), |status| vec![status]);
             return selection.each(&statuses, "deleted", |client| client.call(&sessions::DELETE)).await;

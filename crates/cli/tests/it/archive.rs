@@ -139,6 +139,19 @@ async fn sessions_stay_while_the_archive_is_away_and_come_back_from_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_large_value_comes_back_from_the_archive_after_its_session_is_gone() {
+    let temp = tempfile::tempdir().unwrap();
+    let (cluster, api) = start_archiving(&temp.path().join("nodes"), temp.path(), "2s").await;
+    let input = json!((0..100_000).map(|number| format!("{number} ")).collect::<Vec<_>>().concat());
+    let id = api.start("w", "key", &input).await.unwrap();
+    until_removed(&api).await;
+    let (url, store) = (cluster.url(0), temp.path().to_str().unwrap());
+    let imported = orchestra(&["archive", "import", &id, "--from", store, "--url", &url]);
+    let new = imported.trim().rsplit(' ').next().unwrap();
+    assert!(api.get(&format!("/v1/sessions/{new}/output")).await.unwrap() == input, "the output differs");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn only_an_explicit_setting_ends_archiving() {
     let temp = tempfile::tempdir().unwrap();
     let (mut cluster, api) = start_archiving(&temp.path().join("nodes"), temp.path(), "100ms").await;

@@ -100,7 +100,9 @@ async fn reasoning_that_is_larger_than_a_value_goes_back_whole() {
     let mut choice = calling("{}");
     choice["reasons_for"] = 600_000.into();
     let id = run(&api, json!({"tools": tools()}), &choice).await;
-    for id in [copy_of(&api, &id).await, id] {
+    // Its turn is a large value, which only an export in parts can have.
+    let fork = api.post(&format!("/v1/sessions/{id}/fork"), &json!({})).await.unwrap();
+    for id in [fork["id"].as_str().unwrap().to_owned(), id] {
         let session = api.get(&format!("/v1/sessions/{id}")).await.unwrap();
         assert_eq!(session["output"], "600000", "{session}");
     }
