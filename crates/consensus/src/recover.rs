@@ -248,6 +248,8 @@ fn sessions_of(command: &Command) -> Vec<SessionId> {
         | Command::Cancel { session, .. }
         | Command::Retry { session }
         | Command::Pause { session, .. }
+        | Command::Correct { session, .. }
+        | Command::Import { session, .. }
         | Command::Delete { session }
         | Command::Once { session, .. }
         | Command::ImportSession { session, .. } => vec![*session],

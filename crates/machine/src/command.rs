@@ -5,8 +5,9 @@ use alloc::{boxed::Box, collections::BTreeMap, string::String, sync::Arc, vec::V
 use ids::{Digest, Dispatch, Epoch, Position, Seq, SessionId, StepId, Timestamp};
 
 use crate::{
-    Admission, AlertState, Chunk, Definition, Durability, Event, EventData, Failure, Feature, MemoryUpdate,
-    OwnershipRow, PauseReason, QueueLimit, Report, ScheduleUpdate, SessionLimits, UncleanEnd, Value, limits,
+    Admission, AlertState, Chunk, Definition, Durability, Event, EventData, Failure, Feature, ImportStage,
+    MemoryUpdate, OwnershipRow, PauseReason, QueueLimit, Report, ScheduleUpdate, SessionLimits, UncleanEnd,
+    Value, limits,
 };
 
 /// A command and the shard time at which it applies.
@@ -98,6 +99,22 @@ pub enum Command {
     },
     /// Lets a paused session go on; since feature level 4.
     Resume(Box<Resume>),
+    /// Like `Retry`, but the session goes on with another workflow; since feature level 4.
+    Correct {
+        /// The session.
+        session: SessionId,
+        /// The corrected workflow, which must already be stored.
+        definition: Digest,
+    },
+    /// Advances an import that is too large for `ImportSession`; since feature level 4.
+    Import {
+        /// The new session, which exists only after the last stage.
+        session: SessionId,
+        /// Owning tenant.
+        tenant: String,
+        /// The stage. It may be repeated.
+        stage: Arc<ImportStage>,
+    },
     /// Removes a session that has ended, with everything about it; since feature level 3.
     Delete {
         /// The session.
@@ -319,6 +336,7 @@ impl History {
             EventData::ToolsCalled { report, .. } => {
                 report.as_ref().and_then(|report| report.feature()).or(Some(Feature::Tools))
             }
+            EventData::SessionCorrected { .. } => Some(Feature::Corrections),
             EventData::StepSuspected { .. } => Some(Feature::Suspects),
             EventData::SessionQueued { .. } | EventData::SessionAdmitted => Some(Feature::Admission),
             EventData::ResultSaved { .. }

@@ -90,6 +90,10 @@ pub enum Feature {
     Pauses,
     /// Steps and tools that are HTTP requests or calls of MCP servers, and the resources of tasks.
     Calls,
+    /// A failed session can go on with a corrected workflow.
+    Corrections,
+    /// Imports and forks of any size, in stages.
+    StagedImports,
 }
 
 impl Feature {
@@ -130,6 +134,8 @@ impl Feature {
             | Self::Children
             | Self::Pauses
             | Self::Calls
+            | Self::Corrections
+            | Self::StagedImports
             | Self::Archive => 4,
         }
     }

@@ -16,6 +16,7 @@ use serde_json::Value;
 use super::{
     budget::{self, Amount},
     inbox::whole_value,
+    retry::{RetryArgs, retry},
     save::{SaveArgs, save},
     selection::Selection,
 };
@@ -182,7 +183,7 @@ pub(crate) enum Command {
     /// Retry the failed steps of failed sessions.
     Retry {
         #[command(flatten)]
-        selection: Selection,
+        args: RetryArgs,
     },
     /// Delete sessions that have ended, with everything about them.
     Delete {
@@ -260,12 +261,7 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
                 Format::Table | Format::Markdown => line(text(&forked.body.id)),
             }
         }
-        Command::Retry { selection } => {
-            let retried = selection.each(&["failed"], "retried", |client| {
-                client.call(&sessions::RETRY).idempotency_key(&random_key())
-            });
-            return retried.await;
-        }
+        Command::Retry { args } => return retry(args).await,
         Command::Delete { selection, status } => {
             let statuses = status.as_deref().map_or_else(|| ENDED.to_vec(), |status| vec![status]);
             return selection.each(&statuses, "deleted", |client| client.call(&sessions::DELETE)).await;

@@ -340,7 +340,13 @@ async fn run_command(
     let mut output = Stdout::default();
     let (latest, lines) = watch::channel(String::new());
     tokio::spawn(report(task.clone(), lines));
-    let mut errors = Stderr { task: task.clone(), decoder: Decoder::default(), latest, kept: Vec::new(), line: Vec::new() };
+    let mut errors = Stderr {
+        task: task.clone(),
+        decoder: Decoder::default(),
+        latest,
+        kept: Vec::new(),
+        line: Vec::new(),
+    };
     let confined = limiter.confine(&command, limiter.limits.for_task(&task)?);
     let (mut process, mut confinement) =
         confined.map_err(|error| failed("command_not_run", false, format!("cgroup: {error}")))?;

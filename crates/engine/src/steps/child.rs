@@ -12,8 +12,8 @@ use bytes::Bytes;
 use consensus::Group;
 use ids::{ScopeId, SessionId, ShardId, TRACE_LABEL, TraceContext};
 use machine::{
-    ChildStart, Command, Definition, Durability, Failure, FailureClass, Key, NodeKind, Outcome, OutputRef, Read as _,
-    Resolution, Row, SessionStatus, child_of, limits,
+    ChildStart, Command, Definition, Durability, Failure, FailureClass, Key, NodeKind, Outcome, OutputRef,
+    Read as _, Resolution, Row, SessionStatus, child_of, limits,
 };
 use tokio::task::spawn_blocking;
 use workflow::{Agent, Declared, Inputs, Task, Use};
@@ -91,7 +91,8 @@ impl Origin {
         }
         if declared.admission.lock.is_some() {
             // The lock lives in the shard of its key, and a child in that of its parent.
-            let message = format!("workflow {workflow} has a lock, which a child cannot take: give it to the parent");
+            let message =
+                format!("workflow {workflow} has a lock, which a child cannot take: give it to the parent");
             return Err(permanent("child_lock", message));
         }
         if declared.durability > self.durability {
@@ -233,8 +234,9 @@ impl Job {
             let read = spawn_blocking(move || {
                 let view = group.latest();
                 let definition = view.session(child).and_then(|row| view.definition(row.definition));
-                let text =
-                    definition.map(|definition| Values::new(&view, child, &definition).text(OutputRef::Scope(ScopeId(0))));
+                let text = definition.map(|definition| {
+                    Values::new(&view, child, &definition).text(OutputRef::Scope(ScopeId(0)))
+                });
                 view.check().map(|()| text).ok()
             });
             let unusable =

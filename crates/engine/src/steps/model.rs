@@ -39,7 +39,9 @@ impl Job {
         trace: TraceContext,
         permit: &mut Permit<'_>,
     ) -> Result<Option<Box<ModelCall>>, Failure> {
-        let session = self.read(|rows| Ok((rows.session.tenant.clone(), rows.session.next_seq, rows.session.is_guarded())))?;
+        let session = self.read(|rows| {
+            Ok((rows.session.tenant.clone(), rows.session.next_seq, rows.session.is_guarded()))
+        })?;
         let Some((tenant, since, is_guarded)) = session else { return Ok(None) };
         let Some(agent) = Box::pin(self.with_mcp_tools(agent, permit)).await? else { return Ok(None) };
         let (role, concurrency) = self.context.services.router.capacity(&agent.role);

@@ -57,7 +57,8 @@ impl Job {
         let id = TaskId::from(self.work);
         let (timeout_ms, traceparent) = (node.timeout_ms, short_text(trace.of_step(step, dispatch)));
         let (attempt, saved, renewal) = (attempt.0, journal.results, journal.renewal.map(|(seq, _)| seq.0));
-        let journal = journal.position.map(|position| proto::api::Journal { key: id.journal_key(), ..position });
+        let journal =
+            journal.position.map(|position| proto::api::Journal { key: id.journal_key(), ..position });
         let resources = resources
             .map(|Resources { memory_bytes, millicpus }| proto::api::Resources { memory_bytes, millicpus });
         let assignment = Assignment {

@@ -107,7 +107,16 @@ pub(super) fn to_limits(budget: api::Budget) -> Result<SessionLimits, ApiError> 
         decide_within_ms,
     } = budget;
     let on_exceeded = on_exceeded(optional(policy).as_deref())?;
-    Ok(SessionLimits { steps, tokens, cost_microusd, iterations, duration_ms, on_exceeded, decide_within_ms, bytes: 0 })
+    Ok(SessionLimits {
+        steps,
+        tokens,
+        cost_microusd,
+        iterations,
+        duration_ms,
+        on_exceeded,
+        decide_within_ms,
+        bytes: 0,
+    })
 }
 
 pub(super) fn to_raise(raise: api::Raise) -> SessionLimits {

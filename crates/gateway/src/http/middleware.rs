@@ -86,7 +86,7 @@ async fn run_metered(
         };
     }
     // An import is decoded from base64, then as a message, then into events, and is encoded again for the log.
-    let copies = if operation == Some(Operation::ImportSession) { 6 } else { 2 };
+    let copies = if operation.is_some_and(api::history::is_import) { 6 } else { 2 };
     let metered = |body: Body| Body::new(Metered::new(body, copies, axum::Error::new).json());
     let response = next.run(request.map(metered)).await;
     // The handler knows only that its body could not be read.

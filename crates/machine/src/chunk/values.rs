@@ -92,6 +92,8 @@ impl Command {
             | Self::Retry { .. }
             | Self::Pause { .. }
             | Self::Resume { .. }
+            | Self::Correct { .. }
+            | Self::Import { .. }
             | Self::Delete { .. }
             | Self::SetArchiving(_)
             | Self::Archived(_)

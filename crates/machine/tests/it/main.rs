@@ -5,6 +5,7 @@
 mod admission;
 mod archive;
 mod chunks;
+mod corrections;
 mod cost;
 mod definitions;
 mod golden;
@@ -15,5 +16,6 @@ mod recovery;
 mod removal;
 mod schedules;
 mod script;
+mod stages;
 mod tasks;
 mod trees;

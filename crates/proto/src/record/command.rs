@@ -14,7 +14,7 @@ use super::{
         to_digest, to_durability, to_failure, to_idempotency, to_labels, to_limits, to_ownership, to_report,
         to_saved_result, to_session, to_step, to_step_option, to_u16, to_u128, to_unclean_end, unclean_end,
     },
-    definition, history, memory, missing, schedule, tree,
+    definition, history, import, memory, missing, schedule, tree,
 };
 use crate::{
     envelope::Error,
@@ -71,6 +71,12 @@ pub(super) fn encode(command: &Command) -> storage::Command {
             reason: Some(tree::encode_reason(reason)),
         }),
         Command::Resume(resume) => Kind::ResumeSession(tree::encode_resume(resume)),
+        Command::Correct { session: id, definition } => {
+            Kind::Correct(storage::Correct { session: session(*id), definition: digest(*definition) })
+        }
+        Command::Import { session: id, tenant, stage } => {
+            Kind::ImportStage(Box::new(import::encode_stage(*id, tenant, stage)))
+        }
         Command::Delete { session: id } => Kind::Delete(session(*id)),
         Command::ImportSession { session: id, tenant, history: of, durability: needed } => {
             Kind::ImportSession(Box::new(storage::ImportSession {
@@ -270,6 +276,10 @@ pub(super) fn decode(command: storage::Command) -> Result<Command, Error> {
             reason: tree::decode_reason(pause.reason)?,
         },
         Kind::ResumeSession(resume) => Command::Resume(tree::decode_resume(resume)?),
+        Kind::Correct(of) => {
+            Command::Correct { session: to_session(&of.session)?, definition: to_digest(&of.definition)? }
+        }
+        Kind::ImportStage(stage) => import::decode_stage(*stage)?,
         Kind::Delete(session) => Command::Delete { session: to_session(&session)? },
         Kind::ImportSession(import) => Command::ImportSession {
             session: to_session(&import.session)?,

@@ -18,7 +18,7 @@ use machine::{
 use crate::{
     admission, chunks,
     events::{cached, events, newer_events, saved_results},
-    memory, schedules,
+    imports, memory, schedules,
 };
 
 pub(crate) fn session() -> SessionId {
@@ -232,6 +232,7 @@ pub(crate) fn commands() -> Vec<(String, Command)> {
     all.extend(crate::trees::commands(&definition()));
     let call = Node { kind: NodeKind::Call, ..agent() };
     all.push(Command::PutDefinition(Arc::new(Definition { nodes: vec![call], ..definition() })));
+    all.extend(imports::commands());
     all.into_iter().map(|command| (command_name(&command).to_owned(), command)).collect()
 }
 
@@ -259,6 +260,8 @@ fn command_name(command: &Command) -> &'static str {
         Command::Retry { .. } => "Retry",
         Command::Pause { .. } => "Pause",
         Command::Resume(_) => "Resume",
+        Command::Correct { .. } => "Correct",
+        Command::Import { .. } => "Import",
         Command::Delete { .. } => "Delete",
         Command::SetArchiving(_) => "SetArchiving",
         Command::Archived(_) => "Archived",
@@ -328,6 +331,7 @@ pub(crate) fn rows() -> Vec<(String, Key, Row)> {
         admitted_at: None,
         extended_ms: 0,
         tree: None,
+        corrections: None,
     };
     let scope = |kind| ScopeRow { parent: Some(step()), block: 60, kind, open: 61, failed: Some(Seq(62)) };
     let step_row = |status, output, detail| StepRow {
@@ -483,6 +487,7 @@ pub(crate) fn rows() -> Vec<(String, Key, Row)> {
         &session_row,
         &step_row(StepStatus::Waiting, OutputRef::None, StepDetail::None),
     ));
+    all.extend(imports::rows(&session_row));
     let named = |(key, row): (Key, Row)| {
         let name = match &row {
             Row::Shard(_) => "Shard".to_owned(),
@@ -511,6 +516,7 @@ pub(crate) fn rows() -> Vec<(String, Key, Row)> {
             Row::Holding(_) => "Holding".to_owned(),
             Row::Chunk(_) => "Chunk".to_owned(),
             Row::ChunkHolders(_) => "ChunkHolders".to_owned(),
+            Row::Import(_) => "Import".to_owned(),
             Row::Present => "Present".to_owned(),
         };
         (name, key, row)
@@ -538,6 +544,7 @@ pub(crate) fn outcomes() -> Vec<(String, Outcome)> {
         Refusal::OtherVersion { key: "k".into(), version: 158 },
         Refusal::NotEnded(session()),
         Refusal::MissingChunk(Digest([24; 32])),
+        Refusal::NotCorrectable { step: "a/b".into(), reason: "has completed".into() },
     ];
     let mut all = vec![
         ("Done".to_owned(), Outcome::Done),

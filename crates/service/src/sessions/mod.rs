@@ -6,6 +6,8 @@ mod calls;
 mod declared;
 mod durable;
 mod ended;
+mod export_check;
+mod exporter;
 mod filter;
 mod fingerprint;
 mod history;
@@ -13,7 +15,9 @@ mod large;
 mod output;
 mod progress;
 mod read;
+mod retry;
 mod show;
+mod stages;
 mod start;
 mod steer;
 mod stream;
@@ -34,8 +38,9 @@ use workflow::SpecCache;
 pub use self::{
     admission::{Begin, BeginFields},
     approvals::ApprovalRef,
+    export_check::{ExportCheck, check_export},
+    exporter::Exporter,
     filter::Filter,
-    history::check_export,
     large::{Chunks, INLINE_BYTES_MAX, Rendered, output_placeholder},
     output::Output,
     stream::SessionStream,

@@ -88,6 +88,7 @@ fn session_row(steps: u8) -> SessionRow {
         admitted_at: None,
         extended_ms: 0,
         tree: None,
+        corrections: None,
     }
 }
 

@@ -7,7 +7,10 @@ mod unedited;
 mod uses;
 mod width;
 
-use std::{cell::{Cell, RefCell}, collections::HashMap};
+use std::{
+    cell::{Cell, RefCell},
+    collections::HashMap,
+};
 
 use ids::Digest;
 use machine::{Backoff, Block, Definition, Node, NodeKind, Recover, Retry, SessionLimits, limits};
@@ -329,13 +332,13 @@ impl Compiler<'_> {
             _ => 0,
         };
         let timeout_ms = self.duration_or(step.timeout.as_deref(), default_timeout);
-        if let Some(timeout) = step
-            .timeout
-            .as_ref()
-            .filter(|_| !matches!(task, Task::Agent(_) | Task::External(_) | Task::Child { .. } | Task::Http(_) | Task::Mcp(_)))
-        {
-            let message =
-                "only agent, task, child, http and mcp steps have a `timeout`; for a wait, set it inside `wait`";
+        if let Some(timeout) = step.timeout.as_ref().filter(|_| {
+            !matches!(
+                task,
+                Task::Agent(_) | Task::External(_) | Task::Child { .. } | Task::Http(_) | Task::Mcp(_)
+            )
+        }) {
+            let message = "only agent, task, child, http and mcp steps have a `timeout`; for a wait, set it inside `wait`";
             self.diagnostics.add(timeout.at, message);
         }
         let resources = if let Action::Task(task) = action { task.resources } else { None };

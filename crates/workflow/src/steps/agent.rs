@@ -281,7 +281,9 @@ impl Read for Tool {
         let _ = (fields.has("http"), fields.has("mcp"));
         // A misspelt field has already been reported.
         if fields.deny_unknown() && u8::from(given.0) + u8::from(given.1) + u8::from(is_child) != 1 {
-            reader.diagnostics.add(tree.at, "a tool must have either `task` or `steps`, or else `child`, `http` or `mcp`");
+            reader
+                .diagnostics
+                .add(tree.at, "a tool must have either `task` or `steps`, or else `child`, `http` or `mcp`");
         }
         Some(Self {
             name: name?,
