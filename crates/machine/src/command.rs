@@ -347,7 +347,7 @@ impl History {
             EventData::SessionPaused { .. } | EventData::SessionResumed { .. } => Some(Feature::Pauses),
             _ => None,
         };
-        let values = self.events.iter().filter_map(|event| event.data.value());
+        let values = self.events.iter().flat_map(|event| event.data.values());
         let has_chunks = values.chain(self.items.values().flatten()).any(crate::is_chunked);
         let features =
             self.events.iter().filter_map(feature).chain(has_chunks.then_some(Feature::LargeValues));

@@ -96,7 +96,8 @@ impl<T: Tables> Update<'_, T> {
             definition
         });
         let current = self.row.unextended_limits();
-        let limits = self.row.corrections.as_ref().map_or(current, |corrections| corrections.limits);
+        let first = self.row.tree.as_ref().and_then(|tree| tree.first_limits).unwrap_or(current);
+        let limits = self.row.corrections.as_ref().map_or(first, |corrections| corrections.limits);
         let definitions = self.row.definitions().collect();
         self.row.corrections = Some(Arc::new(Corrections { definitions, limits }));
         self.row.limits = definition.limits.tightened(&requested(current, &self.definition.limits));
@@ -140,6 +141,8 @@ fn requested(mut limits: SessionLimits, workflow: &SessionLimits) -> SessionLimi
     clear(&mut limits.iterations, workflow.iterations);
     clear(&mut limits.duration_ms, workflow.duration_ms);
     clear(&mut limits.bytes, workflow.bytes);
+    clear(&mut limits.on_exceeded, workflow.on_exceeded);
+    clear(&mut limits.decide_within_ms, workflow.decide_within_ms);
     limits
 }
 

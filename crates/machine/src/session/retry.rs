@@ -27,11 +27,11 @@ pub(crate) fn retry<T: Tables>(
     if let Some(parent) = update.row.parent() {
         return Err(Refusal::HasParent(parent.session));
     }
-    restart(update)
+    restart(update, workflow)
 }
 
 /// Lets a failed session, or a child that was canceled, go on. Visits every step of the session once.
-pub(crate) fn restart<T: Tables>(mut update: Update<'_, T>) -> Result {
+pub(crate) fn restart<T: Tables>(mut update: Update<'_, T>, workflow: Option<Digest>) -> Result {
     let (now, session) = (update.now, update.id);
     let is_newer = update.tables.shard().has(Feature::RetryAfterRecovery);
     // If the root scope is gone, retention has begun to remove the session.

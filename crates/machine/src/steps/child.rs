@@ -108,7 +108,7 @@ impl<T: Tables> Update<'_, T> {
         let (tables, effects, _) = self.close();
         if matches!(child.status, SessionStatus::Failed | SessionStatus::Canceled) {
             // If the child cannot go on, the notice fails the step.
-            let _ = Update::load_any(tables, now, id, effects).and_then(restart);
+            let _ = Update::load_any(tables, now, id, effects).and_then(|child| restart(child, None));
         }
         Ok(Outcome::Done)
     }
