@@ -63,6 +63,8 @@ pub enum Feature {
     CallDetails,
     /// A turn of an agent may be as large as [`TURN_BYTES_MAX`](crate::limits::TURN_BYTES_MAX).
     LongTurns,
+    /// An agent may take [`TURNS_MAX`](crate::limits::TURNS_MAX) turns.
+    ManyTurns,
     /// A turn keeps the order of its parts, and the correction that it answered.
     OrderedTurns,
     /// An agent has `messages`, `files` or `effort`.
@@ -122,6 +124,7 @@ impl Feature {
             Self::Inbox
             | Self::CallDetails
             | Self::LongTurns
+            | Self::ManyTurns
             | Self::OrderedTurns
             | Self::AgentMessages
             | Self::Transcripts

@@ -39,8 +39,11 @@ pub const WIDTH_MAX: u64 = 100_000;
 /// Iterations per loop.
 pub const LOOP_ITERATIONS_MAX: u32 = 10_000;
 
-/// Model turns of an agent with tools.
-pub const TURNS_MAX: u16 = 500;
+/// Model turns of an agent with tools, including the one that answers. Since feature level 4.
+pub const TURNS_MAX: u16 = 1_000;
+
+/// The same below feature level 4.
+pub const TURNS_MAX_LEVEL_3: u16 = 500;
 
 /// Bytes of a turn with tool calls, including the reasoning that goes back to the model.
 pub const TURN_BYTES_MAX: usize = 1 << 20;

@@ -111,6 +111,9 @@ impl Agent {
         if self.messages.is_some() || self.files.is_some() || self.effort.is_some() {
             compiler.requires(Feature::AgentMessages);
         }
+        if self.turns > machine::limits::TURNS_MAX_LEVEL_3 {
+            compiler.requires(Feature::ManyTurns);
+        }
         if !self.transcript {
             compiler.requires(Feature::Transcripts);
         }

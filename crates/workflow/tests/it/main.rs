@@ -138,7 +138,7 @@ steps:
         ),
         ("type: object, properties", "type: string, properties", "a JSON Schema with `type: object`"),
         ("type: number", "type: nmber", "invalid JSON Schema"),
-        ("role: support", "role: support, turns: 1", "turns must be between 2 and 500"),
+        ("role: support", "role: support, turns: 1", "turns must be between 2 and 1000"),
         ("role: support", "role: support\n      calls: 0", "calls must be at least 1"),
         ("      tools:", "      tolls:", "unknown field `tolls` (did you mean `tools`?)"),
     ];
@@ -149,6 +149,16 @@ steps:
     }
     let error = errors_of("name: w\nsteps: [{id: a, agent: {role: r, prompt: p, parallel: 2}}]");
     assert!(error.contains("parallel requires `tools`"), "{error}");
+}
+
+#[test]
+fn more_than_500_turns_need_feature_level_4() {
+    let level = |turns: u16| {
+        let tools = "[{name: t, description: A tool., task: {queue: q}}]";
+        let agent = format!("{{role: r, prompt: p, turns: {turns}, tools: {tools}}}");
+        compile("w", &format!("name: w\nsteps: [{{id: a, agent: {agent}}}]")).unwrap().machine_version()
+    };
+    assert_eq!([500, 501, 1_000].map(level), [3, 4, 4]);
 }
 
 #[test]
