@@ -173,6 +173,12 @@ majority: build ## Destroys the majority of a cluster under load and recovers th
 dr-drill: build ## Destroys a cluster between two backups, restores it with another size, measures RTO and RPO: SEED=n.
 	$(TARGET)/debug/chaos drill --seed $(SEED)
 
+sizes: build ## Takes a PDF of 20 MiB and 500 turns through leader kills, a takeover, a backup, an export and their removal: SEED=n.
+	$(TARGET)/debug/chaos sizes --seed $(SEED)
+
+long-history: build ## Exports a session of a million events, and compares its import with it.
+	$(TARGET)/debug/chaos events
+
 mutants: setup ## Checks that builds with a deliberate bug are caught: SEED=first.
 	cargo build --locked --workspace --bin orchestra --features cli/mutants
 	mv $(TARGET)/debug/orchestra $(TARGET)/debug/orchestra-mutants
@@ -227,5 +233,5 @@ bench-memory: setup ## Compares agent memory with that of OrKa, which needs an e
 
 .PHONY: help setup build release dist dist-test demo cluster regions test reference docs-test ui-test api-test \
   sdk-test deploy-test compat-test chart-test manifests kube-test model-test balancer-test s3-test sim fuzz lint fix \
-  crash cluster-test soak chaos-suite redis-suite region-suite majority dr-drill mutants vendor-chaos bench \
-  bench-regions bench-previous load bench-peers bench-queues bench-memory
+  crash cluster-test soak chaos-suite redis-suite region-suite majority dr-drill sizes long-history mutants \
+  vendor-chaos bench bench-regions bench-previous load bench-peers bench-queues bench-memory

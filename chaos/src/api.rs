@@ -35,6 +35,15 @@ impl Api {
         Ok(Self { http, url: url.to_owned() })
     }
 
+    /// Creates a client whose calls may take longer than usual.
+    ///
+    /// # Errors
+    ///
+    /// The HTTP client cannot be created.
+    pub fn with_timeout(url: &str, timeout: Duration) -> anyhow::Result<Self> {
+        Ok(Self { http: testkit::client(None, None)?.timeout(timeout).build()?, url: url.to_owned() })
+    }
+
     /// The URL of a path.
     #[must_use]
     pub fn url(&self, path: &str) -> String {
@@ -107,6 +116,19 @@ impl Api {
             bail!("{path}: {} {}", response.status(), response.text().await?);
         }
         Ok(response.json().await?)
+    }
+
+    /// Sends a DELETE request.
+    ///
+    /// # Errors
+    ///
+    /// The node rejects the request or does not respond.
+    pub async fn delete(&self, path: &str) -> anyhow::Result<()> {
+        let response = self.http.delete(format!("{}{path}", self.url)).send().await?;
+        if !response.status().is_success() {
+            bail!("{path}: {} {}", response.status(), response.text().await?);
+        }
+        Ok(())
     }
 
     /// Reads all events of a session.

@@ -11,6 +11,7 @@ use chaos::{
     packets_per_second, poison,
     report::Report,
     scenario::Scenario,
+    sizes,
     suite::{Suite, seeds},
     vendor, world,
 };
@@ -89,6 +90,10 @@ enum Command {
     },
     /// Drains, loses and brings back regions, while workers, schedules, locks, memory and streams use their routers.
     World(world::Suite),
+    /// Takes a large PDF and many turns through leader kills, a takeover, a backup, an export and their removal.
+    Sizes(sizes::Options),
+    /// Runs a session with a long history, exports it, and compares its import event by event.
+    Events(sizes::events::Options),
     /// Puts load on an existing cluster and checks what its clients see. Injects no faults: that is up to you.
     Check {
         /// URLs of the nodes, comma-separated.
@@ -346,6 +351,8 @@ async fn run(command: Command) -> anyhow::Result<ExitCode> {
             return Ok(ExitCode::SUCCESS);
         }
         Command::Takeover { seeds } => return measure_takeovers(seeds).await,
+        Command::Sizes(options) => sizes::run(options).await?,
+        Command::Events(options) => sizes::events::run(options).await?,
         Command::Vendor { seed } => vendor::run(seed).await?,
     };
     print(&verdict);

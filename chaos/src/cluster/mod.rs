@@ -4,6 +4,7 @@
 //! request, recorded with its call time, return time and result. Meanwhile, faults are injected one after
 //! another. In the end all faults are removed, and the final state is compared with the responses to clients.
 
+mod agents;
 mod disk;
 mod faults;
 mod judge;
@@ -21,6 +22,7 @@ mod workers;
 mod workflows;
 
 use std::{
+    collections::BTreeSet,
     io::Write as _,
     net::SocketAddr,
     sync::{Arc, atomic::Ordering},
@@ -30,7 +32,7 @@ use std::{
 use clap::ValueEnum as _;
 use providers::simulated;
 use sha2::Digest as _;
-use testkit::{Cluster, free_address};
+use testkit::{Cluster, WithLogs as _, free_address};
 
 pub use faults::Fault;
 pub(crate) use redis::Redis;
@@ -45,11 +47,14 @@ use crate::{
     scratch::{self, keep_if_failed},
     testbed::{Mutant, Needs, Shared, Testbed},
 };
+use agents::{Agents, chunks, teller};
 use load::{Load, Target};
 use watch::PollCounters;
 
 /// Allowed cluster sizes.
 pub const NODES: std::ops::RangeInclusive<usize> = 3..=9;
+/// Pause between two sessions with a large value.
+const AGENTS_PACE: Duration = Duration::from_secs(1);
 
 /// Options of a run.
 #[derive(Debug, Clone)]
@@ -166,7 +171,8 @@ async fn run_in_one(options: &Options) -> anyhow::Result<Run> {
         not_run.extend(redis.not_run());
         testbed.redis = Some(redis);
     }
-    let config = testbed.configure(&config);
+    let teller = teller::start(SocketAddr::new(address.ip(), free_address()?.port())).await?;
+    let config = testbed.configure(&teller::add_to(&config, &teller));
     let with_redis = testbed.redis.is_some();
     let testbed = Shared::new(testbed);
     let hosts = Box::new(testbed.clone());
@@ -174,18 +180,25 @@ async fn run_in_one(options: &Options) -> anyhow::Result<Run> {
     let target = Target { with_redis, ..Target::of(&cluster) };
     let load = Arc::new(Load::start(target, options.seed).await?);
     let _workers = Arc::clone(&load).start_workers(&options.scenario);
+    // The previous release keeps the cluster below feature level 4.
+    let agents = if needs.releases { None } else { Some(start_agents(&load).await?) };
     let clients = Arc::clone(&load).run(&options.scenario);
     let poll_counters = Arc::new(PollCounters::default());
     let (polled, counters) = (Arc::clone(&load), Arc::clone(&poll_counters));
     let polling = tokio::spawn(async move { watch::watch(&polled, &counters).await });
     let injected = faults::inject(&mut cluster, &load, options, &testbed, &vendor).await;
     load.stop();
+    agents.iter().for_each(Agents::stop);
     for client in clients {
         client.await?;
     }
     polling.await?;
     load.history.write(&temp.path().join("history.jsonl"))?;
     let mut verdict = judge::judge(&cluster, &load, &vendor, options, injected).await;
+    if let Some(agents) = agents.filter(|_| verdict.passed()) {
+        let judged = Box::pin(judge_agents(agents, &mut cluster, &mut verdict.lines)).await;
+        verdict.record_error(judged.with_logs(|| cluster.log_tails()));
+    }
     if !not_run.is_empty() {
         verdict.lines.push(format!("NOT RUN (not supported on this machine): {}", not_run.join(", ")));
     }
@@ -200,6 +213,19 @@ async fn run_in_one(options: &Options) -> anyhow::Result<Run> {
     let verdict = keep_if_failed(verdict, temp);
     report.kept.clone_from(&verdict.kept);
     Ok(Run { verdict, report })
+}
+
+async fn start_agents(load: &Arc<Load>) -> anyhow::Result<Agents> {
+    let rotation = Arc::clone(load);
+    let client = agents::Client::new(move || rotation.urls(), load.token.as_deref(), load.ca.as_deref())?;
+    Box::pin(Agents::start(client, load.seed, AGENTS_PACE, "local")).await
+}
+
+/// Checks the sessions with large values, streams and children. Then kills the nodes, and checks their chunks.
+async fn judge_agents(agents: Agents, cluster: &mut Cluster, lines: &mut Vec<String>) -> anyhow::Result<()> {
+    lines.push(agents.judge(&BTreeSet::new()).await?.to_string());
+    lines.push(chunks::check_nodes(&chunks::kill_nodes(cluster)?)?);
+    Ok(())
 }
 
 /// The faults that this machine supports, and the names of the others.

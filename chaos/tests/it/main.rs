@@ -8,7 +8,7 @@ use chaos::{
     cluster::{self, Fault},
     crash, drill, majority, poison,
     scenario::Scenario,
-    vendor, world,
+    sizes, vendor, world,
 };
 use testkit::{HostSpec, Hosts, Loopback};
 
@@ -125,6 +125,20 @@ async fn restoring_a_lost_cluster_loses_only_sessions_after_the_backup() {
     let _guard = SERIAL.lock().await;
     let options = drill::Options { seed: 3, sessions: 200, backups: 2, nodes: 3, nodes_after: 2 };
     let verdict = drill::run(&options).await.unwrap();
+    assert!(verdict.passed(), "{verdict}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pdf_and_many_turns_survive_kills_a_takeover_and_copies_and_free_their_space() {
+    let _guard = SERIAL.lock().await;
+    let verdict = sizes::run(sizes::Options { seed: 5, mib: 2, turns: 20, by_hand: true }).await.unwrap();
+    assert!(verdict.passed(), "{verdict}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_import_of_a_session_has_each_of_its_events() {
+    let _guard = SERIAL.lock().await;
+    let verdict = sizes::events::run(sizes::events::Options { events: 2_000 }).await.unwrap();
     assert!(verdict.passed(), "{verdict}");
 }
 

@@ -10,10 +10,12 @@
 //! | within a minute of each fault, every region has an owner and standbys that follow it | `recovery.rs` |
 //! | all copies, rebuilt ones too, continue one hash chain and end with the same rows | `recovery.rs` |
 //! | standbys add no entry of their own: all copies end at the same position | `recovery.rs` |
+//! | large values, streams and children; the chunks of every node | `../agents/` |
 //! | three regions: what was acknowledged or read is there, in that order; a step has one outcome | `../judge.rs` |
 //! | three regions: a key has one session at all routers; workers get nothing twice, or that is lost | `outside.rs` |
 //! | three regions: event streams show only what lasts, once and in order | `streams.rs` |
 
+mod agent_load;
 mod outside;
 mod owners;
 mod plan;
@@ -37,6 +39,7 @@ use tokio::time::Instant;
 
 use super::{
     Fault, Options, Run,
+    agents::Agents,
     faults::pause,
     judge,
     load::{Load, Target},
@@ -100,6 +103,7 @@ pub(super) async fn run(options: &Options) -> anyhow::Result<Run> {
     if during_faults == 0.0 {
         verdict.violations.push("no operation overlapped with a fault".to_owned());
     }
+    let judged = judged.and_then(|()| agent_load::judge_chunks(&mut world, scenario, &mut verdict));
     verdict.record_error(judged);
     let (seed, transport) = (options.seed, if world.ca.is_some() { "QUIC" } else { "TCP" });
     let summary =
@@ -163,9 +167,11 @@ async fn with_registers(
     let load = Arc::new(Load::start(target, options.seed).await?);
     let mut outside = Outside::start(world, &load)?;
     let streams = Streams::start(world, &load);
+    let agents = agent_load::start(world, &options.scenario, options.seed).await?;
     let clients = Arc::clone(&load).run(&options.scenario);
     let survived = inject(world, options, &load.history, injected).await;
     load.stop();
+    agents.iter().for_each(Agents::stop);
     for client in clients {
         client.await?;
     }
@@ -178,6 +184,7 @@ async fn with_registers(
         judge::judge_clients(&world.urls(), &load, settled.await, &mut verdict).await?;
         outside.judge(world, &load, &mut verdict).await?;
         streams.judge(world, &mut verdict).await?;
+        agent_load::judge(world, agents, &mut verdict).await?;
         world.verify().await
     }
     .await;
@@ -192,15 +199,18 @@ async fn with_orphans(
 ) -> anyhow::Result<Seen> {
     let apis = world.apis()?;
     let clients = Clients::start(&apis, CLIENTS, PACE).await?;
+    let agents = agent_load::start(world, &options.scenario, options.seed).await?;
     clients.wait_for(SESSIONS_MIN).await?;
     let history = clients.history();
     let survived = inject(world, options, &history, injected).await;
+    agents.iter().for_each(Agents::stop);
     let sessions = clients.stop().await?;
     let mut verdict = Verdict::default();
     let judged = async {
         survived?;
         world.until_equal().await?;
         check_sessions(world, &apis, &sessions, options.seed, &mut verdict).await?;
+        agent_load::judge(world, agents, &mut verdict).await?;
         world.verify().await
     }
     .await;

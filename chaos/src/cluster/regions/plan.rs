@@ -68,6 +68,8 @@ pub(super) struct Plan {
     pub(super) clocks: Clocks,
     /// With these, the clusters that hold sessions use TLS, and QUIC between regions.
     pub(super) certificates: Option<Certificates>,
+    /// The configuration of the vendor.
+    vendor: String,
     regions: usize,
     witness: Vec<HostSpec>,
     /// The nodes that hold the sessions of a region, by that region and the one they are in.
@@ -89,6 +91,7 @@ impl Plan {
     pub(super) fn new(
         network: Network,
         clocks: Clocks,
+        vendor: String,
         regions: usize,
         nodes: usize,
     ) -> anyhow::Result<Self> {
@@ -99,6 +102,7 @@ impl Plan {
             disks: Disks::default(),
             clocks,
             certificates: None,
+            vendor,
             regions,
             witness,
             holders,
@@ -163,11 +167,12 @@ impl Plan {
                 "[log]\nlevel = \"warn,server::partner=info\"\n[partner]\nclusters = {}\nname = {:?}\nurls = {urls:?}\n\
                  witness = {:?}\ntoken_env = \"CHAOS_TOKEN\"\n{NO_REJOIN}{partner}\
                  [node]\nregion = {}\nshards = {SHARDS}\n\
-                 standby = {standby}\ndisk_free_min_mib = 1\nflush_seconds = 1\n{security}{CONFIG}",
+                 standby = {standby}\ndisk_free_min_mib = 1\nflush_seconds = 1\n{security}{CONFIG}{}",
                 self.regions,
                 NAMES[home],
                 grpc_urls(&self.witness),
-                home + 1
+                home + 1,
+                self.vendor
             )
         };
         let hosts = &self.holders[&(home, place)];

@@ -12,7 +12,9 @@ use anyhow::Context as _;
 use futures_util::future::{join_all, try_join, try_join_all};
 use reqwest::Client;
 use serde_json::{Value, json};
-use testkit::{Cluster, NodeProcess, WithLogs as _, client, copy_directory, wait_until};
+use testkit::{
+    Cluster, NodeProcess, ScriptedVendor, WithLogs as _, client, copy_directory, free_address, wait_until,
+};
 use tokio::time::Instant;
 
 use super::{
@@ -21,6 +23,7 @@ use super::{
 };
 use crate::{
     api::Api,
+    cluster::agents::teller,
     net::{Host, Link, Network},
 };
 
@@ -85,6 +88,7 @@ pub(super) struct World {
     routers: Vec<Router>,
     disks: Disks,
     clocks: Clocks,
+    _vendor: ScriptedVendor,
     /// Sessions that only a replaced owner had, in that state.
     pub(super) orphans: BTreeSet<String>,
 }
@@ -108,7 +112,9 @@ impl World {
         seed: u64,
     ) -> anyhow::Result<Option<Self>> {
         let Some(network) = Network::start(seed)? else { return Ok(None) };
-        let mut plan = Plan::new(network, Clocks::new(directory)?, regions, nodes)?;
+        let vendor = teller::start((network.local_address(), free_address()?.port()).into()).await?;
+        let config = format!("{}{}", vendor.config(), teller::SETTINGS);
+        let mut plan = Plan::new(network, Clocks::new(directory)?, config, regions, nodes)?;
         if seed.is_multiple_of(2) {
             plan.use_quic(directory)?;
         }
@@ -125,7 +131,19 @@ impl World {
         let ca = certificates.map(|certificates| certificates.ca);
         let http = client(Some(network.token()), ca.as_deref())?.timeout(CALL_TIMEOUT).build()?;
         let orphans = BTreeSet::new();
-        let mut world = Self { network, http, ca, hosts, holders, witness, routers, disks, clocks, orphans };
+        let mut world = Self {
+            network,
+            http,
+            ca,
+            hosts,
+            holders,
+            witness,
+            routers,
+            disks,
+            clocks,
+            _vendor: vendor,
+            orphans,
+        };
         world.routers.iter_mut().try_for_each(Router::start)?;
         let answered = wait_until("all routers to answer", WHOLE_TIMEOUT, async || {
             let answers =

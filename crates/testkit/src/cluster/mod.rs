@@ -206,6 +206,12 @@ impl Cluster {
         format!("{}://{}", self.scheme(), self.nodes[number].spec.http)
     }
 
+    /// The directory with the configuration, log and data of a node.
+    #[must_use]
+    pub fn directory(&self, number: usize) -> PathBuf {
+        self.nodes[number].spec.directory.clone()
+    }
+
     /// The address of a node for its peers.
     #[must_use]
     pub fn peer(&self, number: usize) -> String {

@@ -164,7 +164,7 @@ const MAY_USE: [(&str, &[&str]); 35] = [
         ],
     ),
     ("testkit", &[]),
-    ("chaos", &["ids", "providers", "random", "testkit", "sdk"]),
+    ("chaos", &["ids", "machine", "providers", "random", "storage", "testkit", "sdk"]),
     (
         "loadtest",
         &[

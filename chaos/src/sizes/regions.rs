@@ -1,0 +1,106 @@
+//! An owner of three nodes and its standby, on loopback.
+
+use std::{path::Path, time::Duration};
+
+use anyhow::Context as _;
+use serde_json::json;
+use testkit::{Cluster, HostSpec, Hosts, Loopback, WithLogs as _, positions, wait_until};
+
+use crate::api::Api;
+
+/// Timeout of a takeover, and for a standby to catch up.
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// The table `[node]` of all nodes that hold the session. Space is freed after a flush.
+pub(super) const NODE_CONFIG: &str =
+    "[node]\nshards = 2\nflush_seconds = 1\nworker_lease_ms = 4000\nworker_reconnect_ms = 1000\n";
+
+/// Addresses that are known before their nodes start.
+struct Planned(Vec<HostSpec>);
+
+impl Planned {
+    fn new(directory: &Path, nodes: usize) -> anyhow::Result<Self> {
+        (0..nodes).map(|node| Loopback.place(node, directory)).collect::<anyhow::Result<_>>().map(Self)
+    }
+
+    fn grpc_urls(&self) -> Vec<String> {
+        self.0.iter().map(|host| format!("http://{}", host.grpc)).collect()
+    }
+
+    async fn start(self, directory: &Path, config: &str) -> anyhow::Result<Cluster> {
+        let nodes = self.0.len();
+        Box::pin(Cluster::start_on(Box::new(self), directory, nodes, config)).await
+    }
+}
+
+impl Hosts for Planned {
+    fn place(&mut self, number: usize, _: &Path) -> anyhow::Result<HostSpec> {
+        self.0.get(number).cloned().context("the node has no addresses")
+    }
+}
+
+pub(super) struct Regions {
+    pub(super) first: Cluster,
+    pub(super) second: Cluster,
+    witness: Option<Cluster>,
+}
+
+impl Regions {
+    /// With `by_hand`, there is no witness, and the standby has one node. `more` are further tables for all nodes.
+    pub(super) async fn start(directory: &Path, by_hand: bool, more: &str) -> anyhow::Result<Self> {
+        let (mut witness, mut named) = (None, String::new());
+        if !by_hand {
+            let hosts = Planned::new(directory, 1)?;
+            named = format!("witness = {:?}\n", hosts.grpc_urls());
+            witness = Some(hosts.start(&directory.join("witness"), "[node]\nshards = 1\n").await?);
+        }
+        let here = Planned::new(directory, 3)?;
+        let there = Planned::new(directory, if by_hand { 1 } else { 3 })?;
+        let config = |partner: &Planned, standby: bool| {
+            let urls = partner.grpc_urls();
+            format!("[partner]\nurls = {urls:?}\n{named}{NODE_CONFIG}standby = {standby}\n{more}")
+        };
+        let configs = [config(&there, false), config(&here, true)];
+        let first = here.start(&directory.join("first"), &configs[0]).await?;
+        until_owner(&first).await?;
+        let second = there.start(&directory.join("second"), &configs[1]).await?;
+        until_owner(&first).await?;
+        Ok(Self { first, second, witness })
+    }
+
+    /// Waits until the standby has all that the owner has.
+    pub(super) async fn until_copied(&self) -> anyhow::Result<()> {
+        let urls = [self.first.urls(), self.second.urls()].concat();
+        let apis = urls.iter().map(|url| Api::new(url)).collect::<anyhow::Result<Vec<_>>>()?;
+        wait_until("the standby to catch up", TIMEOUT, async || {
+            let mut all = Vec::new();
+            for api in &apis {
+                all.push(positions(&api.get("/v1/standby").await.ok()?)?);
+            }
+            all.iter().all(|found| *found == all[0]).then_some(())
+        })
+        .await
+    }
+
+    /// Kills the owner for good, and waits until the standby has taken over.
+    pub(super) async fn lose_first(&mut self) -> anyhow::Result<()> {
+        for node in self.first.members() {
+            self.first.kill(node)?;
+        }
+        if self.witness.is_none() {
+            let api = Api::with_timeout(&self.second.url(0), TIMEOUT)?;
+            api.post("/v1/standby/promote", &json!({"force": true})).await?;
+        }
+        until_owner(&self.second).await
+    }
+}
+
+async fn until_owner(cluster: &Cluster) -> anyhow::Result<()> {
+    for url in cluster.urls() {
+        let api = Api::new(&url)?;
+        let is_owner = async || (api.get("/v1/standby").await.ok()?["role"] == "owner").then_some(());
+        wait_until("a cluster to own the sessions", TIMEOUT, is_owner)
+            .await
+            .with_logs(|| cluster.log_tails())?;
+    }
+    Ok(())
+}
