@@ -10,13 +10,16 @@ use std::{
 use crate::{
     answers,
     cluster::{self, BenchCluster, Call, Loss},
-    edge, etcd, idle, instructions, layers, line, local, queues, recall,
+    edge, etcd, growth, idle, instructions, large_values, layers, line, local, queues, recall,
     report::{
         Bench, Report,
         Target::{AtLeast, AtMost, Reference},
     },
-    router, slo,
+    router, slo, tokens,
 };
+
+/// Most runs of a benchmark of sizes, each of which writes hundreds of megabytes or takes several seconds.
+const SIZES_RUNS_MAX: usize = 3;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct BenchArgs {
@@ -47,6 +50,8 @@ pub(crate) async fn run(args: BenchArgs) -> anyhow::Result<bool> {
     suite.agent_memory(directory).await?;
     suite.untrusted_input(directory).await?;
     suite.task_queues(directory).await?;
+    Box::pin(suite.sizes(directory)).await?;
+    Box::pin(suite.streams(directory)).await?;
     suite.routers(directory).await?;
     suite.telemetry(directory).await?;
     suite.with_workers(directory, (1, "one node", 12_000.0, 3.0)).await?;
@@ -221,6 +226,55 @@ impl Suite {
             Ok([rate, p50, firsts[firsts.len() / 2], firsts[firsts.len() - 1], tasks_per_second])
         })
         .await
+    }
+
+    /// Costs of large values and of long sessions.
+    async fn sizes(&mut self, directory: &Path) -> anyhow::Result<()> {
+        let runs = self.runs;
+        self.runs = runs.min(SIZES_RUNS_MAX);
+        let benches = [
+            Bench::new("sizes, 16 MiB acknowledged vs. written and synced", "ratio", AtMost(3.0)),
+            Bench::new("sizes, node memory for 16 MiB vs. that size", "ratio", AtMost(2.0)),
+        ];
+        if self.report.selects(&benches) {
+            self.repeat(benches, async || {
+                let costs = large_values::costs(directory).await?;
+                Ok([costs.time_ratio, costs.memory_ratio])
+            })
+            .await?;
+        }
+        let benches = [
+            Bench::new("sizes, p99 of small steps beside 16 MiB vs. alone", "ratio", AtMost(2.0)),
+            Bench::new("sizes, values of 16 MiB meanwhile, 10/s offered", "values/s", AtLeast(9.0)),
+        ];
+        if self.report.selects(&benches) {
+            self.repeat(benches, async || large_values::interference(directory).await).await?;
+        }
+        let bench = Bench::new("sizes, stored bytes vs. distinct content", "ratio", AtMost(1.2));
+        if self.report.selects(&[bench]) {
+            self.report.add(bench, [large_values::stored_ratio(directory).await?]);
+        }
+        let names =
+            ["turns", "items", "parts"].map(|what| format!("sizes, processor time of 10 times the {what}"));
+        let benches = names.each_ref().map(|name| Bench::new(name, "ratio", AtMost(12.0)));
+        if self.report.selects(&benches) {
+            self.repeat(benches, async || growth::ratios(directory).await).await?;
+        }
+        self.runs = runs;
+        Ok(())
+    }
+
+    /// How soon a client has a token.
+    async fn streams(&mut self, directory: &Path) -> anyhow::Result<()> {
+        let benches = [
+            Bench::new("streams, token to a client of the leader, p50", "ms", AtMost(5.0)),
+            Bench::new("streams, token to a client of another node, p50", "ms", AtMost(5.0)),
+        ];
+        if !self.report.selects(&benches) {
+            return Ok(());
+        }
+        let streaming = tokens::Streaming::start(directory).await?;
+        self.repeat(benches, async || streaming.medians().await).await
     }
 
     /// Cost of a router.

@@ -8,6 +8,17 @@ pub(crate) fn process_seconds(pid: u32) -> anyhow::Result<f64> {
     Ok(seconds(&Process::new(pid.try_into()?)?.stat()?))
 }
 
+/// Seconds that a process and its children have used, including those that have ended.
+#[expect(clippy::cast_precision_loss, reason = "counts far below 2^52")]
+pub(crate) fn family_seconds(pid: u32) -> anyhow::Result<f64> {
+    let parent = Process::new(pid.try_into()?)?.stat()?;
+    // Other processes may exit between being listed and being read.
+    let all = procfs::process::all_processes()?.filter_map(|process| process.ok()?.stat().ok());
+    let running: f64 = all.filter(|stat| stat.ppid == parent.pid).map(|stat| seconds(&stat)).sum();
+    let ended = (parent.cutime + parent.cstime) as f64 / procfs::ticks_per_second() as f64;
+    Ok(seconds(&parent) + running + ended)
+}
+
 /// Seconds that a process's live threads of this name have used. Fails if it has none.
 pub(crate) fn thread_seconds(pid: u32, name: &str) -> anyhow::Result<f64> {
     // Other threads may exit between being listed and being read.

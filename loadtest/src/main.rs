@@ -8,8 +8,10 @@ mod cpu;
 mod drive;
 mod edge;
 mod etcd;
+mod growth;
 mod idle;
 mod instructions;
+mod large_values;
 mod layers;
 mod load;
 mod local;
@@ -23,6 +25,7 @@ mod restate;
 mod router;
 mod slo;
 mod soak;
+mod tokens;
 mod train;
 mod versus;
 
