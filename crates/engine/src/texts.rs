@@ -54,7 +54,8 @@ impl Job {
 
     /// The value of an expression, as JSON text.
     pub(crate) async fn json(&self, text: &str) -> Result<Option<(Bytes, Slot)>, Failure> {
-        match self.small_variables(&[text])? {
+        let variables = self.small_variables(&[text])?;
+        match variables {
             Variables::Small(variables) => {
                 let value = self.evaluation().value(text, &variables).await?;
                 Ok(Some((value.to_string().into(), None)))
@@ -69,7 +70,8 @@ impl Job {
 
     /// The items of an expression whose value is a list, each as JSON text.
     pub(crate) async fn items(&self, text: &str) -> Result<Option<(Vec<String>, Slot)>, Failure> {
-        match self.small_variables(&[text])? {
+        let variables = self.small_variables(&[text])?;
+        match variables {
             Variables::Small(variables) => {
                 let items = self.evaluation().list(text, &variables).await?;
                 Ok(Some((items.iter().map(ToString::to_string).collect(), None)))

@@ -7,7 +7,7 @@ use futures_util::future::BoxFuture;
 use ids::{NodeId, ShardId};
 use prost::Message as _;
 use proto::{
-    peer::{Answer, Question, Transfer, answer, question},
+    peer::{Answer, Question, QuestionPiece, answer, question},
     pieces::{self, PIECE_BYTES_MAX, WHOLE_BYTES_MAX},
 };
 
@@ -48,7 +48,7 @@ pub(crate) fn request_within(
         for (index, piece) in pieces::divide(message.into()).enumerate() {
             let offset = index * PIECE_BYTES_MAX;
             let is_last = offset + piece.data.len() == total;
-            let transfer = Transfer { id, offset: offset as u64, piece: Some(piece) };
+            let transfer = QuestionPiece { id, offset: offset as u64, piece: Some(piece) };
             let message = Question { body: Some(question::Body::Transfer(transfer)) }.encode_to_vec();
             if is_last {
                 return ask(peers, node, message, timeout).await;

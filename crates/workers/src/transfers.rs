@@ -6,7 +6,7 @@ use hashbrown::HashMap;
 use parking_lot::Mutex;
 use prost::Message as _;
 use proto::{
-    peer::{Empty, Question, Transfer, answer, question},
+    peer::{Empty, Question, QuestionPiece, answer, question},
     pieces::Joiner,
 };
 use tokio::time::Instant;
@@ -30,11 +30,11 @@ pub(crate) enum Received {
 
 impl Transfers {
     /// Adds a piece. If earlier ones are missing, the answer makes its sender start over.
-    pub(crate) fn add(&self, transfer: Transfer) -> Received {
+    pub(crate) fn add(&self, transfer: QuestionPiece) -> Received {
         self.join(transfer).unwrap_or(Received::Answer(answer::Body::NotLeader(Empty {})))
     }
 
-    fn join(&self, Transfer { id, offset, piece }: Transfer) -> Option<Received> {
+    fn join(&self, QuestionPiece { id, offset, piece }: QuestionPiece) -> Option<Received> {
         let mut joiner = self.0.lock().remove(&id).map(|(joiner, _)| joiner).unwrap_or_default();
         if joiner.received() as u64 != offset {
             return None;

@@ -16,6 +16,9 @@ const REWRITTEN_BYTES_MAX: usize = 4 << 20;
 /// As deep as `serde_json` parses a field of a request.
 const DEPTH_MAX: usize = 126;
 
+/// Levels of large objects in which small fields are looked for. Each level reads the text once more.
+const SELECTED_DEPTH_MAX: usize = 4;
+
 /// A valid JSON value.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Payload {
@@ -67,6 +70,16 @@ impl Payload {
         }
     }
 
+    /// The value as far as short keys can be made of it. Of a large one, these are the small fields that `is_wanted`
+    /// selects by name, also within large objects.
+    #[must_use]
+    pub fn small_fields(&self, is_wanted: &dyn Fn(&str) -> bool) -> Value {
+        match self {
+            Self::Parsed(value) => value.clone(),
+            Self::Text(text) => small_fields(text, is_wanted, SELECTED_DEPTH_MAX),
+        }
+    }
+
     /// The length of a field, if that is a list.
     #[must_use]
     pub fn list_len(&self, name: &str) -> Option<usize> {
@@ -78,6 +91,19 @@ impl Payload {
             }
         }
     }
+}
+
+fn small_fields(text: &[u8], is_wanted: &dyn Fn(&str) -> bool, depth: usize) -> Value {
+    let select = |(key, value): (Range<usize>, Range<usize>)| {
+        let name = serde_json::from_slice::<String>(&text[key]).ok().filter(|name| is_wanted(name))?;
+        let value = match &text[value] {
+            small if small.len() <= VALUE_BYTES_MAX => json::parse(small).ok()?,
+            large if depth > 1 && large.starts_with(b"{") => small_fields(large, is_wanted, depth - 1),
+            _ => return None,
+        };
+        Some((name, value))
+    };
+    Value::Object(fields(text).filter_map(select).collect())
 }
 
 /// Checks JSON like [`json::parse`], and returns it as values are stored.
@@ -246,6 +272,14 @@ pub(crate) fn outline(text: &[u8]) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn small_fields_are_found_beside_large_ones() {
+        let large = "x".repeat(VALUE_BYTES_MAX + 1);
+        let given = serde_json::json!({"user": {"id": 7, "photo": large}, "text": large, "other": 1});
+        let payload = Payload::read(given.to_string().into()).unwrap();
+        assert_eq!(payload.small_fields(&|name| name != "other"), serde_json::json!({"user": {"id": 7}}));
+    }
 
     #[test]
     fn the_check_of_large_texts_agrees_with_the_parser() {

@@ -22,7 +22,8 @@ impl Job {
     }
 
     pub(super) async fn send_http(&self, call: &HttpCall, permit: &mut Permit<'_>) -> Result<Plan, Failure> {
-        if let Some(plan) = self.reuse_call()? {
+        let reused = self.reuse_call()?;
+        if let Some(plan) = reused {
             return Ok(plan);
         }
         let Some(caller) = self.caller()? else { return Ok(Plan::Gone) };
@@ -33,7 +34,8 @@ impl Job {
     }
 
     pub(super) async fn call_mcp(&self, call: &McpCall, permit: &mut Permit<'_>) -> Result<Plan, Failure> {
-        if let Some(plan) = self.reuse_call()? {
+        let reused = self.reuse_call()?;
+        if let Some(plan) = reused {
             return Ok(plan);
         }
         let Some(caller) = self.caller()? else { return Ok(Plan::Gone) };

@@ -114,7 +114,8 @@ impl Job {
         permit: &mut Permit<'_>,
     ) -> Result<Plan, Failure> {
         let (session, step) = (self.work.session, self.work.step);
-        let origin = match self.read(|rows| Ok((child_of(rows.view, session, step), Origin::read(rows))))? {
+        let found = self.read(|rows| Ok((child_of(rows.view, session, step), Origin::read(rows))))?;
+        let origin = match found {
             None => return Ok(Plan::Gone),
             Some((Some((child, row)), _)) if row.status == SessionStatus::Completed => {
                 return self.child_output(child, permit).await.map(Plan::Resolved);

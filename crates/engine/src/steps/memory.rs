@@ -61,7 +61,8 @@ impl Job {
             MemoryOperation::Read(_) => read(&namespace, &next()).await?,
             MemoryOperation::Search { limit, min_score, half_life_ms, .. } => {
                 let (text, prefix, context) = (next(), next(), next());
-                let metadata = match self.metadata(expression).await? {
+                let metadata = self.metadata(expression).await?;
+                let metadata = match metadata {
                     Some(Value::Object(metadata)) => metadata,
                     Some(other) => {
                         return Err(invalid(format!("metadata: expected a mapping, found {other}")));

@@ -87,7 +87,7 @@ impl Job {
                     key: admission.fairness_key.as_str().into(),
                     weight: admission.fairness_weight.unwrap_or(1),
                 };
-                Ok(TaskInfo { tenant, path, journal: rows.values.journal(rows.row.detail)?, rank })
+                rows.values.journal(rows.row.detail).map(|journal| TaskInfo { tenant, path, journal, rank })
             };
             Ok(StepInfo {
                 stored: text.and_then(|text| rows.values.stored(step.scope, text)),

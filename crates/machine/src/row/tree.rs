@@ -131,6 +131,8 @@ impl SessionUsage {
                 tokens_out: self.models.tokens_out.saturating_sub(before.models.tokens_out),
                 cost_microusd: self.models.cost_microusd.saturating_sub(before.models.cost_microusd),
             },
+            // Each session has its own limit of bytes.
+            ..Self::default()
         }
     }
 }

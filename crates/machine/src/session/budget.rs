@@ -69,7 +69,7 @@ fn millis(from: Timestamp, to: Timestamp) -> u64 {
 
 impl<T: Tables> Update<'_, T> {
     /// Decides whether the work of a step is held back instead of given out.
-    pub(crate) fn hold(&mut self) -> bool {
+    pub(crate) fn holds_back(&mut self) -> bool {
         if !self.row.is_guarded() {
             return false;
         }

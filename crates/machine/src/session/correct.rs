@@ -9,7 +9,6 @@ use alloc::{
     boxed::Box,
     collections::{BTreeMap, BTreeSet},
     format,
-    string::String,
     sync::Arc,
     vec::Vec,
 };
@@ -237,7 +236,8 @@ impl<R: Read> Planner<'_, R> {
                 Some(row) if is_done(row) && remaining > 0 => return Err(too_late("has ended")),
                 Some(row) if is_done(row) => continue,
                 Some(row) if has_begun(row) => {
-                    if !self.begun_step(step, row.clone(), remaining, &path(node))? {
+                    let goes_on = self.begun_step(step, row.clone(), remaining, &path(node))?;
+                    if !goes_on {
                         return Err(too_late("has finished a part of its work"));
                     }
                 }
@@ -325,7 +325,10 @@ impl<R: Read> Planner<'_, R> {
 /// Whether a step that is retried goes on in scopes that it has started.
 pub(super) fn has_open_scopes(tables: &impl Read, id: SessionId, row: &StepRow) -> bool {
     match row.detail {
-        StepDetail::None | StepDetail::Recovery { .. } | StepDetail::Saved { .. } => false,
+        StepDetail::None
+        | StepDetail::Recovery { .. }
+        | StepDetail::Saved { .. }
+        | StepDetail::Child { .. } => false,
         StepDetail::Scopes { open, .. } => open > 0,
         StepDetail::Turn { open, .. } => open > 0,
         StepDetail::Iteration { scope, .. } => tables.scope(id, scope).is_some_and(|row| row.open > 0),

@@ -156,7 +156,7 @@ pub(crate) fn replay_event<T: Tables>(tables: &mut T, id: SessionId, event: &Eve
     let Ok(mut update) = Update::load_any(tables, event.at, id, effects) else { return false };
     if update.row.status.is_ended() {
         let goes_on = update.row.status == SessionStatus::Canceled && event.data == EventData::SessionRetried;
-        return goes_on && update.has_begun() && restart(update).is_ok();
+        return goes_on && update.has_begun() && restart(update, None).is_ok();
     }
     match (&event.data, event.step.and_then(|step| Some((step, update.step(step)?)))) {
         (EventData::SessionPaused { reason, .. }, None) if update.may_pause() => update.pause(reason.clone()),

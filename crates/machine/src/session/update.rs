@@ -216,7 +216,7 @@ impl<'a, T: Tables> Update<'a, T> {
         let external = matches!(self.definition.node(step.node).kind, NodeKind::Task { .. });
         let (attempt, dispatch) = (row.attempt, row.dispatch);
         // Asking the leader about a child that exists is no new work.
-        let work = row.detail.child().is_some() || !self.hold();
+        let work = row.detail.child().is_some() || !self.holds_back();
         let pending = PendingRow { attempt, dispatch, work, external };
         self.tables.put(Key::Pending(self.id, step), Row::Pending(pending));
         self.row.active += 1;

@@ -56,6 +56,7 @@ pub(super) fn decode(tree: storage::Tree) -> Result<Box<Tree>, Error> {
             steps: tree.below_steps,
             iterations: tree.below_iterations,
             models: to_usage(tree.below_usage),
+            ..SessionUsage::default()
         },
         holds: tree.holds,
         paused: paused.transpose()?,

@@ -71,7 +71,7 @@ pub(crate) fn rows(session_row: &SessionRow, step_row: &StepRow) -> Vec<(Key, Ro
         parent: Some(Parent { session: session(), step: step() }),
         children: 415,
         descendants: 416,
-        below: SessionUsage { steps: 417, iterations: 418, models },
+        below: SessionUsage { steps: 417, iterations: 418, models, ..SessionUsage::default() },
         holds: true,
         paused: Some(Paused {
             event: Seq(419),

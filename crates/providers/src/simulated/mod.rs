@@ -291,6 +291,7 @@ mod tests {
             let vendor = Vendor {
                 options,
                 outage: Arc::default(),
+                is_holding: watch::channel(false).1,
                 rules: Vec::new(),
                 counters: Counters::default(),
                 seen: Mutex::default(),

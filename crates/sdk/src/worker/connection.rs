@@ -5,7 +5,6 @@ use std::{any::Any, future::Future, panic::AssertUnwindSafe, sync::Arc, time::Du
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use hashbrown::{HashMap, HashSet};
 use parking_lot::Mutex;
-use prost::Message as _;
 use proto::{
     api::{
         Fetch, Fetched, FromWorker, Heartbeat, Hello, Leaving, Outcome, Save, Saved, TaskFailure, ToWorker,

@@ -32,10 +32,14 @@ impl Sessions {
         if let Some(priority) = admission.priority.filter(|_| !begin.has_priority) {
             begin.priority = priority;
         }
-        let input = declared.inputs.complete(std::mem::take(&mut start.input));
-        let input = input.map_err(|error| ApiError::invalid(error.to_string()))?;
-        // The input may be large, so it is lent to the variables instead of being copied.
-        let mut variables = Value::Object([("input".to_owned(), input)].into_iter().collect());
+        let lock_key = admission.lock.iter().map(|lock| &lock.key);
+        let templates: Vec<&String> = lock_key.chain(admission.fairness.iter().map(|(key, _)| key)).collect();
+        let input = workers::blocking(start.input.unparsed_len(), || {
+            start.input = declared.inputs.complete_payload(std::mem::take(&mut start.input))?;
+            Ok(start.input.small_fields(&|name| templates.iter().any(|template| template.contains(name))))
+        });
+        let input = input.map_err(|error: workflow::Mismatch| ApiError::invalid(error.to_string()))?;
+        let variables = Value::Object([("input".to_owned(), input)].into_iter().collect());
         if let Some(lock) = admission.lock.as_ref().filter(|_| begin.lock.is_none()) {
             if lock.if_locked == IfLocked::Refuse && begin.delay != Delay::None {
                 let detail =
@@ -49,7 +53,6 @@ impl Sessions {
             begin.fairness_key = self.render_key("fairness", key, &variables).await?;
             begin.fairness_weight = *weight;
         }
-        start.input = variables["input"].take();
         Ok(begin)
     }
 

@@ -97,7 +97,15 @@ fn http_tool(tree: &Tree, reader: Reader<'_>) -> Option<Tool> {
     let mut http = http?;
     http.arguments = options.approve.is_some().then_some(APPROVED_ARGUMENTS);
     let steps = options.steps("http", Action::Http(http));
-    Some(Tool { name: name?, description: description?, arguments, steps, reuse: options.reuse, mcp: None })
+    Some(Tool {
+        name: name?,
+        description: description?,
+        arguments,
+        steps,
+        reuse: options.reuse,
+        is_child: false,
+        mcp: None,
+    })
 }
 
 /// The chosen tools of a server.
@@ -144,6 +152,7 @@ fn mcp_tools(tree: &Tree, reader: Reader<'_>) -> Option<Vec<Tool>> {
             arguments: None,
             steps: options.steps("mcp", Action::Mcp(Box::new(call))),
             reuse: options.reuse,
+            is_child: false,
             mcp: Some(McpTool { queue, listing, tool: tool.value }),
         }
     };
