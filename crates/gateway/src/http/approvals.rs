@@ -15,7 +15,7 @@ use axum::{
 use edge::parse_with_value;
 use service::sessions::ApprovalRef;
 
-use super::{Body, Json, Tenant, large::streamed, sessions::idempotency_key};
+use super::{Body, Json, Tenant, large::streamed, parse, sessions::idempotency_key};
 use crate::state::Gateway;
 
 pub(super) async fn inbox(

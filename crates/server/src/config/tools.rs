@@ -171,7 +171,8 @@ impl ToolSecret {
             ));
         }
         let header = self.header.as_deref().unwrap_or("authorization");
-        let prefix = self.prefix.as_deref().unwrap_or(if self.header.is_none() { "Bearer " } else { "" });
+        let default_prefix = if self.header.is_none() { "Bearer " } else { "" };
+        let prefix = self.prefix.as_deref().unwrap_or(default_prefix);
         if prefix.contains(char::is_control) {
             return Err("prefix: a header cannot contain control characters".to_owned());
         }
