@@ -19,6 +19,9 @@ cd "$here"
 "$tools/bin/ruff" format --no-cache --check .
 "$tools/bin/mypy" --cache-dir=/dev/null
 "$tools/bin/python" tests/test_parts.py
+"$tools/bin/python" tests/test_values.py
+"$tools/bin/python" tests/test_protocol.py
 "$tools/bin/python" tests/test_sdk.py
+"$tools/bin/python" tests/test_agents.py
 "$tools/bin/python" tests/test_regions.py
 PATH="$tools/bin:$(dirname "$BINARY"):$PATH" "$here/../../../docs/run-blocks.sh" README.md

@@ -13,6 +13,7 @@ from collections import Counter
 
 from orchestra import Task, TaskFailed, Worker
 from orchestra.connection import message
+from orchestra.journal import Journal
 from orchestra.parts import Parts
 
 logging.getLogger("orchestra").addHandler(logging.NullHandler())
@@ -64,7 +65,7 @@ class Store:
 
     async def once(self, handler):
         self.runs += 1
-        parts = Parts("t", list(self.saved), self.save, "the task", self.timeout)
+        parts = Parts("t", Journal(self.saved), self.save, "the task", self.timeout)
         task = Task(f"t{self.runs}", "s", "step", "q", self.runs, None, "key", "", None, print, parts)
         worker = Worker("http://127.0.0.1:1")
         worker.task("q")(handler)
@@ -373,7 +374,7 @@ class Endings(unittest.TestCase):
 
     def test_a_refused_save_ends_the_task_whatever_the_handler_does(self):
         refusal = {"code": "result_too_large", "message": "too much", "permanent": True}
-        for result, code in ((1, "result_too_large"), ("x" * (1 << 19), "output_too_large"), ({1}, "malformed_output")):
+        for result, code in ((1, "result_too_large"), ({1}, "malformed_output")):
             for tries in (1, 1 << 60):
                 calls = []
 
@@ -455,7 +456,7 @@ class Endings(unittest.TestCase):
         cycle.append(cycle)
         for _ in range(5000):
             deep = [deep]
-        refused = [1 << 64, -(1 << 63) - 1, float("nan"), float("inf"), {1: 2}, {None: 2}, b"", "\ud800", cycle, deep]
+        refused = [1 << 64, -(1 << 63) - 1, float("nan"), float("inf"), {1: 2}, {None: 2}, {1}, "\ud800", cycle, deep]
         for bad in refused:
             output = {"orders": [0, {"the id": bad}]}
             for handler in (lambda _, output=output: value(output), lambda task, o=output: task.run("a", value, o)):

@@ -4,9 +4,26 @@
 of workflows. Both are for asyncio, and survive the loss of nodes.
 """
 
-from .client import Client, Event, Session
+from .client import Client
 from .connection import Error
 from .failure import TaskFailed
-from .worker import Task, Worker
+from .files import File
+from .sessions import Budget, Event, Session
+from .stream import StreamItem, StreamText
+from .task import Resources, Task
+from .worker import Worker
 
-__all__ = ["Client", "Error", "Event", "Session", "Task", "TaskFailed", "Worker"]
+__all__ = [
+    "Budget",
+    "Client",
+    "Error",
+    "Event",
+    "File",
+    "Resources",
+    "Session",
+    "StreamItem",
+    "StreamText",
+    "Task",
+    "TaskFailed",
+    "Worker",
+]

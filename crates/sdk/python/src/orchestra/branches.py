@@ -16,9 +16,13 @@ from itertools import filterfalse, islice
 from operator import methodcaller
 from typing import Any
 
+from .files import File
+
 BRANCH_DIGITS, DATA_DIGITS = 12, 8
 # A fingerprint looks no further into the data of a call.
 _DEPTH_MAX, _VALUES_MAX = 5, 256
+# Of a longer text, it takes the length, both ends and evenly spaced samples: each this many characters.
+_TEXT_LEN_MAX, _SAMPLE_LEN = 256 << 10, 16 << 10
 
 
 class Branch:
@@ -178,6 +182,8 @@ def _describe(value: Any, depth: int) -> Iterator[str]:
     kind = type(value)
     if kind is int:
         yield hex(value)
+    elif kind in (str, bytes) and len(value) > _TEXT_LEN_MAX:
+        yield repr((len(value), value[:_SAMPLE_LEN], value[-_SAMPLE_LEN:], value[:: len(value) // _SAMPLE_LEN]))
     elif value is None or kind in (str, bytes, float, bool):
         yield repr(value)
     elif issubclass(kind, enum.Enum) or kind.__module__ in ("uuid", "decimal", "datetime", "pathlib"):
@@ -204,6 +210,8 @@ def _members(value: Any) -> list[Any]:
             return []
     if kind is types.MethodType:
         return [value.__func__, value.__self__]
+    if kind is File:
+        return [value.data, value.media_type, value.name]
     if kind is functools.partial:
         return [value.func, value.args, value.keywords]
     if kind.__module__.partition(".")[0] in (__package__, "asyncio", "builtins"):

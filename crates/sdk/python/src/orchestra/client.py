@@ -3,79 +3,48 @@
 from __future__ import annotations
 
 import asyncio
-import json
-import random
+import contextlib
+import sys
 import time
 import uuid
-from collections.abc import AsyncGenerator
-from dataclasses import dataclass
+from collections.abc import AsyncGenerator, Collection
 from types import TracebackType
-from typing import Any
+from typing import Any, TextIO
 
 import grpc
 import grpc.aio
 
-from .connection import Connector, Error, check_process, check_urls, close, message
-from .nearest import NearestKey, header
-from .values import NotJson, to_json
+from .caller import PAUSE_MIN, RETRY_TIMEOUT, Caller, OldRelease, is_unknown_method, old_release
+from .connection import Error, message
+from .nearest import NearestKey
+from .sessions import Budget, budget_fields, limit_fields
+from .sessions import Event as Event
+from .sessions import Session as Session
+from .stream import Printer, StreamItem
+from .values import NotJson, TooLarge, from_json, to_json
 
-_SERVICE = "/orchestra.v1.SessionService/"
-# How long a request is repeated while no node takes it, in seconds: longer than any election or takeover.
-_RETRY_TIMEOUT = 20.0
-_PAUSE_MIN, _PAUSE_MAX = 0.05, 1.0
 # No attempt to connect takes longer than this, in seconds.
 _CONNECTED_AFTER = 5.0
-_ENDED = ("completed", "failed", "canceled")
+_PAGE_LEN = 500
+# An event has its value in one of these fields.
+_VALUE_FIELDS = ("input", "output", "payload", "value")
+_ITEM_FIELDS = frozenset(StreamItem.__dataclass_fields__)
 
 
 class _Unsendable(Error, TypeError, ValueError):
     """A value would not arrive as it is. Callers may expect the errors of `json.dumps`, or those of the cluster."""
 
 
-def _encode(value: Any, what: str) -> str:
+async def _encode(value: Any, what: str) -> str:
     try:
-        return to_json(value)
+        return await to_json(value)
     except NotJson as error:
         raise _Unsendable(error.code, f"{what} is not JSON: {error}") from None
+    except TooLarge as error:
+        raise Error("too_large", f"{what} {error}") from None
 
 
-@dataclass(frozen=True)
-class Session:
-    """A session."""
-
-    id: str
-    status: str
-    """queued, running, waiting, completed, failed or canceled."""
-    output: Any
-    """Output of a completed session. Above 8 MiB it is `None`, and `details["output_url"]` says where it is."""
-    error: dict[str, Any] | None
-    """Why it failed: `class`, `code` and `message`."""
-    details: dict[str, Any]
-    """The session with its steps, as in the HTTP API."""
-
-    @property
-    def has_ended(self) -> bool:
-        """Whether the session has completed, failed or been canceled."""
-        return self.status in _ENDED
-
-
-@dataclass(frozen=True)
-class Event:
-    """An event in the history of a session."""
-
-    seq: int
-    """Its number in the session, from 0; -1 for `reset`."""
-    type: str
-    """Such as `step_completed`, or `reset`: see :meth:`Client.events`."""
-    step: str | None
-    """The step that it is about."""
-    data: Any
-    """Its details, which depend on the type."""
-    at: str
-    """RFC 3339; empty for `reset`."""
-
-
-class Client:
+class Client(Caller):
     """Starts sessions, reads them, and sends them signals and decisions.
 
     `urls` are gRPC URLs of nodes, also of a standby cluster. While one does not respond, the next is asked, for up to
@@ -86,17 +55,6 @@ class Client:
     a session's `lock` or `key` decides, and one that has neither starts in the nearest region that takes requests.
     """
 
-    def __init__(
-        self, *urls: str, token: str | None = None, ca: bytes | None = None, region: str | None = None
-    ) -> None:
-        self._connector = Connector(token, ca, region)
-        self._urls = check_urls(urls)
-        # Opened when they are needed, because they belong to the loop that runs then.
-        self._channels: dict[tuple[asyncio.AbstractEventLoop, str], grpc.aio.Channel] = {}
-        self._current = 0
-        # The region that a router has last named as the nearest.
-        self._nearest = ""
-
     async def __aenter__(self) -> Client:
         return self
 
@@ -104,15 +62,6 @@ class Client:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         await self.close()
-
-    async def close(self) -> None:
-        """Closes all connections."""
-        while self._channels:
-            (loop, _), channel = self._channels.popitem()
-            if loop.is_running() and loop is not asyncio.get_running_loop():
-                asyncio.run_coroutine_threadsafe(close(channel), loop)
-            else:
-                await close(channel)
 
     async def start(
         self,
@@ -131,6 +80,7 @@ class Client:
         fairness_weight: int = 0,
         delay: float = 0,
         durability: str = "",
+        budget: Budget | None = None,
     ) -> str:
         """Starts a session of a workflow, and returns its id. With `queue` instead of a workflow, the session is a
         single task for the workers of that queue, and their result is its output.
@@ -149,11 +99,13 @@ class Client:
         (only if that has not begun; with `delay`, this debounces).
 
         `fairness_weight` is how many tasks the fairness key gets per turn: 1 to 100, by default 1.
+
+        `budget` limits what the session and its descendants may use, and says what happens then.
         """
         request = message("StartSessionRequest")(
             workflow=workflow,
             queue=queue,
-            input_json=_encode(input, "the input"),
+            input_json=await _encode(input, "the input"),
             labels=labels or {},
             lock_key=lock,
             lock_limit=lock_limit if lock else 0,
@@ -164,40 +116,31 @@ class Client:
             fairness_weight=fairness_weight,
             delay_ms=round(delay * 1000),
             durability=durability,
+            budget=budget and budget_fields(budget),
         )
-        return await self._start(request, key or NearestKey(self._nearest))
+        asks = budget is not None and (budget.on_exceeded or budget.decide_within)
+        feature = "a budget with `on_exceeded` or `decide_within`" if asks else ""
+        return await self._start(request, key or NearestKey(self._nearest), feature)
 
-    async def _start(self, request: Any, key: str | NearestKey) -> str:
-        """Repeats a start as `_call` would, and follows routers to the nearest region."""
-        pause, until = _PAUSE_MIN, time.monotonic() + _RETRY_TIMEOUT
-        while True:
-            node = self._current
-            request.idempotency_key = str(key)
-            try:
-                method = await self._method("StartSession", "StartSessionResponse")
-                call = method(request, metadata=self._connector.metadata, timeout=_RETRY_TIMEOUT)
-                started = await call
-                self._learn_nearest(await call.initial_metadata(), await call.trailing_metadata())
-                return str(started.id)
-            except grpc.aio.AioRpcError as error:
-                nearest = self._learn_nearest(error.initial_metadata(), error.trailing_metadata())
-                code = header("orchestra-code", error.trailing_metadata())
-                if isinstance(key, NearestKey) and key.redirect(code, nearest):
-                    continue
-                pause = await self._retry(error, pause, until)
-                self._leave(node)
+    async def get(self, session: str, *, stale: bool = False, large_values: bool = True) -> Session:
+        """Reads a session. With `stale`, from any node that has it, even if that lags behind.
 
-    def _learn_nearest(self, *metadata: Any) -> str:
-        """Remembers and returns the region that a response names as the nearest. Only routers name one."""
-        if nearest := header("orchestra-nearest", *metadata):
-            self._nearest = nearest
-        return nearest
-
-    async def get(self, session: str, *, stale: bool = False) -> Session:
-        """Reads a session. With `stale`, from any node that has it, even if that lags behind."""
+        An input or output of more than a megabyte takes a further request, which is never stale. To poll a session,
+        turn `large_values` off: they are then `None`.
+        """
         found = await self._call("GetSession", id=session, stale=stale)
-        details = json.loads(found.json)
-        return Session(found.id, found.status, details.get("output"), details.get("error"), details)
+        details = await from_json(found.json)
+        read = Session(found.id, found.status, details.get("output"), details.get("error"), details)
+        return await self._with_values(read) if large_values else read
+
+    async def _with_values(self, found: Session) -> Session:
+        for name in ("input", "output"):
+            if url := found.details.get(f"{name}_url"):
+                # Release 0.3 serves an output of more than 8 MiB only over HTTP.
+                with contextlib.suppress(OldRelease):
+                    found.details[name] = await self._read_value(found.id, url)
+                    del found.details[f"{name}_url"]
+        return Session(found.id, found.status, found.details.get("output"), found.error, found.details)
 
     async def wait(self, session: str, timeout: float | None = None) -> Session:
         """Waits until a session has ended. Raises `TimeoutError` after `timeout` seconds."""
@@ -208,46 +151,143 @@ class Client:
             raise TimeoutError(f"session {session} has not ended within {timeout} s") from None
 
     async def _wait(self, session: str) -> Session:
-        while not (found := await self.get(session)).has_ended:
-            async for _ in self.events(session, after=found.details["events"] - 1):
+        while not (found := await self.get(session, large_values=False)).has_ended:
+            async for _ in self.events(session, after=found.details["events"] - 1, large_values=False):
                 pass
-        return found
+        return await self._with_values(found)
 
-    async def events(self, session: str, *, after: int = -1) -> AsyncGenerator[Event, None]:
+    async def events(self, session: str, *, after: int = -1, large_values: bool = True) -> AsyncGenerator[Event, None]:
         """The events of a session behind the number `after`, as they happen, until the session ends.
 
         If another region takes over without events that were already yielded, an event of the type `reset` follows,
         and then all events from the first: discard what you have derived from the earlier ones.
+
+        Without `large_values`, a value of more than a megabyte is not read, and is `None`.
         """
-        after_hash = ""
-        pause, until = _PAUSE_MIN, time.monotonic() + _RETRY_TIMEOUT
+        after_hash, missing = "", ""
+        pause, until = PAUSE_MIN, time.monotonic() + RETRY_TIMEOUT
         while True:
             began, node = time.monotonic(), self._current
-            stream = (await self._method("StreamEvents", "Event", streams=True))(
+            stream = (await self._method(node, "StreamEvents", "Event", streams=True))(
                 message("StreamEventsRequest")(id=session, from_seq=after + 1, follow=True),
                 metadata=self._connector.metadata + ([("orchestra-after-hash", after_hash)] if after_hash else []),
             )
             try:
                 async for event in stream:
                     is_reset = event.type == "reset"
+                    data = {} if is_reset else await from_json(event.data_json)
+                    if large_values and "value_url" in data:
+                        name = next((name for name in _VALUE_FIELDS if name in data), "value")
+                        try:
+                            data[name] = await self._read_value(session, data.pop("value_url"))
+                        except Error as error:
+                            if error.code != "not_found" or missing == event.hash:
+                                raise
+                            # Another region may have taken over without this event. A new stream shows that.
+                            missing = event.hash
+                            break
                     after, after_hash = (-1, "") if is_reset else (event.seq, event.hash)
-                    pause, until = _PAUSE_MIN, time.monotonic() + _RETRY_TIMEOUT
-                    data = {} if is_reset else json.loads(event.data_json)
                     yield Event(after, event.type, event.step or None, data, event.at)
-                found = await self.get(session)
-                if found.has_ended and found.details["events"] <= after + 1:
-                    return
-                # The node is stopping.
+                    pause, until = PAUSE_MIN, time.monotonic() + RETRY_TIMEOUT
+                else:
+                    found = await self.get(session, large_values=False)
+                    if found.has_ended and found.details["events"] <= after + 1:
+                        return
+                # The node is stopping, or no longer owns the session.
                 self._leave(node)
                 await asyncio.sleep(pause)
             except grpc.aio.AioRpcError as error:
                 if time.monotonic() - began > _CONNECTED_AFTER:
                     # It was open, however long ago the last event was.
-                    pause, until = _PAUSE_MIN, time.monotonic() + _RETRY_TIMEOUT
+                    pause, until = PAUSE_MIN, time.monotonic() + RETRY_TIMEOUT
                 pause = await self._retry(error, pause, until)
                 self._leave(node)
             finally:
                 stream.cancel()
+
+    async def stream(self, session: str, *, after: str = "") -> AsyncGenerator[StreamItem, None]:
+        """What the agents and workers of a session write, while they write it, up to the item `ended`.
+
+        It begins with the first step, or behind the item with the id `after`, and goes on at another node if its own is
+        lost. Text is never doubled, but a `reset` discards some: :class:`StreamText` keeps track of that.
+        """
+        pause, until = PAUSE_MIN, time.monotonic() + RETRY_TIMEOUT
+        given = after
+        old: set[str] = set()
+        while True:
+            began, node = time.monotonic(), self._current
+            method = await self._method(node, "StreamSession", "StreamItem", streams=True)
+            items = method(message("StreamSessionRequest")(id=session, after=after), metadata=self._connector.metadata)
+            try:
+                async for item in items:
+                    after = item.id
+                    fields = {field.name: value for field, value in item.ListFields() if field.name in _ITEM_FIELDS}
+                    yield StreamItem(**fields)
+                    if item.type == "ended":
+                        return
+                    pause, until = PAUSE_MIN, time.monotonic() + RETRY_TIMEOUT
+                # The stream is empty after the id of `ended`.
+                if given and after == given and (await self.get(session, large_values=False)).has_ended:
+                    return
+                empty = grpc.aio.Metadata()
+                error = grpc.aio.AioRpcError(grpc.StatusCode.UNAVAILABLE, empty, empty, "the stream was closed early")
+            except grpc.aio.AioRpcError as broken:
+                error = broken
+            finally:
+                items.cancel()
+            if time.monotonic() - began > _CONNECTED_AFTER:
+                # It was open, however long ago the last item was.
+                pause, until, old = PAUSE_MIN, time.monotonic() + RETRY_TIMEOUT, set()
+            if is_unknown_method(error):
+                old.add(self._url(node))
+                if old.issuperset(self._urls):
+                    raise old_release("the stream of a session")
+            else:
+                pause = await self._retry(error, pause, until)
+            self._leave(node)
+
+    async def print_stream(
+        self, session: str, *, kinds: Collection[str] = ("text", "reasoning", "output"), file: TextIO | None = None
+    ) -> None:
+        """Prints the stream of a session until it ends, by default to standard output. Each line begins with its step,
+        and control characters are escaped."""
+        printer = Printer(file or sys.stdout, kinds)
+        try:
+            async with contextlib.aclosing(self.stream(session)) as items:
+                async for item in items:
+                    printer.add(item)
+        finally:
+            printer.end_line()
+
+    async def calls(self, session: str, *, full: bool = False) -> AsyncGenerator[dict[str, Any], None]:
+        """What the models of a session have been asked so far, and what they answered, as in the HTTP API. Texts and
+        files above 16 KiB are shortened, unless `full` is set."""
+        request = message("ListSessionCallsRequest")(id=session, full=full)
+
+        async def attempt(node: int) -> Any:
+            method = await self._method(node, "ListSessionCalls", "ListSessionCallsResponse")
+            # A whole call may be of any size, so no time limit would suit it.
+            return await method(request, metadata=self._connector.metadata, timeout=None if full else RETRY_TIMEOUT)
+
+        while True:
+            page = await from_json((await self._repeat(attempt, None, "reading calls")).json)
+            for call in page["calls"]:
+                yield call
+            if page["next"] is None:
+                return
+            setattr(request, "from", page["next"])
+
+    async def children(self, session: str) -> list[str]:
+        """The ids of the children that a session has started, newest first."""
+        # Release 0.3 has no children, and would list all sessions instead.
+        if not (await self.get(session, large_values=False)).children:
+            return []
+        children, cursor = [], ""
+        while True:
+            page = await self._call("ListSessions", parent=session, limit=_PAGE_LEN, cursor=cursor)
+            children += [child.id for child in page.sessions]
+            if not (cursor := page.next_cursor):
+                return children
 
     async def signal(self, session: str, name: str, payload: Any = None) -> None:
         """Sends a session a named value."""
@@ -255,7 +295,7 @@ class Client:
             "SignalSession",
             id=session,
             name=name,
-            payload_json=_encode(payload, "the payload"),
+            payload_json=await _encode(payload, "the payload"),
             idempotency_key=uuid.uuid4().hex,
         )
 
@@ -263,7 +303,7 @@ class Client:
         """Approves a step, with another value if one is given. `step` may be empty if only one waits."""
         decision = {"decision": "approve"}
         if value is not None:
-            decision = {"decision": "edit", "value_json": _encode(value, "the value")}
+            decision = {"decision": "edit", "value_json": await _encode(value, "the value")}
         await self._decide(session, step, reason, **decision)
 
     async def reject(self, session: str, step: str = "", *, reason: str = "") -> None:
@@ -278,9 +318,41 @@ class Client:
         """Cancels a session."""
         await self._call("CancelSession", id=session, reason=reason, idempotency_key=uuid.uuid4().hex)
 
-    async def retry(self, session: str) -> None:
-        """Runs the failed steps of a failed session again."""
-        await self._call("RetrySession", id=session, idempotency_key=uuid.uuid4().hex)
+    async def resume(
+        self,
+        session: str,
+        *,
+        steps: int = 0,
+        iterations: int = 0,
+        tokens: int = 0,
+        cost_usd: float = 0,
+        duration: float = 0,
+        pause: int = 0,
+    ) -> None:
+        """Adds these amounts to the limits of a paused session, and lets it go on. To refuse, cancel the session.
+
+        With the number `pause` of :attr:`Session.paused`, a late decision cannot apply to the next pause.
+        """
+        more = Budget(steps=steps, iterations=iterations, tokens=tokens, cost_usd=cost_usd, duration=duration)
+        fields = {"raise": limit_fields(more), "pause": pause, "idempotency_key": uuid.uuid4().hex}
+        await self._call("ResumeSession", feature="resuming a session", id=session, **fields)
+
+    async def retry(self, session: str, *, workflow_source: str | None = None, latest: bool = False) -> None:
+        """Runs the failed steps of a failed session again. What has completed is kept.
+
+        It goes on with a corrected workflow if you give its `workflow_source`, or with `latest` the version that was
+        last applied under the same name.
+        """
+        if workflow_source == "":
+            raise ValueError("workflow_source is empty: expected the source of a workflow, or None")
+        await self._call(
+            "RetrySession",
+            feature="a corrected workflow" if workflow_source or latest else "",
+            id=session,
+            workflow_source=workflow_source,
+            latest=latest,
+            idempotency_key=uuid.uuid4().hex,
+        )
 
     async def delete(self, session: str) -> None:
         """Deletes a session that has ended, with everything about it. Does nothing if there is no such session."""
@@ -293,53 +365,3 @@ class Client:
     async def apply_workflow(self, source: str) -> int:
         """Stores a workflow under the name in its source, and returns its version."""
         return int((await self._call("ApplyWorkflow", source=source)).version)
-
-    async def _method(self, name: str, response: str, streams: bool = False) -> Any:
-        check_process()
-        key = (asyncio.get_running_loop(), self._urls[self._current % len(self._urls)])
-        channel = self._channels.get(key)
-        if channel is None:
-            channel = self._channels[key] = self._connector.open(key[1])
-            # Code that calls `asyncio.run` for each request leaves a channel behind every time.
-            for other in list(self._channels):
-                if other[0].is_closed() and (left := self._channels.pop(other, None)):
-                    await close(left)
-        kind = channel.unary_stream if streams else channel.unary_unary
-        return kind(
-            _SERVICE + name,
-            request_serializer=lambda request: request.SerializeToString(),
-            response_deserializer=message(response).FromString,
-        )
-
-    async def _call(self, name: str, /, **fields: Any) -> Any:
-        """Calls a method, again and at other nodes if need be. Every request that changes something has a key, so a
-        repetition has no further effect."""
-        response = "Session" if name == "GetSession" else f"{name}Response"
-        request = message(f"{name}Request")(**fields)
-        pause, until = _PAUSE_MIN, time.monotonic() + _RETRY_TIMEOUT
-        while True:
-            node = self._current
-            try:
-                method = await self._method(name, response)
-                return await method(request, metadata=self._connector.metadata, timeout=_RETRY_TIMEOUT)
-            except grpc.aio.AioRpcError as error:
-                pause = await self._retry(error, pause, until)
-                self._leave(node)
-
-    def _leave(self, node: int) -> None:
-        """Asks another node from now on, unless another call has seen to that."""
-        if self._current == node:
-            self._current += 1
-
-    async def _retry(self, error: grpc.aio.AioRpcError, pause: float, until: float) -> float:
-        """Waits before the next attempt, and returns the next pause. Raises what a repetition would not change."""
-        # Not `dict(…)`: gRPC's own class would be copied by its keys.
-        metadata = {key: value for key, value in error.trailing_metadata() or ()}
-        code = str(metadata.get("orchestra-code", error.code().name.lower()))
-        retryable = (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.RESOURCE_EXHAUSTED, grpc.StatusCode.DEADLINE_EXCEEDED)
-        asked = float(metadata.get("retry-after", 0))
-        pause = max(pause, asked)
-        if error.code() not in retryable or time.monotonic() + pause > until:
-            raise Error(code, error.details() or code) from None
-        await asyncio.sleep(pause * random.uniform(0.5, 1) if asked == 0 else pause)
-        return min(pause * 2, _PAUSE_MAX)

@@ -20,8 +20,8 @@ os.environ.setdefault("GRPC_ENABLE_FORK_SUPPORT", "0")
 
 # Interval of keepalive pings, and how long each may go unanswered before the connection is closed, in milliseconds.
 _KEEPALIVE_MS = 3000
-# The largest message that a node sends has an output of 8 MiB.
-_MESSAGE_BYTES_MAX = 16 << 20
+# The largest message that a node sends is a whole call of a model, which may have several large values.
+_MESSAGE_BYTES_MAX = 1 << 30
 
 
 # Where Debian and Red Hat keep the authorities that they trust.

@@ -7,10 +7,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from .values import NotJson, to_json
+from .values import NotJson, TooLarge, to_json
 
-# Maximum size of an output as JSON. The cluster accepts no more.
-_OUTPUT_BYTES_MAX = 256 << 10
 # The cluster keeps no more of a failure.
 _CODE_BYTES_MAX = 128
 _MESSAGE_BYTES_MAX = 4096
@@ -44,17 +42,14 @@ class TaskFailed(Exception):
         self._is_decided = permanent is not None
 
 
-def encode(output: Any, what: str = "the output") -> str:
+async def encode(output: Any, what: str = "the output") -> str:
     """The JSON text of an output."""
     try:
-        encoded = to_json(output)
+        return await to_json(output)
     except NotJson as error:
         raise TaskFailed(f"{what} is not JSON: {error}", code="malformed_output", permanent=True) from None
-    size = len(encoded.encode())
-    if size > _OUTPUT_BYTES_MAX:
-        message = f"{what} has {size} bytes as JSON, the limit is {_OUTPUT_BYTES_MAX}"
-        raise TaskFailed(message, code="output_too_large", permanent=True)
-    return encoded
+    except TooLarge as error:
+        raise TaskFailed(f"{what} {error}", code="output_too_large", permanent=True) from None
 
 
 def failure(code: str, message: str, permanent: bool) -> dict[str, Any]:

@@ -64,6 +64,8 @@ class Call:
     cancellation: Record | None = None
     refusal: BaseException | None = None
     answer: asyncio.Future[Any] | None = None
+    output: Any = None
+    """Its decoded output, from the delivery until the handler has it."""
 
     @property
     def is_awaited(self) -> bool:

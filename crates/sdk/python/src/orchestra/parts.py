@@ -7,7 +7,7 @@ import json
 import logging
 import math
 import sys
-from collections.abc import Awaitable, Callable, Coroutine, Iterable
+from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, NoReturn
 
 from . import branches
@@ -29,11 +29,11 @@ Work = Callable[[], Awaitable[Any]]
 class Parts:
     """One run of a handler."""
 
-    def __init__(self, task: str, saved: Iterable[Any], send: Send, what: str, timeout: float | None) -> None:
+    def __init__(self, task: str, journal: Journal, send: Send, what: str, timeout: float | None) -> None:
         self._what = what
         self._loop = asyncio.get_running_loop()
         self._began = self._loop.time()
-        self._pump = Pump(task, Journal(saved), send, what, timeout)
+        self._pump = Pump(task, journal, send, what, timeout)
         self._scopes = {self._pump.root.branches: self._pump.root}
         self._cleanup = _CLEANUP_BRANCH
 
@@ -88,7 +88,9 @@ class Parts:
         self._pump.root.branches.task = asyncio.current_task()
         branches.current.set(self._pump.root.branches)
         try:
-            return {"output_json": encode(await handler())}
+            output = await handler()
+            self._pump.is_over = True
+            return {"output_json": await encode(output)}
         except asyncio.CancelledError:
             return _canceled()
         except BaseException as error:
@@ -182,31 +184,28 @@ class Parts:
             raise
         if error is not None:
             raise restore(**result["failure"], original=error)
-        return json.loads(result["output_json"])
+        return _take_output(call)
 
     async def _work(self, call: Call, work: Work) -> tuple[Result, BaseException | None]:
         inner, handled = self._enter(call), sys.exc_info()[1]
-        inner.branches.task = self._pump.running[call] = asyncio.current_task()
-        outer = branches.current.get()
-        branches.current.set(inner.branches)
+        # It counts as running until its output is encoded, or a wait could end the handler without it.
+        self._pump.running[call] = asyncio.current_task()
         try:
-            output = await work()
-        except (asyncio.CancelledError, GeneratorExit, Suspended):
-            raise
-        except BaseException as error:
-            if is_interrupt(error):
+            try:
+                output = await _within(inner, work)
+            except (asyncio.CancelledError, GeneratorExit, Suspended):
                 raise
-            return describe(error, "failed", handled), error
-        finally:
-            branches.current.set(outer)
-            inner.branches.task = None
-            del self._pump.running[call]
-            self._pump.wake()
-        try:
-            return {"output_json": encode(output, f"the result of {call.name!r}")}, None
+            except BaseException as error:
+                if is_interrupt(error):
+                    raise
+                return describe(error, "failed", handled), error
+            return {"output_json": await encode(output, f"the result of {call.name!r}")}, None
         except TaskFailed as refused:
             self._pump.refuse(refused)
             raise
+        finally:
+            del self._pump.running[call]
+            self._pump.wake()
 
     async def _suspend(self, call: Call, signal: str | None, seconds: float | None) -> Any:
         if seconds is not None and not seconds * 1000 < _WAIT_MS_MAX:
@@ -236,10 +235,27 @@ class Parts:
         raise Suspended
 
 
+async def _within(scope: Scope, work: Work) -> Any:
+    """Runs the function of a part, whose own calls belong to `scope`."""
+    scope.branches.task, outer = asyncio.current_task(), branches.current.get()
+    branches.current.set(scope.branches)
+    try:
+        return await work()
+    finally:
+        branches.current.set(outer)
+        scope.branches.task = None
+
+
+def _take_output(call: Call) -> Any:
+    # The journal keeps its calls until the handler ends, but need not keep their outputs.
+    output, call.output = call.output, None
+    return output
+
+
 def _result(call: Call, saved: Any) -> Any:
     kind = saved.WhichOneof("result")
     if kind == "output_json":
-        return json.loads(saved.output_json)
+        return _take_output(call)
     if kind == "failure":
         raise restore(saved.failure.code, saved.failure.message, saved.failure.permanent)
     text = f"the saved result of {call.name!r} is the end of a wait, not what the handler expects"

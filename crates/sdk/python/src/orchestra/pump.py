@@ -20,6 +20,7 @@ from . import branches
 from .connection import message
 from .failure import TaskFailed, describe, failure
 from .journal import FORMAT, Call, Journal, Record, Scope
+from .values import from_json
 
 _log = logging.getLogger("orchestra")
 
@@ -70,7 +71,7 @@ class Pump:
         self.is_over = self.is_closed = False
         self.decided: asyncio.Future[Result] = self._loop.create_future()
         """The outcome, once it no longer depends on the handler."""
-        self._recorded: deque[Call] = deque()
+        self._recorded: deque[tuple[Call, Result]] = deque()
         self._delivering: asyncio.Task[None] | None = None
         self._changed = asyncio.Event()
         self._stalled_since: float | None = None
@@ -182,7 +183,9 @@ class Pump:
     async def _step(self) -> bool:
         """Does the next thing that is due. Returns whether there was one."""
         for scope in list(self.active):
-            if self._replay(scope) or await self._begin(scope):
+            if (due := self._replay(scope)) is not None:
+                await _hand_over(due, due.record.saved.output_json if due.record else "")
+            if due is not None or await self._begin(scope):
                 self._stalled_since = None
                 return True
             if not scope.claims and not scope.held:
@@ -190,7 +193,7 @@ class Pump:
         if not self.active:
             self._stalled_since = None
         if self._recorded:
-            _resume(self._recorded.popleft())
+            await self._deliver_recorded()
         elif self.finished:
             await self._record()
         elif self.wait is not None and self.wait[0].is_awaited and not self.is_over and self._is_quiet():
@@ -202,8 +205,8 @@ class Pump:
     def _is_quiet(self) -> bool:
         return not (self.running or self.active or self.finished or self._recorded)
 
-    def _replay(self, scope: Scope) -> bool:
-        """Delivers the next saved result of a scope, if it is due."""
+    def _replay(self, scope: Scope) -> Call | None:
+        """Takes the call that gets the next saved result of a scope, if that is due."""
         is_idle = False
         while scope.claims or scope.held:
             if scope.claims and not scope.claims[0][1].is_awaited:
@@ -211,7 +214,7 @@ class Pump:
                 continue
             expected = scope.next_expected()
             if scope.claims and (expected is None or scope.claims[0][0] < expected.position):
-                return self._deliver_claim(scope)
+                return self._take_claim(scope)
             if expected is None:
                 adopting = [call for call in scope.held if self.journal.adopt_passed_over(call)]
                 for call in adopting:
@@ -224,20 +227,19 @@ class Pump:
                     self.claim(adopter)
             else:
                 break
-        return False
+        return None
 
-    def _deliver_claim(self, scope: Scope) -> bool:
+    def _take_claim(self, scope: Scope) -> Call | None:
         call = scope.claims[0][1]
         if call.cancellation is not None:
             # What canceled it, such as a timeout, should do so again. A new release may no longer do that.
             if self._stalled() < json.loads(call.cancellation.saved.output_json) + _PATIENCE and not self.is_over:
-                return False
+                return None
             if self.is_over and call.answer is not None:
                 call.answer.cancel()
         heapq.heappop(scope.claims)
         self.journal.note_delivery(call)
-        _resume(call)
-        return True
+        return call
 
     def _stalled(self) -> float:
         """How long a call has been held back since the last delivery."""
@@ -285,10 +287,14 @@ class Pump:
                 break
             calls.append(call)
             results += [*self._take_failures(call.scope), result]
-            size += len(result["output_json"])
+            size += len(result["name"]) + len(result["output_json"])
         await self._save(results)
-        self._recorded.extend(self.finished.popleft()[0] for _ in calls)
-        _resume(self._recorded.popleft())
+        self._recorded.extend(self.finished.popleft() for _ in calls)
+        await self._deliver_recorded()
+
+    async def _deliver_recorded(self) -> None:
+        call, result = self._recorded.popleft()
+        await _hand_over(call, result["output_json"])
 
     async def _end_with_wait(self, call: Call, outcome: Result) -> None:
         if not self.root.branches.are_idle():
@@ -308,6 +314,13 @@ class Pump:
             if refused is not None:
                 raise TaskFailed(refused["message"], code=refused["code"], permanent=refused["permanent"])
             self.journal.count += len(results)
+
+
+async def _hand_over(call: Call, output_json: str) -> None:
+    """Lets a call go on with its output. If the call decoded a large one itself, later results would overtake it."""
+    if output_json and call.is_awaited:
+        call.output = await from_json(output_json)
+    _resume(call)
 
 
 def _resume(call: Call) -> bool:

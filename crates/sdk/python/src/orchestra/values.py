@@ -1,11 +1,25 @@
-"""Values as JSON. What JSON or the cluster would change is refused."""
+"""Values as JSON. What JSON or the cluster would change is refused.
+
+Large values are converted in a thread. The C code of `json` would keep the interpreter's lock there for seconds, and so
+stop the event loop all the same. That is why those conversions pass through Python code now and then.
+"""
 
 from __future__ import annotations
 
 import json
 import math
+from itertools import islice
 from typing import Any
 
+from .files import Binary, File
+from .processes import in_thread
+
+# Maximum size of a value as JSON. The cluster accepts no more.
+VALUE_BYTES_MAX = 64 << 20
+# Up to this size and this number of members, a conversion takes milliseconds, and stays in the event loop.
+_SMALL_CHARS_MAX, _SMALL_MEMBERS_MAX = 1 << 20, 1 << 14
+# Up to this number of members, the faster encoder in C holds the interpreter's lock for a tenth of a second or so.
+_AT_ONCE_MEMBERS_MAX = 1 << 18
 # The cluster keeps integers of 64 bits, with or without a sign.
 _INTEGER_MIN, _INTEGER_MAX = -(1 << 63), (1 << 64) - 1
 # The cluster reads no more levels of arrays and objects.
@@ -34,10 +48,59 @@ class NotJson(ValueError):
         return f"${path}{'…' * (len(steps) > _PATH_STEPS_MAX)} {self.problem}"
 
 
-def to_json(value: Any) -> str:
-    """The JSON text of a value. Tuples become arrays. Raises `NotJson` for anything else that would change."""
-    _check(value, set())
-    return json.dumps(value, separators=(",", ":"), ensure_ascii=False, allow_nan=False)
+class TooLarge(ValueError):
+    """A value exceeds a limit."""
+
+    def __str__(self) -> str:
+        return f"has more than {VALUE_BYTES_MAX} bytes as JSON, which is the limit"
+
+
+def _file_object(value: File | Binary) -> dict[str, str]:
+    return (value if isinstance(value, File) else File(value)).to_json()
+
+
+_ENCODER = json.JSONEncoder(separators=(",", ":"), ensure_ascii=False, allow_nan=False, default=_file_object)
+
+
+async def to_json(value: Any) -> str:
+    """The JSON text of a value. Tuples become arrays, and files and bytes become file objects. Raises `NotJson` for
+    anything else that would change, or `TooLarge`. It suspends only for a large value."""
+    try:
+        _Checker(_SMALL_CHARS_MAX, _SMALL_MEMBERS_MAX).check(value)
+    except TooLarge:
+        pass
+    else:
+        return _ENCODER.encode(value)
+    return str(await in_thread("encode", lambda: _encode_large(value)))
+
+
+def _encode_large(value: Any) -> str:
+    checker = _Checker(VALUE_BYTES_MAX, VALUE_BYTES_MAX // 2)
+    checker.check(value)
+    tokens = iter([_ENCODER.encode(value)]) if checker.members <= _AT_ONCE_MEMBERS_MAX else _ENCODER.iterencode(value)
+    texts, size = [], 0
+    while text := "".join(islice(tokens, _SMALL_MEMBERS_MAX)):
+        texts.append(text)
+        size += len(text) if text.isascii() else len(text.encode())
+        if size > VALUE_BYTES_MAX:
+            raise TooLarge
+    return "".join(texts)
+
+
+async def from_json(text: str | bytes) -> Any:
+    """The value of a JSON text. It suspends only for a large one."""
+    if len(text) <= _SMALL_CHARS_MAX:
+        return json.loads(text)
+    return await in_thread("decode", lambda: _decode_large(text))
+
+
+def _decode_large(text: str | bytes) -> Any:
+    return json.loads(
+        text,
+        object_hook=lambda members: members,
+        parse_int=lambda digits: int(digits),
+        parse_float=lambda digits: float(digits),
+    )
 
 
 def is_unicode(text: str) -> bool:
@@ -48,36 +111,61 @@ def is_unicode(text: str) -> bool:
         return False
 
 
-def _check(value: Any, enclosing: set[int]) -> None:
-    if isinstance(value, str):
-        if not is_unicode(value):
-            raise NotJson("has a surrogate, which is no Unicode character; send bytes as Base64")
-    elif isinstance(value, int):
-        if not _INTEGER_MIN <= value <= _INTEGER_MAX:
-            raise NotJson("is an integer that does not fit in 64 bits; send it as a string", "number_too_long")
-    elif isinstance(value, float):
-        if not math.isfinite(value):
-            raise NotJson(f"is {float(value)}, which JSON does not have; send None or a string")
-    elif isinstance(value, (dict, list, tuple)):
-        _check_members(value, enclosing)
-    elif value is not None:
-        kind = type(value).__name__
-        raise NotJson(f"is of type {kind}; expected dict, list, str, int, float, bool or None")
+class _Checker:
+    """Goes through one value. Raises `TooLarge` as soon as it has seen more characters or members than it may."""
 
+    def __init__(self, chars_max: int, members_max: int) -> None:
+        self._chars_max, self._members_max = chars_max, members_max
+        self.chars = self.members = 0
+        self._enclosing: set[int] = set()
 
-def _check_members(value: dict[Any, Any] | list[Any] | tuple[Any, ...], enclosing: set[int]) -> None:
-    if id(value) in enclosing:
-        raise NotJson("contains itself")
-    if len(enclosing) == _DEPTH_MAX:
-        raise NotJson(f"is nested more than {_DEPTH_MAX} levels deep")
-    enclosing.add(id(value))
-    is_object = isinstance(value, dict)
-    for step, member in value.items() if isinstance(value, dict) else enumerate(value):
-        if is_object and not (isinstance(step, str) and is_unicode(step)):
-            raise NotJson(f"has the key {step!r:.60}; keys must be strings of Unicode characters")
-        try:
-            _check(member, enclosing)
-        except NotJson as error:
-            error.steps.append(step)
-            raise
-    enclosing.remove(id(value))
+    def check(self, value: Any) -> None:
+        if isinstance(value, str):
+            self._count(len(value))
+            if not is_unicode(value):
+                raise NotJson("has a surrogate, which is no Unicode character; send it as bytes")
+        elif isinstance(value, int):
+            if not _INTEGER_MIN <= value <= _INTEGER_MAX:
+                raise NotJson("is an integer that does not fit in 64 bits; send it as a string", "number_too_long")
+        elif isinstance(value, float):
+            if not math.isfinite(value):
+                raise NotJson(f"is {float(value)}, which JSON does not have; send None or a string")
+        elif isinstance(value, (dict, list, tuple)):
+            self._check_members(value)
+        elif isinstance(value, File):
+            self._count(len(value.data) * 4 // 3)
+            self._check_members({"media_type": value.media_type, "name": value.name})
+        elif isinstance(value, Binary):
+            self._count(memoryview(value).nbytes * 4 // 3)
+            # Its file object is one more level.
+            self._check_members({})
+        elif value is not None:
+            kind = type(value).__name__
+            raise NotJson(f"is of type {kind}; expected dict, list, str, int, float, bool, None, bytes or File")
+
+    def _count(self, chars: int) -> None:
+        self.chars += chars
+        if self.chars > self._chars_max:
+            raise TooLarge
+
+    def _check_members(self, value: dict[Any, Any] | list[Any] | tuple[Any, ...]) -> None:
+        if id(value) in self._enclosing:
+            raise NotJson("contains itself")
+        if len(self._enclosing) == _DEPTH_MAX:
+            raise NotJson(f"is nested more than {_DEPTH_MAX} levels deep")
+        self.members += len(value)
+        if self.members > self._members_max:
+            raise TooLarge
+        self._enclosing.add(id(value))
+        is_object = isinstance(value, dict)
+        for step, member in value.items() if isinstance(value, dict) else enumerate(value):
+            if is_object:
+                if not (isinstance(step, str) and is_unicode(step)):
+                    raise NotJson(f"has the key {step!r:.60}; keys must be strings of Unicode characters")
+                self._count(len(step))
+            try:
+                self.check(member)
+            except NotJson as error:
+                error.steps.append(step)
+                raise
+        self._enclosing.remove(id(value))

@@ -8,32 +8,36 @@ confirms that it is recorded. `proto/orchestra/v1/workers.proto` defines the pro
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import inspect
-import json
 import logging
 import os
 import random
 import socket
 import time
 import uuid
-from collections.abc import Awaitable, Callable, Coroutine
-from dataclasses import dataclass, field
-from typing import Any, NoReturn, TypeVar
+from collections.abc import Awaitable, Callable
+from typing import Any, TypeVar
 from urllib.parse import urlsplit
 
 import grpc
 import grpc.aio
 
-from . import processes
+from . import pieces, processes
+from .cache import Cache
 from .connection import Connector, Error, check_urls, close, message
-from .failure import cut, describe, encode
+from .failure import TaskFailed, cut, describe
+from .journal import Journal
+from .output import Output
 from .parts import Parts
+from .task import Resources
+from .task import Task as Task
+from .values import from_json
 
 _FromWorker, _ToWorker = message("FromWorker"), message("ToWorker")
 
 Handler = Callable[["Task"], Any]
 _H = TypeVar("_H", bound=Handler)
-_F = TypeVar("_F", bound=Callable[..., Any])
 
 _log = logging.getLogger("orchestra")
 
@@ -42,6 +46,10 @@ _stoppable: set[Worker] = set()
 
 # The cluster keeps no more of a progress report.
 _PROGRESS_BYTES_MAX = 1024
+# The largest value that a node of release 0.3 takes.
+_OLD_VALUE_BYTES_MAX = 256 << 10
+# More saved results than this are indexed in a thread.
+_FEW_RESULTS_MAX = 4096
 # Pauses between attempts to connect, in seconds. They double after every failure.
 _PAUSE_MIN, _PAUSE_MAX = 0.05, 1.0
 # A node that does not greet the worker within this time is given up.
@@ -54,87 +62,6 @@ _REFUSED = (
     grpc.StatusCode.UNAUTHENTICATED,
     grpc.StatusCode.UNIMPLEMENTED,
 )
-
-
-def _like_async(method: _F) -> _F:
-    """Marks a method that returns a coroutine, for mocks and frameworks that look for `async def`."""
-    if hasattr(inspect, "markcoroutinefunction"):
-        inspect.markcoroutinefunction(method)
-    else:
-        vars(method)["_is_coroutine"] = vars(asyncio.coroutines)["_is_coroutine"]
-    return method
-
-
-@dataclass(frozen=True)
-class Task:
-    """A task to run."""
-
-    id: str
-    """Id of this assignment of the task."""
-    session: str
-    """Id of the session."""
-    step: str
-    """Id of the step, as shown in events."""
-    queue: str
-    """The queue it came from."""
-    attempt: int
-    """Attempt number, starting at 1."""
-    input: Any
-    """Input from the workflow."""
-    idempotency_key: str
-    """Pass this to the systems that you change. It stays the same however often this attempt is assigned."""
-    traceparent: str
-    """Parent of the task's spans in the trace of the session, as W3C Trace Context."""
-    timeout: float | None
-    """Time limit of the attempt in seconds."""
-    _report: Callable[[str, str], None] = field(repr=False, compare=False)
-    _parts: Parts = field(repr=False, compare=False)
-
-    def progress(self, text: str) -> None:
-        """Reports progress as text for people, of at most 1 KiB. It may start with a percentage: `40% indexing`."""
-        self._report(self.id, text)
-
-    @_like_async
-    def run(self, name: str, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Coroutine[Any, Any, Any]:
-        """Runs a part of the task whose result is needed only once, and returns what `function` returns, as JSON.
-
-        The result is saved in the cluster. If the task is handed out again, because its worker was lost, an attempt has
-        failed, or after a wait, the handler starts from the beginning, and `run` returns the saved results without
-        calling the functions. So what happens between two parts must depend on nothing but the input and their results.
-
-        Parts may share a name, run at the same time and contain other parts. They finish in the same order in every
-        run. The results of a task may take up at most 1 MiB in total; one that cannot be saved ends the task.
-        A function that is not `async` runs in a thread. An exception counts as the result if the handler goes on after
-        it; every exception arrives as `TaskFailed`. A part cannot wait with `sleep` or `signal`.
-
-        A function may be called again if the worker is lost before its result is saved: give what it changes elsewhere
-        a key that stays the same, such as `f"{task.session}/{task.step}/charge"`.
-        """
-
-        async def work() -> Any:
-            if inspect.iscoroutinefunction(function):
-                return await function(*args, **kwargs)
-            output = await processes.in_thread(name, lambda: function(*args, **kwargs))
-            return await output if isinstance(output, Awaitable) else output
-
-        return self._parts.run(name, work, (args, kwargs, function))
-
-    @_like_async
-    def sleep(self, seconds: float) -> Coroutine[Any, Any, None]:
-        """Waits without occupying this worker: the handler ends here, and the task is handed out again when the time is
-        over, to any worker. Zero or less is over at once. Handlers can wait for one thing at a time."""
-        return self._parts.suspend("sleep", None, seconds)
-
-    @_like_async
-    def signal(self, name: str, timeout: float | None = None) -> Coroutine[Any, Any, Any]:
-        """Waits for a signal to the session, and returns its payload. Like :meth:`sleep`, this does not occupy the
-        worker. Raises `TimeoutError` if there is none within `timeout` seconds."""
-        return self._parts.suspend(name, name, timeout)
-
-    async def renew(self, input: Any) -> NoReturn:
-        """Ends the handler, and lets the task start over with another input, without its saved results and with a new
-        idempotency key. The session keeps its signals, and the number of the attempt stays the same."""
-        await self._parts.renew(encode(input, "the new input"))
 
 
 class Worker:
@@ -161,10 +88,14 @@ class Worker:
         self._instance = uuid.uuid4().hex
         self._handlers: dict[str, Handler] = {}
         self._running: dict[str, asyncio.Task[None]] = {}
+        # The messages with outcomes that are not recorded yet, by task.
         self._unrecorded: dict[str, Any] = {}
-        # Results that are not saved yet, by task, and who waits for the answer.
-        self._unsaved: dict[str, tuple[Any, asyncio.Future[dict[str, Any] | None]]] = {}
-        # Messages, and ids of tasks that have reported progress.
+        # The `save` or `fetch` of each task that has no answer yet, and who waits for that.
+        self._unanswered: dict[str, tuple[Any, asyncio.Future[Any]]] = {}
+        self._outputs: dict[str, Output] = {}
+        self._cache = Cache()
+        self._takes_large_values = False
+        # Messages, outputs with text, and ids of tasks that have reported progress.
         self._outgoing: asyncio.Queue[Any] = asyncio.Queue()
         self._reports: dict[str, str] = {}
         self._is_leaving = False
@@ -244,11 +175,7 @@ class Worker:
         """Runs one connection, until the node asks for its end or the work is done."""
         channel = self._connector.open(url)
         try:
-            work = channel.stream_stream(
-                "/orchestra.v1.WorkerService/Work",
-                request_serializer=_FromWorker.SerializeToString,
-                response_deserializer=_ToWorker.FromString,
-            )
+            work = channel.stream_stream("/orchestra.v1.WorkerService/Work", response_deserializer=_ToWorker.FromString)
             stream = work(metadata=self._connector.metadata)
             try:
                 await self._greet(stream, url)
@@ -278,8 +205,9 @@ class Worker:
             "queues": list(self._handlers),
             "capacity": self._capacity,
             "in_hand": in_hand,
+            "large_values": True,
         }
-        await stream.write(_FromWorker(hello=hello))
+        await stream.write(_FromWorker(hello=hello).SerializeToString())
         first = await asyncio.wait_for(stream.read(), _CONNECT_TIMEOUT)
         if first is grpc.aio.EOF or first.WhichOneof("message") != "welcome":
             raise ConnectionError("the node closed the connection")
@@ -287,12 +215,12 @@ class Worker:
         self._quiet_until.clear()
         self._learn(url, first.welcome.endpoints)
         self._heartbeat = max(first.welcome.lease_ms, 100) / 4000
+        self._takes_large_values = first.welcome.large_values
         # What was on its way to the last node may not have arrived.
         self._outgoing, self._reports = asyncio.Queue(), {}
-        for outcome in self._unrecorded.values():
-            self._outgoing.put_nowait(_FromWorker(outcome=outcome))
-        for save, _ in self._unsaved.values():
-            self._outgoing.put_nowait(_FromWorker(save=save))
+        requests = [request for request, _ in self._unanswered.values()]
+        for waiting in (*self._outputs.values(), *self._unrecorded.values(), *requests):
+            self._outgoing.put_nowait(waiting)
         if self._is_leaving:
             self._outgoing.put_nowait(_FromWorker(leaving={}))
 
@@ -304,30 +232,52 @@ class Worker:
                 sent = _FromWorker(heartbeat={})
             if isinstance(sent, str):
                 sent = _FromWorker(progress={"task": sent, "text": self._reports.pop(sent)})
-            await stream.write(sent)
+            elif isinstance(sent, Output):
+                if not (text := sent.take()):
+                    continue
+                sent = _FromWorker(output={"task": sent.task, "text": text})
+            encoded = sent.SerializeToString()
+            if self._takes_large_values:
+                for piece in pieces.split(encoded):
+                    await stream.write(piece)
+            elif len(encoded) <= _OLD_VALUE_BYTES_MAX or not self._refuse_large(sent):
+                await stream.write(encoded)
+
+    def _refuse_large(self, sent: Any) -> bool:
+        """Fails the task of a message if it has a value that the node cannot take. Returns whether it has."""
+        texts = [sent.outcome.output_json, sent.outcome.renew_json, *(saved.output_json for saved in sent.save.results)]
+        size = max(len(text.encode()) for text in texts)
+        if size <= _OLD_VALUE_BYTES_MAX:
+            return False
+        text = (
+            f"a result has {size} bytes as JSON, the limit is {_OLD_VALUE_BYTES_MAX}; "
+            "more needs nodes of release 0.4, and `orchestra cluster finalize`"
+        )
+        refused = {"code": "output_too_large", "message": text, "permanent": True}
+        if sent.HasField("save"):
+            self._answer(message("Saved")(task=sent.save.task, refused=refused))
+        elif sent.outcome.task in self._unrecorded:
+            self._report(_FromWorker(outcome={"task": sent.outcome.task, "failure": refused}))
+        return True
 
     async def _receive(self, stream: Any, url: str) -> None:
+        joiner = pieces.Joiner()
         while (received := await stream.read()) is not grpc.aio.EOF:
+            received = joiner.join(received)
             kind = received.WhichOneof("message")
             if kind == "task":
-                task = received.task
-                self._running[task.id] = asyncio.create_task(self._run(task))
+                self._running[received.task.id] = asyncio.create_task(self._run(received.task))
             elif kind == "recorded":
-                self._unrecorded.pop(received.recorded, None)
-                self._check_finished()
+                self._drop(received.recorded)
             elif kind == "revoked":
-                self._unrecorded.pop(received.revoked, None)
-                if unsaved := self._unsaved.pop(received.revoked, None):
-                    unsaved[1].cancel()
-                if running := self._running.pop(received.revoked, None):
-                    running.cancel()
-                self._check_finished()
+                self._drop(received.revoked)
             elif kind == "saved":
-                if unsaved := self._unsaved.pop(received.saved.task, None):
-                    refused = received.saved.refused
-                    known = {"code": refused.code, "message": refused.message, "permanent": refused.permanent}
-                    if not unsaved[1].done():
-                        unsaved[1].set_result(known if received.saved.HasField("refused") else None)
+                request, _ = self._unanswered.get(received.saved.task, (None, None))
+                if request is not None and received.saved.HasField("journal"):
+                    self._cache.append(request.save, received.saved.journal)
+                self._answer(received.saved)
+            elif kind == "fetched":
+                self._answer(received.fetched)
             elif kind == "endpoints":
                 self._learn(url, received.endpoints.endpoints)
             elif kind == "leave":
@@ -340,6 +290,24 @@ class Worker:
         scheme = urlsplit(url).scheme
         self.urls = [*self._given, *(f"{scheme}://{address}" for address in addresses if address not in known)]
 
+    def _drop(self, task: str) -> None:
+        """Forgets a task that the cluster no longer needs."""
+        self._unrecorded.pop(task, None)
+        if unanswered := self._unanswered.pop(task, None):
+            unanswered[1].cancel()
+        if running := self._running.pop(task, None):
+            running.cancel()
+        self._check_finished()
+
+    def _answer(self, answer: Any) -> None:
+        if (unanswered := self._unanswered.pop(answer.task, None)) and not unanswered[1].done():
+            unanswered[1].set_result(answer)
+
+    def _report(self, sent: Any) -> None:
+        """Sends the message with an outcome, and keeps it until that is recorded."""
+        self._unrecorded[sent.outcome.task] = sent
+        self._outgoing.put_nowait(sent)
+
     def _check_finished(self) -> None:
         if self._is_leaving and not self._running and not self._unrecorded:
             self._finished.set()
@@ -350,54 +318,84 @@ class Worker:
             self._outgoing.put_nowait(task)
         self._reports[task] = cut(text, _PROGRESS_BYTES_MAX)
 
-    async def _save(self, save: Any) -> dict[str, Any] | None:
-        """Saves results of a task, and returns why that is impossible, if so."""
-        if save.task not in self._running:
+    async def _ask(self, task: str, request: Any) -> Any:
+        """Sends a request of a task, also to later nodes, and returns the answer."""
+        if task not in self._running:
             raise asyncio.CancelledError
-        answer: asyncio.Future[dict[str, Any] | None] = asyncio.get_running_loop().create_future()
-        self._unsaved[save.task] = (save, answer)
-        self._outgoing.put_nowait(_FromWorker(save=save))
+        answer: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
+        self._unanswered[task] = (request, answer)
+        self._outgoing.put_nowait(request)
         try:
             return await answer
         finally:
-            self._unsaved.pop(save.task, None)
+            self._unanswered.pop(task, None)
+
+    async def _save(self, save: Any) -> dict[str, Any] | None:
+        """Saves results of a task, and returns why that is impossible, if so."""
+        saved = await self._ask(save.task, _FromWorker(save=save))
+        if not saved.HasField("refused"):
+            return None
+        return {"code": saved.refused.code, "message": saved.refused.message, "permanent": saved.refused.permanent}
 
     async def _run(self, assigned: Any) -> None:
+        loop, id = asyncio.get_running_loop(), assigned.id
+
+        def announce(output: Output) -> None:
+            # The handler may be in a thread of its own, which may outlive the loop.
+            with contextlib.suppress(RuntimeError):
+                loop.call_soon_threadsafe(lambda: self._outgoing.put_nowait(output))
+
+        output = self._outputs[id] = Output(id, announce)
+        what = f"task of session {assigned.session}, step {assigned.step},"
+        try:
+            sent = _FromWorker(outcome={"task": id, **await self._handle(assigned, output, what)})
+        except (Exception, asyncio.CancelledError) as error:
+            if id not in self._running:
+                raise
+            # Without an outcome, the task would keep its slot for ever.
+            _log.error("%s failed: %s", what, error, exc_info=not isinstance(error, TaskFailed))
+            sent = _FromWorker(outcome={"task": id, **describe(error)})
+        finally:
+            self._outputs.pop(id, None)
+            has_text = output.close()
+        # A revoked task is not reported.
+        if self._running.pop(id, None):
+            if sent.outcome.WhichOneof("result") in ("output_json", "renew_json"):
+                self._cache.forget(id)
+            if has_text:
+                self._outgoing.put_nowait(output)
+            self._report(sent)
+
+    async def _handle(self, assigned: Any, output: Output, what: str) -> dict[str, Any]:
+        """Runs the handler of a task with all its saved results, and returns the fields of its outcome."""
         loop = asyncio.get_running_loop()
 
         def report(task: str, text: str) -> None:
             # The handler may be in a thread of its own.
             loop.call_soon_threadsafe(self._progress, task, text)
 
-        what = f"task of session {assigned.session}, step {assigned.step},"
-        try:
-            timeout = assigned.timeout_ms / 1000 or None
-            parts = Parts(assigned.id, assigned.saved, self._save, what, timeout)
-            task = Task(
-                id=assigned.id,
-                session=assigned.session,
-                step=assigned.step,
-                queue=assigned.queue,
-                attempt=assigned.attempt,
-                input=json.loads(assigned.input_json or "null"),
-                idempotency_key=assigned.idempotency_key,
-                traceparent=assigned.traceparent,
-                timeout=timeout,
-                # Handlers may be in threads of their own.
-                _report=report,
-                _parts=parts,
-            )
-            outcome = message("Outcome")(task=assigned.id, **await parts.handle(lambda: self._call(task)))
-        except (Exception, asyncio.CancelledError) as error:
-            if assigned.id not in self._running:
-                raise
-            # Without an outcome, the task would keep its slot for ever.
-            _log.exception("%s failed", what)
-            outcome = message("Outcome")(task=assigned.id, **describe(error))
-        # A revoked task is not reported.
-        if self._running.pop(assigned.id, None):
-            self._unrecorded[assigned.id] = outcome
-            self._outgoing.put_nowait(_FromWorker(outcome=outcome))
+        saved = await self._cache.load(assigned, lambda fetch: self._ask(assigned.id, _FromWorker(fetch=fetch)))
+        has_few = len(saved) <= _FEW_RESULTS_MAX
+        journal = Journal(saved) if has_few else await processes.in_thread("index", lambda: Journal(saved))
+        input = await from_json(assigned.input_json or "null")
+        timeout = assigned.timeout_ms / 1000 or None
+        parts = Parts(assigned.id, journal, self._save, what, timeout)
+        task = Task(
+            id=assigned.id,
+            session=assigned.session,
+            step=assigned.step,
+            queue=assigned.queue,
+            attempt=assigned.attempt,
+            input=input,
+            idempotency_key=assigned.idempotency_key,
+            traceparent=assigned.traceparent,
+            timeout=timeout,
+            resources=Resources(assigned.resources.memory_bytes or None, assigned.resources.millicpus / 1000 or None),
+            _report=report,
+            _parts=parts,
+            _write=output.write,
+        )
+        return await parts.handle(lambda: self._call(task))
 
     async def _call(self, task: Task) -> Any:
         handler = self._handlers[task.queue]

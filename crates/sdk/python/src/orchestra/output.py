@@ -1,0 +1,44 @@
+"""The output of a task on its way to the connection. Texts that wait together become one message."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable
+
+# Maximum bytes of a task that wait to be sent. With `_DROPPED`, they stay within what a node takes at once.
+_BYTES_MAX = 255 << 10
+_DROPPED = b"\n[output dropped]\n"
+
+
+class Output:
+    """Text that has not been sent. Any thread may write, and `announce` is called when there is something to take."""
+
+    def __init__(self, task: str, announce: Callable[[Output], None]) -> None:
+        self.task = task
+        self._announce = announce
+        self._lock = threading.Lock()
+        self._unsent = bytearray()
+        self._is_full = self._is_closed = False
+
+    def write(self, text: str) -> None:
+        with self._lock:
+            if self._is_full or self._is_closed or not text:
+                return
+            is_first, room = not self._unsent, _BYTES_MAX - len(self._unsent)
+            encoded = text[: room + 1].encode(errors="replace")
+            self._is_full = len(encoded) > room
+            self._unsent += encoded[:room] + _DROPPED if self._is_full else encoded
+        if is_first:
+            self._announce(self)
+
+    def take(self) -> str:
+        with self._lock:
+            unsent, self._unsent, self._is_full = self._unsent, bytearray(), False
+        # The limit may have cut a character.
+        return unsent.decode(errors="ignore")
+
+    def close(self) -> bool:
+        """Ignores what a thread writes after the end of its task. Returns whether there is something left to take."""
+        with self._lock:
+            self._is_closed = True
+            return bool(self._unsent)

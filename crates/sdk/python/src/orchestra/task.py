@@ -1,0 +1,115 @@
+"""What a handler is given."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+from collections.abc import Awaitable, Callable, Coroutine
+from dataclasses import dataclass, field
+from typing import Any, NoReturn, TypeVar
+
+from . import processes
+from .failure import encode
+from .parts import Parts
+
+_F = TypeVar("_F", bound=Callable[..., Any])
+
+
+def _like_async(method: _F) -> _F:
+    """Marks a method that returns a coroutine, for mocks and frameworks that look for `async def`."""
+    if hasattr(inspect, "markcoroutinefunction"):
+        inspect.markcoroutinefunction(method)
+    else:
+        vars(method)["_is_coroutine"] = vars(asyncio.coroutines)["_is_coroutine"]
+    return method
+
+
+@dataclass(frozen=True)
+class Resources:
+    """What a task needs of its worker; `None` where its step does not say."""
+
+    memory_bytes: int | None = None
+    cpus: float | None = None
+
+
+@dataclass(frozen=True)
+class Task:
+    """A task to run."""
+
+    id: str
+    """Id of this assignment of the task."""
+    session: str
+    """Id of the session."""
+    step: str
+    """Id of the step, as shown in events."""
+    queue: str
+    """The queue it came from."""
+    attempt: int
+    """Attempt number, starting at 1."""
+    input: Any
+    """Input from the workflow."""
+    idempotency_key: str
+    """Pass this to the systems that you change. It stays the same however often this attempt is assigned."""
+    traceparent: str
+    """Parent of the task's spans in the trace of the session, as W3C Trace Context."""
+    timeout: float | None
+    """Time limit of the attempt in seconds."""
+    _report: Callable[[str, str], None] = field(repr=False, compare=False)
+    _parts: Parts = field(repr=False, compare=False)
+    resources: Resources = field(default_factory=Resources)
+    """What the step declares that it needs. The SDK does not enforce it."""
+    _write: Callable[[str], None] = field(default=lambda _: None, repr=False, compare=False)
+
+    def progress(self, text: str) -> None:
+        """Reports progress as text for people, of at most 1 KiB. It may start with a percentage: `40% indexing`."""
+        self._report(self.id, text)
+
+    def output(self, text: str) -> None:
+        """Appends text to the task's output, which those who follow the session's stream see at once.
+
+        It is not stored, and is no part of the result. This never waits, and works in any thread: beyond 255 KiB that
+        could not be sent yet, the line `[output dropped]` replaces further text.
+        """
+        self._write(str(text))
+
+    @_like_async
+    def run(self, name: str, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Coroutine[Any, Any, Any]:
+        """Runs a part of the task whose result is needed only once, and returns what `function` returns, as JSON.
+
+        The result is saved in the cluster. If the task is handed out again, because its worker was lost, an attempt has
+        failed, or after a wait, the handler starts from the beginning, and `run` returns the saved results without
+        calling the functions. So what happens between two parts must depend on nothing but the input and their results.
+
+        Parts may share a name, run at the same time and contain other parts. They finish in the same order in every
+        run. Each result may have 64 MiB, within the limit of its session; one that cannot be saved ends the task.
+        A function that is not `async` runs in a thread. An exception counts as the result if the handler goes on after
+        it; every exception arrives as `TaskFailed`. A part cannot wait with `sleep` or `signal`.
+
+        A function may be called again if the worker is lost before its result is saved: give what it changes elsewhere
+        a key that stays the same, such as `f"{task.session}/{task.step}/charge"`.
+        """
+
+        async def work() -> Any:
+            if inspect.iscoroutinefunction(function):
+                return await function(*args, **kwargs)
+            output = await processes.in_thread(name, lambda: function(*args, **kwargs))
+            return await output if isinstance(output, Awaitable) else output
+
+        return self._parts.run(name, work, (args, kwargs, function))
+
+    @_like_async
+    def sleep(self, seconds: float) -> Coroutine[Any, Any, None]:
+        """Waits without occupying this worker: the handler ends here, and the task is handed out again when the time is
+        over, to any worker. Zero or less is over at once. Handlers can wait for one thing at a time."""
+        return self._parts.suspend("sleep", None, seconds)
+
+    @_like_async
+    def signal(self, name: str, timeout: float | None = None) -> Coroutine[Any, Any, Any]:
+        """Waits for a signal to the session, and returns its payload. Like :meth:`sleep`, this does not occupy the
+        worker. Raises `TimeoutError` if there is none within `timeout` seconds."""
+        return self._parts.suspend(name, name, timeout)
+
+    async def renew(self, input: Any) -> NoReturn:
+        """Ends the handler, and lets the task start over with another input, without its saved results and with a new
+        idempotency key. The session keeps its signals, and the number of the attempt stays the same."""
+        await self._parts.renew(await encode(input, "the new input"))
