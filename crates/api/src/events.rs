@@ -1,6 +1,6 @@
 //! The events of a session, and the stream that tells clients when to refresh.
 
-use std::borrow::Cow;
+use std::{borrow::Cow, ops::Not};
 
 use ids::{Digest, Timestamp};
 use schemars::{JsonSchema, json_schema};
@@ -59,11 +59,15 @@ pub struct EventsQuery {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("enum" = CONSISTENCIES))]
     pub consistency: Option<String>,
+    /// Give null instead of an event's value above 256 KiB, and add `value_url` to its `data`. Also for streams.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    #[schemars(extend("default" = false))]
+    pub links: bool,
 }
 
 impl Default for EventsQuery {
     fn default() -> Self {
-        Self { from: 0, limit: default_limit(), consistency: None }
+        Self { from: 0, limit: default_limit(), consistency: None, links: false }
     }
 }
 

@@ -13,7 +13,8 @@ pub use self::{
     budget::{Budget, on_exceeded},
     pauses::{Pause, Raise, ResumeRequest},
     requests::{
-        CancelRequest, ListQuery, ReadQuery, RetryRequest, SignalRequest, default_limit, is_stale, parse_id,
+        CancelRequest, ListQuery, ReadQuery, RetryRequest, SessionQuery, SignalRequest, default_limit,
+        is_stale, parse_id,
     },
     responses::{
         Audit, Circuit, Description, Failure, ModelUse, PendingStep, Progress, Session, SessionPage,
@@ -73,7 +74,7 @@ pub const LIST: Endpoint<ListQuery, (), SessionPage> = Endpoint::new(Operation::
 });
 
 /// Reads a session.
-pub const GET: Endpoint<ReadQuery, (), Session> = Endpoint::new(Operation::GetSession, |doc| {
+pub const GET: Endpoint<SessionQuery, (), Session> = Endpoint::new(Operation::GetSession, |doc| {
     doc.summary("Get a session with its steps and output");
 });
 

@@ -54,6 +54,20 @@ impl ReadQuery {
     }
 }
 
+/// How a session is read.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SessionQuery {
+    /// `linearizable` (the default), or `stale` to read what this node has, which may be out of date.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("enum" = CONSISTENCIES))]
+    pub consistency: Option<String>,
+    /// Give `input_url` instead of an input above 256 KiB, and `output_url` instead of an output above 1 MiB.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    #[schemars(extend("default" = false))]
+    pub links: bool,
+}
+
 /// Selects a page of sessions.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]

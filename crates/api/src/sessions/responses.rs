@@ -120,13 +120,13 @@ pub struct Session {
     pub summary: Summary,
     /// The input, completed with the defaults of the workflow.
     pub input: Value,
-    /// Only over gRPC: where to get an input that is too large for the message; `input` is null in that case.
+    /// Only over gRPC, or with `links`: where to get an input that is left out for its size; `input` is null in that case.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub input_url: Option<String>,
     /// The output of the last step, once the session has completed.
     pub output: Value,
-    /// Where to get an output of more than 127 levels, or one that is too large for a gRPC message; `output` is null
-    /// in that case.
+    /// Where to get an output of more than 127 levels, or one that gRPC or `links` leaves out for its size;
+    /// `output` is null in that case.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub output_url: Option<String>,
     /// The steps of the session.

@@ -61,6 +61,8 @@ const DIFFERENCES: &[(&[Operation], Difference)] = &[
     (&[StartSession], GrpcOnly(&["request.workflow_source", "response.created"])),
     (&[StartSessions], GrpcOnly(&["response.results.body.created"])),
     (&[ApplyWorkflow], GrpcOnly(&["request.source"])),
+    // gRPC always has URLs instead of large values.
+    (&[GetSession, ListSessionEvents], HttpOnly(&["request.links"])),
     // gRPC always streams events. HTTP sends pages, unless `Accept` asks for a stream.
     (&[ListSessionEvents], Renamed { http: "response.events", grpc: "response" }),
     (&[ListSessionEvents], HttpOnly(&["request.limit", "response.next", "response.ended"])),

@@ -7,7 +7,7 @@ use api::{
     error::{CONFLICT, NOT_FOUND, TOO_LARGE},
     events::{Event, EventPage, EventsQuery},
     history::{EXPORT, EXPORT_PARTS, PART_KIND},
-    sessions::{ListQuery, ReadQuery, Session, Summary},
+    sessions::{ListQuery, ReadQuery, Session, SessionQuery, Summary},
 };
 use clap::{Args, ValueEnum};
 use reqwest::Response;
@@ -59,6 +59,7 @@ pub(crate) async fn export(args: ExportArgs) -> anyhow::Result<ExitCode> {
     }
     // Their cluster is a standby by now, so it only says what it has.
     let query = ReadQuery { consistency: args.orphaned.then(|| "stale".to_owned()) };
+    let whole = SessionQuery { consistency: query.consistency.clone(), links: false };
     let filter = ListQuery { orphaned: args.orphaned, ..ListQuery::default() };
     let all = args.ids.is_empty();
     let ids = if all { matching(&client, filter, &[]).await } else { Ok(args.ids) };
@@ -77,7 +78,7 @@ pub(crate) async fn export(args: ExportArgs) -> anyhow::Result<ExitCode> {
     };
     for id in ids {
         let Reply { body: session, json } =
-            client.call(&api::sessions::GET).path(&id).query(&query).send().await?;
+            client.call(&api::sessions::GET).path(&id).query(&whole).send().await?;
         let mut events = Events::new(&client, &id, &query);
         match args.format {
             Format::Jsonl => print_session(&json, events, &query).await?,

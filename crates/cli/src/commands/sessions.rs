@@ -7,7 +7,7 @@ use api::{
     events::EventsQuery,
     history::{FORK, ForkRequest},
     sessions::{
-        self, CancelRequest, ListQuery, ReadQuery, ResumeRequest, Session, SignalRequest, Step, Summary,
+        self, CancelRequest, ListQuery, ResumeRequest, Session, SessionQuery, SignalRequest, Step, Summary,
     },
 };
 use clap::Subcommand;
@@ -211,7 +211,7 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
             list(&query, &remote).await?;
         }
         Command::Get { id, stale, remote } => {
-            let query = ReadQuery { consistency: stale.then(|| "stale".to_owned()) };
+            let query = SessionQuery { consistency: stale.then(|| "stale".to_owned()), links: false };
             let session = remote.client()?.call(&sessions::GET).path(id).query(&query).send().await?;
             match remote.output {
                 Format::Json => print_json(&session.json),

@@ -82,6 +82,35 @@ async fn large_values_come_back_whole_over_http() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn links_stand_for_large_values_over_http() {
+    let node = Fixture::start("").await;
+    for (input, is_large) in [(json!(document(2 << 20)), true), (json!("small"), false)] {
+        let id = node.start_inline(&echo(), &input).await;
+        node.until(&id, &["completed"]).await;
+        let url = format!("/v1/sessions/{id}");
+        let (_, session) = node.get(&format!("{url}?links=true")).await;
+        let events = format!("{url}/events?links=true");
+        let (_, page) = node.get(&events).await;
+        let started = &page["events"][0]["data"];
+        for (value, link) in [
+            (&session["input"], &session["input_url"]),
+            (&session["output"], &session["output_url"]),
+            (&started["input"], &started["value_url"]),
+        ] {
+            assert_eq!((value.is_null(), link.is_string()), (is_large, is_large));
+            match link.as_str() {
+                Some(link) => assert!(node.get(link).await.1 == input),
+                None => assert_eq!(*value, input),
+            }
+        }
+        let stream = node.request(Method::GET, &events).header("accept", "text/event-stream");
+        let stream = stream.send().await.unwrap().text().await.unwrap();
+        assert!(stream.len() < 10_000 && stream.contains("session_completed"), "{} bytes", stream.len());
+        assert_eq!(stream.contains("value_url"), is_large);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_large_signal_is_approved_by_its_digest_and_edited() {
     let node = Fixture::start("").await;
     let steps =

@@ -14,6 +14,7 @@ use axum::{
 };
 use futures_util::{StreamExt as _, stream};
 use ids::{Seq, SessionId};
+use service::sessions::linked_event;
 
 use super::{Tenant, UNBUFFERED, accepts, large};
 use crate::state::Gateway;
@@ -32,9 +33,16 @@ pub(super) async fn events(
 ) -> Result<Response, ApiError> {
     let Query(query) = query?;
     let id = parse_id(&id)?;
+    let links = query.links;
+    let linked = move |event: &Event| if links { linked_event(id, event) } else { None };
     if !accepts(&headers, "text/event-stream") {
         let stale = is_stale(query.consistency.as_deref())?;
-        let page = gateway.sessions.list_events(&tenant, id, Seq(query.from), query.limit, stale).await?;
+        let mut page = gateway.sessions.list_events(&tenant, id, Seq(query.from), query.limit, stale).await?;
+        for event in &mut page.events {
+            if let Some(smaller) = linked(event) {
+                *event = smaller;
+            }
+        }
         return large::whole(&gateway, id, &page);
     }
     let from = match headers.get("last-event-id") {
@@ -51,7 +59,7 @@ pub(super) async fn events(
     }
     let keep_alive = sse::KeepAlive::new().interval(KEEP_ALIVE);
     let events = events.encode(move |event| {
-        let data = gateway.sessions.render_text(id, event).ok()?;
+        let data = gateway.sessions.render_text(id, linked(event).as_ref().unwrap_or(event)).ok()?;
         let message = sse::Event::default().id(event_id(&gateway, event)).event(&event.kind);
         Some(edge::upload::blocking(data.len(), || message.data(&data)))
     });

@@ -8,7 +8,7 @@ use std::sync::{
 use api::{
     ApiError, Done, WholeNumber,
     sessions::{
-        Audit, BatchResults, CancelRequest, Description, ListQuery, ReadQuery, SessionPage, SignalRequest,
+        Audit, BatchResults, CancelRequest, Description, ListQuery, SessionPage, SessionQuery, SignalRequest,
         StartQuery, StartRequest, Started, durability, is_stale, parse_id,
     },
 };
@@ -24,7 +24,7 @@ use machine::limits;
 use serde_json::Value;
 use service::{
     WorkflowRef,
-    sessions::{BeginFields, Filter, INLINE_BYTES_MAX, Output, Start, output_placeholder},
+    sessions::{BeginFields, Filter, INLINE_BYTES_MAX, Output, Start, link_session, output_placeholder},
 };
 
 use super::{
@@ -186,10 +186,13 @@ pub(super) async fn get(
     State(gateway): State<Arc<Gateway>>,
     Tenant(tenant): Tenant,
     Path(id): Path<String>,
-    query: Result<Query<ReadQuery>, QueryRejection>,
+    query: Result<Query<SessionQuery>, QueryRejection>,
 ) -> Reply {
     let (Query(query), id) = (query?, parse_id(&id)?);
-    let session = gateway.sessions.get(&tenant, id, query.is_stale()?).await?;
+    let mut session = gateway.sessions.get(&tenant, id, is_stale(query.consistency.as_deref())?).await?;
+    if query.links {
+        link_session(&mut session);
+    }
     whole(&gateway, id, &session)
 }
 

@@ -12,6 +12,7 @@ mod filter;
 mod fingerprint;
 mod history;
 mod large;
+mod links;
 mod output;
 mod progress;
 mod read;
@@ -42,6 +43,7 @@ pub use self::{
     exporter::Exporter,
     filter::Filter,
     large::{Chunks, INLINE_BYTES_MAX, Rendered, output_placeholder},
+    links::{link_session, linked_event},
     output::Output,
     stream::SessionStream,
     types::{Start, Started},
