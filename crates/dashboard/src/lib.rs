@@ -12,7 +12,7 @@ const POLICY: &str = "default-src 'self'; img-src 'self' data:; \
                       frame-ancestors 'none'; base-uri 'none'; form-action 'self'";
 const POLICY_HEADER: HeaderName = HeaderName::from_static("content-security-policy");
 
-const FILES: [(&str, &str, &str); 10] = [
+const FILES: [(&str, &str, &str); 16] = [
     ("style.css", "text/css; charset=utf-8", include_str!("../ui/style.css")),
     ("app.js", "text/javascript; charset=utf-8", include_str!("../ui/app.js")),
     ("api.js", "text/javascript; charset=utf-8", include_str!("../ui/api.js")),
@@ -23,6 +23,12 @@ const FILES: [(&str, &str, &str); 10] = [
     ("memory.js", "text/javascript; charset=utf-8", include_str!("../ui/memory.js")),
     ("regions.js", "text/javascript; charset=utf-8", include_str!("../ui/regions.js")),
     ("session.js", "text/javascript; charset=utf-8", include_str!("../ui/session.js")),
+    ("calls.js", "text/javascript; charset=utf-8", include_str!("../ui/calls.js")),
+    ("cards.js", "text/javascript; charset=utf-8", include_str!("../ui/cards.js")),
+    ("pauses.js", "text/javascript; charset=utf-8", include_str!("../ui/pauses.js")),
+    ("reader.js", "text/javascript; charset=utf-8", include_str!("../ui/reader.js")),
+    ("stream.js", "text/javascript; charset=utf-8", include_str!("../ui/stream.js")),
+    ("values.js", "text/javascript; charset=utf-8", include_str!("../ui/values.js")),
 ];
 
 fn served(kind: &'static str, content: &'static str) -> Response {

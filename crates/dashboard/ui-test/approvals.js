@@ -76,7 +76,7 @@ export async function checkApprovals({ base, call, open, visit, sound, problems 
     (await waiting(id)).map(({ step }) => step),
     [large.step],
   );
-  // A value that the node leaves out, as it does beyond 8 MiB, cannot be approved before it is loaded.
+  // A value that the node leaves out, as it does beyond 2 MiB, cannot be approved before it is loaded.
   await page.route(
     '**/v1/inbox?*',
     async (route) => {

@@ -7,6 +7,7 @@ import assert from 'node:assert/strict';
 import { mkdtemp, rm, writeFile } from 'node:fs/promises';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
+import { checkAgents } from './agents.js';
 import { checkApprovals } from './approvals.js';
 import { TIMEOUT_MS, caller, chrome, flaws, freePort, orchestra, until } from './tools.js';
 
@@ -166,7 +167,7 @@ try {
   await page.getByText('the result', { exact: true }).waitFor();
   // The graph of its steps.
   await page.getByRole('region', { name: 'Graph' }).getByText('draft', { exact: true }).waitFor();
-  await page.getByText('<b>bold</b>').waitFor();
+  await page.getByText('"<b>bold</b>"', { exact: true }).waitFor();
   // A fork from before the decision waits for approval again.
   await page.getByRole('button', { name: 'Fork after event 2', exact: true }).click();
   await page.getByRole('heading', { level: 1 }).filter({ hasNotText: approved.id }).waitFor();
@@ -195,6 +196,7 @@ try {
   await page.getByRole('button', { name: 'Open' }).click();
   await page.getByRole('heading', { level: 1, name: approved.id }).waitFor();
   await page.close();
+  await checkAgents({ call, open, visit, sound });
   await checkApprovals({ base, call, open, visit, sound, problems });
   assert.deepEqual(problems, []);
   process.stdout.write('dashboard: all pages and actions work, at 390 and 1280 pixels, in light and dark mode\n');

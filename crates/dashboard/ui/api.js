@@ -61,6 +61,23 @@ export async function getExact(path, signal) {
   return parse(await (await checked(await fetch(relative(path), { headers: headers(), signal }))).text());
 }
 
+// For a value that may be too large to be parsed on the thread of the page.
+export async function getBlob(path) {
+  return (await checked(await fetch(relative(path), { headers: headers() }))).blob();
+}
+
+const sessionPath = (id) => `/v1/sessions/${encodeURIComponent(id)}`;
+// Asks for URLs instead of large values. A node of release 0.3 has no such values, and refuses this with status 400.
+const LINKS = '?links=true';
+
+// A session without its large values.
+export function getSession(id, signal) {
+  return getExact(sessionPath(id) + LINKS, signal).catch((error) => {
+    if (error.status !== 400) throw error;
+    return getExact(sessionPath(id), signal);
+  });
+}
+
 export async function post(path, body) {
   const init = { method: 'POST', headers: headers({ 'content-type': 'application/json' }), body: stringify(body) };
   return (await checked(await fetch(relative(path), init))).json();
@@ -93,18 +110,28 @@ export async function whenChanged(changed) {
   for await (const _ of messages('/v1/changes')) changed();
 }
 
-// The events of a session, as they happen. Ends with the session, or when `signal` aborts.
-export async function* follow(id, signal) {
-  const stream = {};
+// The items of a stream that resumes after `position`. Ends when there are no more, or when `signal` aborts.
+async function* resumed(path, signal, position) {
   while (!signal.aborted) {
-    const path = `/v1/sessions/${encodeURIComponent(id)}/events`;
-    for await (const data of messages(path, signal, stream)) {
-      const event = JSON.parse(data);
-      yield event;
-      if (['session_completed', 'session_failed', 'session_canceled'].includes(event.type)) return;
-    }
-    if (stream.isOver) return;
-    // The stream ended early: the node is stopping, or the connection was lost.
+    for await (const data of messages(path, signal, position)) yield JSON.parse(data);
+    if (position.isOver) return;
+    // Only the next request tells whether the session has ended, the node is stopping, or the connection was lost.
     await new Promise((resolve) => { setTimeout(resolve, 1000); });
   }
+}
+
+// The events of a session without their large values, as they happen.
+export async function* follow(id, signal, position) {
+  const path = `${sessionPath(id)}/events`;
+  try {
+    yield* resumed(path + LINKS, signal, position);
+  } catch (error) {
+    if (error.status !== 400) throw error;
+    yield* resumed(path, signal, position);
+  }
+}
+
+// The tokens and the output of a session, as they are written.
+export function followStream(id, signal, position) {
+  return resumed(`${sessionPath(id)}/stream`, signal, position);
 }

@@ -56,7 +56,7 @@ export function table(caption, columns, rows, none = `No ${caption.toLowerCase()
 const STATES = {
   met: ['good', '✓ met'], breached: ['bad', '✗ breached'], insufficient_data: ['quiet', '? insufficient data'],
   completed: ['good', '✓ completed'], failed: ['bad', '✗ failed'], canceled: ['quiet', '– canceled'],
-  queued: ['wait', '… queued'], running: ['', '▶ running'], waiting: ['wait', '… waiting'],
+  queued: ['wait', '… queued'], running: ['', '▶ running'], waiting: ['wait', '… waiting'], paused: ['wait', '… paused'],
   ready: ['', '▶ ready'], backoff: ['wait', '… backing off'],
   firing: ['bad', '✗ firing'], pending: ['wait', '… pending'], resolved: ['good', '✓ resolved'], inactive: ['quiet', '– inactive'],
   equal: ['good', '✓ equal'], differs: ['bad', '✗ differs'], incomplete: ['quiet', '? incomplete'],
@@ -66,6 +66,27 @@ const STATES = {
 export function state(name) {
   const [kind, text] = STATES[name] ?? ['', String(name ?? '–').replaceAll('_', ' ')];
   return h('span', { class: `state ${kind}` }, text);
+}
+
+// The API counts a paused session as waiting.
+export function sessionState(session) {
+  return state(session.paused ? 'paused' : session.status);
+}
+
+export function sessionLink(id) {
+  return h('a', { href: `#/sessions/${encodeURIComponent(id)}` }, id);
+}
+
+// Links to the parent and the children of a session.
+export function relatives({ id, parent, children }) {
+  if (!parent && !children) return null;
+  const list = children && h('a', { href: `#/sessions?${new URLSearchParams({ parent: id })}` }, `${children} ${children === 1 ? 'child' : 'children'}`);
+  return h('p', { class: 'quiet about' }, parent && ['Child of ', sessionLink(parent)], parent && children && ' · ', list);
+}
+
+export function bytes(count) {
+  if (count < 1024) return `${count} B`;
+  return count < 2 ** 20 ? `${(count / 1024).toFixed(1)} KiB` : `${(count / 2 ** 20).toFixed(1)} MiB`;
 }
 
 export function ms(value) {
@@ -82,6 +103,11 @@ export function percent(share) {
 
 export function usd(micros) {
   return micros ? `$${(micros / 1e6).toFixed(4)}` : '–';
+}
+
+// What a session has used. That of its descendants is part of it, so usages must not be added up.
+export function usage(used) {
+  return `${used.steps} steps, ${used.tokens_in} tokens in, ${used.tokens_out} out, ${usd(used.cost_microusd)}`;
 }
 
 // A time of day, with the date unless it is today.

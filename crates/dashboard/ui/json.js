@@ -1,6 +1,11 @@
-// JSON that people rely on: no number is rounded, and every character can be seen.
+// JSON that people rely on: no number is rounded, and whatever is left out is marked. It also runs in a worker.
 
-import { h } from './dom.js';
+// How much of one value a page shows: characters, characters of a single string, and elements.
+const CHARACTERS_MAX = 300_000;
+const STRING_MAX = 100_000;
+const ELEMENTS_MAX = 20_000;
+// Maximum length of the name and the type of a file.
+const NAME_MAX = 255;
 
 // A number that JavaScript would round or spell differently, such as an id of 19 digits.
 class Literal {
@@ -10,67 +15,124 @@ class Literal {
 }
 
 // Controls, characters without a glyph or a direction of their own, and whatever looks like a space but is none.
-const INVISIBLE = /((?! )[\p{C}\p{Z}\p{Default_Ignorable_Code_Point}\u2800])/u;
+export const INVISIBLE = /((?! )[\p{C}\p{Z}\p{Default_Ignorable_Code_Point}\u2800])/u;
 
-// Like `JSON.parse`, but `stringify` and `showJson` give every number back as it was written.
+// Like `JSON.parse`, but `stringify` and `outline` give every number back as it was written.
 export function parse(text) {
   // This also refuses what is not JSON, with the position in the original text.
   const plain = JSON.parse(text);
   const marker = crypto.getRandomValues(new Uint32Array(4)).join('-');
-  let isInString = false;
-  const marked = text.replace(/\\.|"|-?\d[\d.eE+-]*/g, (token) => {
-    if (token === '"') isInString = !isInString;
-    return isInString || token === '"' || String(Number(token)) === token ? token : `"${marker}${token}"`;
-  });
-  if (marked.length === text.length) return plain;
+  const [outside, inside] = [/"|-?\d[\d.eE+-]*/g, /\\.|"/g];
+  let [marked, copied] = ['', 0];
+  for (let found = outside.exec(text); found; found = outside.exec(text)) {
+    const [token] = found;
+    if (token === '"') {
+      inside.lastIndex = outside.lastIndex;
+      while (inside.exec(text)[0] !== '"');
+      outside.lastIndex = inside.lastIndex;
+    } else if (String(Number(token)) !== token) {
+      marked += `${text.slice(copied, found.index)}"${marker}${token}"`;
+      copied = outside.lastIndex;
+    }
+  }
+  if (copied === 0) return plain;
   const isMarked = (value) => typeof value === 'string' && value.startsWith(marker);
-  return JSON.parse(marked, (_, value) => (isMarked(value) ? new Literal(value.slice(marker.length)) : value));
+  const restore = (_, value) => (isMarked(value) ? new Literal(value.slice(marker.length)) : value);
+  return JSON.parse(marked + text.slice(copied), restore);
 }
 
-// The pieces of a value's indented JSON text. Only those that are strings begin with a quote.
-function* tokens(value, newline = '\n') {
-  if (value instanceof Literal) {
+// The pieces of a value's indented JSON text, with a string as `{string}`, and what `asFile` accepts as `{file}`.
+function* tokens(value, asFile, newline = '\n') {
+  if (typeof value === 'string') {
+    yield { string: value };
+  } else if (value instanceof Literal) {
     yield value.text;
   } else if (value === null || typeof value !== 'object') {
     yield JSON.stringify(value);
   } else {
     const isArray = Array.isArray(value);
-    const entries = Object.entries(value).filter(([, item]) => item !== undefined);
-    yield isArray ? '[' : '{';
-    for (const [index, [key, item]] of entries.entries()) {
-      yield `${index ? ',' : ''}${newline}  `;
-      if (!isArray) yield* [JSON.stringify(key), ': '];
-      yield* tokens(item, `${newline}  `);
+    const keys = isArray ? value.keys() : Object.keys(value);
+    const file = !isArray && asFile?.(value);
+    if (file && keys.length === (file.name === undefined ? 2 : 3)) {
+      yield { file };
+      return;
     }
-    yield (entries.length ? newline : '') + (isArray ? ']' : '}');
+    let isEmpty = true;
+    yield isArray ? '[' : '{';
+    for (const key of keys) {
+      if (value[key] === undefined) continue;
+      yield `${isEmpty ? '' : ','}${newline}  `;
+      isEmpty = false;
+      if (!isArray) yield* [{ string: key }, ': '];
+      // The further fields of a file must not be hidden.
+      yield* file && key === 'base64' ? [{ file }] : tokens(value[key], asFile, `${newline}  `);
+    }
+    yield (isEmpty ? '' : newline) + (isArray ? ']' : '}');
   }
 }
 
 export function stringify(value) {
-  return [...tokens(value)].join('');
+  return Array.from(tokens(value), (token) => (typeof token === 'string' ? token : JSON.stringify(token.string))).join(
+    '',
+  );
 }
 
-// A text whose invisible characters are marked escapes. Right-to-left script in it does not reorder its neighbours.
-export function showText(text) {
-  const element = h('bdi', { dir: 'ltr' });
-  const escaped = (unit) => `\\u${unit.charCodeAt(0).toString(16).padStart(4, '0')}`;
-  for (const [index, piece] of text.split(INVISIBLE).entries()) {
-    element.append(index % 2 ? h('mark', {}, piece.split('').map(escaped).join('')) : piece);
+// The file that an object stands for, if any. One that the node has shortened has no content.
+function toFile({ media_type: type, base64, name }, mayBeShortened) {
+  const isName = (text) => typeof text === 'string' && text.length <= NAME_MAX;
+  if (!isName(type) || typeof base64 !== 'string') return null;
+  const about = { name: isName(name) ? name : undefined, type };
+  const gap = mayBeShortened && /\n\[(\d+) bytes left out\]\n/.exec(base64);
+  if (gap) return { ...about, size: Math.floor(((base64.length - gap[0].length + Number(gap[1])) * 3) / 4) };
+  try {
+    const binary = atob(base64);
+    const content = new Uint8Array(binary.length);
+    for (let index = 0; index < binary.length; index += 1) content[index] = binary.charCodeAt(index);
+    return { ...about, size: content.length, content: new Blob([content]) };
+  } catch {
+    return null;
   }
-  return element;
 }
 
-// An element whose text is the JSON of a value.
-export function showJson(value, attributes = {}) {
-  const element = h('pre', attributes);
-  if (typeof value === 'string') {
-    // Prose keeps its lines. Within an object it does not, because a line could pass for a field.
-    const lines = value.split(/(?<=\n)/).map((line) => JSON.stringify(line).slice(1, -1));
-    element.append('"');
-    for (const [index, line] of lines.entries()) element.append(index ? h('br') : '', showText(line));
-    element.append('"');
-  } else {
-    for (const token of tokens(value)) element.append(token.startsWith('"') ? showText(token) : token);
+// The beginning of a string that fits into `room`, which it then reduces. An invisible character takes an element.
+function fit(string, room) {
+  let end = Math.min(string.length, STRING_MAX, room.characters);
+  for (const { index } of string.slice(0, end).matchAll(new RegExp(INVISIBLE, 'gu'))) {
+    room.elements -= 1;
+    if (room.elements > 0) continue;
+    end = index;
+    break;
   }
-  return element;
+  room.characters -= end;
+  return string.slice(0, end);
+}
+
+// What a page shows of a value. A piece is punctuation or a number, the `{lines}` of a string, a `{file}`, or a
+// `{gap}` that says what is left out.
+export function outline(value, mayBeShortened = false) {
+  const room = { characters: CHARACTERS_MAX, elements: ELEMENTS_MAX };
+  const pieces = [];
+  for (const token of tokens(value, (object) => toFile(object, mayBeShortened))) {
+    if (room.characters <= 0 || room.elements <= 0 || token.length > room.characters) {
+      pieces.push({ gap: 'the rest is left out' });
+      break;
+    }
+    if (typeof token === 'string') {
+      room.characters -= token.length;
+      pieces.push(typeof pieces.at(-1) === 'string' ? pieces.pop() + token : token);
+    } else if (token.file) {
+      room.elements -= 10;
+      pieces.push(token);
+    } else {
+      room.elements -= 1;
+      const shown = fit(token.string, room);
+      // Prose keeps its lines. Within an object it does not, because a line could pass for a field.
+      const lines = typeof value === 'string' ? shown.split(/(?<=\n)/) : [shown];
+      const escaped = lines.map((line) => JSON.stringify(line).slice(1, -1));
+      const left = token.string.length - shown.length;
+      pieces.push({ lines: `"${escaped.join('\n')}"`.split('\n') });
+      if (left > 0) pieces.push({ gap: `${left} characters left out` });
+    }
+  }
+  return { pieces, isCut: pieces.some((piece) => piece.gap) };
 }

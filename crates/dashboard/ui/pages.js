@@ -2,7 +2,7 @@
 
 import { get, getLocal } from './api.js';
 import { inbox } from './approvals.js';
-import { card, h, labels, missingNote, missingRegions, ms, percent, regionColumn, state, table, when } from './dom.js';
+import { card, h, labels, missingNote, missingRegions, ms, percent, regionColumn, relatives, sessionLink, sessionState, state, table, when } from './dom.js';
 
 function go(path, parameters) {
   const given = Object.entries(parameters).filter(([, value]) => value);
@@ -95,12 +95,12 @@ async function alertsOf(signal) {
 
 function sessionTable(list, none) {
   return table('Sessions', [
-    { title: 'Session', cell: (of) => [h('a', { href: `#/sessions/${of.id}` }, of.id), labels(of)] },
+    { title: 'Session', cell: (of) => [sessionLink(of.id), labels(of), relatives(of)] },
     { title: 'Workflow', cell: (of) => of.workflow },
-    { title: 'State', cell: (of) => state(of.status) },
+    { title: 'State', cell: sessionState },
     { title: 'Started', cell: (of) => when(of.created_at) },
     { title: 'Steps', number: true, cell: (of) => of.usage.steps },
-    { title: 'Tokens', number: true, cell: (of) => of.usage.tokens_in + of.usage.tokens_out },
+    { title: 'Tokens', number: true, cell: (of) => [of.usage.tokens_in + of.usage.tokens_out, of.children && h('p', { class: 'quiet about' }, 'with children')] },
   ], list, none);
 }
 
@@ -272,7 +272,7 @@ export async function sla({ query, signal }) {
 }
 
 export async function sessions({ query, signal }) {
-  const wanted = Object.fromEntries(['status', 'workflow', 'label'].map((name) => [name, query.get(name) ?? '']));
+  const wanted = Object.fromEntries(['status', 'workflow', 'label', 'parent'].map((name) => [name, query.get(name) ?? '']));
   const filter = Object.entries(wanted).filter(([, value]) => value);
   const cursor = query.get('cursor');
   const at = (more) => new URLSearchParams([...filter, ...more]);
@@ -296,6 +296,7 @@ export async function sessions({ query, signal }) {
       h('label', { for: 'session-workflow' }, 'Workflow', workflow), h('label', { for: 'session-label' }, 'Label', label),
       h('button', {}, 'Search')),
     h('form', { onsubmit: open }, h('label', { for: 'session-id' }, 'Id', id), h('button', {}, 'Open')),
+    wanted.parent && h('p', {}, 'Children of ', sessionLink(wanted.parent)),
     missingNote('sessions', page) ?? '',
     sessionTable(page.sessions),
     h('p', { class: 'bad' }, page.geo_pending ? `Not shown until another region has their state: ${page.geo_pending.join(', ')}` : null),

@@ -1,12 +1,20 @@
-// The page of a session: its state and what it waits for, its steps as a graph and on a timeline, its events as they
-// happen, and buttons to approve, retry, cancel, signal or fork it.
+// The page of a session: its state and what it waits for, its steps as a graph and on a timeline, its text, calls and
+// events as they happen, and buttons to approve, resume, retry, cancel, signal or fork it.
 
-import { follow, getExact, post } from './api.js';
+import { follow, getExact, getSession, post } from './api.js';
 import { approvalSection } from './approvals.js';
-import { h, labels, ms, redraw, state, table, usd, when, whenReleased } from './dom.js';
-import { parse, showJson } from './json.js';
+import { Calls } from './calls.js';
+import { cardSections } from './cards.js';
+import { h, labels, ms, redraw, relatives, sessionLink, sessionState, state, table, usage, usd, when, whenReleased } from './dom.js';
+import { parse } from './json.js';
+import { describePause, describeRaise, pauseSection } from './pauses.js';
+import { LiveText } from './stream.js';
+import { offerValue, showValue } from './values.js';
 
 const ENDED = ['completed', 'failed', 'canceled'];
+
+// Whether a person has to decide about this session, and not about one of its ancestors.
+const awaitsBudget = ({ paused }) => paused !== undefined && paused.reason !== 'parent';
 
 function actions(id, session, coming, refresh) {
   const path = `/v1/sessions/${encodeURIComponent(id)}`;
@@ -22,8 +30,9 @@ function actions(id, session, coming, refresh) {
     }
   };
   const list = [];
-  if (session.status === 'failed') list.push(h('button', { onclick: act('retry', {}) }, 'Retry'));
-  if (!ENDED.includes(session.status)) {
+  // A child is retried through its parent.
+  if (session.status === 'failed' && !session.parent) list.push(h('button', { onclick: act('retry', {}) }, 'Retry'));
+  if (!ENDED.includes(session.status) && !awaitsBudget(session)) {
     list.push(h('button', { onclick: act('cancel', { reason: 'canceled on the dashboard' }) }, 'Cancel'));
   }
   const elements = [h('div', { class: 'row' }, list), said];
@@ -124,7 +133,7 @@ function fallbacks(report) {
 function stepTable(session, fellBack) {
   return table('Steps', [
     { title: 'Step', cell: (step) => step.id },
-    { title: 'Kind', cell: (step) => step.kind },
+    { title: 'Kind', cell: (step) => [step.kind, step.child && [' ', sessionLink(step.child)]] },
     { title: 'After', cell: (step) => step.after.join(', ') || null },
     { title: 'State', cell: (step) => state(step.status) },
     { title: 'Attempt', number: true, cell: (step) => step.attempt },
@@ -144,13 +153,34 @@ function files(session) {
   return [h('h2', {}, 'Files'), ...found.map((file) => h('details', {}, h('summary', {}, file.path), h('pre', { tabindex: '0' }, file.content)))];
 }
 
+// The input and the output. They are drawn once, so that a large one stays when it has been loaded.
+function valueSection() {
+  const [input, output] = [h('div'), h('div')];
+  const element = h('details', {}, h('summary', {}, 'Input and output'), h('h3', {}, 'Input'), input, h('h3', {}, 'Output'), output);
+  const show = (name, value, url) => (url ? offerValue(url, { label: `Show the ${name}` }) : showValue(value));
+  let endedAt;
+  return (session) => {
+    if (!input.hasChildNodes()) input.append(show('input', session.input, session.input_url));
+    if (endedAt !== session.ended_at) output.replaceChildren(show('output', session.output, session.output_url));
+    endedAt = session.ended_at;
+    return element;
+  };
+}
+
+const DETAILS = {
+  child_started: ({ child, workflow, again }) => [sessionLink(child), ` · ${workflow}${again ? ' · goes on' : ''}`],
+  session_paused: describePause,
+  session_resumed: ({ by, raise }) => [by && `by ${by}`, ...describeRaise(raise)].filter(Boolean).join(', '),
+  session_corrected: ({ definition }) => `workflow ${definition.slice(0, 12)}`,
+};
+
 function eventRow(id, event, said) {
   const data = event.data ?? {};
   const before = fallbacks(data.report);
   const what = [data.error ? `${data.error.code}: ${data.error.message}` : data.report?.provider ?? data.name ?? data.reason ?? '',
     ...(before.length ? [`(fallback from ${before.join(', ')})`] : [])].join(' ');
   return h('tr', {}, h('td', { class: 'number' }, String(event.seq)), h('td', {}, when(event.at)), h('td', {}, event.type.replaceAll('_', ' ')),
-    h('td', {}, event.step ?? '–'), h('td', { class: 'text' }, String(what)),
+    h('td', {}, event.step ?? '–'), h('td', { class: 'text' }, DETAILS[event.type]?.(data) ?? what),
     h('td', {}, h('button', { 'aria-label': `Fork after event ${event.seq}`, onclick: () => fork(id, event.seq, said) }, 'Fork')));
 }
 
@@ -165,18 +195,20 @@ async function fork(id, at, said) {
   }
 }
 
-async function followEvents(id, { body, said, failures, fellBack }, signal, changed) {
+async function followEvents(id, { body, said, failures, fellBack, calls, position }, signal, changed) {
   try {
     let waiting = false;
-    for await (const event of follow(id, signal)) {
+    for await (const event of follow(id, signal, position)) {
       if (event.type === 'reset') {
         // A takeover has lost the last events. All that remain follow.
         body.replaceChildren();
         failures.length = 0;
         fellBack.clear();
+        calls.clear();
         continue;
       }
       body.prepend(eventRow(id, event, said));
+      calls.note(event);
       if (event.step && event.data?.error) failures.push({ step: event.step, at: Date.parse(event.at), error: event.data.error });
       // Like the table, of the last attempt only.
       if (event.data?.report) fellBack.set(event.step, fallbacks(event.data.report));
@@ -193,31 +225,42 @@ async function followEvents(id, { body, said, failures, fellBack }, signal, chan
 export async function session({ argument, signal }) {
   const id = decodeURIComponent(argument);
   const path = `/v1/sessions/${encodeURIComponent(id)}`;
-  const above = h('div');
+  const [above, below] = [h('div'), h('div')];
   const body = h('tbody');
   const said = h('p', { class: 'bad', role: 'alert' });
   const failures = [];
   const fellBack = new Map();
+  const [live, calls, values] = [new LiveText(id, signal), new Calls(id, signal), valueSection()];
+  const position = {};
+  let following = null;
+  // Both streams end with the session, and go on when it is retried.
+  const watch = (of) => {
+    if (!ENDED.includes(of.status)) live.start();
+    following ??= followEvents(id, { body, said, failures, fellBack, calls, position }, signal, () => {
+      if (!isTyping()) draw({ isForced: false }).catch(() => {});
+    }).finally(() => { following = null; });
+  };
   // Redrawing must not interrupt a user who is typing.
   const isTyping = () => above.contains(document.activeElement) && document.activeElement.tagName === 'INPUT';
   let [asked, drawn] = [0, 0];
   const draw = async ({ isForced = true } = {}) => {
     asked += 1;
     const mine = asked;
-    const [of, described] = await Promise.all([getExact(path, signal), getExact(`${path}/describe`, signal)]);
+    const [of, described] = await Promise.all([getSession(id, signal), getExact(`${path}/describe`, signal)]);
     await whenReleased();
     // Ignore a response that a later one has overtaken. The user may also have started to type in the meantime.
     if (mine < drawn || (!isForced && isTyping())) return;
     drawn = mine;
-    const { usage } = of;
+    const paused = awaitsBudget(of) ? [{ ...of.paused, session: id, usage: of.usage }] : [];
     const approvals = described.coming.filter((step) => step.approval).map((step) => ({ ...step, session: id }));
     const focused = document.activeElement;
     redraw(above,
-      h('p', {}, state(of.status), ` · ${of.workflow} · started `, when(of.created_at), of.ended_at ? [' · ended ', when(of.ended_at)] : ''),
-      labels(of) ?? '',
-      h('p', { class: 'quiet' }, `${usage.steps} steps, ${usage.tokens_in} tokens in, ${usage.tokens_out} out, ${usd(usage.cost_microusd)}; ${of.events} events`),
+      h('p', {}, sessionState(of), ` · ${of.workflow} · started `, when(of.created_at), of.ended_at ? [' · ended ', when(of.ended_at)] : ''),
+      labels(of) ?? '', relatives(of) ?? '',
+      h('p', { class: 'quiet' }, `${usage(of.usage)}${of.children ? ', with its children' : ''}; ${of.events} events`),
       of.error ? h('p', { class: 'bad' }, `${of.error.code}: ${of.error.message}`) : '',
-      ...approvalSection(approvals, () => draw().catch(() => {})),
+      of.paused && !awaitsBudget(of) ? h('p', { class: 'wait' }, 'It goes on when its parent does.') : '',
+      ...cardSections([approvalSection(approvals), pauseSection(paused)], () => draw().catch(() => {})),
       ...actions(id, of, described.coming, draw),
       described.queued ? h('p', {}, `Waiting for ${described.queued}`) : '',
       ...(ENDED.includes(of.status) || described.queued ? [] : [h('h2', {}, 'What it is waiting for'), table('Pending steps', [
@@ -226,14 +269,13 @@ export async function session({ argument, signal }) {
         { title: 'Waits for', text: true, cell: (step) => step.waits_for },
         { title: 'Attempt', number: true, cell: (step) => step.attempt },
         { title: 'Last error', text: true, cell: (step) => step.last_error ? `${step.last_error.code}: ${step.last_error.message}` : null },
-      ], described.coming)]),
-      ...graph(of), h('h2', {}, 'Timeline'), gantt(of, failures), h('h2', {}, 'Steps'), stepTable(of, fellBack), ...files(of),
-      h('details', {}, h('summary', {}, 'Input and output'), showJson({ input: of.input, output: of.output_url ?? of.output }, { tabindex: '0' })));
-    if (above.contains(focused)) focused.focus({ preventScroll: true });
+      ], described.coming)]));
+    redraw(below, ...graph(of), h('h2', {}, 'Timeline'), gantt(of, failures), h('h2', {}, 'Steps'), stepTable(of, fellBack), ...files(of), values(of));
+    if (above.contains(focused) || below.contains(focused)) focused.focus({ preventScroll: true });
+    watch(of);
   };
   await draw();
-  followEvents(id, { body, said, failures, fellBack }, signal, () => { if (!isTyping()) draw({ isForced: false }).catch(() => {}); });
-  return [h('h1', {}, id), above, h('h2', {}, 'Events, newest first'), said,
+  return [h('h1', {}, id), above, live.element, below, calls.element, h('h2', {}, 'Events, newest first'), said,
     h('div', { class: 'scroll', tabindex: '0', role: 'region', 'aria-label': 'Events' },
       h('table', {}, h('thead', {}, h('tr', {}, ['No.', 'Time', 'Event', 'Step', 'Details', 'Fork'].map((title) => h('th', { scope: 'col' }, title)))), body))];
 }
