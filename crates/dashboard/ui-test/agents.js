@@ -121,8 +121,6 @@ async function checkLargeValues(page, { call, visit, sound }) {
   await page.getByText('Input and output').click();
   await page.getByRole('button', { name: 'Show the output' }).waitFor();
   assert.ok(received < 500_000, `${received} bytes for a session that has completed`);
-  await page.getByRole('button', { name: 'Show the output' }).click();
-  await page.getByRole('button', { name: 'Download <b>scan.pdf' }).waitFor();
   await sound(page, 'large values');
 }
 

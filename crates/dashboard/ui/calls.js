@@ -15,11 +15,12 @@ function part(title, content) {
   return [h('p', { class: 'quiet about' }, title), shown];
 }
 
-function showRequest({ system, messages, files, prompt, tools, schema, ...others }) {
+function showRequest({ system, messages, conversation, files, prompt, tools, schema, ...others }) {
   const settings = Object.entries(others).filter(([, value]) => value !== null);
   return [
     part('System', system),
     part('Messages', messages),
+    part('Conversation', conversation),
     part('Prompt', prompt),
     part('Files', files),
     part('Tools offered', tools),

@@ -80,7 +80,8 @@ export function sessionLink(id) {
 // Links to the parent and the children of a session.
 export function relatives({ id, parent, children }) {
   if (!parent && !children) return null;
-  const list = children && h('a', { href: `#/sessions?${new URLSearchParams({ parent: id })}` }, `${children} ${children === 1 ? 'child' : 'children'}`);
+  const href = `#/sessions?${new URLSearchParams({ parent: id })}`;
+  const list = children && h('a', { href }, `${children} ${children === 1 ? 'child' : 'children'}`);
   return h('p', { class: 'quiet about' }, parent && ['Child of ', sessionLink(parent)], parent && children && ' · ', list);
 }
 

@@ -3,7 +3,7 @@
 // How much of one value a page shows: characters, characters of a single string, and elements.
 const CHARACTERS_MAX = 300_000;
 const STRING_MAX = 100_000;
-const ELEMENTS_MAX = 20_000;
+const ELEMENTS_MAX = 5000;
 // Maximum length of the name and the type of a file.
 const NAME_MAX = 255;
 

@@ -2,7 +2,10 @@
 
 import { get, getLocal } from './api.js';
 import { inbox } from './approvals.js';
-import { card, h, labels, missingNote, missingRegions, ms, percent, regionColumn, relatives, sessionLink, sessionState, state, table, when } from './dom.js';
+import {
+  card, h, labels, missingNote, missingRegions, ms, percent, regionColumn, relatives, sessionLink, sessionState, state,
+  table, when,
+} from './dom.js';
 
 function go(path, parameters) {
   const given = Object.entries(parameters).filter(([, value]) => value);
@@ -100,7 +103,8 @@ function sessionTable(list, none) {
     { title: 'State', cell: sessionState },
     { title: 'Started', cell: (of) => when(of.created_at) },
     { title: 'Steps', number: true, cell: (of) => of.usage.steps },
-    { title: 'Tokens', number: true, cell: (of) => [of.usage.tokens_in + of.usage.tokens_out, of.children && h('p', { class: 'quiet about' }, 'with children')] },
+    { title: 'Tokens', number: true, cell: (of) => [of.usage.tokens_in + of.usage.tokens_out,
+      of.children && h('p', { class: 'quiet about' }, 'with children')] },
   ], list, none);
 }
 

@@ -3,6 +3,8 @@
 import { Card } from './cards.js';
 import { h, ms, usage } from './dom.js';
 
+const TENANT_ADVICE = 'It goes on next month, or when an administrator raises the budget of the tenant.';
+
 const dollars = (micros) => `$${(micros / 1e6).toFixed(6).replace(/0{1,4}$/, '')}`;
 
 // By the reason of a pause: the field that raises its limit, and how many of that field's units a person's unit has.
@@ -29,6 +31,15 @@ class PauseCard extends Card {
   constructor(paused, about) {
     const { session, pause, reason } = paused;
     super(paused, { title: 'Budget', label: `Budget of ${session}`, about });
+    this.used = h('p', { class: 'quiet about' });
+    this.body.append(h('p', { class: 'wait' }, `Limit of ${describePause(paused)}`), this.used);
+    if (reason.startsWith('tenant_')) this.body.append(h('p', {}, TENANT_ADVICE));
+    else this.addForm(pause, reason);
+    const cancel = () => this.decide('cancel', { reason: 'budget refused on the dashboard' });
+    this.buttons.append(this.button('Cancel the session', cancel));
+  }
+
+  addForm(pause, reason) {
     const fields = [...LIMITS].map(([name, { field, label, scale }]) => {
       const isReached = name === reason;
       const input = h('input', { type: 'number', min: 0, step: scale === 1 ? 1 : 'any', required: isReached });
@@ -43,22 +54,10 @@ class PauseCard extends Card {
     const onkeydown = ({ key, target }) => {
       if (key === 'Enter' && target.tagName === 'INPUT' && !this.buttons.disabled) resume();
     };
-    this.used = h('p', { class: 'quiet about' });
-    this.body.append(
-      h('p', { class: 'wait' }, `Limit of ${describePause(paused)}`),
-      this.used,
-      h(
-        'div',
-        { onkeydown },
-        h('div', { class: 'row' }, elements(true)),
-        // Several limits can be reached at once, and a decision has to raise them all.
-        h('details', {}, h('summary', {}, 'Other limits'), h('div', { class: 'row' }, elements(false))),
-      ),
-    );
-    this.buttons.append(
-      this.button('Resume', resume),
-      this.button('Cancel the session', () => this.decide('cancel', { reason: 'budget refused on the dashboard' })),
-    );
+    // Several limits can be reached at once, and a decision has to raise them all.
+    const others = h('details', {}, h('summary', {}, 'Other limits'), h('div', { class: 'row' }, elements(false)));
+    this.body.append(h('div', { onkeydown }, h('div', { class: 'row' }, elements(true)), others));
+    this.buttons.append(this.button('Resume', resume));
   }
 
   // Calls that were in flight still add to it.

@@ -5,7 +5,9 @@ import { follow, getExact, getSession, post } from './api.js';
 import { approvalSection } from './approvals.js';
 import { Calls } from './calls.js';
 import { cardSections } from './cards.js';
-import { h, labels, ms, redraw, relatives, sessionLink, sessionState, state, table, usage, usd, when, whenReleased } from './dom.js';
+import {
+  h, labels, ms, redraw, relatives, sessionLink, sessionState, state, table, usage, usd, when, whenReleased,
+} from './dom.js';
 import { parse } from './json.js';
 import { describePause, describeRaise, pauseSection } from './pauses.js';
 import { LiveText } from './stream.js';
@@ -156,7 +158,8 @@ function files(session) {
 // The input and the output. They are drawn once, so that a large one stays when it has been loaded.
 function valueSection() {
   const [input, output] = [h('div'), h('div')];
-  const element = h('details', {}, h('summary', {}, 'Input and output'), h('h3', {}, 'Input'), input, h('h3', {}, 'Output'), output);
+  const element = h('details', {}, h('summary', {}, 'Input and output'),
+    h('h3', {}, 'Input'), input, h('h3', {}, 'Output'), output);
   const show = (name, value, url) => (url ? offerValue(url, { label: `Show the ${name}` }) : showValue(value));
   let endedAt;
   return (session) => {
@@ -270,7 +273,8 @@ export async function session({ argument, signal }) {
         { title: 'Attempt', number: true, cell: (step) => step.attempt },
         { title: 'Last error', text: true, cell: (step) => step.last_error ? `${step.last_error.code}: ${step.last_error.message}` : null },
       ], described.coming)]));
-    redraw(below, ...graph(of), h('h2', {}, 'Timeline'), gantt(of, failures), h('h2', {}, 'Steps'), stepTable(of, fellBack), ...files(of), values(of));
+    redraw(below, ...graph(of), h('h2', {}, 'Timeline'), gantt(of, failures),
+      h('h2', {}, 'Steps'), stepTable(of, fellBack), ...files(of), values(of));
     if (above.contains(focused) || below.contains(focused)) focused.focus({ preventScroll: true });
     watch(of);
   };
