@@ -56,8 +56,8 @@ export function table(caption, columns, rows, none = `No ${caption.toLowerCase()
 const STATES = {
   met: ['good', '✓ met'], breached: ['bad', '✗ breached'], insufficient_data: ['quiet', '? insufficient data'],
   completed: ['good', '✓ completed'], failed: ['bad', '✗ failed'], canceled: ['quiet', '– canceled'],
-  queued: ['wait', '… queued'], running: ['', '▶ running'], waiting: ['wait', '… waiting'], paused: ['wait', '… paused'],
-  ready: ['', '▶ ready'], backoff: ['wait', '… backing off'],
+  queued: ['wait', '… queued'], running: ['', '▶ running'], waiting: ['wait', '… waiting'],
+  paused: ['wait', '… paused'], ready: ['', '▶ ready'], backoff: ['wait', '… backing off'],
   firing: ['bad', '✗ firing'], pending: ['wait', '… pending'], resolved: ['good', '✓ resolved'], inactive: ['quiet', '– inactive'],
   equal: ['good', '✓ equal'], differs: ['bad', '✗ differs'], incomplete: ['quiet', '? incomplete'],
   skipped: ['quiet', '– skipped'], closed: ['good', '✓ closed'], open: ['bad', '✗ open'], half_open: ['wait', '… half open'],
@@ -82,7 +82,8 @@ export function relatives({ id, parent, children }) {
   if (!parent && !children) return null;
   const href = `#/sessions?${new URLSearchParams({ parent: id })}`;
   const list = children && h('a', { href }, `${children} ${children === 1 ? 'child' : 'children'}`);
-  return h('p', { class: 'quiet about' }, parent && ['Child of ', sessionLink(parent)], parent && children && ' · ', list);
+  const above = parent && ['Child of ', sessionLink(parent)];
+  return h('p', { class: 'quiet about' }, above, parent && children && ' · ', list);
 }
 
 export function bytes(count) {

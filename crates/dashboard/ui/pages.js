@@ -276,7 +276,8 @@ export async function sla({ query, signal }) {
 }
 
 export async function sessions({ query, signal }) {
-  const wanted = Object.fromEntries(['status', 'workflow', 'label', 'parent'].map((name) => [name, query.get(name) ?? '']));
+  const names = ['status', 'workflow', 'label', 'parent'];
+  const wanted = Object.fromEntries(names.map((name) => [name, query.get(name) ?? '']));
   const filter = Object.entries(wanted).filter(([, value]) => value);
   const cursor = query.get('cursor');
   const at = (more) => new URLSearchParams([...filter, ...more]);

@@ -258,7 +258,8 @@ export async function session({ argument, signal }) {
     const approvals = described.coming.filter((step) => step.approval).map((step) => ({ ...step, session: id }));
     const focused = document.activeElement;
     redraw(above,
-      h('p', {}, sessionState(of), ` · ${of.workflow} · started `, when(of.created_at), of.ended_at ? [' · ended ', when(of.ended_at)] : ''),
+      h('p', {}, sessionState(of), ` · ${of.workflow} · started `, when(of.created_at),
+        of.ended_at ? [' · ended ', when(of.ended_at)] : ''),
       labels(of) ?? '', relatives(of) ?? '',
       h('p', { class: 'quiet' }, `${usage(of.usage)}${of.children ? ', with its children' : ''}; ${of.events} events`),
       of.error ? h('p', { class: 'bad' }, `${of.error.code}: ${of.error.message}`) : '',

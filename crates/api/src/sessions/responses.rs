@@ -120,7 +120,8 @@ pub struct Session {
     pub summary: Summary,
     /// The input, completed with the defaults of the workflow.
     pub input: Value,
-    /// Only over gRPC, or with `links`: where to get an input that is left out for its size; `input` is null in that case.
+    /// Only over gRPC, or with `links`: where to get an input that is left out for its size; `input` is null in that
+    /// case.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub input_url: Option<String>,
     /// The output of the last step, once the session has completed.
