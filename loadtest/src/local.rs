@@ -115,6 +115,7 @@ impl Local {
             sweep: Duration::from_secs(3_600),
             files: Arc::default(),
             children: Arc::default(),
+            tenants: Arc::default(),
             tools: Arc::default(),
         };
         for group in node.groups().values() {

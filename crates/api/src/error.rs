@@ -193,6 +193,11 @@ impl From<Refusal> for ApiError {
             Refusal::NotFailed(id) => Self::new(NOT_FAILED, format!("session {id} has not failed")),
             Refusal::NotEnded(id) => Self::new(NOT_ENDED, format!("session {id} has not ended")),
             Refusal::NotPaused(id) => Self::new(NOT_PAUSED, format!("session {id} is not in this pause")),
+            Refusal::Exceeded(reason) if reason.is_tenant_budget() => Self::new(
+                STILL_EXCEEDED,
+                "the session waits for the monthly budget of its tenant, and goes on by itself next month, or once an \
+                 administrator has raised that with `orchestra budgets set`",
+            ),
             Refusal::Exceeded(reason) => {
                 let (spent, limit, unit) = (reason.spent, reason.limit, reason.unit());
                 Self::new(

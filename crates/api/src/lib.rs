@@ -10,6 +10,7 @@
 
 pub mod approvals;
 pub mod backups;
+pub mod budgets;
 pub mod cache;
 pub mod calls;
 pub mod cluster;

@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 use serde_json::{Value, json};
 
 use crate::{
-    approvals, backups, cache, calls, cluster, doctor,
+    approvals, backups, budgets, cache, calls, cluster, doctor,
     endpoint::{Describe, Schemas},
     events, health, history, memory,
     operations::{Operation, Placement},
@@ -30,6 +30,7 @@ const RESOURCES: &[(&str, &[&dyn Describe])] = &[
     ("Schedules", schedules::ENDPOINTS),
     ("Memory", memory::ENDPOINTS),
     ("Workers and queues", queues::ENDPOINTS),
+    ("Budgets of tenants", budgets::ENDPOINTS),
     ("Cache", cache::ENDPOINTS),
     ("Service levels", slos::ENDPOINTS),
     ("Clusters", cluster::ENDPOINTS),

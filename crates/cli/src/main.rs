@@ -88,6 +88,9 @@ enum Command {
     /// Show service level objectives and alerts.
     #[command(subcommand)]
     Sla(commands::sla::Command),
+    /// Show what tenants spend on models in a month, and limit it.
+    #[command(subcommand)]
+    Budgets(commands::tenant_budgets::Command),
     /// Show and clear the cache of model answers.
     #[command(subcommand)]
     Cache(commands::cache::Command),
@@ -217,6 +220,7 @@ async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Standby(command) => commands::standby::run(command).await,
         Command::Regions(command) => commands::regions::run(command).await,
         Command::Sla(command) => commands::sla::run(command).await,
+        Command::Budgets(command) => commands::tenant_budgets::run(command).await,
         Command::Cache(command) => commands::cache::run(command).await,
         Command::Memory(command) => commands::memory::run(command).await,
         Command::Schedules(command) => commands::schedules::run(command).await,

@@ -263,6 +263,8 @@ fn sessions_of(command: &Command) -> Vec<SessionId> {
         | Command::FireTimers
         | Command::CheckDigest { .. }
         | Command::LimitQueue { .. }
+        | Command::LimitTenant { .. }
+        | Command::ResumeTenant { .. }
         | Command::ClearCache { .. }
         | Command::Memory { .. }
         | Command::Schedule { .. }

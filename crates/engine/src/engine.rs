@@ -27,7 +27,7 @@ use workflow::SpecCache;
 use crate::{
     CachePolicy, definitions,
     guard::{Guard, Hold},
-    migration,
+    migration, spend,
     timers::Timers,
     work::{self, Context},
 };
@@ -73,6 +73,8 @@ pub struct Services {
     pub files: Arc<crate::files::FileLimit>,
     /// Admits and counts child sessions.
     pub children: Arc<crate::ChildAdmission>,
+    /// The calls under way of the tenants that have a budget.
+    pub tenants: Arc<crate::TenantAccounts>,
     /// Sends HTTP requests and calls MCP servers, and has the allow-lists of tenants.
     pub tools: Arc<tools::Tools>,
 }
@@ -91,6 +93,7 @@ pub struct Engine {
     runner: JoinHandle<()>,
     _sweeper: AbortOnDropHandle<()>,
     _migration: AbortOnDropHandle<()>,
+    _resumer: AbortOnDropHandle<()>,
     draining: Arc<AtomicBool>,
 }
 
@@ -102,6 +105,8 @@ impl Engine {
         let draining = Arc::new(AtomicBool::new(false));
         let sweeper = tokio::spawn(definitions::sweep(group.clone(), services.sweep, services.groups.len()));
         let _migration = AbortOnDropHandle::new(tokio::spawn(migration::complete(group.clone())));
+        let _resumer =
+            AbortOnDropHandle::new(tokio::spawn(spend::resume_paused(group.clone(), services.clone())));
         let context = Arc::new(Context::new(group, services.clone()));
         let runner = Runner {
             context: Arc::clone(&context),
@@ -110,7 +115,15 @@ impl Engine {
             draining: Arc::clone(&draining),
         };
         let runner = tokio::spawn(runner.run());
-        Self { tasks, context, runner, _sweeper: AbortOnDropHandle::new(sweeper), _migration, draining }
+        Self {
+            tasks,
+            context,
+            runner,
+            _sweeper: AbortOnDropHandle::new(sweeper),
+            _migration,
+            _resumer,
+            draining,
+        }
     }
 
     /// The work of a session that is in progress on this node.

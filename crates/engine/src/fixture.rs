@@ -59,6 +59,7 @@ impl Fixture {
             sweep: Duration::MAX,
             files: Arc::default(),
             children: Arc::default(),
+            tenants: Arc::default(),
             tools: Arc::default(),
         };
         let context = Arc::new(Context::new(group, services));

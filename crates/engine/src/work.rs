@@ -27,6 +27,7 @@ use crate::{
     guard::Inherited,
     permits::{Permit, Permits},
     reservations::Reservations,
+    spend::Verdict,
     steps::Plan,
     values::{self, Values},
 };
@@ -116,7 +117,7 @@ impl Job {
             permit.released(pin!(tokio::time::sleep(UNREADABLE_PAUSE))).await;
         };
         // Kept until the outcome is applied, and so counts as spent.
-        let mut reservation = None;
+        let (mut reservation, mut tenant_reservation) = (None, None);
         let (resolution, report) = match plan {
             Plan::Gone => return,
             Plan::Resolved(resolution) => {
@@ -133,9 +134,23 @@ impl Job {
                         return;
                     }
                 }
-                let span = self.span(call.trace);
-                // On the heap, as only few steps need the space.
-                Box::pin(self.ask_model(call, &mut permit)).instrument(span).await
+                let claim = self.tenant_estimate(&call);
+                let verdict = match claim {
+                    Some((tenant, estimate)) => {
+                        Box::pin(self.reserve_for_tenant(tenant, estimate, &mut permit)).await
+                    }
+                    None => Verdict::Allowed(None),
+                };
+                match verdict {
+                    Verdict::Paused => return,
+                    Verdict::Stopped(failure) => (self.failed(failure), None),
+                    Verdict::Allowed(reserved) => {
+                        tenant_reservation = reserved;
+                        let span = self.span(call.trace);
+                        // On the heap, as only few steps need the space.
+                        Box::pin(self.ask_model(call, &mut permit)).instrument(span).await
+                    }
+                }
             }
             Plan::Assign(assignment, rank) => {
                 // Work that waits for a worker does not occupy a permit.
@@ -144,7 +159,7 @@ impl Job {
             }
         };
         self.propose(started_at, resolution, report).await;
-        drop(reservation);
+        drop((reservation, tenant_reservation));
     }
 
     /// Waits until another cluster has the state from which the step's effects follow, if the session needs that. Steps

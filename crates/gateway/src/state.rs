@@ -6,7 +6,9 @@ use auth::{RateLimits, Tokens};
 use consensus::Node;
 use edge::origin::Edge;
 use regions::Regions;
-use service::{AgentMemory, Backups, Cache, Cluster, Queues, Schedules, Sessions, WaitLimit, Workflows};
+use service::{
+    AgentMemory, Backups, Budgets, Cache, Cluster, Queues, Schedules, Sessions, WaitLimit, Workflows,
+};
 use telemetry::{Exporter, Logs, Metrics, Slos, Traces};
 use tokio::sync::watch;
 
@@ -24,6 +26,8 @@ pub struct Gateway {
     pub memory: Arc<AgentMemory>,
     /// Workers and their queues.
     pub queues: Arc<Queues>,
+    /// The spend and the budgets of tenants.
+    pub budgets: Arc<Budgets>,
     /// The cache of model answers.
     pub cache: Arc<Cache>,
     /// Members, replicas and health.

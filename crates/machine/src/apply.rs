@@ -13,7 +13,7 @@ use crate::{
         approve, budget, cancel, expiry, import, once, redispatch, resolve, retry, signal, stages, start,
         suspect, timers, tree,
     },
-    value_len,
+    spend, value_len,
 };
 
 /// Applies a command. Total: every input has an outcome, identical on every replica.
@@ -22,6 +22,10 @@ pub fn apply(tables: &mut impl Tables, input: &Input) -> Output {
     let result = chunk::lifetime::check_command(&*tables, &input.command)
         .and_then(|()| apply_one(tables, input.now, &input.command, &mut effects));
     debug_assert!(result.is_ok() || effects.is_empty(), "a refused command has effects");
+    // Not in `apply_one`, which also replays what was paid for long ago.
+    if result.is_ok() {
+        spend::count(tables, input.now, &input.command);
+    }
     tree::handle_notices(tables, input.now, &mut effects);
     Output { outcome: result.unwrap_or_else(Outcome::Refused), effects }
 }
@@ -78,6 +82,11 @@ pub(crate) fn apply_one<T: Tables>(
             schedule::update(tables, now, (tenant, name), update, effects)
         }
         Command::LimitQueue { tenant, queue, limit } => queue::set_limit(tables, (tenant, queue), *limit),
+        Command::LimitTenant { tenant, budget } => spend::set_budget(tables, tenant, *budget),
+        Command::ResumeTenant { tenant } => {
+            spend::resume(tables, now, tenant, effects);
+            Ok(Outcome::Done)
+        }
         Command::Finalize { machine_version } => finalize(tables, now, *machine_version),
         Command::BeginEpoch { owner, .. } => {
             tables.put(Key::Shard, Row::Shard(Box::new(tables.shard().owned_by(*owner))));

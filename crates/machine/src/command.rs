@@ -6,8 +6,8 @@ use ids::{Digest, Dispatch, Epoch, Position, Seq, SessionId, StepId, Timestamp};
 
 use crate::{
     Admission, AlertState, Chunk, Definition, Durability, Event, EventData, Failure, Feature, ImportStage,
-    MemoryUpdate, OwnershipRow, PauseReason, QueueLimit, Report, ScheduleUpdate, SessionLimits, UncleanEnd,
-    Value, limits,
+    MemoryUpdate, OwnershipRow, PauseReason, QueueLimit, Report, ScheduleUpdate, SessionLimits, TenantBudget,
+    UncleanEnd, Value, limits,
 };
 
 /// A command and the shard time at which it applies.
@@ -186,6 +186,19 @@ pub enum Command {
         queue: String,
         /// `None` removes the limit.
         limit: Option<QueueLimit>,
+    },
+    /// Sets what a tenant may spend in a month; since feature level 4. Budgets live in shard 0.
+    LimitTenant {
+        /// The tenant.
+        tenant: String,
+        /// `None` removes the budget.
+        budget: Option<TenantBudget>,
+    },
+    /// Lets some of the sessions go on that a tenant's budget has paused; since feature level 4. The leader repeats it
+    /// while the budget has room and [`crate::paused_tenants`] names the tenant.
+    ResumeTenant {
+        /// The tenant.
+        tenant: String,
     },
     /// Raises the feature level in effect; never lowers it. Repeating it continues to build the inbox.
     Finalize {

@@ -94,6 +94,8 @@ pub enum Feature {
     Corrections,
     /// Imports and forks of any size, in stages.
     StagedImports,
+    /// A shard counts what each tenant spends in a month, and tenants have budgets.
+    TenantBudgets,
 }
 
 impl Feature {
@@ -136,6 +138,7 @@ impl Feature {
             | Self::Calls
             | Self::Corrections
             | Self::StagedImports
+            | Self::TenantBudgets
             | Self::Archive => 4,
         }
     }

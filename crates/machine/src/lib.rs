@@ -42,6 +42,7 @@ mod report;
 mod row;
 mod schedule;
 mod session;
+mod spend;
 mod staging;
 mod steps;
 mod tables;
@@ -93,6 +94,10 @@ pub use session::{
     expiry::expired_sessions,
     once::request_id,
     replay::{limits_at_start, replay},
+};
+pub use spend::{
+    Month, RESUMED_PER_COMMAND, TenantBudget, paused_tenants, tenant_budget, tenant_spend,
+    tenants_with_budget, tenants_with_spend,
 };
 pub use steps::child_of;
 pub use tables::{

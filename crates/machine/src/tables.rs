@@ -7,8 +7,9 @@ use ids::{Digest, NamespaceId, Position, ScopeId, Seq, SessionId, StepId, Timest
 
 use crate::{
     AlertRow, Chunk, ChunkHoldersRow, Definition, Event, IdempotencyRow, ImportRow, LockRow, MemoryChangeRow,
-    MemoryRow, MemoryUsageRow, NamespaceRow, OwnershipRow, PendingRow, QueueLimit, QueuedRow, ScheduleRow,
-    ScopeRow, SessionRow, ShardRow, StepRow, UnreferencedRow, Value, WorkflowRow, chunk::manifest,
+    MemoryRow, MemoryUsageRow, Month, NamespaceRow, OwnershipRow, PendingRow, QueueLimit, QueuedRow,
+    ScheduleRow, ScopeRow, SessionRow, ShardRow, StepRow, TenantBudget, UnreferencedRow, Usage, Value,
+    WorkflowRow, chunk::manifest,
 };
 
 /// A key of a table. Keys sort in the same order as their stored bytes.
@@ -97,6 +98,12 @@ pub enum Key {
     Import(SessionId),
     /// A row of such an import, which gets the inner key with the last stage. That key is never staged itself.
     Staged(SessionId, Box<Key>),
+    /// The budget of a tenant. Scans rely on the order of this and the next two.
+    TenantBudget(String),
+    /// A session that its tenant's budget has paused, by the tenant and the time since when.
+    TenantPause(String, Timestamp, SessionId),
+    /// What a tenant has spent in this shard within a month.
+    Spend(Month, String),
 }
 
 impl Key {
@@ -219,6 +226,10 @@ pub enum Row {
     ChunkHolders(ChunkHoldersRow),
     /// Of [`Key::Import`].
     Import(Box<ImportRow>),
+    /// Of [`Key::TenantBudget`].
+    TenantBudget(TenantBudget),
+    /// Of [`Key::Spend`].
+    Spend(Usage),
     /// Of keys that carry all their information themselves.
     Present,
 }

@@ -8,6 +8,7 @@
 
 mod archive;
 mod backups;
+mod budgets;
 mod cache;
 pub mod capacity;
 mod cluster;
@@ -26,6 +27,7 @@ mod workflows;
 pub use self::memory::AgentMemory;
 pub use archive::{ArchiveMode, Archiver};
 pub use backups::{AffectedSession, BackupOptions, Backups, affected_sessions};
+pub use budgets::{Budgets, Tenants};
 pub use cache::{Cache, CacheCounts, SharedAnswers};
 pub use cluster::Cluster;
 pub use queues::Queues;

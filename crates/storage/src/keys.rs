@@ -5,7 +5,7 @@
 //! another. Node keys start with `ff`, above every shard.
 
 use ids::{Digest, NamespaceId, ScopeId, Seq, SessionId, ShardId, StepId, Timestamp};
-use machine::{Key, MemoryTimerKind, TimerKind};
+use machine::{Key, MemoryTimerKind, Month, TimerKind};
 
 use crate::Error;
 
@@ -54,6 +54,9 @@ enum Tag {
     ChunkTimer = 39,
     Import = 40,
     Staged = 41,
+    TenantBudget = 42,
+    TenantPause = 43,
+    Spend = 44,
 }
 
 /// Key prefix of one incarnation of a shard.
@@ -166,6 +169,11 @@ pub(crate) fn append_key(out: &mut Vec<u8>, key: &Key) {
         Key::ChunkTimer(at, digest) => out.tag(Tag::ChunkTimer).number(at.0).raw(&digest.0),
         Key::Import(id) => out.tag(Tag::Import).session(*id),
         Key::Staged(id, inner) => out.tag(Tag::Staged).session(*id).raw(&encode_key(inner)),
+        Key::TenantBudget(tenant) => out.tag(Tag::TenantBudget).text(tenant),
+        Key::TenantPause(tenant, since, id) => {
+            out.tag(Tag::TenantPause).text(tenant).number(since.0).session(*id)
+        }
+        Key::Spend(month, tenant) => out.tag(Tag::Spend).number(month.0).text(tenant),
         Key::InboxCursor(id, step) => out.tag(Tag::InboxCursor).session(*id).step(*step),
         Key::Inbox(tenant, since, id, step) => {
             out.tag(Tag::Inbox).text(tenant).number(since.0).session(*id).step(*step)
@@ -241,6 +249,9 @@ pub fn decode_key(bytes: &[u8]) -> Option<Key> {
         39 => Key::ChunkTimer(Timestamp(read.number()?), Digest(read.take()?)),
         40 => Key::Import(read.session()?),
         41 => Key::Staged(read.session()?, Box::new(read.inner_key()?)),
+        42 => Key::TenantBudget(read.text()?),
+        43 => Key::TenantPause(read.text()?, Timestamp(read.number()?), read.session()?),
+        44 => Key::Spend(Month(read.number()?), read.text()?),
         _ => return None,
     };
     read.0.is_empty().then_some(key)
@@ -428,6 +439,13 @@ mod tests {
             )),
             session().prop_map(Key::Queued),
             session().prop_map(Key::Import),
+            text().prop_map(Key::TenantBudget),
+            (text(), 0u64..3, session()).prop_map(|(tenant, at, id)| Key::TenantPause(
+                tenant,
+                Timestamp(at),
+                id
+            )),
+            (0u64..3, text()).prop_map(|(month, tenant)| Key::Spend(Month(month), tenant)),
             (session(), session(), step())
                 .prop_map(|(id, of, step)| Key::Staged(id, Box::new(Key::Pending(of, step)))),
             (0u64..3, session()).prop_map(|(at, id)| Key::Expired(Timestamp(at), id)),

@@ -257,6 +257,14 @@ operations! {
     SetQueue: Api, Tenant,
         http(PUT "/v1/queues/{name}", Everywhere, Idempotent, Counted);
 
+    // The budgets of tenants.
+    ListBudgets: Api, Tenant,
+        http(GET "/v1/budgets", Merged, Read, Counted);
+    SetBudget: Api, Admin,
+        http(PUT "/v1/budgets/{tenant}", Everywhere, Idempotent, Counted);
+    RemoveBudget: Api, Admin,
+        http(DELETE "/v1/budgets/{tenant}", Everywhere, Idempotent, Counted);
+
     // Service levels.
     GetServiceLevelHistory: Api, Tenant,
         http(GET "/v1/sla/history", Merged, Read, Counted);

@@ -17,11 +17,12 @@ pub struct Pause {
     /// The sequence number of the event that began the pause, by which a decision can name it.
     pub pause: u64,
     /// The limit that is reached: `steps`, `iterations`, `tokens`, `cost` or `duration`. With `parent`, the session
-    /// goes on when its parent does. Later releases may add reasons.
+    /// goes on when its parent does. With `tenant_cost` and `tenant_tokens`, it goes on next month, or when an
+    /// administrator raises the budget of its tenant. Later releases may add reasons.
     pub reason: String,
     /// The limit. A cost is in millionths of a US dollar, and a duration in milliseconds.
     pub limit: u64,
-    /// What the session and its descendants had spent of it when the pause began.
+    /// What the session and its descendants, or its tenant, had spent of it when the pause began.
     pub spent: u64,
     /// When the pause began.
     pub since: Text<Timestamp>,

@@ -1,6 +1,7 @@
 //! Budgets on the command line: amounts such as `cost_usd=5`, and pauses in words.
 
 use api::sessions::{Budget, Pause, Raise};
+use machine::PauseReason;
 
 use crate::output::text;
 
@@ -90,10 +91,22 @@ impl BudgetArgs {
     }
 }
 
+/// Who can do what about a session that the budget of its tenant has paused.
+pub(super) const TENANT_ADVICE: &str = "it goes on by itself next month, or once an administrator has raised the budget with `orchestra budgets set`";
+
+/// Whether the limit of a pause is that of the tenant.
+pub(super) fn is_tenant_budget(pause: &Pause) -> bool {
+    [PauseReason::TENANT_COST, PauseReason::TENANT_TOKENS].contains(&pause.reason.as_str())
+}
+
+pub(super) fn dollars(microusd: u64) -> String {
+    format!("${}.{:06}", microusd / 1_000_000, microusd % 1_000_000)
+}
+
 /// The name of the limit of a pause as `--raise` takes it, what was spent, and the limit.
 pub(super) fn figures(pause: &Pause) -> [String; 3] {
     let [spent, limit] = [pause.spent, pause.limit].map(|number| match pause.reason.as_str() {
-        "cost" => format!("${}.{:06}", number / 1_000_000, number % 1_000_000),
+        "cost" | PauseReason::TENANT_COST => dollars(number),
         "duration" => format!("{number}ms"),
         _ => number.to_string(),
     });
@@ -104,6 +117,9 @@ pub(super) fn figures(pause: &Pause) -> [String; 3] {
 pub(super) fn explain(pause: &Pause) -> String {
     let Some(until) = pause.until else { return "paused with its parent".to_owned() };
     let [name, spent, limit] = figures(pause);
+    if is_tenant_budget(pause) {
+        return format!("paused at the monthly limit {name}, with {spent} of {limit} spent: {TENANT_ADVICE}");
+    }
     format!(
         "paused at its limit of {name}: {spent} of {limit} spent. \
          `orchestra sessions resume ID --raise {name}=AMOUNT` lets it go on, until {until}"

@@ -9,7 +9,7 @@ use api::{
 use clap::Args;
 use serde_json::Value;
 
-use super::budget::figures;
+use super::budget::{TENANT_ADVICE, figures, is_tenant_budget};
 use crate::{
     Remote,
     client::{Client, Reply},
@@ -60,13 +60,25 @@ pub(crate) async fn inbox(args: InboxArgs) -> anyhow::Result<ExitCode> {
     if is_shortened || COLUMNS[whole_columns..].contains(&"value") {
         line("\nvalues that end in … are shortened: `orchestra sessions describe SESSION` shows them whole");
     }
-    if !inbox.paused.is_empty() {
-        let rows = inbox.paused.iter().map(|paused| {
+    let (by_tenant, by_session): (Vec<_>, Vec<_>) =
+        inbox.paused.iter().partition(|paused| is_tenant_budget(&paused.pause));
+    for (sessions, title) in [
+        (
+            by_session,
+            "paused: `orchestra sessions resume SESSION --raise BUDGET=AMOUNT` lets a session go on"
+                .to_owned(),
+        ),
+        (by_tenant, format!("paused by the tenant's budget: {TENANT_ADVICE}")),
+    ] {
+        if sessions.is_empty() {
+            continue;
+        }
+        let rows = sessions.iter().map(|paused| {
             let [name, spent, limit] = figures(&paused.pause);
             let (number, until) = (text(&paused.pause.pause), text(&paused.pause.until));
             [text(&paused.session), name, spent, limit, number, until, text(&paused.workflow)]
         });
-        line("\npaused: `orchestra sessions resume SESSION --raise BUDGET=AMOUNT` lets a session go on");
+        line(format!("\n{title}"));
         fitted_table(&["session", "budget", "spent", "limit", "pause", "until", "workflow"], rows);
     }
     for region in &inbox.missing_regions {

@@ -37,6 +37,7 @@ pub(crate) mod standby;
 pub(crate) mod start;
 mod stream;
 mod supervisor;
+pub(crate) mod tenant_budgets;
 pub(crate) mod up;
 mod vendors;
 pub(crate) mod workers;

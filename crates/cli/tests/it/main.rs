@@ -69,6 +69,7 @@ mod starter;
 mod streams;
 mod supervision;
 mod tasks;
+mod tenant_budgets;
 mod tenants;
 mod terminal;
 mod tls;

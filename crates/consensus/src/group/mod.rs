@@ -464,6 +464,9 @@ impl std::fmt::Debug for Group {
 
 /// Whether followers must learn of a command at once, because they act on its rows without asking the leader.
 fn is_urgent(command: &Command) -> bool {
-    use Command::{ApplyWorkflow, ClearCache, Finalize, LimitQueue};
-    matches!(command, ApplyWorkflow { .. } | ClearCache { .. } | Finalize { .. } | LimitQueue { .. })
+    use Command::{ApplyWorkflow, ClearCache, Finalize, LimitQueue, LimitTenant};
+    matches!(
+        command,
+        ApplyWorkflow { .. } | ClearCache { .. } | Finalize { .. } | LimitQueue { .. } | LimitTenant { .. }
+    )
 }

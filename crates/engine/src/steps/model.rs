@@ -12,6 +12,7 @@ use workflow::{Agent, Tool};
 use super::agent::ModelRequest;
 use crate::{
     permits::{Line, Permit},
+    spend,
     work::Job,
 };
 
@@ -57,6 +58,16 @@ impl Job {
         let estimate =
             is_guarded.then(|| self.context.services.router.estimate(&agent.role, &request.request));
         Ok(Some(Box::new(ModelCall { agent, request, tenant, since, timeout_ms, trace, estimate, _room })))
+    }
+
+    /// The tenant of a call and what the call may use, unless that tenant is known to have no budget.
+    pub(crate) fn tenant_estimate(&self, call: &ModelCall) -> Option<(String, Usage)> {
+        let services = &self.context.services;
+        if matches!(spend::budget(services, &call.tenant), Ok(None)) {
+            return None;
+        }
+        let estimate = || services.router.estimate(&call.agent.role, &call.request.request);
+        Some((call.tenant.clone(), call.estimate.unwrap_or_else(estimate)))
     }
 
     pub(crate) async fn ask_model(

@@ -3,6 +3,7 @@
 mod approvals;
 mod backups;
 pub mod bootstrap;
+mod budgets;
 mod cache;
 mod calls;
 mod changes;

@@ -11,8 +11,8 @@ use axum::{
 };
 
 use super::{
-    approvals, backups, cache, calls, changes, cluster, doctor, events, health, history, large, memory,
-    middleware, schedules, sessions, slos, standby, stream, system, workers, workflows,
+    approvals, backups, budgets, cache, calls, changes, cluster, doctor, events, health, history, large,
+    memory, middleware, schedules, sessions, slos, standby, stream, system, workers, workflows,
 };
 use crate::state::Gateway;
 
@@ -111,6 +111,9 @@ fn handler(operation: Operation, method: MethodFilter) -> Option<MethodRouter<Ar
         Operation::ListQueues => on(method, workers::queues),
         Operation::GetCache => on(method, cache::state),
         Operation::ClearCache => on(method, cache::clear),
+        Operation::ListBudgets => on(method, budgets::list),
+        Operation::SetBudget => on(method, budgets::set),
+        Operation::RemoveBudget => on(method, budgets::remove),
         Operation::SetQueue => on(method, workers::set_queue),
         Operation::GetServiceLevelHistory => on(method, slos::history),
         Operation::GetPrometheusRules => on(method, slos::rules),

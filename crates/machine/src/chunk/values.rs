@@ -104,6 +104,8 @@ impl Command {
             | Self::Memory { .. }
             | Self::Schedule { .. }
             | Self::LimitQueue { .. }
+            | Self::LimitTenant { .. }
+            | Self::ResumeTenant { .. }
             | Self::Finalize { .. }
             | Self::BeginEpoch { .. }
             | Self::SetDegraded(_)

@@ -53,8 +53,8 @@ pub struct Paused {
 /// Why a session pauses.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PauseReason {
-    /// One of the session's limits: `steps`, `iterations`, `tokens`, `cost` or `duration`. Or [`Self::PARENT`], or a
-    /// name that the leader has chosen for a budget of its own.
+    /// One of the session's limits: `steps`, `iterations`, `tokens`, `cost` or `duration`. Or one of the
+    /// constants of this type.
     pub code: String,
     /// The limit, in its unit.
     pub limit: u64,
@@ -65,6 +65,10 @@ pub struct PauseReason {
 impl PauseReason {
     /// The code of a session that pauses because its parent does.
     pub const PARENT: &'static str = "parent";
+    /// The code of a session whose tenant has reached its monthly limit of cost.
+    pub const TENANT_COST: &'static str = "tenant_cost";
+    /// The code of a session whose tenant has reached its monthly limit of tokens.
+    pub const TENANT_TOKENS: &'static str = "tenant_tokens";
 
     pub(crate) fn new(code: &str, limit: u64, spent: u64) -> Self {
         Self { code: code.into(), limit, spent }
@@ -76,11 +80,18 @@ impl PauseReason {
         self.code == Self::PARENT
     }
 
+    /// Whether the limit is that of the session's tenant, which no decision about the session can raise.
+    #[must_use]
+    pub fn is_tenant_budget(&self) -> bool {
+        [Self::TENANT_COST, Self::TENANT_TOKENS].contains(&self.code.as_str())
+    }
+
     /// What its numbers count.
     #[must_use]
     pub fn unit(&self) -> &str {
         match self.code.as_str() {
-            "cost" => "millionths of a US dollar",
+            "cost" | Self::TENANT_COST => "millionths of a US dollar",
+            Self::TENANT_TOKENS => "tokens",
             "duration" => "milliseconds",
             "iterations" => "loop iterations",
             code => code,

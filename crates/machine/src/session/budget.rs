@@ -11,8 +11,8 @@ use alloc::{format, sync::Arc, vec::Vec};
 use ids::{SessionId, StepId, Timestamp};
 
 use crate::{
-    Effect, EventData, Failure, FailureClass, InboxEntry, Key, Outcome, PauseReason, Paused, Refusal, Resume,
-    Row, SessionLimits, SessionUsage, StepStatus, Tables, TimerKind,
+    Effect, EventData, Failure, FailureClass, InboxEntry, Key, Month, Outcome, PauseReason, Paused, Refusal,
+    Resume, Row, SessionLimits, SessionUsage, StepStatus, Tables, TimerKind,
     apply::{Result, check_len},
     limits,
     session::update::Update,
@@ -48,6 +48,9 @@ pub(crate) fn resume<T: Tables>(
     let paused = paused.ok_or(Refusal::NotPaused(resume.session))?;
     if let Some(parent) = row.parent().filter(|_| paused.reason.is_inherited()) {
         return Err(Refusal::HasParent(parent.session));
+    }
+    if paused.reason.is_tenant_budget() {
+        return Err(Refusal::Exceeded(paused.reason.clone().into()));
     }
     let raised = row.limits.raised(&resume.raise);
     let elapsed = millis(row.began_at(), paused.since);
@@ -145,7 +148,15 @@ impl<T: Tables> Update<'_, T> {
     pub(crate) fn pause(&mut self, reason: PauseReason) {
         self.delete_deadline();
         let ms = Some(self.row.limits.decide_within_ms).filter(|ms| *ms > 0);
-        let until = self.now.plus_millis(ms.unwrap_or(limits::DECIDE_MS_DEFAULT));
+        let mut from = self.now;
+        if reason.is_tenant_budget() {
+            self.tables.put(Key::TenantPause(self.row.tenant.clone(), self.now, self.id), Row::Present);
+            // Unless the session says otherwise, it lives to see the budget of the next month.
+            if ms.is_none() {
+                from = Month::containing(self.now).end();
+            }
+        }
+        let until = from.plus_millis(ms.unwrap_or(limits::DECIDE_MS_DEFAULT));
         let until = (!reason.is_inherited()).then_some(until);
         let event = self.event(None, EventData::SessionPaused { reason: reason.clone(), until });
         self.row.tree_mut().paused = Some(Paused { event, since: self.now, until, reason });
@@ -197,6 +208,9 @@ impl<T: Tables> Update<'_, T> {
         if paused.until.is_some() {
             let key = self.pause_key(paused.since);
             self.tables.delete(&key);
+        }
+        if paused.reason.is_tenant_budget() {
+            self.tables.delete(&Key::TenantPause(self.row.tenant.clone(), paused.since, self.id));
         }
         Some(paused)
     }

@@ -16,6 +16,7 @@ mod recovery;
 mod removal;
 mod schedules;
 mod script;
+mod spend;
 mod stages;
 mod tasks;
 mod trees;

@@ -387,6 +387,7 @@ impl World {
                 | Key::Import(id)
                 | Key::Staged(id, _)
                 | Key::LockPlace(_, _, _, id)
+                | Key::TenantPause(_, _, id)
                 | Key::Inbox(_, _, id, _) => id,
                 Key::Shard
                 | Key::Definition(_)
@@ -397,6 +398,8 @@ impl World {
                 | Key::Unreferenced(_)
                 | Key::CacheCleared(_)
                 | Key::QueueLimit(..)
+                | Key::TenantBudget(_)
+                | Key::Spend(..)
                 | Key::InboxCursor(..)
                 | Key::NamespaceName(..)
                 | Key::Namespace(_)

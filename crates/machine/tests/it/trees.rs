@@ -15,7 +15,10 @@ use machine::{
 };
 use proptest::prelude::*;
 
-use crate::invariants::Change;
+use crate::{
+    invariants::Change,
+    spend::{spend_only_grows_in_a_month, the_index_is_what_waits_for_the_tenant},
+};
 
 const WORKFLOWS: [&str; 7] = [
     "name: a\nlimits: {tokens: 30, duration: 6s, on_exceeded: pause, decide_within: 5s}\nsteps:\n  \
@@ -33,15 +36,15 @@ const WORKFLOWS: [&str; 7] = [
     "name: wide\nsteps:\n  - id: m\n    map:\n      items: '[1]'\n      parallel: 2\n      steps:\n        \
      - {id: n, map: {items: '[1]', parallel: 256, steps: [{id: c, child: {workflow: w}}]}}\n",
 ];
-const LEAF: usize = 4;
-const ONE: usize = 5;
+pub(crate) const LEAF: usize = 4;
+pub(crate) const ONE: usize = 5;
 const WIDE: usize = 6;
 
-fn session(number: u128) -> SessionId {
+pub(crate) fn session(number: u128) -> SessionId {
     SessionId::new(RegionId(0), ShardId(0), number)
 }
 
-fn sessions(tables: &MemoryTables) -> impl Iterator<Item = (SessionId, &SessionRow)> {
+pub(crate) fn sessions(tables: &MemoryTables) -> impl Iterator<Item = (SessionId, &SessionRow)> {
     tables.iter().filter_map(|row| match row {
         (Key::Session(id), Row::Session(row)) => Some((*id, &**row)),
         _ => None,
@@ -140,7 +143,9 @@ fn refused_commands_change_nothing(change: &Change<'_>) {
     }
 }
 
-const INVARIANTS: [fn(&Change<'_>); 7] = [
+const INVARIANTS: [fn(&Change<'_>); 9] = [
+    spend_only_grows_in_a_month,
+    the_index_is_what_waits_for_the_tenant,
     a_child_ends_before_or_with_its_parent,
     a_budget_covers_the_tree,
     a_paused_session_gives_out_nothing,
@@ -150,16 +155,16 @@ const INVARIANTS: [fn(&Change<'_>); 7] = [
     refused_commands_change_nothing,
 ];
 
-struct World {
-    tables: MemoryTables,
-    definitions: Vec<Arc<Definition>>,
-    now: Timestamp,
+pub(crate) struct World {
+    pub(crate) tables: MemoryTables,
+    pub(crate) definitions: Vec<Arc<Definition>>,
+    pub(crate) now: Timestamp,
     /// Number of sessions so far. The first is the root.
     count: u128,
 }
 
 impl World {
-    fn new(root: usize) -> Self {
+    pub(crate) fn new(root: usize) -> Self {
         let definitions = WORKFLOWS.map(|source| Arc::new(workflow::compile("w", source).unwrap())).to_vec();
         let mut world = Self {
             tables: MemoryTables::default(),
@@ -176,7 +181,7 @@ impl World {
         world
     }
 
-    fn start(session: SessionId, definition: &Definition, limits: SessionLimits) -> StartSession {
+    pub(crate) fn start(session: SessionId, definition: &Definition, limits: SessionLimits) -> StartSession {
         StartSession {
             session,
             tenant: "t".into(),
@@ -191,19 +196,19 @@ impl World {
         }
     }
 
-    fn apply(&mut self, command: Command) -> Output {
+    pub(crate) fn apply(&mut self, command: Command) -> Output {
         apply(&mut self.tables, &Input { now: self.now, command })
     }
 
-    fn pending(&self) -> Vec<Work> {
+    pub(crate) fn pending(&self) -> Vec<Work> {
         pending_effects(&self.tables, None, 10_000).0
     }
 
-    fn status(&self, number: u128) -> Option<SessionStatus> {
+    pub(crate) fn status(&self, number: u128) -> Option<SessionStatus> {
         self.tables.session(session(number)).map(|row| row.status)
     }
 
-    fn resolve(&self, work: Work, resolution: Resolution, tokens_in: u64) -> Command {
+    pub(crate) fn resolve(&self, work: Work, resolution: Resolution, tokens_in: u64) -> Command {
         let Work { session, step, dispatch, .. } = work;
         let usage = Usage { tokens_in, ..Usage::default() };
         let report = (tokens_in > 0).then(|| Box::new(Report { usage, ..Report::default() }));
@@ -244,12 +249,12 @@ impl World {
     }
 
     /// Does the first pending work.
-    fn work(&mut self, workflow: usize) -> Outcome {
+    pub(crate) fn work(&mut self, workflow: usize) -> Outcome {
         let command = self.succeed(self.pending()[0], 0, workflow);
         self.apply(command).outcome
     }
 
-    fn fail(&self, work: Work, class: FailureClass) -> Command {
+    pub(crate) fn fail(&self, work: Work, class: FailureClass) -> Command {
         let failure = Failure::new(class, "x", "x");
         self.resolve(work, Resolution::Failed { failure, random: 7, pause: Pause::default() }, 0)
     }
@@ -260,7 +265,10 @@ impl World {
         Some(match kind {
             0 => Command::Cancel { session, reason: "enough".into() },
             1 | 2 => Command::Retry { session: if kind == 1 { session } else { self::session(0) } },
-            3 => Command::Pause { session, reason: PauseReason { code: "month".into(), limit: 1, spent: 2 } },
+            3 => {
+                let code = if how % 2 == 0 { "month" } else { PauseReason::TENANT_COST };
+                Command::Pause { session, reason: PauseReason { code: code.into(), limit: 1, spent: 2 } }
+            }
             4..9 => {
                 let (steps, tokens) = (u32::from(how % 3), u64::from(how % 20));
                 let raise = SessionLimits { steps, tokens, duration_ms: 2_000, ..SessionLimits::default() };
@@ -273,11 +281,12 @@ impl World {
             11 => Command::Redispatch(vec![(work?.session, work?.step)]),
             12 => self.fail(work?, FailureClass::Transient),
             13 => self.fail(work?, FailureClass::Permanent),
+            14 => Command::ResumeTenant { tenant: "t".into() },
             _ => self.succeed(work?, 3, usize::from(how) % 6),
         })
     }
 
-    fn history(&self, origin: SessionId) -> History {
+    pub(crate) fn history(&self, origin: SessionId) -> History {
         let events = events(&self.tables, origin);
         let mut items: BTreeMap<StepId, Vec<Value>> = BTreeMap::new();
         for row in self.tables.iter() {

@@ -14,7 +14,7 @@ use super::{
         to_digest, to_durability, to_failure, to_idempotency, to_labels, to_limits, to_ownership, to_report,
         to_saved_result, to_session, to_step, to_step_option, to_u16, to_u128, to_unclean_end, unclean_end,
     },
-    definition, history, import, memory, missing, schedule, tree,
+    definition, history, import, memory, missing, schedule, spend, tree,
 };
 use crate::{
     envelope::Error,
@@ -105,6 +105,11 @@ pub(super) fn encode(command: &Command) -> storage::Command {
             limit: limit.map(|limit| limit.tasks),
             per_ms: limit.map_or(0, |limit| limit.per_ms),
         }),
+        Command::LimitTenant { tenant, budget } => Kind::LimitTenant(storage::LimitTenant {
+            tenant: tenant.clone(),
+            budget: budget.map(spend::encode_budget),
+        }),
+        Command::ResumeTenant { tenant } => Kind::ResumeTenant(tenant.clone()),
         Command::ClearCache { tenant } => Kind::ClearCache(storage::ClearCache { tenant: tenant.clone() }),
         Command::Memory { tenant, namespace, update } => Kind::UpdateMemory(storage::UpdateMemory {
             tenant: tenant.clone(),
@@ -305,6 +310,10 @@ pub(super) fn decode(command: storage::Command) -> Result<Command, Error> {
             queue: of.queue,
             limit: of.limit.map(|tasks| QueueLimit { tasks, per_ms: of.per_ms }),
         },
+        Kind::LimitTenant(limit) => {
+            Command::LimitTenant { tenant: limit.tenant, budget: limit.budget.map(spend::decode_budget) }
+        }
+        Kind::ResumeTenant(tenant) => Command::ResumeTenant { tenant },
         Kind::ClearCache(clear) => Command::ClearCache { tenant: clear.tenant },
         Kind::UpdateMemory(of) => Command::Memory {
             tenant: of.tenant,

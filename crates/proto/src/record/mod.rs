@@ -13,6 +13,7 @@ mod memory;
 mod outcome;
 mod row;
 mod schedule;
+mod spend;
 mod tree;
 
 use bytes::Bytes;
@@ -190,6 +191,8 @@ pub fn command_len(command: &Command) -> usize {
         | Command::FireTimers
         | Command::CheckDigest { .. }
         | Command::LimitQueue { .. }
+        | Command::LimitTenant { .. }
+        | Command::ResumeTenant { .. }
         | Command::ClearCache { .. }
         | Command::Finalize { .. }
         | Command::BeginEpoch { .. }

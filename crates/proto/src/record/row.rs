@@ -17,7 +17,7 @@ use super::{
         to_digest, to_durability, to_failure, to_idempotency, to_labels, to_limits, to_optional_u128,
         to_ownership, to_session, to_step_option, to_u16, to_unclean_end, to_usage, unclean_end, usage,
     },
-    definition, event, import, memory, missing, schedule, tree,
+    definition, event, import, memory, missing, schedule, spend, tree,
 };
 use crate::{
     envelope::{self, Error, Kind},
@@ -97,6 +97,8 @@ pub(super) fn encode(row: &Row, out: &mut Vec<u8>) {
         Row::Chunk(row) => seal(out, &chunk::encode(row)),
         Row::ChunkHolders(row) => seal(out, &chunk::encode_holders(row)),
         Row::Import(row) => seal(out, &import::encode_row(row)),
+        Row::TenantBudget(budget) => seal(out, &spend::encode_budget(*budget)),
+        Row::Spend(spent) => seal(out, &usage(*spent)),
         Row::Present => seal(out, &Empty {}),
     }
 }
@@ -173,6 +175,8 @@ pub(super) fn decode(key: &Key, bytes: &[u8]) -> Result<Row, Error> {
         Key::Chunk(_) => Row::Chunk(chunk::decode(unseal(bytes)?)?),
         Key::ChunkHolders(_) => Row::ChunkHolders(chunk::decode_holders(unseal(bytes)?)),
         Key::Import(_) => Row::Import(Box::new(import::decode_row(unseal(bytes)?)?)),
+        Key::TenantBudget(_) => Row::TenantBudget(spend::decode_budget(unseal(bytes)?)),
+        Key::Spend(..) => Row::Spend(to_usage(Some(unseal(bytes)?))),
         Key::Staged(_, inner) => decode(inner, bytes)?,
         Key::Listener(..)
         | Key::ChunkTimer(..)
@@ -185,6 +189,7 @@ pub(super) fn decode(key: &Key, bytes: &[u8]) -> Result<Row, Error> {
         | Key::ScheduleSlot(..)
         | Key::LockPlace(..)
         | Key::Expired(..)
+        | Key::TenantPause(..)
         | Key::InboxCursor(..)
         | Key::Inbox(..) => {
             unseal::<Empty>(bytes)?;

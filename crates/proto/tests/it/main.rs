@@ -13,6 +13,7 @@ mod imports;
 mod memory;
 mod schedules;
 mod sdks;
+mod spend;
 mod trees;
 mod values;
 

@@ -233,6 +233,7 @@ pub(crate) fn commands() -> Vec<(String, Command)> {
     let call = Node { kind: NodeKind::Call, ..agent() };
     all.push(Command::PutDefinition(Arc::new(Definition { nodes: vec![call], ..definition() })));
     all.extend(imports::commands());
+    all.extend(crate::spend::commands());
     all.into_iter().map(|command| (command_name(&command).to_owned(), command)).collect()
 }
 
@@ -275,6 +276,8 @@ fn command_name(command: &Command) -> &'static str {
         Command::SetDegraded(_) => "SetDegraded",
         Command::RecordOwnership { .. } => "RecordOwnership",
         Command::LimitQueue { .. } => "LimitQueue",
+        Command::LimitTenant { .. } => "LimitTenant",
+        Command::ResumeTenant { .. } => "ResumeTenant",
         Command::ClearCache { .. } => "ClearCache",
         Command::Memory { .. } => "Memory",
         Command::Schedule { .. } => "Schedule",
@@ -488,6 +491,7 @@ pub(crate) fn rows() -> Vec<(String, Key, Row)> {
         &step_row(StepStatus::Waiting, OutputRef::None, StepDetail::None),
     ));
     all.extend(imports::rows(&session_row));
+    all.extend(crate::spend::rows());
     let named = |(key, row): (Key, Row)| {
         let name = match &row {
             Row::Shard(_) => "Shard".to_owned(),
@@ -517,6 +521,8 @@ pub(crate) fn rows() -> Vec<(String, Key, Row)> {
             Row::Chunk(_) => "Chunk".to_owned(),
             Row::ChunkHolders(_) => "ChunkHolders".to_owned(),
             Row::Import(_) => "Import".to_owned(),
+            Row::TenantBudget(_) => "TenantBudget".to_owned(),
+            Row::Spend(_) => "Spend".to_owned(),
             Row::Present => "Present".to_owned(),
         };
         (name, key, row)

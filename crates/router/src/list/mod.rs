@@ -72,6 +72,7 @@ fn merge_lists(operation: Option<Operation>, lists: Vec<(&str, Value)>, target: 
         Operation::ListMemory => named::merge_json(lists, "namespaces", pages::limit(target)),
         Operation::ListWorkers => totals::concatenate(lists, "workers"),
         Operation::ListAlerts => totals::concatenate(lists, "alerts"),
+        Operation::ListBudgets => totals::concatenate(lists, "budgets"),
         Operation::ListQueues => totals::queues(lists),
         _ => pages::merge_pages(lists.into_iter().map(|(_, page)| page).collect(), target),
     }

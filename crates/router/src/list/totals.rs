@@ -1,4 +1,4 @@
-//! Merges the lists that have no pages: workers, alerts and queues.
+//! Merges the lists that have no pages: workers, alerts, budgets and queues.
 
 use std::collections::BTreeMap;
 

@@ -69,6 +69,7 @@ pub(super) fn gateway(
     let memory =
         AgentMemory::new(shards.clone(), Arc::clone(&services.memory), wait_limit.clone(), stopping.clone());
     let queues = Arc::new(Queues::new(shards.clone(), Arc::clone(&services.workers)));
+    let budgets = Arc::new(service::Budgets::new(shards.clone()));
     let cache = Arc::new(Cache::new(shards.clone(), Arc::clone(&services.router), redis.clone()));
     let backups =
         Arc::new(Backups::new(shards.clone(), serde_json::to_value(config.redacted()).unwrap_or_default()));
@@ -84,6 +85,7 @@ pub(super) fn gateway(
         cluster: Arc::clone(&cluster),
         workflows: Arc::clone(&workflows),
         queues: Arc::clone(&queues),
+        budgets: Arc::clone(&budgets),
         backups: Arc::clone(&backups),
         regions: regions.clone(),
         providers: Arc::clone(&services.router),
@@ -100,6 +102,7 @@ pub(super) fn gateway(
         schedules,
         memory: Arc::new(memory),
         queues,
+        budgets,
         cache,
         cluster,
         backups,
@@ -190,6 +193,7 @@ pub(super) async fn services(
         sweep,
         files,
         children: Arc::default(),
+        tenants: Arc::default(),
         tools,
     })
 }

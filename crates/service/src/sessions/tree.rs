@@ -71,7 +71,10 @@ impl Sessions {
         let request = Request { tenant, key, parts: &parts };
         self.shards.read(group).await?;
         let (row, _) = self.owned(&group.latest(), tenant, id)?;
-        if row.paused().is_some() && !request.was_applied(&group.latest(), id) {
+        // What is added does not matter for the budget of the tenant: the machine says whom to ask.
+        if row.paused().is_some_and(|paused| !paused.reason.is_tenant_budget())
+            && !request.was_applied(&group.latest(), id)
+        {
             self.check_raise(&raise, row.limits, row.extended_ms)?;
         }
         // A decision that has no number is meant for the pause of now, even if its command is delayed.

@@ -61,11 +61,13 @@ pub enum Gauge {
     ScrubFailed,
     /// The longest time for which a session has been waiting to be archived; unknown without an archive.
     ArchiveWaitingSeconds,
+    /// The highest share of its monthly budget that a tenant has spent; unknown without budgets.
+    TenantBudgetShare,
 }
 
 impl Gauge {
     /// All gauges.
-    pub const ALL: [Self; 28] = [
+    pub const ALL: [Self; 29] = [
         Self::QueueDepth,
         Self::Workers,
         Self::ProcessMemoryShare,
@@ -94,6 +96,7 @@ impl Gauge {
         Self::BackupUnverified,
         Self::ScrubFailed,
         Self::ArchiveWaitingSeconds,
+        Self::TenantBudgetShare,
     ];
 
     /// The name in rules, and in `/metrics` after `orchestra_`.
@@ -128,6 +131,7 @@ impl Gauge {
             Self::BackupUnverified => "backup_unverified",
             Self::ScrubFailed => "scrub_failed",
             Self::ArchiveWaitingSeconds => "archive_waiting_seconds",
+            Self::TenantBudgetShare => "tenant_budget_share",
         }
     }
 
@@ -156,6 +160,7 @@ impl Gauge {
                 | Self::CapacityShare
                 | Self::DiskShare
                 | Self::OpenFilesShare
+                | Self::TenantBudgetShare
         )
     }
 }

@@ -228,6 +228,8 @@ fn cases_of_risks<'a>() -> Vec<ThresholdCase<'a>> {
         (vec![("scrub_failed{instance=\"a\"}", "1x30")], vec!["scrub failed"]),
         (vec![("archive_waiting_seconds{instance=\"a\"}", "901x30")], vec!["archive failing"]),
         (vec![("archive_waiting_seconds{instance=\"a\"}", "900x30")], vec![]),
+        (vec![("tenant_budget_share{instance=\"a\"}", "0.8x30")], vec!["tenant budget"]),
+        (vec![("tenant_budget_share{instance=\"a\"}", "0.79x30")], vec![]),
         (vec![("releases{instance=\"a\"}", "2x30")], vec![]),
     ]
 }

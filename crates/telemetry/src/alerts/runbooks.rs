@@ -41,6 +41,7 @@ pub const RUNBOOKS: &[(&str, &str)] = pages![
     "stranded-tasks",
     "task-duration",
     "task-error-rate",
+    "tenant-budget",
     "two-owners",
     "version-skew",
     "worker-count",

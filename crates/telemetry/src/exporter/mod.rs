@@ -3,6 +3,7 @@
 //! The functions that add to a [`Snapshot`] take their source as an option. Without one they only describe their
 //! metrics, which is how the reference lists them without a running node.
 
+mod budgets;
 mod calls;
 mod certificates;
 mod gauges;
@@ -21,7 +22,7 @@ use ids::RegionId;
 use providers::BreakerState;
 use redis_tier::Redis;
 use regions::Regions;
-use service::{Backups, Cluster, Queues, Workflows};
+use service::{Backups, Budgets, Cluster, Queues, Workflows};
 use sla::metrics::{Descriptor, Snapshot};
 use tls::Tls;
 
@@ -48,6 +49,8 @@ pub struct Exporter {
     pub workflows: Arc<Workflows>,
     /// Tasks and workers.
     pub queues: Arc<Queues>,
+    /// The spend and the budgets of tenants.
+    pub budgets: Arc<Budgets>,
     /// Scheduled backups.
     pub backups: Arc<Backups>,
     /// The lag of standbys.
@@ -136,6 +139,7 @@ fn snapshot(slos: &Slos, exporter: Option<&Exporter>, desired_workers: Vec<([Str
     certificates::collect(&mut snapshot, exporter);
     upkeep::collect(&mut snapshot, exporter);
     calls::collect(&mut snapshot, exporter);
+    budgets::collect(&mut snapshot, exporter);
     load::evaluations(&mut snapshot, exporter);
     load::connections(&mut snapshot, exporter);
     load::streams(&mut snapshot, exporter);

@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 use consensus::{Node, Verdict};
 use sla::alert::{Gauge, Gauges};
 
-use super::Exporter;
+use super::{Exporter, budgets};
 use crate::host::{self, DiskSpace};
 
 /// What each of these gauges means, for `/metrics`.
-pub(super) const HELP: [(Gauge, &str); 12] = [
+pub(super) const HELP: [(Gauge, &str); 13] = [
     (Gauge::CapacityShare, "Usage of the fullest resource in [capacity], as a share; absent without limits"),
     (Gauge::DiskShare, "Used space on the disk of the data directory, as a share"),
     (Gauge::OpenFilesShare, "Open files and sockets, as a share of their limit"),
@@ -28,6 +28,10 @@ pub(super) const HELP: [(Gauge, &str); 12] = [
     (Gauge::BackupUnverified, "1 if the verification of backups is overdue; absent if none is scheduled"),
     (Gauge::ScrubFailed, "1 if the last scrub of this node found damage; absent if none is scheduled"),
     (Gauge::ArchiveWaitingSeconds, "Longest wait of a session to be archived; absent without an archive"),
+    (
+        Gauge::TenantBudgetShare,
+        "The highest share of its monthly budget that a tenant has spent; absent without budgets",
+    ),
 ];
 
 /// Those of these gauges whose value is known.
@@ -35,6 +39,9 @@ pub(super) fn read(exporter: &Exporter) -> Gauges {
     let (mut gauges, node) = (Gauges::default(), &*exporter.node);
     for usage in exporter.cluster.capacity_usage() {
         gauges.add(Gauge::CapacityShare, host::share(usage.used, usage.limit));
+    }
+    for share in budgets::shares(exporter) {
+        gauges.add(Gauge::TenantBudgetShare, share);
     }
     if let Ok(space) = DiskSpace::measure(node.data_directory()) {
         gauges.add(Gauge::DiskShare, space.used_share());

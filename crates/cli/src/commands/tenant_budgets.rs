@@ -1,0 +1,124 @@
+//! `budgets`: what tenants spend in a month, and may spend.
+
+use std::process::ExitCode;
+
+use api::budgets::{self, BudgetList, BudgetQuery, SetBudgetRequest};
+use clap::Subcommand;
+
+use super::budget::{Amount, amount, dollars};
+use crate::{
+    Remote,
+    output::{Format, json, line, table, text},
+};
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Command {
+    /// Show what your tenant has spent on models in this month, and its budget.
+    List {
+        /// Show every tenant that has a budget or has spent something, which needs an admin token.
+        #[arg(long)]
+        all_tenants: bool,
+        #[command(flatten)]
+        remote: Remote,
+    },
+    /// Set what a tenant may spend in a month, in each region. This replaces its whole budget, and needs an admin token.
+    Set {
+        /// The tenant.
+        tenant: String,
+        /// A limit of cost_usd, of tokens, or one of each.
+        #[arg(required = true, value_name = "LIMIT=AMOUNT", value_parser = limit)]
+        limits: Vec<Amount>,
+        /// What happens to a session that needs a model at a limit.
+        #[arg(long, value_parser = ["pause", "stop"], default_value = "pause")]
+        on_exceeded: String,
+        #[command(flatten)]
+        remote: Remote,
+    },
+    /// Remove the budget of a tenant, which needs an admin token. Its paused sessions go on.
+    Remove {
+        /// The tenant.
+        tenant: String,
+        #[command(flatten)]
+        remote: Remote,
+    },
+}
+
+fn limit(given: &str) -> Result<Amount, String> {
+    match given.split_once('=') {
+        Some(("cost_usd" | "tokens", _)) => amount(given),
+        _ => Err("expected cost_usd=AMOUNT or tokens=AMOUNT".to_owned()),
+    }
+}
+
+pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
+    let (remote, answer, done) = match command {
+        Command::List { all_tenants, remote } => {
+            let list =
+                remote.client()?.call(&budgets::LIST).query(&BudgetQuery { all_tenants }).send().await?;
+            if remote.output == Format::Json {
+                json(&list.json);
+            } else {
+                print(&list.body);
+            }
+            return Ok(ExitCode::SUCCESS);
+        }
+        Command::Set { tenant, limits, on_exceeded, remote } => {
+            let mut request =
+                SetBudgetRequest { on_exceeded: Some(on_exceeded), ..SetBudgetRequest::default() };
+            for limit in limits {
+                let before = match limit {
+                    Amount::CostMicrousd(cost) => request.cost_microusd.replace(cost.into()),
+                    Amount::Tokens(tokens) => request.tokens.replace(tokens.into()),
+                    _ => None,
+                };
+                anyhow::ensure!(before.is_none(), "a limit is given twice");
+            }
+            let answer = remote.client()?.call(&budgets::SET).path(&tenant).body(&request).send().await?;
+            (remote, answer.json, format!("set the monthly budget of {}", text(&tenant)))
+        }
+        Command::Remove { tenant, remote } => {
+            let answer = remote.client()?.call(&budgets::REMOVE).path(&tenant).send().await?;
+            (remote, answer.json, format!("{} has no budget now", text(&tenant)))
+        }
+    };
+    if remote.output == Format::Json {
+        json(&answer);
+    } else {
+        line(done);
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn print(list: &BudgetList) {
+    const TITLES: [&str; 9] = [
+        "tenant",
+        "month",
+        "cost",
+        "cost limit",
+        "tokens",
+        "token limit",
+        "on exceeded",
+        "exceeded",
+        "region",
+    ];
+    let has_regions = list.budgets.iter().any(|balance| balance.region.is_some());
+    let columns = TITLES.len() - usize::from(!has_regions);
+    let rows = list.budgets.iter().map(|balance| {
+        let cells = [
+            text(&balance.tenant),
+            text(&balance.month),
+            dollars(balance.spent.cost_microusd),
+            text(&balance.cost_microusd.map(dollars)),
+            text(&balance.spent.tokens),
+            text(&balance.tokens),
+            text(&balance.on_exceeded),
+            text(&balance.exceeded),
+            text(&balance.region),
+        ];
+        cells.into_iter().take(columns)
+    });
+    table(&TITLES[..columns], rows);
+    for region in &list.missing_regions {
+        line(format!("region {} does not answer: its spend is missing", text(region)));
+    }
+}

@@ -1,0 +1,225 @@
+//! Keeps the calls of models within the monthly budgets of their tenants, without a commit.
+//!
+//! Every node has a replica of every shard, so it adds up what they have counted. To that it adds the estimates of its
+//! own calls under way. It does not know those of other nodes, and that is how far a budget can be exceeded.
+
+use std::{pin::pin, sync::Arc, time::Duration};
+
+use consensus::Group;
+use futures_util::FutureExt as _;
+use hashbrown::HashMap;
+use ids::{SessionId, ShardId};
+use machine::{
+    Command, Failure, FailureClass, Month, OnExceeded, PauseReason, TenantBudget, Usage, paused_tenants,
+    tenant_budget, tenant_spend,
+};
+use parking_lot::Mutex;
+use tokio::{
+    sync::Notify,
+    time::{sleep, timeout},
+};
+
+use crate::{Services, permits::Permit, work::Job};
+
+/// How often those who wait for a budget look at it: it may have been raised, or a month may have begun.
+const POLL: Duration = Duration::from_millis(500);
+/// Pause between the commands that resume the sessions of a shard, so that its other work goes on.
+const RESUME_PAUSE: Duration = Duration::from_millis(20);
+/// Pause before a command is proposed again.
+const REPROPOSE_PAUSE: Duration = Duration::from_millis(50);
+
+/// The calls under way on a node, of the tenants that have a budget.
+#[derive(Debug, Default)]
+pub struct TenantAccounts(Mutex<HashMap<String, Arc<Account>>>);
+
+#[derive(Debug, Default)]
+struct Account {
+    /// Held by the call that is next, so that the end of a call wakes one, however many wait.
+    turn: tokio::sync::Mutex<()>,
+    reserved: Mutex<Usage>,
+    settled: Notify,
+}
+
+/// The estimate of a call, reserved until this is dropped.
+#[derive(Debug)]
+pub(crate) struct TenantReservation {
+    account: Arc<Account>,
+    estimate: Usage,
+}
+
+impl Drop for TenantReservation {
+    fn drop(&mut self) {
+        let (mut reserved, estimate) = (self.account.reserved.lock(), self.estimate);
+        reserved.tokens_in = reserved.tokens_in.saturating_sub(estimate.tokens_in);
+        reserved.tokens_out = reserved.tokens_out.saturating_sub(estimate.tokens_out);
+        reserved.cost_microusd = reserved.cost_microusd.saturating_sub(estimate.cost_microusd);
+        self.account.settled.notify_one();
+    }
+}
+
+/// What a tenant's budget says about a call.
+#[derive(Debug)]
+pub(crate) enum Verdict {
+    /// It may start.
+    Allowed(Option<Box<TenantReservation>>),
+    /// Its session fails.
+    Stopped(Failure),
+    /// Its session is paused, and the machine has the step back.
+    Paused,
+}
+
+/// A tenant's budget with what it has spent; `None` if it has none.
+type Balance = Option<(TenantBudget, Usage)>;
+
+impl Account {
+    /// Waits until spent and reserved together are below the budget, or until the spend alone has reached it.
+    async fn reserve(
+        self: &Arc<Self>,
+        estimate: Usage,
+        read: impl Fn() -> Result<Balance, storage::Error>,
+    ) -> Result<Option<TenantReservation>, (OnExceeded, PauseReason)> {
+        let _turn = self.turn.lock().await;
+        loop {
+            // Before the rows, so that a call that ends meanwhile counts twice instead of not at all.
+            let mut total = *self.reserved.lock();
+            match read() {
+                Ok(None) => return Ok(None),
+                Ok(Some((budget, spent))) => {
+                    if let Some(reason) = budget.exceeded_by(spent) {
+                        return Err((budget.on_exceeded, reason));
+                    }
+                    total += spent;
+                    if budget.exceeded_by(total).is_none() {
+                        *self.reserved.lock() += estimate;
+                        return Ok(Some(TenantReservation { account: Arc::clone(self), estimate }));
+                    }
+                }
+                Err(error) => tracing::error!(%error, "cannot read the budget of a tenant; retrying"),
+            }
+            let _ = timeout(POLL, self.settled.notified()).await;
+        }
+    }
+}
+
+/// The budget of a tenant, as this node has it.
+pub(crate) fn budget(services: &Services, tenant: &str) -> Result<Option<TenantBudget>, storage::Error> {
+    let Some(catalog) = services.groups.get(&ShardId(0)) else { return Ok(None) };
+    let view = catalog.latest();
+    let budget = tenant_budget(&view, tenant);
+    view.check().map(|()| budget)
+}
+
+/// The balance in the month in which the shard `led` counts now.
+fn balance(services: &Services, led: &Group, tenant: &str) -> Result<Balance, storage::Error> {
+    let Some(budget) = budget(services, tenant)? else { return Ok(None) };
+    let month = Month::containing(led.now().unwrap_or_else(|| services.clock.wall()));
+    let mut spent = Usage::default();
+    for group in services.groups.values() {
+        let view = group.latest();
+        spent += tenant_spend(&view, month, tenant);
+        view.check()?;
+    }
+    Ok(Some((budget, spent)))
+}
+
+impl Job {
+    /// Waits until the tenant's budget has room for a call, or has none left.
+    pub(crate) async fn reserve_for_tenant(
+        &self,
+        tenant: String,
+        estimate: Usage,
+        permit: &mut Permit<'_>,
+    ) -> Verdict {
+        let (services, group) = (&self.context.services, &self.context.group);
+        let account = Arc::clone(services.tenants.0.lock().entry(tenant.clone()).or_default());
+        let mut reserve = pin!(account.reserve(estimate, || balance(services, group, &tenant)));
+        let at_once = reserve.as_mut().now_or_never();
+        let has_waited = at_once.is_none();
+        let reserved = match at_once {
+            Some(reserved) => reserved,
+            None => permit.released(reserve).await,
+        };
+        match reserved {
+            Ok(_) if has_waited && self.root().is_some_and(|(_, is_paused)| is_paused) => {}
+            Ok(reservation) => return Verdict::Allowed(reservation.map(Box::new)),
+            Err((OnExceeded::Stop, reason)) => return Verdict::Stopped(failure(&reason)),
+            Err((OnExceeded::Pause, reason)) => self.pause_tree(reason).await,
+        }
+        while !workers::redispatch(group, &[self.work]).await {}
+        Verdict::Paused
+    }
+
+    /// The root of the session's tree, and whether it is paused.
+    fn root(&self) -> Option<(SessionId, bool)> {
+        let root = self.read(|rows| {
+            let ancestors = rows.session.ancestors(rows.view);
+            let (id, row) =
+                ancestors.last().map_or((self.work.session, rows.session), |(id, row)| (*id, &**row));
+            Ok((id, row.paused().is_some()))
+        });
+        root.ok().flatten()
+    }
+
+    /// Pauses the whole tree, so that the inbox lists it once and no parent's time runs out.
+    async fn pause_tree(&self, reason: PauseReason) {
+        while let Some((session, false)) = self.root() {
+            let pause = Command::Pause { session, reason: reason.clone() };
+            if self.context.group.propose_here(pause).await.is_ok() {
+                return;
+            }
+            sleep(REPROPOSE_PAUSE).await;
+        }
+    }
+}
+
+fn failure(reason: &PauseReason) -> Failure {
+    let message = format!(
+        "the tenant's monthly limit of {} {} is reached: retry the session next month, or once an administrator has \
+         raised the budget",
+        reason.limit,
+        reason.unit()
+    );
+    Failure::new(FailureClass::Limit, &format!("limit_{}", reason.code), message)
+}
+
+/// Resumes the sessions of a shard whose tenant's budget no longer pauses them, whenever this node leads it.
+pub(crate) async fn resume_paused(group: Group, services: Services) {
+    loop {
+        let tenants = if group.is_leader() { paused_tenants(&group.latest()) } else { Vec::new() };
+        let mut pause = POLL;
+        for tenant in tenants {
+            // After a change to `stop`, they go on to fail.
+            let may_go_on = balance(&services, &group, &tenant).is_ok_and(|balance| {
+                balance.is_none_or(|(budget, spent)| {
+                    budget.on_exceeded == OnExceeded::Stop || budget.exceeded_by(spent).is_none()
+                })
+            });
+            if may_go_on && group.propose_here(Command::ResumeTenant { tenant }).await.is_ok() {
+                pause = RESUME_PAUSE;
+            }
+        }
+        sleep(pause).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn calls_wait_for_those_under_way_and_end_at_the_budget() {
+        let tokens = |tokens_out| Usage { tokens_out, ..Usage::default() };
+        let budget = TenantBudget { cost_microusd: 0, tokens: 100, on_exceeded: OnExceeded::Pause };
+        let (account, spent) = (Arc::new(Account::default()), Mutex::new(30));
+        let reserve = || account.reserve(tokens(40), || Ok(Some((budget, tokens(*spent.lock())))));
+        let (first, second) = (reserve().await.unwrap(), reserve().await.unwrap());
+        let mut third = pin!(reserve());
+        assert!(timeout(POLL * 4, third.as_mut()).await.is_err(), "110 tokens are spent or reserved");
+        drop(first);
+        assert!(third.await.unwrap().is_some());
+        *spent.lock() = 100;
+        drop(second);
+        assert_eq!(reserve().await.unwrap_err().1.code, PauseReason::TENANT_TOKENS);
+        assert_eq!(*account.reserved.lock(), Usage::default());
+    }
+}

@@ -1,0 +1,118 @@
+//! What tenants have spent on models, and their monthly budgets. The engine enforces those.
+
+use std::collections::BTreeSet;
+
+use api::{
+    ApiError, Result,
+    budgets::{BudgetList, TenantBalance},
+};
+use ids::ShardId;
+use machine::{
+    Command, Feature, Month, TenantBudget, Usage, limits::NAME_BYTES_MAX, tenant_budget, tenant_spend,
+    tenants_with_budget, tenants_with_spend,
+};
+
+use crate::{errors, shards::Shards};
+
+/// Which tenants to list.
+#[derive(Debug, Clone, Copy)]
+pub enum Tenants<'a> {
+    /// This one, whatever it has.
+    One(&'a str),
+    /// Those that have a budget.
+    WithBudget,
+    /// Those that have a budget, or have spent something in this month or the one before.
+    All,
+}
+
+/// Lists and sets the budgets of tenants.
+#[derive(Debug)]
+pub struct Budgets {
+    shards: Shards,
+}
+
+impl Budgets {
+    /// Creates the service.
+    #[must_use]
+    pub fn new(shards: Shards) -> Self {
+        Self { shards }
+    }
+
+    /// Lists spend and budgets, with everything that was acknowledged before.
+    ///
+    /// # Errors
+    ///
+    /// A shard cannot be read.
+    pub async fn list(&self, tenants: Tenants<'_>) -> Result<BudgetList> {
+        for group in self.shards.node().groups().values() {
+            self.shards.read(group).await?;
+        }
+        Ok(BudgetList { budgets: self.local(tenants)?, missing_regions: Vec::new() })
+    }
+
+    /// Spend and budgets as this node has them.
+    ///
+    /// # Errors
+    ///
+    /// A replica cannot be read.
+    pub fn local(&self, tenants: Tenants<'_>) -> Result<Vec<TenantBalance>> {
+        let node = self.shards.node();
+        let month = Month::containing(node.clock().wall());
+        let catalog = self.shards.group(ShardId(0))?.latest();
+        let views: Vec<_> = node.groups().values().map(consensus::Group::latest).collect();
+        let names: BTreeSet<String> = match tenants {
+            Tenants::One(tenant) => [tenant.to_owned()].into(),
+            Tenants::WithBudget => tenants_with_budget(&catalog).into_iter().collect(),
+            Tenants::All => {
+                let spending = views.iter().flat_map(|view| tenants_with_spend(view, month));
+                spending.chain(tenants_with_budget(&catalog)).collect()
+            }
+        };
+        let balance = |tenant: String| {
+            let [spent, before] = [month, month.previous()].map(|month| {
+                let mut sum = Usage::default();
+                for view in &views {
+                    sum += tenant_spend(view, month, &tenant);
+                }
+                sum
+            });
+            let budget = tenant_budget(&catalog, &tenant);
+            TenantBalance {
+                tenant,
+                month: month.to_string(),
+                spent: spent.into(),
+                spent_last_month: before.into(),
+                cost_microusd: budget.map(|budget| budget.cost_microusd).filter(|limit| *limit > 0),
+                tokens: budget.map(|budget| budget.tokens).filter(|limit| *limit > 0),
+                on_exceeded: budget.map(|budget| budget.on_exceeded.name().to_owned()),
+                exceeded: budget.is_some_and(|budget| budget.exceeded_by(spent).is_some()),
+                region: None,
+            }
+        };
+        let balances = names.into_iter().map(balance).collect();
+        for view in views.iter().chain([&catalog]) {
+            view.check().map_err(errors::storage)?;
+        }
+        Ok(balances)
+    }
+
+    /// Sets the budget of a tenant, or removes it.
+    ///
+    /// # Errors
+    ///
+    /// The name is too long, or the change cannot be committed.
+    pub async fn set(&self, tenant: String, budget: Option<TenantBudget>) -> Result<()> {
+        if tenant.len() > NAME_BYTES_MAX {
+            let detail = format!("tenant: expected at most {NAME_BYTES_MAX} bytes, found {}", tenant.len());
+            return Err(ApiError::invalid(detail));
+        }
+        // Every shard must be able to count, and to pause its sessions.
+        for group in self.shards.node().groups().values() {
+            self.shards
+                .check_level(group, Feature::TenantBudgets.level(), "the budget of a tenant needs")
+                .await?;
+        }
+        let catalog = self.shards.group(ShardId(0))?;
+        self.shards.propose(catalog, Command::LimitTenant { tenant, budget }).await.map(drop)
+    }
+}
