@@ -22,7 +22,7 @@ pub struct Tree {
     pub holds: bool,
     /// Set while it is paused.
     pub paused: Option<Paused>,
-    /// The limits at its start, once it has been resumed.
+    /// The limits that its start or its last correction has set, once it has been resumed.
     pub first_limits: Option<SessionLimits>,
     /// When its retention ends, if that was postponed for its parent.
     pub kept_until: Option<Timestamp>,
@@ -169,6 +169,18 @@ impl SessionLimits {
             *limit = if *limit == 0 { 0 } else { limit.saturating_add(more) };
         }
         self
+    }
+
+    /// What has been added to earlier limits.
+    pub(crate) fn raised_since(&self, before: &Self) -> Self {
+        Self {
+            steps: self.steps.saturating_sub(before.steps),
+            iterations: self.iterations.saturating_sub(before.iterations),
+            tokens: self.tokens.saturating_sub(before.tokens),
+            cost_microusd: self.cost_microusd.saturating_sub(before.cost_microusd),
+            duration_ms: self.duration_ms.saturating_sub(before.duration_ms),
+            ..Self::default()
+        }
     }
 
     /// The limit, other than that of time, that allows no more work after this usage.

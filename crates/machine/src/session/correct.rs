@@ -51,6 +51,11 @@ impl SessionRow {
     pub(crate) fn unextended_limits(&self) -> SessionLimits {
         SessionLimits { duration_ms: self.limits.duration_ms.saturating_sub(self.extended_ms), ..self.limits }
     }
+
+    /// Its limits as its start or its last correction has set them, without what resumptions have added.
+    pub(crate) fn unraised_limits(&self) -> SessionLimits {
+        self.tree.as_ref().and_then(|tree| tree.first_limits).unwrap_or_else(|| self.unextended_limits())
+    }
 }
 
 /// A correction that has been checked, and the rows that it puts or deletes.
@@ -94,12 +99,16 @@ impl<T: Tables> Update<'_, T> {
             self.tables.put(Key::Definition(hash), Row::Definition(Arc::clone(&definition)));
             definition
         });
-        let current = self.row.unextended_limits();
-        let first = self.row.tree.as_ref().and_then(|tree| tree.first_limits).unwrap_or(current);
+        let first = self.row.unraised_limits();
         let limits = self.row.corrections.as_ref().map_or(first, |corrections| corrections.limits);
         let definitions = self.row.definitions().collect();
         self.row.corrections = Some(Arc::new(Corrections { definitions, limits }));
-        self.row.limits = definition.limits.tightened(&requested(current, &self.definition.limits));
+        let corrected = definition.limits.tightened(&requested(first, &self.definition.limits));
+        // What people have granted has been spent, so the session could not go on without it.
+        self.row.limits = corrected.raised(&self.row.unextended_limits().raised_since(&first));
+        if let Some(first) = self.row.tree.as_mut().and_then(|tree| tree.first_limits.as_mut()) {
+            *first = corrected;
+        }
         (self.row.definition, self.row.extended_ms) = (hash, 0);
         self.definition = definition;
         self.event(None, EventData::SessionCorrected { definition: workflow });
@@ -291,7 +300,10 @@ impl<R: Read> Planner<'_, R> {
         let (old, new) = (self.old, self.new);
         let (old, new) = (old.node(step.node), new.definition.node(step.node));
         // With nothing to lose, it evaluates its items or conditions again.
-        if (remaining > 0 || old.spec != new.spec) && !self.has_results(&row) {
+        let is_changed = old.spec != new.spec;
+        // A child keeps its workflow and its input, so going on with it would ignore the correction.
+        let needs_new_child = is_changed && row.detail.child().is_some();
+        if needs_new_child || (remaining > 0 || is_changed) && !self.has_results(&row) {
             row = emptied(row);
         }
         if has_open_scopes(self.tables, self.id, &row) {

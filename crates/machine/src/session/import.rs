@@ -156,7 +156,7 @@ pub(crate) fn mark_imported<T: Tables>(
             update.tables.delete(&Key::Timer(at, id, TimerKind::Deadline));
         }
         (update.row.created_at, update.row.admitted_at) = (now, None);
-        let limits = if update.row.corrections.is_some() { update.row.unextended_limits() } else { *limits };
+        let limits = if update.row.corrections.is_some() { update.row.unraised_limits() } else { *limits };
         (update.row.limits, update.row.extended_ms) = (limits, 0);
         update.tables.put(index_key(&update.row), Row::Present);
         if !update.has_begun() {

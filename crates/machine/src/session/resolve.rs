@@ -32,6 +32,8 @@ pub(crate) fn resolve<T: Tables>(
     check_size(&*update.tables, &row, resolution)?;
     match resolution {
         Resolution::Saved { after, results } => update.check_room_for_results(&row, *after, results)?,
+        // The child stores its input, and its parent does not.
+        Resolution::Child(_) => {}
         _ => update.check_room(resolution.values(), 0)?,
     }
     let report = fitted(&update, resolution, report.clone());

@@ -12,8 +12,10 @@ use crate::{
     Read, Refusal, Row, SessionLimits, SessionRow, SessionStatus, StartSession, StepDetail, StepRow,
     StepStatus, Tables, Tree, Value,
     apply::{Result, check_len},
+    chunk::holding::check_room,
     limits,
     session::{retry::restart, start, update::Update},
+    staging::is_staged,
 };
 
 /// The child that a step has started for its current attempt. The copy of a session has none of the original's.
@@ -84,10 +86,13 @@ impl<T: Tables> Update<'_, T> {
             admission: Admission { not_before: None, delay_ms: 0, lock: None, ..self.row.admission.clone() },
         };
         start::check(&start)?;
-        if self.tables.session(child.session).is_some() {
+        if self.tables.session(child.session).is_some() || is_staged(&*self.tables, child.session) {
             return Err(Refusal::IdReused(child.session));
         }
-        self.tables.definition(child.definition).ok_or(Refusal::UnknownDefinition(child.definition))?;
+        let definition =
+            self.tables.definition(child.definition).ok_or(Refusal::UnknownDefinition(child.definition))?;
+        // Whatever would refuse the start must do so before the step waits for it.
+        check_room(&*self.tables, (child.session, &definition.limits, 0), core::iter::once(&child.input))?;
         self.await_child(step, row, (child.session, &child.workflow), false);
         if self.row.paused().is_some() {
             self.notify(child.session);

@@ -19,4 +19,5 @@ mod script;
 mod spend;
 mod stages;
 mod tasks;
+mod tree_changes;
 mod trees;

@@ -36,6 +36,7 @@ const WORKFLOWS: [&str; 7] = [
     "name: wide\nsteps:\n  - id: m\n    map:\n      items: '[1]'\n      parallel: 2\n      steps:\n        \
      - {id: n, map: {items: '[1]', parallel: 256, steps: [{id: c, child: {workflow: w}}]}}\n",
 ];
+pub(crate) const PAUSING: usize = 2;
 pub(crate) const LEAF: usize = 4;
 pub(crate) const ONE: usize = 5;
 const WIDE: usize = 6;
