@@ -92,7 +92,8 @@ impl BudgetArgs {
 }
 
 /// Who can do what about a session that the budget of its tenant has paused.
-pub(super) const TENANT_ADVICE: &str = "it goes on by itself next month, or once an administrator has raised the budget with `orchestra budgets set`";
+pub(super) const TENANT_ADVICE: &str = "it goes on by itself next month, or once an administrator has \
+    raised the budget with `orchestra budgets set`";
 
 /// Whether the limit of a pause is that of the tenant.
 pub(super) fn is_tenant_budget(pause: &Pause) -> bool {

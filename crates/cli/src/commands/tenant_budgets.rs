@@ -21,7 +21,8 @@ pub(crate) enum Command {
         #[command(flatten)]
         remote: Remote,
     },
-    /// Set what a tenant may spend in a month, in each region. This replaces its whole budget, and needs an admin token.
+    /// Set what a tenant may spend in a month, in each region. This replaces its whole budget, and needs an admin
+    /// token.
     Set {
         /// The tenant.
         tenant: String,
