@@ -16,6 +16,8 @@ mod recovery;
 mod removal;
 mod schedules;
 mod script;
+mod spend;
 mod stages;
 mod tasks;
+mod tree_changes;
 mod trees;
