@@ -265,6 +265,7 @@ fn sessions_of(command: &Command) -> Vec<SessionId> {
         | Command::LimitQueue { .. }
         | Command::ClearCache { .. }
         | Command::Memory { .. }
+        | Command::DeleteConversation { .. }
         | Command::Schedule { .. }
         | Command::Finalize { .. }
         | Command::BeginEpoch { .. }

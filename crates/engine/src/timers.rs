@@ -94,16 +94,20 @@ fn next_firing(tables: &impl Read, horizon: Timestamp) -> Option<Timestamp> {
     let of_sessions = scan(|at| Key::Timer(at, SessionId::default(), TimerKind::Deadline), REMOVAL_BATCH);
     let of_memory = scan(|at| Key::MemoryTimer(at, NamespaceId(0), MemoryTimerKind::Change(0)), 1);
     let of_chunks = scan(|at| Key::ChunkTimer(at, Digest::default()), 1);
-    let times = (1..).zip(of_sessions.into_iter().chain(of_memory).chain(of_chunks)).filter_map(
-        |(count, (key, _))| match key {
+    let of_conversations = scan(|at| Key::ConversationTimer(at, 0, 0, String::new(), String::new()), 1);
+    let times = (1..)
+        .zip(of_sessions.into_iter().chain(of_memory).chain(of_chunks).chain(of_conversations))
+        .filter_map(|(count, (key, _))| match key {
             // The last of a full batch must not wait: any kind of timer may follow it.
             Key::Timer(at, _, TimerKind::Retention) if count < REMOVAL_BATCH => {
                 Some(at.plus_millis(REMOVAL_DELAY_MS))
             }
-            Key::Timer(at, ..) | Key::MemoryTimer(at, ..) | Key::ChunkTimer(at, _) => Some(at),
+            Key::Timer(at, ..)
+            | Key::MemoryTimer(at, ..)
+            | Key::ChunkTimer(at, _)
+            | Key::ConversationTimer(at, ..) => Some(at),
             _ => None,
-        },
-    );
+        });
     times.min()
 }
 

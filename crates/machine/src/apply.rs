@@ -8,7 +8,8 @@ use ids::{SessionId, StepId, Timestamp};
 
 use crate::{
     Command, Effect, Feature, Input, Key, Outcome, Output, PendingRow, Read, Refusal, Row, ShardRow, Tables,
-    Value, Work, alert, cache, catalog, chunk, inbox, is_chunked, limits, memory, origin, queue, schedule,
+    Value, Work, alert, cache, catalog, chunk, conversation, inbox, is_chunked, limits, memory, origin,
+    queue, schedule,
     session::{
         approve, budget, cancel, expiry, import, once, redispatch, resolve, retry, signal, stages, start,
         suspect, timers, tree,
@@ -73,6 +74,9 @@ pub(crate) fn apply_one<T: Tables>(
         Command::ClearCache { tenant } => cache::clear(tables, tenant.as_deref()),
         Command::Memory { tenant, namespace, update } => {
             memory::update(tables, now, (tenant, namespace), update, effects)
+        }
+        Command::DeleteConversation { tenant, name, id } => {
+            conversation::delete(tables, now, (tenant, name, *id), effects)
         }
         Command::Schedule { tenant, name, update } => {
             schedule::update(tables, now, (tenant, name), update, effects)

@@ -169,6 +169,15 @@ pub enum Command {
         /// The update.
         update: MemoryUpdate,
     },
+    /// Deletes a conversation, if it exists; since feature level 4.
+    DeleteConversation {
+        /// Owning tenant.
+        tenant: String,
+        /// Its name.
+        name: String,
+        /// Its id, so that a repetition spares a later conversation of that name.
+        id: u64,
+    },
     /// Updates a schedule; since feature level 3.
     Schedule {
         /// Owning tenant.
@@ -427,6 +436,8 @@ pub enum Resolution {
     Renewed(Value),
     /// A step starts a child, and waits for it. Since feature level 4.
     Child(Box<ChildStart>),
+    /// An agent completed, and adds to the conversation of its session. Since feature level 4.
+    Replied(Box<crate::Reply>),
 }
 
 /// The result of a part of a task. It is computed only once, however often the task is worked on.

@@ -84,6 +84,8 @@ pub enum Feature {
     /// A workflow declares the lock, priority and fairness of its sessions. So a schedule may start a session in
     /// another shard.
     DeclaredAdmission,
+    /// Named conversations.
+    Conversations,
     /// Sessions that a step of another one starts.
     Children,
     /// Limits say what happens when they are reached, and sessions pause.
@@ -131,6 +133,7 @@ impl Feature {
             | Self::LargeValues
             | Self::RecoveryErrors
             | Self::DeclaredAdmission
+            | Self::Conversations
             | Self::Children
             | Self::Pauses
             | Self::Calls

@@ -25,6 +25,7 @@ mod cache;
 mod catalog;
 mod chunk;
 mod command;
+mod conversation;
 mod definition;
 mod event;
 mod feature;
@@ -62,6 +63,9 @@ pub use command::{
     Revision, SavedResult, StartSession, TaskWait,
 };
 pub use command::{ChildStart, Resume};
+pub use conversation::{
+    ConversationRow, Exchange, ExchangeRow, Reply, conversation_lock, read_conversation, read_exchange,
+};
 pub use definition::{
     Backoff, Block, Case, Definition, Invalid, Node, NodeKind, OnFailure, Recover, Retry, SessionLimits, Wait,
 };

@@ -181,6 +181,9 @@ pub const IMPORT_IDLE_MS: u64 = 3_600_000;
 /// Corrections of the workflow of a session. Its row names every earlier definition.
 pub const CORRECTIONS_MAX: usize = 32;
 
+/// Bytes of the name of a conversation. It is a part of the key of a lock.
+pub const CONVERSATION_NAME_BYTES_MAX: usize = 100;
+
 /// Longest retry delay that a vendor can request, in milliseconds.
 pub const PAUSE_MS_MAX: u32 = 3_600_000;
 

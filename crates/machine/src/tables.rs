@@ -97,6 +97,12 @@ pub enum Key {
     Import(SessionId),
     /// A row of such an import, which gets the inner key with the last stage. That key is never staged itself.
     Staged(SessionId, Box<Key>),
+    /// A conversation, by tenant and name.
+    Conversation(String, String),
+    /// An exchange, by the id of its conversation and its number.
+    Exchange(u64, u64),
+    /// When a conversation is removed: its id, the first exchange that is left, its tenant and its name.
+    ConversationTimer(Timestamp, u64, u64, String, String),
 }
 
 impl Key {
@@ -211,6 +217,10 @@ pub enum Row {
     Lock(Box<LockRow>),
     /// Of [`Key::QueueLimit`].
     QueueLimit(QueueLimit),
+    /// Of [`Key::Conversation`].
+    Conversation(Box<crate::ConversationRow>),
+    /// Of [`Key::Exchange`].
+    Exchange(Box<crate::ExchangeRow>),
     /// Of [`Key::Holding`]: the bytes of the chunk that count against the session's limit.
     Holding(u32),
     /// Of [`Key::Chunk`].

@@ -134,6 +134,7 @@ fn value_len(row: Option<&Row>) -> usize {
         Some(Row::Event(event, _)) => event.data.content_len(),
         Some(Row::Item(value)) => value.len(),
         Some(Row::Chunk(chunk)) => chunk.stored().len(),
+        Some(Row::Exchange(row)) => row.exchange.question.len() + row.exchange.answer.len(),
         Some(Row::Definition(definition)) => definition.source.len(),
         Some(Row::Memory(row)) => {
             let vectors = row.embeddings.iter().map(|of| of.vector.len()).sum::<usize>();

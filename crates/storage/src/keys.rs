@@ -54,6 +54,9 @@ enum Tag {
     ChunkTimer = 39,
     Import = 40,
     Staged = 41,
+    Conversation = 42,
+    Exchange = 43,
+    ConversationTimer = 44,
 }
 
 /// Key prefix of one incarnation of a shard.
@@ -166,6 +169,11 @@ pub(crate) fn append_key(out: &mut Vec<u8>, key: &Key) {
         Key::ChunkTimer(at, digest) => out.tag(Tag::ChunkTimer).number(at.0).raw(&digest.0),
         Key::Import(id) => out.tag(Tag::Import).session(*id),
         Key::Staged(id, inner) => out.tag(Tag::Staged).session(*id).raw(&encode_key(inner)),
+        Key::Conversation(tenant, name) => out.tag(Tag::Conversation).text(tenant).text(name),
+        Key::Exchange(id, number) => out.tag(Tag::Exchange).number(*id).number(*number),
+        Key::ConversationTimer(at, id, next, tenant, name) => {
+            out.tag(Tag::ConversationTimer).number(at.0).number(*id).number(*next).text(tenant).text(name)
+        }
         Key::InboxCursor(id, step) => out.tag(Tag::InboxCursor).session(*id).step(*step),
         Key::Inbox(tenant, since, id, step) => {
             out.tag(Tag::Inbox).text(tenant).number(since.0).session(*id).step(*step)
@@ -241,6 +249,12 @@ pub fn decode_key(bytes: &[u8]) -> Option<Key> {
         39 => Key::ChunkTimer(Timestamp(read.number()?), Digest(read.take()?)),
         40 => Key::Import(read.session()?),
         41 => Key::Staged(read.session()?, Box::new(read.inner_key()?)),
+        42 => Key::Conversation(read.text()?, read.text()?),
+        43 => Key::Exchange(read.number()?, read.number()?),
+        44 => {
+            let at = Timestamp(read.number()?);
+            Key::ConversationTimer(at, read.number()?, read.number()?, read.text()?, read.text()?)
+        }
         _ => return None,
     };
     read.0.is_empty().then_some(key)
@@ -390,8 +404,19 @@ mod tests {
         ]
     }
 
+    fn conversation_key() -> impl Strategy<Value = Key> {
+        prop_oneof![
+            (text(), text()).prop_map(|(tenant, name)| Key::Conversation(tenant, name)),
+            (0u64..3, any::<u64>()).prop_map(|(id, number)| Key::Exchange(id, number)),
+            (0u64..3, 0u64..3, 0u64..3, text(), text()).prop_map(|(at, id, next, tenant, name)| {
+                Key::ConversationTimer(Timestamp(at), id, next, tenant, name)
+            }),
+        ]
+    }
+
     fn key() -> impl Strategy<Value = Key> {
         prop_oneof![
+            3 => conversation_key(),
             4 => chunk_key(),
             7 => memory_key(),
             20 => session_key(),

@@ -24,6 +24,15 @@ pub fn check_chunks(tables: &impl Read) -> Result<(), String> {
         check_reference(tables, key, row)
     })?;
     let mut counted = BTreeMap::<Digest, u64>::new();
+    each_row(tables, Key::Exchange(0, 0)..Key::Exchange(u64::MAX, 0), |key, row| {
+        let Row::Exchange(row) = row else { return Ok(()) };
+        for digest in row.exchange.chunks() {
+            *counted.entry(digest).or_default() += 1;
+        }
+        check_stored(tables, &row.exchange.question)
+            .and_then(|()| check_stored(tables, &row.exchange.answer))
+            .map_err(|refusal| format!("{key:?}: {refusal:?}"))
+    })?;
     let (mut chunks, mut bytes, mut holder_rows) = (0, 0, 0);
     // The tables are visited in the order of these arms.
     each_row(tables, Key::Holding(session, digest)..timer(u64::MAX), |key, row| match (key, row) {

@@ -98,7 +98,7 @@ pub(crate) fn add_holder(tables: &mut impl Tables, digest: Digest) {
 /// Counts a holder less. Returns whether the chunk is due for removal now.
 ///
 /// Its timer removes it, because that reads its bytes, and one command may release thousands.
-pub(super) fn remove_holder(tables: &mut impl Tables, now: Timestamp, digest: Digest) -> bool {
+pub(crate) fn remove_holder(tables: &mut impl Tables, now: Timestamp, digest: Digest) -> bool {
     let Some(mut row) = holders(&*tables, digest) else { return false };
     debug_assert!(row.holders > 0, "chunk {digest} does not count its holder");
     row.holders = row.holders.saturating_sub(1);

@@ -88,7 +88,7 @@ pub fn chunk_digest(text: &[u8]) -> Digest {
 /// What keeps a chunk. It is apart from the bytes, which are written only once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ChunkHoldersRow {
-    /// Number of sessions that hold the chunk.
+    /// Number of sessions and exchanges that hold the chunk.
     pub holders: u64,
     /// Length of its text in bytes.
     pub text_len: u32,

@@ -5,16 +5,17 @@ use alloc::{sync::Arc, vec, vec::Vec};
 use ids::SessionId;
 
 use super::manifest::MANIFEST_BYTES_MIN;
-use crate::{Approval, Command, Decision, Resolution, SavedResult, Value, is_chunked, limits};
+use crate::{Approval, Command, Decision, Reply, Resolution, SavedResult, Value, is_chunked, limits};
 
 impl Resolution {
-    /// Its values.
+    /// The values that a session stores of it.
     pub fn values(&self) -> impl Iterator<Item = &Value> {
         let (values, results): (&[Value], &[SavedResult]) = match self {
             Self::Completed(value) | Self::Renewed(value) | Self::Called { answer: value, .. } => {
                 (core::slice::from_ref(value), &[])
             }
             Self::Child(child) => (core::slice::from_ref(&child.input), &[]),
+            Self::Replied(reply) => (core::slice::from_ref(&reply.output), &[]),
             Self::Items(items) => (items, &[]),
             Self::Saved { results, .. } => (&[], results),
             Self::Failed { .. }
@@ -31,6 +32,10 @@ impl Resolution {
         match self {
             Self::Completed(value) | Self::Renewed(value) | Self::Called { answer: value, .. } => vec![value],
             Self::Child(child) => vec![&mut child.input],
+            Self::Replied(reply) => {
+                let Reply { output, exchange, .. } = &mut **reply;
+                vec![output, &mut exchange.question, &mut exchange.answer]
+            }
             Self::Items(items) => items.iter_mut().collect(),
             Self::Saved { results, .. } => {
                 results.iter_mut().filter_map(|saved| saved.result.as_mut().ok()).collect()
@@ -73,7 +78,16 @@ impl Command {
             }
             Self::ResolveStep(resolve) => {
                 let transcript = resolve.report.as_ref().and_then(|report| report.transcript.as_ref());
-                resolve.resolution.values().chain(transcript).for_each(visit);
+                let exchange = match &resolve.resolution {
+                    Resolution::Replied(reply) => Some([&reply.exchange.question, &reply.exchange.answer]),
+                    _ => None,
+                };
+                resolve
+                    .resolution
+                    .values()
+                    .chain(exchange.into_iter().flatten())
+                    .chain(transcript)
+                    .for_each(visit);
                 Some(resolve.session)
             }
             Self::Signal { session, payload: value, .. }
@@ -102,6 +116,7 @@ impl Command {
             | Self::CheckDigest { .. }
             | Self::ClearCache { .. }
             | Self::Memory { .. }
+            | Self::DeleteConversation { .. }
             | Self::Schedule { .. }
             | Self::LimitQueue { .. }
             | Self::Finalize { .. }

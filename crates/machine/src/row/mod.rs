@@ -47,6 +47,8 @@ pub struct ShardRow {
     pub first_start_at: Timestamp,
     /// Whether sessions wait for the archive when their retention is over. Since feature level 4.
     pub archives: bool,
+    /// Number of conversations begun so far, which numbers them. Since feature level 4.
+    pub conversations: u64,
     /// Number of imports in stages that have a row. Without any, a start need not look for one. Since feature level 4.
     pub imports: u32,
     /// Number of its chunks. Since feature level 4.

@@ -34,6 +34,9 @@ pub(crate) fn resolve<T: Tables>(
         Resolution::Saved { after, results } => update.check_room_for_results(&row, *after, results)?,
         _ => update.check_room(resolution.values(), 0)?,
     }
+    if let Resolution::Replied(reply) = resolution {
+        update.check_reply(reply)?;
+    }
     let report = fitted(&update, resolution, report.clone());
 
     let mut row = row;
@@ -47,6 +50,10 @@ pub(crate) fn resolve<T: Tables>(
     match resolution {
         Resolution::Completed(output) => {
             update.complete(*step, row, OutputRef::None, Some(output.clone()), report);
+        }
+        Resolution::Replied(reply) => {
+            update.add_exchange(reply);
+            update.complete(*step, row, OutputRef::None, Some(reply.output.clone()), report);
         }
         Resolution::Failed { failure, random, pause } => {
             update.attempt_failed(*step, row, failure.clone(), *random, *pause, report);
@@ -92,6 +99,7 @@ fn check_size(
 ) -> core::result::Result<(), Refusal> {
     match resolution {
         Resolution::Completed(output) => check_value("output", output),
+        Resolution::Replied(reply) => check_value("output", &reply.output),
         Resolution::Renewed(input) => check_value("input", input),
         Resolution::Called { answer, calls } => {
             check_len("calls", calls.len(), limits::CALLS_MAX)?;

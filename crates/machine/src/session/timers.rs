@@ -7,7 +7,7 @@ use ids::{SessionId, StepId, Timestamp};
 use crate::{
     Effect, Failure, FailureClass, Key, Outcome, StepStatus, Tables, TimerKind,
     apply::Result,
-    chunk, limits, memory,
+    chunk, conversation, limits, memory,
     session::{admission::unlock, expiry, sweep, update::Update},
 };
 
@@ -35,6 +35,7 @@ pub(crate) fn fire<T: Tables>(tables: &mut T, now: Timestamp, effects: &mut Vec<
         more |= fire_one(tables, now, session, kind, effects);
     }
     more |= memory::fire_timers(tables, now, effects);
+    more |= conversation::fire_timers(tables, now);
     more |= chunk::lifetime::fire_timers(tables, now);
     Ok(Outcome::Fired { more })
 }

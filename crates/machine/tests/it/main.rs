@@ -5,6 +5,7 @@
 mod admission;
 mod archive;
 mod chunks;
+mod conversations;
 mod corrections;
 mod cost;
 mod definitions;

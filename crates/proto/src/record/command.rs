@@ -14,7 +14,7 @@ use super::{
         to_digest, to_durability, to_failure, to_idempotency, to_labels, to_limits, to_ownership, to_report,
         to_saved_result, to_session, to_step, to_step_option, to_u16, to_u128, to_unclean_end, unclean_end,
     },
-    definition, history, import, memory, missing, schedule, tree,
+    conversation, definition, history, import, memory, missing, schedule, tree,
 };
 use crate::{
     envelope::Error,
@@ -94,6 +94,13 @@ pub(super) fn encode(command: &Command) -> storage::Command {
         Command::SetArchiving(archives) => Kind::SetArchiving(*archives),
         Command::Archived(sessions) => Kind::Archived(encode_archived(sessions)),
         Command::PutChunk(put) => Kind::PutChunk(chunk::encode(put)),
+        Command::DeleteConversation { tenant, name, id } => {
+            Kind::DeleteConversation(storage::DeleteConversation {
+                tenant: tenant.clone(),
+                name: name.clone(),
+                id: *id,
+            })
+        }
         Command::FireTimers => Kind::FireTimers(Empty {}),
         Command::CheckDigest { agreed } => Kind::CheckDigest(storage::CheckDigest {
             position: agreed.map(|(position, _)| position.0),
@@ -217,6 +224,7 @@ fn encode_resolve(resolve: &ResolveStep) -> storage::ResolveStep {
                 results: results.iter().map(saved_result).collect(),
             }),
             Resolution::Child(child) => Message::Child(tree::encode_child(child)),
+            Resolution::Replied(reply) => Message::Replied(Box::new(conversation::encode_reply(reply))),
             Resolution::Renewed(input) => Message::Renewed(input.clone()),
             Resolution::Suspended(TaskWait { name, signal, for_ms }) => {
                 Message::Suspended(storage::TaskWait {
@@ -229,6 +237,7 @@ fn encode_resolve(resolve: &ResolveStep) -> storage::ResolveStep {
     }
 }
 
+#[expect(clippy::too_many_lines, reason = "an arm for every command")]
 pub(super) fn decode(command: storage::Command) -> Result<Command, Error> {
     Ok(match command.kind.ok_or_else(|| missing("a command"))? {
         Kind::PutDefinition(put) => Command::PutDefinition(Arc::new(definition::decode(*put)?)),
@@ -293,6 +302,9 @@ pub(super) fn decode(command: storage::Command) -> Result<Command, Error> {
             command: once.command.map(|command| decode(*command).map(Box::new)).transpose()?,
         },
         Kind::PutChunk(put) => Command::PutChunk(chunk::decode(put)?),
+        Kind::DeleteConversation(storage::DeleteConversation { tenant, name, id }) => {
+            Command::DeleteConversation { tenant, name, id }
+        }
         Kind::FireTimers(_) => Command::FireTimers,
         Kind::CheckDigest(of) => Command::CheckDigest {
             agreed: match of.position {
@@ -364,6 +376,7 @@ fn decode_resolve(resolve: storage::ResolveStep) -> Result<ResolveStep, Error> {
                     .collect::<Result<_, _>>()?,
             },
             Message::Child(child) => Resolution::Child(tree::decode_child(*child)?),
+            Message::Replied(reply) => Resolution::Replied(Box::new(conversation::decode_reply(*reply)?)),
             Message::Renewed(input) => Resolution::Renewed(input),
             Message::Suspended(of) => {
                 Resolution::Suspended(TaskWait { name: of.name, signal: of.signal, for_ms: of.for_ms })

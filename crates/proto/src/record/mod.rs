@@ -5,6 +5,7 @@ mod alert;
 mod chunk;
 mod command;
 mod common;
+mod conversation;
 mod definition;
 mod event;
 mod history;
@@ -135,6 +136,9 @@ pub fn command_len(command: &Command) -> usize {
                     Resolution::Failed { failure, .. } => failure.message.len(),
                     Resolution::Saved { results, .. } => results.iter().map(result_len).sum(),
                     Resolution::Suspended(wait) => wait.name.len(),
+                    Resolution::Replied(reply) => {
+                        reply.output.len() + reply.exchange.question.len() + reply.exchange.answer.len()
+                    }
                     Resolution::Child(child) => BASE + child.input.len() + labels_len(&child.labels),
                     Resolution::Skipped
                     | Resolution::Entered
@@ -187,6 +191,7 @@ pub fn command_len(command: &Command) -> usize {
         | Command::Resume(_)
         | Command::Correct { .. }
         | Command::Delete { .. }
+        | Command::DeleteConversation { .. }
         | Command::FireTimers
         | Command::CheckDigest { .. }
         | Command::LimitQueue { .. }

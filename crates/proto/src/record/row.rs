@@ -17,7 +17,7 @@ use super::{
         to_digest, to_durability, to_failure, to_idempotency, to_labels, to_limits, to_optional_u128,
         to_ownership, to_session, to_step_option, to_u16, to_unclean_end, to_usage, unclean_end, usage,
     },
-    definition, event, import, memory, missing, schedule, tree,
+    conversation, definition, event, import, memory, missing, schedule, tree,
 };
 use crate::{
     envelope::{self, Error, Kind},
@@ -43,6 +43,7 @@ pub(super) fn encode(row: &Row, out: &mut Vec<u8>) {
                 founded_at: row.founded_at.0,
                 first_start_at: row.first_start_at.0,
                 archives: row.archives,
+                conversations: row.conversations,
                 imports: row.imports,
                 chunks: row.chunks,
                 chunk_bytes: row.chunk_bytes,
@@ -93,6 +94,8 @@ pub(super) fn encode(row: &Row, out: &mut Vec<u8>) {
         Row::Schedule(row) => seal(out, &schedule::encode_row(row)),
         Row::Queued(row) => seal(out, &admission::encode_queued(*row)),
         Row::Lock(row) => seal(out, &admission::encode_lock(**row)),
+        Row::Conversation(row) => seal(out, &conversation::encode_row(row)),
+        Row::Exchange(row) => seal(out, &conversation::encode_exchange_row(row)),
         Row::Holding(bytes) => seal(out, &storage::HoldingRow { bytes: *bytes }),
         Row::Chunk(row) => seal(out, &chunk::encode(row)),
         Row::ChunkHolders(row) => seal(out, &chunk::encode_holders(row)),
@@ -169,6 +172,8 @@ pub(super) fn decode(key: &Key, bytes: &[u8]) -> Result<Row, Error> {
         Key::Schedule(..) => Row::Schedule(Box::new(schedule::decode_row(unseal(bytes)?)?)),
         Key::Queued(_) => Row::Queued(admission::decode_queued(unseal(bytes)?)),
         Key::Lock(..) => Row::Lock(Box::new(admission::decode_lock(&unseal(bytes)?)?)),
+        Key::Conversation(..) => Row::Conversation(Box::new(conversation::decode_row(&unseal(bytes)?)?)),
+        Key::Exchange(..) => Row::Exchange(Box::new(conversation::decode_exchange_row(unseal(bytes)?)?)),
         Key::Holding(..) => Row::Holding(unseal::<storage::HoldingRow>(bytes)?.bytes),
         Key::Chunk(_) => Row::Chunk(chunk::decode(unseal(bytes)?)?),
         Key::ChunkHolders(_) => Row::ChunkHolders(chunk::decode_holders(unseal(bytes)?)),
@@ -176,6 +181,7 @@ pub(super) fn decode(key: &Key, bytes: &[u8]) -> Result<Row, Error> {
         Key::Staged(_, inner) => decode(inner, bytes)?,
         Key::Listener(..)
         | Key::ChunkTimer(..)
+        | Key::ConversationTimer(..)
         | Key::Signal(..)
         | Key::SignalId(..)
         | Key::Timer(..)
@@ -209,6 +215,7 @@ fn decode_shard(row: &storage::ShardRow) -> Result<ShardRow, Error> {
         founded_at: Timestamp(row.founded_at),
         first_start_at: Timestamp(row.first_start_at),
         archives: row.archives,
+        conversations: row.conversations,
         imports: row.imports,
         chunks: row.chunks,
         chunk_bytes: row.chunk_bytes,

@@ -7,6 +7,7 @@
 
 mod admission;
 mod chunks;
+mod conversations;
 mod events;
 mod fuzz;
 mod imports;

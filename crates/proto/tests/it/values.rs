@@ -233,6 +233,7 @@ pub(crate) fn commands() -> Vec<(String, Command)> {
     let call = Node { kind: NodeKind::Call, ..agent() };
     all.push(Command::PutDefinition(Arc::new(Definition { nodes: vec![call], ..definition() })));
     all.extend(imports::commands());
+    all.extend(crate::conversations::commands(session()));
     all.into_iter().map(|command| (command_name(&command).to_owned(), command)).collect()
 }
 
@@ -277,6 +278,7 @@ fn command_name(command: &Command) -> &'static str {
         Command::LimitQueue { .. } => "LimitQueue",
         Command::ClearCache { .. } => "ClearCache",
         Command::Memory { .. } => "Memory",
+        Command::DeleteConversation { .. } => "DeleteConversation",
         Command::Schedule { .. } => "Schedule",
         Command::Alert { .. } => "Alert",
     }
@@ -488,6 +490,7 @@ pub(crate) fn rows() -> Vec<(String, Key, Row)> {
         &step_row(StepStatus::Waiting, OutputRef::None, StepDetail::None),
     ));
     all.extend(imports::rows(&session_row));
+    all.extend(crate::conversations::rows(session()));
     let named = |(key, row): (Key, Row)| {
         let name = match &row {
             Row::Shard(_) => "Shard".to_owned(),
@@ -513,6 +516,8 @@ pub(crate) fn rows() -> Vec<(String, Key, Row)> {
             Row::Queued(_) => "Queued".to_owned(),
             Row::Lock(_) => "Lock".to_owned(),
             Row::QueueLimit(_) => "QueueLimit".to_owned(),
+            Row::Conversation(_) => "Conversation".to_owned(),
+            Row::Exchange(_) => "Exchange".to_owned(),
             Row::Holding(_) => "Holding".to_owned(),
             Row::Chunk(_) => "Chunk".to_owned(),
             Row::ChunkHolders(_) => "ChunkHolders".to_owned(),

@@ -1,0 +1,226 @@
+//! Named conversations: who adds to them, and how they are removed.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use ids::{Digest, RegionId, Seq, SessionId, ShardId, Timestamp};
+use machine::{
+    Admission, Chunk, Command, ConversationRow, Durability, Exchange, Failure, FailureClass, History,
+    IfLocked, Input, Key, Lock, MACHINE_VERSION, MemoryTables, Outcome, Pause, Read as _, Refusal, Reply,
+    Resolution, ResolveStep, SessionLimits, SessionStatus, StartSession, Value, apply, check_chunks,
+    conversation_lock, pending_effects, read_conversation, read_exchange, split_value,
+};
+
+const SOURCE: &str = "name: w
+retention: 1s
+conversation: {name: c}
+steps:
+  - {id: a, agent: {role: r, prompt: p, conversation: true}}
+  - {id: b, value: '1'}
+";
+const RETENTION_MS: u64 = 10_000;
+
+fn session(unique: u128) -> SessionId {
+    SessionId::new(RegionId(0), ShardId(0), unique)
+}
+
+fn failed() -> Resolution {
+    let failure = Failure::new(FailureClass::Permanent, "broken", "it broke");
+    Resolution::Failed { failure, random: 0, pause: Pause::default() }
+}
+
+struct Shard {
+    tables: MemoryTables,
+    now: Timestamp,
+    definition: Digest,
+}
+
+impl Shard {
+    fn new() -> Self {
+        let definition = Arc::new(workflow::compile("w", SOURCE).unwrap());
+        let mut shard = Self {
+            tables: MemoryTables::default(),
+            now: Timestamp::from_millis(1),
+            definition: definition.hash,
+        };
+        shard.run(Command::Finalize { machine_version: MACHINE_VERSION }).unwrap();
+        shard.run(Command::PutDefinition(definition)).unwrap();
+        shard
+    }
+
+    fn run(&mut self, command: Command) -> Result<Outcome, Refusal> {
+        match apply(&mut self.tables, &Input { now: self.now, command }).outcome {
+            Outcome::Refused(refusal) => Err(refusal),
+            outcome => Ok(outcome),
+        }
+    }
+
+    fn start(&mut self, unique: u128) {
+        let lock = Lock { key: conversation_lock("c"), limit: 1, if_locked: IfLocked::Wait, hold_ms: 0 };
+        let start = StartSession {
+            session: session(unique),
+            tenant: "t".into(),
+            workflow: "w".into(),
+            definition: self.definition,
+            input: "{}".into(),
+            labels: vec![],
+            limits: SessionLimits::default(),
+            durability: Durability::Local,
+            idempotency: None,
+            admission: Admission { lock: Some(lock), ..Admission::default() },
+        };
+        self.run(Command::StartSession(Arc::new(start))).unwrap();
+    }
+
+    /// The command that resolves the only pending step.
+    fn resolving(&self, resolution: Resolution) -> Command {
+        let [work] = pending_effects(&self.tables, None, 2).0[..] else {
+            panic!("expected one pending step")
+        };
+        let (session, step, dispatch) = (work.session, work.step, work.dispatch);
+        Command::ResolveStep(ResolveStep {
+            session,
+            step,
+            dispatch,
+            started_at: self.now,
+            resolution,
+            report: None,
+        })
+    }
+
+    fn resolve(&mut self, resolution: Resolution) -> Result<Outcome, Refusal> {
+        self.run(self.resolving(resolution))
+    }
+
+    fn row(&self) -> Option<ConversationRow> {
+        read_conversation(&self.tables, "t", "c")
+    }
+
+    /// A reply of a model that was sent only the last exchange.
+    fn reply(&self, question: Value) -> Resolution {
+        let row = self.row().unwrap_or_default();
+        Resolution::Replied(Box::new(Reply {
+            output: "\"a\"".into(),
+            exchange: Exchange { question, answer: "\"a\"".into(), tokens: 1 },
+            conversation: row.id,
+            context_from: row.exchanges,
+            retention_ms: RETENTION_MS,
+        }))
+    }
+
+    /// Runs a whole session.
+    fn say(&mut self, unique: u128, question: Value) {
+        self.start(unique);
+        self.resolve(self.reply(question)).unwrap();
+        self.resolve(Resolution::Completed("1".into())).unwrap();
+    }
+
+    fn delete(&mut self, id: u64) {
+        self.run(Command::DeleteConversation { tenant: "t".into(), name: "c".into(), id }).unwrap();
+    }
+
+    /// Fires all timers that are due after this long.
+    fn wait(&mut self, ms: u64) {
+        self.now = self.now.plus_millis(ms);
+        while self.run(Command::FireTimers) == Ok(Outcome::Fired { more: true }) {}
+        assert_eq!(check_chunks(&self.tables), Ok(()));
+    }
+
+    /// The number of all rows of conversations.
+    fn rows(&self) -> usize {
+        let is_of_conversation =
+            |key: &Key| matches!(key, Key::Conversation(..) | Key::Exchange(..) | Key::ConversationTimer(..));
+        self.tables.iter().filter(|(key, _)| is_of_conversation(key)).count()
+    }
+}
+
+#[test]
+fn sessions_take_turns_and_each_answer_is_added_once() {
+    let mut shard = Shard::new();
+    for unique in 1..=3 {
+        shard.start(unique);
+    }
+    let first = shard.resolving(shard.reply("1".into()));
+    shard.run(first.clone()).unwrap();
+    assert!(matches!(shard.run(first), Err(Refusal::Stale { .. })));
+    // The first session fails after its answer, the second before it, and the third is canceled.
+    shard.resolve(failed()).unwrap();
+    shard.resolve(failed()).unwrap();
+    let late = shard.resolving(shard.reply("3".into()));
+    shard.run(Command::Cancel { session: session(3), reason: String::new() }).unwrap();
+    assert_eq!(shard.run(late), Err(Refusal::Ended(session(3))));
+    assert_eq!(shard.row().unwrap().exchanges, 1);
+
+    shard.run(Command::Retry { session: session(1) }).unwrap();
+    shard.resolve(Resolution::Completed("1".into())).unwrap();
+    assert_eq!(shard.tables.session(session(1)).unwrap().status, SessionStatus::Completed);
+    shard.run(Command::Retry { session: session(2) }).unwrap();
+    shard.resolve(shard.reply("2".into())).unwrap();
+    let authors = [1, 2, 3].map(|number| read_exchange(&shard.tables, 1, number).map(|row| row.session));
+    assert_eq!(authors, [Some(session(1)), Some(session(2)), None]);
+    assert_eq!(read_conversation(&shard.tables, "other", "c"), None);
+}
+
+#[test]
+fn a_copy_of_a_session_adds_nothing() {
+    let mut shard = Shard::new();
+    shard.say(1, "1".into());
+    let before = shard.row();
+    let events: Vec<_> = (0..).map_while(|seq| shard.tables.event(session(1), Seq(seq))).collect();
+    for (unique, count) in [(2, events.len()), (3, 1)] {
+        let history = Arc::new(History {
+            origin: session(1),
+            labels: vec![],
+            limits: SessionLimits::default(),
+            events: events[..count].to_vec(),
+            items: BTreeMap::new(),
+        });
+        let (session, durability) = (session(unique), Durability::Local);
+        shard.run(Command::ImportSession { session, tenant: "t".into(), history, durability }).unwrap();
+    }
+    assert_eq!(shard.resolve(shard.reply("3".into())), Err(Refusal::WrongResolution));
+    assert_eq!((shard.row(), shard.rows()), (before, 3));
+}
+
+#[test]
+fn chunks_outlive_their_session_until_the_conversation_expires() {
+    let mut shard = Shard::new();
+    let text: Value = format!("{:?}", (0..100_000).collect::<Vec<u32>>()).into();
+    let (manifest, chunks) = split_value(&text);
+    shard.start(1);
+    assert!(matches!(shard.resolve(shard.reply(manifest.clone())), Err(Refusal::MissingChunk(_))));
+    shard.resolve(failed()).unwrap();
+    for chunk in &chunks {
+        shard.run(Command::PutChunk(Chunk::new(chunk.clone()))).unwrap();
+    }
+    shard.say(2, manifest.clone());
+    shard.wait(RETENTION_MS - 1);
+    assert_eq!(shard.tables.session(session(2)), None);
+    shard.say(3, manifest);
+    shard.wait(RETENTION_MS - 1);
+    let question = read_exchange(&shard.tables, 1, 1).unwrap().exchange.question;
+    assert!(shard.tables.content(&question) == Some(text));
+    assert_eq!(shard.tables.shard().chunks, chunks.len() as u64);
+    shard.wait(1);
+    assert_eq!((shard.rows(), shard.tables.shard().chunks), (0, 0));
+}
+
+#[test]
+fn a_deleted_conversation_goes_in_steps_and_spares_its_successor() {
+    let mut shard = Shard::new();
+    for unique in 1..=600 {
+        shard.say(unique, "1".into());
+    }
+    assert_eq!(shard.row().unwrap().context_from, 599);
+    shard.start(601);
+    let begun_before = shard.reply("2".into());
+    shard.delete(1);
+    assert_eq!(shard.row(), None);
+    shard.resolve(begun_before).unwrap();
+    shard.delete(1);
+
+    assert_eq!(shard.run(Command::FireTimers), Ok(Outcome::Fired { more: true }));
+    assert!((300..600).contains(&shard.rows()), "{}", shard.rows());
+    shard.wait(0);
+    let row = shard.row().unwrap();
+    assert_eq!((row.id, row.exchanges, row.context_from, shard.rows()), (2, 1, 1, 3));
+}
