@@ -47,6 +47,15 @@ impl Content {
         }
     }
 
+    /// The size of a text that has about as many tokens.
+    #[must_use]
+    pub fn billed_bytes(&self) -> usize {
+        match self {
+            Self::Text(text) => text.len(),
+            Self::File(file) => file.billed_bytes(),
+        }
+    }
+
     fn file(&self) -> Option<&File> {
         match self {
             Self::Text(_) => None,

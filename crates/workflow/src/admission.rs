@@ -1,8 +1,11 @@
-//! When the sessions of a workflow may begin: its `lock`, `priority` and `fairness`.
+//! When the sessions of a workflow may begin: its `lock` or `conversation`, `priority` and `fairness`.
 
 use machine::{IfLocked, Priority, limits};
 
-use crate::tree::{Fields, Read, Reader, Text, Tree};
+use crate::{
+    conversation::Conversation,
+    tree::{Fields, Read, Reader, Text, Tree},
+};
 
 /// Maximum number of tasks in one turn of a fairness key.
 const WEIGHT_MAX: u32 = 100;
@@ -12,6 +15,8 @@ const WEIGHT_MAX: u32 = 100;
 pub struct DeclaredAdmission {
     /// The lock. Its key is a template over the input.
     pub lock: Option<machine::Lock>,
+    /// Whether the lock is that of a conversation. Its key is then the template of the conversation's name.
+    pub is_conversation: bool,
     /// The priority.
     pub priority: Option<Priority>,
     /// The template of the fairness key, and its weight.
@@ -22,6 +27,7 @@ pub struct DeclaredAdmission {
 #[derive(Debug, Default)]
 pub(crate) struct Admission {
     lock: Option<Lock>,
+    pub(crate) conversation: Option<Conversation>,
     priority: Option<Priority>,
     fairness: Option<Fairness>,
 }
@@ -30,14 +36,21 @@ impl Admission {
     pub(crate) fn read(fields: &mut Fields<'_, '_>) -> Self {
         Self {
             lock: fields.optional("lock"),
+            conversation: fields.optional("conversation"),
             priority: fields.optional("priority"),
             fairness: fields.optional("fairness"),
         }
     }
 
-    /// The templates of its keys.
-    pub(crate) fn keys(&self) -> impl Iterator<Item = &Text> {
-        self.lock.iter().map(|lock| &lock.key).chain(self.fairness.iter().map(|fairness| &fairness.key))
+    /// The templates of its keys, with the names of their fields.
+    pub(crate) fn keys(&self) -> impl Iterator<Item = (&'static str, &Text)> {
+        let keys = self.lock_key().into_iter().chain(self.fairness.iter().map(|fairness| &fairness.key));
+        let name = self.conversation.iter().map(|conversation| ("name", &conversation.name));
+        keys.map(|key| ("key", key)).chain(name)
+    }
+
+    pub(crate) fn lock_key(&self) -> Option<&Text> {
+        self.lock.as_ref().map(|lock| &lock.key)
     }
 
     pub(crate) fn hold(&self) -> Option<&Text> {
@@ -45,15 +58,20 @@ impl Admission {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.lock.is_none() && self.priority.is_none() && self.fairness.is_none()
+        self.lock.is_none()
+            && self.conversation.is_none()
+            && self.priority.is_none()
+            && self.fairness.is_none()
     }
 
     /// `hold_ms` is the value of [`Self::hold`].
     pub(crate) fn declared(self, hold_ms: u64) -> DeclaredAdmission {
         let lock =
             |Lock { key, limit, if_locked, .. }| machine::Lock { key: key.value, limit, if_locked, hold_ms };
+        let turn = |Conversation { name, if_locked, .. }| Lock { key: name, limit: 1, if_locked, hold: None };
         DeclaredAdmission {
-            lock: self.lock.map(lock),
+            is_conversation: self.conversation.is_some(),
+            lock: self.conversation.map(turn).or(self.lock).map(lock),
             priority: self.priority,
             fairness: self.fairness.map(|fairness| (fairness.key.value, fairness.weight)),
         }

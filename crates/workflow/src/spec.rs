@@ -86,6 +86,9 @@ pub struct Agent {
     /// Whether its requests and the model's reasoning must not be stored.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub no_transcript: bool,
+    /// Set if it takes part in the conversation of its session.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub conversation: Option<crate::ConversationSettings>,
     /// The required format of the answer.
     #[serde(default)]
     pub output: Format,

@@ -15,6 +15,7 @@ use serde_json::Value;
 use workflow::{Agent, Format};
 
 use super::{
+    conversation::Conversation,
     messages::{Given, nothing_to_answer},
     transcript::{Reasoning, Transcript},
 };
@@ -36,6 +37,7 @@ pub(crate) struct ModelRequest {
     /// Whether the step fails if the model calls tools once more.
     is_last_turn: bool,
     transcript: Option<Transcript>,
+    conversation: Option<Box<Conversation>>,
 }
 
 impl Job {
@@ -53,7 +55,9 @@ impl Job {
         let Some((correction, turns, reuse, is_last_turn, transcript)) = found else { return Ok(None) };
         let Some(mut rendered) = self.render(&texts).await?.map(Vec::into_iter) else { return Ok(None) };
         let (prompt, system) = (rendered.next().unwrap_or_default(), rendered.next().unwrap_or_default());
-        let Some(Given { messages, files, mut transcript }) = self.given(agent, transcript).await? else {
+        let Some(Given { messages, files, files_json, mut transcript }) =
+            self.given(agent, transcript).await?
+        else {
             return Ok(None);
         };
         let schema = match &agent.output {
@@ -68,7 +72,7 @@ impl Job {
         // Every turn restarts the count of attempts, so the turn is part of the key.
         let turn = if turns.is_empty() { String::new() } else { format!("/{}", turns.len()) };
         let (session, step, attempt) = (self.work.session, self.work.step, self.work.attempt);
-        let request = Request {
+        let mut request = Request {
             provider: String::new(),
             model: String::new(),
             system,
@@ -85,13 +89,21 @@ impl Job {
             effort: agent.effort.as_deref().and_then(|name| serde_json::from_value(name.into()).ok()),
             idempotency_key: format!("{session}/{step}/{attempt}{turn}"),
         };
+        let mut conversation = None;
+        if let Some(settings) = agent.conversation {
+            let files = files_json.as_deref().unwrap_or("null");
+            let Some(joined) = self.join_conversation(settings, &mut request, files)? else {
+                return Ok(None);
+            };
+            conversation = Some(joined);
+        }
         if agent.messages.is_some() && !request.ends_with_user() {
             return Err(nothing_to_answer());
         }
         if let Some(transcript) = &mut transcript {
             transcript.add_request(&request);
         }
-        Ok(Some(ModelRequest { request, reuse, is_last_turn, transcript }))
+        Ok(Some(ModelRequest { request, reuse, is_last_turn, transcript, conversation }))
     }
 
     /// Why the model's last answer was unusable, even if other failures followed; empty if it was usable.
@@ -114,7 +126,7 @@ impl Job {
     pub(super) async fn call_model(
         &self,
         agent: &Agent,
-        ModelRequest { request, reuse, is_last_turn, transcript }: ModelRequest,
+        ModelRequest { request, reuse, is_last_turn, mut transcript, mut conversation }: ModelRequest,
         caller: Caller<'_>,
         permit: &mut Permit<'_>,
     ) -> (Resolution, Option<Box<Report>>) {
@@ -130,7 +142,16 @@ impl Job {
         };
         let caller =
             if transcript.is_some() { Caller { on_delta: Some(&on_delta), ..caller } } else { caller };
-        let answer = permit.released(pin!(router.ask(&agent.role, request, caller, reuse.as_ref()))).await;
+        let answer = if let Some(conversation) = &mut conversation {
+            let asking = conversation.ask(router, (&agent.role, request), caller, reuse.as_ref());
+            let answer = permit.released(Box::pin(asking).as_mut()).await;
+            if let Some(transcript) = &mut transcript {
+                transcript.add_conversation(&conversation.reference());
+            }
+            answer
+        } else {
+            permit.released(pin!(router.ask(&agent.role, request, caller, reuse.as_ref()))).await
+        };
         let mut report = answer.report;
         report.calls.iter_mut().for_each(|call| call.adjustments.extend_from_slice(&truncated));
         // An output in another format is not quite what the model wrote.
@@ -149,7 +170,11 @@ impl Job {
                 // On the heap, so that the calls that wait for a model need no space for it.
                 let resolving =
                     self.resolve_answer(agent, &completion, (calls_before, is_last_turn), &mut report);
-                let resolution = Box::pin(resolving).await;
+                let mut resolution = Box::pin(resolving).await;
+                if let Some(conversation) = &conversation {
+                    resolution =
+                        resolution.map(|resolution| conversation.reply(resolution, &completion.text));
+                }
                 if let (Ok(_), Some(vacancy)) = (&resolution, answer.vacancy) {
                     vacancy.keep(completion);
                 }

@@ -91,8 +91,9 @@ impl Origin {
         }
         if declared.admission.lock.is_some() {
             // The lock lives in the shard of its key, and a child in that of its parent.
+            let what = if declared.admission.is_conversation { "conversation" } else { "lock" };
             let message =
-                format!("workflow {workflow} has a lock, which a child cannot take: give it to the parent");
+                format!("workflow {workflow} has a {what}, which a child cannot take: give it to the parent");
             return Err(permanent("child_lock", message));
         }
         if declared.durability > self.durability {

@@ -16,6 +16,8 @@ const INVALID_MESSAGES: &str = "invalid_messages";
 pub(super) struct Given {
     pub(super) messages: Vec<Message>,
     pub(super) files: Vec<Content>,
+    /// The JSON of the files, if a conversation keeps them.
+    pub(super) files_json: Option<String>,
     /// The transcript of the attempt, which has both now.
     pub(super) transcript: Option<Transcript>,
 }
@@ -32,12 +34,19 @@ impl Job {
         }
         let Some(messages) = self.value_or_null(agent.messages.as_deref()).await? else { return Ok(None) };
         let Some(files) = self.value_or_null(agent.files.as_deref()).await? else { return Ok(None) };
+        let is_kept = agent.conversation.is_some();
         // Every byte of a file is checked and hashed.
         let parsing = tokio::task::spawn_blocking(move || -> Result<Given, InvalidMessage> {
             if let Some(transcript) = &mut transcript {
                 transcript.add_given(&messages, &files);
             }
-            Ok(Given { messages: parse_messages(messages)?, files: parse_files(files)?, transcript })
+            let files_json = is_kept.then(|| files.to_string());
+            Ok(Given {
+                messages: parse_messages(messages)?,
+                files: parse_files(files)?,
+                files_json,
+                transcript,
+            })
         });
         match parsing.await {
             Ok(given) => given.map(Some).map_err(|error| invalid(error.to_string())),

@@ -4,6 +4,7 @@ mod agent;
 mod call;
 pub(crate) mod child;
 mod control;
+mod conversation;
 mod memory;
 mod messages;
 mod model;

@@ -50,6 +50,11 @@ impl Transcript {
         }
     }
 
+    /// Says which exchanges of a conversation the model was sent. Every attempt decides that anew.
+    pub(super) fn add_conversation(&mut self, reference: &Value) {
+        self.json.value("conversation", reference);
+    }
+
     pub(super) fn add_request(&mut self, request: &Request) {
         self.add_text("correction", &request.correction);
         if !self.has_request {

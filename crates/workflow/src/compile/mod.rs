@@ -1,6 +1,7 @@
 //! Compiles a document to a definition.
 
 mod admission;
+mod conversation;
 pub(crate) mod scope;
 mod size;
 mod unedited;
@@ -122,6 +123,8 @@ fn compile_with(
             nodes: Vec::new(),
             level_min: 0,
             reads_error: Cell::new(false),
+            conversation: None,
+            is_conversation_joined: Cell::new(false),
             inputs: document.inputs.as_ref().map(|inputs| inputs.keys().map(String::as_str).collect()),
         };
         compiler.document(source, &document)
@@ -142,6 +145,9 @@ pub(crate) struct Compiler<'a> {
     level_min: u32,
     /// Whether a text uses the variable `error`.
     reads_error: Cell<bool>,
+    conversation: Option<crate::ConversationSettings>,
+    /// Whether an agent takes part in the conversation.
+    is_conversation_joined: Cell<bool>,
     /// The names of the workflow's inputs, if it declares any.
     inputs: Option<Vec<&'a str>>,
 }
@@ -169,6 +175,9 @@ impl Compiler<'_> {
         }
         if let Some(retry) = &document.retry {
             self.default_retry = self.retry(retry);
+        }
+        if let Some(conversation) = &document.admission.conversation {
+            self.begin_conversation(conversation);
         }
         self.block(&document.steps, &Scope::default(), 1);
         self.admission(&document.admission);

@@ -33,6 +33,8 @@ pub(crate) struct Agent {
     pub(crate) files: Option<Text>,
     pub(crate) effort: Option<Effort>,
     pub(crate) transcript: bool,
+    /// Where it says that it takes part in the conversation.
+    pub(crate) conversation: Option<Position>,
     pub(crate) output: Output,
     pub(crate) max_tokens: u32,
     pub(crate) temperature: Option<f64>,
@@ -56,6 +58,12 @@ impl Read for Agent {
         let transcript = fields.optional("transcript").unwrap_or(true);
         if !fields.has("prompt") && !fields.has("messages") {
             reader.diagnostics.add(tree.at, "an agent requires `prompt` or `messages`");
+        }
+        let takes_part = fields.optional("conversation").unwrap_or(false);
+        let conversation = takes_part.then(|| fields.position("conversation"));
+        if takes_part && !fields.has("prompt") && fields.has("messages") {
+            let message = "an agent in a conversation requires `prompt`, which is the user's message";
+            reader.diagnostics.add(tree.at, message);
         }
         let (system, temperature) = (fields.optional("system"), fields.optional("temperature"));
         let (output, cache) = (fields.optional("output").unwrap_or(Output::Text), fields.optional("cache"));
@@ -89,6 +97,7 @@ impl Read for Agent {
             files,
             effort,
             transcript,
+            conversation,
             output,
             max_tokens,
             temperature,
@@ -172,6 +181,7 @@ impl Agent {
             files: self.files.as_ref().map(|text| text.value.clone()),
             effort: self.effort.map(|effort| effort.0.to_owned()),
             no_transcript: !self.transcript,
+            conversation: self.conversation.and_then(|at| compiler.join_conversation(at)),
             output,
             max_tokens: self.max_tokens,
             temperature: self.temperature,

@@ -1,0 +1,306 @@
+//! An agent's part in a named conversation: which earlier exchanges its model is sent, and what it adds.
+//!
+//! The context begins at the same exchange for as long as it fits, and then loses its older half. Vendors cache the
+//! beginning of a request, so a context that moved with every message would be paid in full each time.
+
+use std::{collections::VecDeque, time::Duration};
+
+use bytes::Bytes;
+use machine::{
+    ConversationRow, Exchange, Failure, FailureClass, Read, Reply, Report, Resolution, SessionRow, limits,
+    read_conversation, read_exchange,
+};
+use providers::{Answer, Caller, Content, Message, Request, Reuse, Role, Router, parse_files};
+use serde_json::{Value, json};
+use workflow::{ConversationSettings, OnOverflow};
+
+use crate::{
+    offload::offload,
+    work::{Job, check_len},
+};
+
+const CONTEXT_EXCEEDED: &str = "context_exceeded";
+/// Bytes of text per token.
+const TOKEN_BYTES: usize = 4;
+/// Tokens that vendors add to an exchange, for its roles.
+const EXCHANGE_TOKENS: u64 = 8;
+/// Maximum size of the exchanges in a context, in bytes. A picture has few tokens, however large it is.
+const CONTEXT_BYTES_MAX: u64 = limits::LARGE_VALUE_BYTES_MAX as u64;
+
+/// The conversation as one attempt sees it.
+pub(super) struct Conversation {
+    name: String,
+    settings: ConversationSettings,
+    /// The default if it has not begun.
+    row: ConversationRow,
+    /// The tokens of each exchange that the request has, oldest first. They are the last ones of the conversation, and
+    /// two of the request's last messages each.
+    sent: VecDeque<u64>,
+    /// The user's new message, as it is stored.
+    question: Bytes,
+    /// The size of a text with as many tokens.
+    question_billed: usize,
+}
+
+impl Job {
+    /// Adds the earlier exchanges to a request, whose files have the JSON `files`. `None` if it is no longer needed.
+    pub(super) fn join_conversation(
+        &self,
+        settings: ConversationSettings,
+        request: &mut Request,
+        files: &str,
+    ) -> Result<Option<Box<Conversation>>, Failure> {
+        if request.prompt.trim().is_empty() && request.files.is_empty() {
+            let message = "the user's message is empty: expected a `prompt` or `files`";
+            return Err(permanent("invalid_messages", message.to_owned()));
+        }
+        // Not as a list of parts, so that a file has the text, and thus the chunks, of the value that it came from.
+        let question: Bytes = offload(files.len() + request.prompt.len(), || {
+            format!(r#"{{"prompt":{},"files":{files}}}"#, json!(request.prompt)).into()
+        });
+        check_len("the user's message", question.len(), limits::LARGE_VALUE_BYTES_MAX)?;
+        let question_billed =
+            request.prompt.len() + request.files.iter().map(Content::billed_bytes).sum::<usize>();
+        let joined = self.read(|rows| {
+            let (name, row) = match find(rows.view, rows.session) {
+                Ok(found) => found,
+                Err(failure) => return Ok(Err(failure)),
+            };
+            let mut conversation = Box::new(Conversation {
+                name,
+                settings,
+                row,
+                sent: VecDeque::new(),
+                question,
+                question_billed,
+            });
+            let bytes = usize::try_from(row.bytes).unwrap_or(usize::MAX);
+            Ok(offload(bytes, || conversation.add_context(rows.view, request)).map(|()| conversation))
+        })?;
+        joined.transpose()
+    }
+}
+
+/// The name and the row of a session's conversation.
+fn find(view: &impl Read, session: &SessionRow) -> Result<(String, ConversationRow), Failure> {
+    let Some(name) = session.conversation() else {
+        let message =
+            "the session was not started in a conversation, as no fork or import is: start a new session";
+        return Err(permanent("no_conversation", message.to_owned()));
+    };
+    Ok((name.to_owned(), read_conversation(view, &session.tenant, name).unwrap_or_default()))
+}
+
+impl Conversation {
+    fn add_context(&mut self, view: &impl Read, request: &mut Request) -> Result<(), Failure> {
+        let bytes_max = self.settings.bytes_max;
+        if self.row.bytes + self.question.len() as u64 > bytes_max {
+            let message = format!(
+                "conversation {:?} would exceed its size of {bytes_max} bytes: delete it, or raise `conversation.size`",
+                self.name
+            );
+            return Err(permanent("conversation_full", message));
+        }
+        for exchange in self.context(view)?.iter().rev() {
+            let texts = view.content(&exchange.question).zip(view.content(&exchange.answer));
+            let (question, answer) = texts.ok_or_else(|| self.deleted())?;
+            request.messages.extend(messages(&question, &answer).map_err(|reason| {
+                permanent(
+                    "value_unavailable",
+                    format!("conversation {:?} cannot be read: {reason}", self.name),
+                )
+            })?);
+            self.sent.push_back(exchange.tokens);
+        }
+        Ok(())
+    }
+
+    /// The exchanges that the model is sent, newest first. Reads at most one more than fit into the context.
+    fn context(&self, view: &impl Read) -> Result<Vec<Exchange>, Failure> {
+        let tokens_max = self.settings.context_tokens;
+        let (mut exchanges, mut tokens, mut bytes, mut in_half) = (Vec::new(), 0, 0, 0_usize);
+        for number in (self.row.context_from.max(1)..=self.row.exchanges).rev() {
+            let exchange = read_exchange(view, self.row.id, number).ok_or_else(|| self.deleted())?.exchange;
+            (tokens, bytes) = (tokens + exchange.tokens, bytes + exchange.bytes());
+            if tokens > tokens_max || bytes > CONTEXT_BYTES_MAX {
+                if self.settings.on_overflow == OnOverflow::Fail {
+                    let message = format!(
+                        "conversation {:?} has more than {tokens_max} tokens or {CONTEXT_BYTES_MAX} bytes: delete it, \
+                         raise `context_tokens`, or set `on_overflow: trim`",
+                        self.name
+                    );
+                    return Err(permanent(CONTEXT_EXCEEDED, message));
+                }
+                // The user probably refers to the last one.
+                exchanges.truncate(in_half.max(1));
+                break;
+            }
+            exchanges.push(exchange);
+            if tokens <= tokens_max / 2 && bytes <= CONTEXT_BYTES_MAX / 2 {
+                in_half = exchanges.len();
+            }
+        }
+        Ok(exchanges)
+    }
+
+    /// The rows are read one by one, so a deletion can come between them. The next attempt begins anew.
+    fn deleted(&self) -> Failure {
+        let message = format!("conversation {:?} was deleted while it was read", self.name);
+        Failure::new(FailureClass::Transient, "conversation_deleted", message)
+    }
+
+    /// The number of the first exchange that the request has; of the new one, if it has none.
+    fn first(&self) -> u64 {
+        self.row.exchanges + 1 - self.sent.len() as u64
+    }
+
+    /// Asks the models of a role. While they find the request too long, asks again with half of the exchanges.
+    pub(super) async fn ask(
+        &mut self,
+        router: &Router,
+        (role, mut request): (&str, Request),
+        mut caller: Caller<'_>,
+        reuse: Option<&Reuse>,
+    ) -> Answer {
+        let (mut refused, mut was_asked) = (Report::default(), false);
+        loop {
+            let mut answer = router.ask(role, request.clone(), caller, reuse).await;
+            let (report, left_out) = (&mut answer.report, self.left_out());
+            report.calls.iter_mut().for_each(|call| call.adjustments.extend(left_out.clone()));
+            let took = Duration::from_millis(report.calls.iter().map(|call| call.latency_ms).sum());
+            refused.calls.append(&mut report.calls);
+            report.calls = refused.calls;
+            report.usage += refused.usage;
+            report.token_details += refused.token_details;
+            answer.asked |= was_asked;
+            let is_too_long = answer.result.as_ref().is_err_and(|failure| failure.code == CONTEXT_EXCEEDED);
+            if !is_too_long || self.settings.on_overflow == OnOverflow::Fail || self.sent.is_empty() {
+                return answer;
+            }
+            self.halve(&mut request.messages);
+            caller.timeout = caller.timeout.map(|left| left.saturating_sub(took));
+            (refused, was_asked) = (answer.report, answer.asked);
+        }
+    }
+
+    /// Removes the oldest exchanges until half of the tokens are left. The last one goes only when it is alone.
+    fn halve(&mut self, messages: &mut Vec<Message>) {
+        let (start, count) = (messages.len() - 2 * self.sent.len(), self.sent.len());
+        let mut tokens: u64 = self.sent.iter().sum();
+        let half = tokens / 2;
+        while let Some(oldest) = self.sent.pop_front() {
+            tokens -= oldest;
+            if tokens <= half || self.sent.len() == 1 {
+                break;
+            }
+        }
+        messages.drain(start..start + 2 * (count - self.sent.len()));
+    }
+
+    /// A sentence for the report, if the request lacks any exchange.
+    fn left_out(&self) -> Option<String> {
+        let (last, count) = (self.first() - 1, self.row.exchanges);
+        (last > 0).then(|| format!("the first {last} of the conversation's {count} exchanges are left out"))
+    }
+
+    /// What a transcript has instead of the exchanges.
+    pub(super) fn reference(&self) -> Value {
+        json!({"name": self.name, "from": self.first(), "exchanges": self.sent.len()})
+    }
+
+    /// Makes the resolution that completes the step add the exchange as well. `text` is what the model wrote.
+    pub(super) fn reply(&self, resolution: Resolution, text: &str) -> Resolution {
+        let Resolution::Completed(output) = resolution else { return resolution };
+        let answer = offload(text.len(), || json!(text).to_string()).into();
+        let tokens = EXCHANGE_TOKENS + (self.question_billed + text.len()).div_ceil(TOKEN_BYTES) as u64;
+        Resolution::Replied(Box::new(Reply {
+            output,
+            exchange: Exchange { question: self.question.clone(), answer, tokens },
+            conversation: self.row.id,
+            context_from: self.first(),
+            retention_ms: self.settings.retention_ms,
+        }))
+    }
+}
+
+/// The messages of a stored exchange. The user's has the parts that it had when it was new, in the same order.
+fn messages(question: &[u8], answer: &[u8]) -> Result<[Message; 2], String> {
+    let mut question: Value = serde_json::from_slice(question).map_err(|error| error.to_string())?;
+    let mut field = |name: &str| question.get_mut(name).map(Value::take).unwrap_or_default();
+    let mut content = parse_files(field("files")).map_err(|error| error.to_string())?;
+    if let Value::String(prompt) = field("prompt")
+        && !prompt.trim().is_empty()
+    {
+        content.push(Content::Text(prompt));
+    }
+    let answer: String = serde_json::from_slice(answer).map_err(|error| error.to_string())?;
+    Ok([
+        Message { role: Role::User, content },
+        Message { role: Role::Assistant, content: vec![Content::Text(answer)] },
+    ])
+}
+
+fn permanent(code: &str, message: String) -> Failure {
+    Failure::new(FailureClass::Permanent, code, message)
+}
+
+#[cfg(test)]
+mod tests {
+    use ids::{SessionId, Timestamp};
+    use machine::{ExchangeRow, Key, MemoryTables, Row, Tables as _};
+
+    use super::*;
+
+    /// A conversation with a context of 100 tokens, whose exchanges have these. Those before `from` have no rows.
+    fn joined(from: u64, tokens: &[u64]) -> (Conversation, Request) {
+        let mut tables = MemoryTables::default();
+        for (number, &tokens) in (from..).zip(tokens) {
+            let question = json!({"prompt": number.to_string(), "files": null}).to_string().into();
+            let exchange = Exchange { question, answer: "\"a\"".into(), tokens };
+            let row = ExchangeRow { session: SessionId::default(), at: Timestamp(0), exchange };
+            tables.put(Key::Exchange(1, number), Row::Exchange(Box::new(row)));
+        }
+        let exchanges = from - 1 + tokens.len() as u64;
+        let mut conversation = Conversation {
+            name: "c".into(),
+            settings: ConversationSettings {
+                context_tokens: 100,
+                on_overflow: OnOverflow::Trim,
+                retention_ms: 1,
+                bytes_max: 1,
+            },
+            row: ConversationRow { id: 1, exchanges, context_from: from, ..ConversationRow::default() },
+            sent: VecDeque::new(),
+            question: Bytes::new(),
+            question_billed: 0,
+        };
+        let mut request = Request::default();
+        conversation.add_context(&tables, &mut request).unwrap();
+        (conversation, request)
+    }
+
+    #[test]
+    fn the_context_stays_until_it_is_full_and_then_loses_its_older_half() {
+        let first = |from, tokens: &[u64]| joined(from, tokens).0.first();
+        assert_eq!(first(1, &[]), 1);
+        assert_eq!(first(1, &[20; 5]), 1);
+        assert_eq!(first(1, &[20; 6]), 5);
+        assert_eq!(first(1_000_000, &[20; 5]), 1_000_000);
+        assert_eq!(first(1, &[20, 90]), 2);
+        assert_eq!(first(1, &[20, 101]), 3);
+    }
+
+    #[test]
+    fn halving_keeps_the_given_messages_and_ends_with_no_exchange() {
+        let (mut conversation, mut request) = joined(1, &[10, 10, 10, 10, 10, 30]);
+        let given = Message { role: Role::System, content: Vec::new() };
+        request.messages.insert(0, given.clone());
+        for first in [5_u64, 6] {
+            conversation.halve(&mut request.messages);
+            assert_eq!(conversation.first(), first);
+            assert_eq!(request.messages[1].content, [Content::Text(first.to_string())]);
+        }
+        conversation.halve(&mut request.messages);
+        assert_eq!((conversation.first(), request.messages), (7, vec![given]));
+    }
+}
