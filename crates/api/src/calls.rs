@@ -66,6 +66,9 @@ pub struct ModelCall {
     pub has_transcript: bool,
     /// What the step asked; null if that is as in its earlier calls.
     pub request: Option<CallRequest>,
+    /// The exchanges of a named conversation that the model was sent, between `messages` and the prompt.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub conversation: Option<SentExchanges>,
     /// What the model was told about its last answer, which could not be used.
     pub correction: Option<String>,
     /// The model's reasoning, as far as its vendor shows it.
@@ -108,6 +111,17 @@ pub struct CallRequest {
     pub temperature: Option<f64>,
     /// The step's effort.
     pub effort: Option<String>,
+}
+
+/// Consecutive exchanges of a conversation.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+pub struct SentExchanges {
+    /// The name of the conversation.
+    pub name: String,
+    /// The number of the first one.
+    pub from: u64,
+    /// How many they are.
+    pub exchanges: u64,
 }
 
 /// A model's call of a tool.

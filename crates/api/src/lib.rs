@@ -13,6 +13,7 @@ pub mod backups;
 pub mod cache;
 pub mod calls;
 pub mod cluster;
+pub mod conversations;
 pub mod cursor;
 pub mod doctor;
 mod endpoint;

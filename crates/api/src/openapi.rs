@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 use serde_json::{Value, json};
 
 use crate::{
-    approvals, backups, cache, calls, cluster, doctor,
+    approvals, backups, cache, calls, cluster, conversations, doctor,
     endpoint::{Describe, Schemas},
     events, health, history, memory,
     operations::{Operation, Placement},
@@ -23,6 +23,7 @@ const RESOURCES: &[(&str, &[&dyn Describe])] = &[
     ("Sessions", sessions::ENDPOINTS),
     ("Events", events::ENDPOINTS),
     ("Calls of models", calls::ENDPOINTS),
+    ("Conversations", conversations::ENDPOINTS),
     ("Streams", stream::ENDPOINTS),
     ("Approvals", approvals::ENDPOINTS),
     ("Forks, exports and imports", history::ENDPOINTS),

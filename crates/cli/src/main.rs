@@ -94,6 +94,9 @@ enum Command {
     /// Read and write agent memory: records that outlive the sessions that write them.
     #[command(subcommand)]
     Memory(commands::memory::Command),
+    /// Read and delete named conversations.
+    #[command(subcommand)]
+    Conversations(commands::conversations::Command),
     /// Start sessions at certain times.
     #[command(subcommand)]
     Schedules(commands::schedules::Command),
@@ -219,6 +222,7 @@ async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Sla(command) => commands::sla::run(command).await,
         Command::Cache(command) => commands::cache::run(command).await,
         Command::Memory(command) => commands::memory::run(command).await,
+        Command::Conversations(command) => commands::conversations::run(command).await,
         Command::Schedules(command) => commands::schedules::run(command).await,
         Command::Lock(args) => commands::lock::lock(args).await,
         Command::Archive(command) => commands::archive::run(command).await,

@@ -199,6 +199,16 @@ operations! {
         http(POST "/v1/schedules/{name}/resume", Home, Idempotent, Counted)
         grpc(ScheduleService.ResumeSchedule, Home, Never, Unmeasured);
 
+    // Conversations.
+    ListConversations: Api, Tenant,
+        http(GET "/v1/conversations", Home, Read, Counted);
+    GetConversation: Api, Tenant,
+        http(GET "/v1/conversations/{name}", Home, Read, Counted);
+    ListExchanges: Api, Tenant,
+        http(GET "/v1/conversations/{name}/exchanges", Home, Read, Counted);
+    DeleteConversation: Api, Tenant,
+        http(DELETE "/v1/conversations/{name}", Home, Idempotent, Counted);
+
     // Memory.
     ListMemory: Api, Tenant,
         http(GET "/v1/memory", Merged, Read, Counted)

@@ -48,6 +48,14 @@ fn show(call: &ModelCall, full: bool) {
         None if call.has_transcript => {}
         None => line("  request: not kept"),
     }
+    if let Some(sent) = &call.conversation {
+        line(format!(
+            "  conversation: {}, {} exchanges from number {}",
+            text(&sent.name),
+            sent.exchanges,
+            sent.from
+        ));
+    }
     field("correction", call.correction.as_deref());
     for tried in &call.models {
         let error = tried

@@ -10,6 +10,7 @@ mod calls;
 pub(crate) mod certs;
 pub(crate) mod cluster;
 pub(crate) mod config;
+pub(crate) mod conversations;
 pub(crate) mod deploy;
 pub(crate) mod dev;
 pub(crate) mod doctor;

@@ -13,6 +13,7 @@ mod calls;
 mod children;
 mod command_line;
 mod consistency_check;
+mod conversations;
 mod copies;
 mod corrections;
 mod data_compatibility;

@@ -7,6 +7,7 @@ mod cache;
 mod calls;
 mod changes;
 mod cluster;
+mod conversations;
 mod doctor;
 mod events;
 mod health;

@@ -11,8 +11,8 @@ use axum::{
 };
 
 use super::{
-    approvals, backups, cache, calls, changes, cluster, doctor, events, health, history, large, memory,
-    middleware, schedules, sessions, slos, standby, stream, system, workers, workflows,
+    approvals, backups, cache, calls, changes, cluster, conversations, doctor, events, health, history,
+    large, memory, middleware, schedules, sessions, slos, standby, stream, system, workers, workflows,
 };
 use crate::state::Gateway;
 
@@ -87,6 +87,10 @@ fn handler(operation: Operation, method: MethodFilter) -> Option<MethodRouter<Ar
         Operation::ListWorkflows => on(method, workflows::list),
         Operation::ApplyWorkflow => on(method, workflows::apply),
         Operation::GetWorkflow => on(method, workflows::get),
+        Operation::ListConversations => on(method, conversations::list),
+        Operation::GetConversation => on(method, conversations::get),
+        Operation::ListExchanges => on(method, conversations::exchanges),
+        Operation::DeleteConversation => on(method, conversations::delete),
         Operation::ListSchedules => on(method, schedules::list),
         Operation::GetSchedule => on(method, schedules::schedule),
         Operation::SetSchedule => on(method, schedules::set),

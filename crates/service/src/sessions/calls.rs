@@ -17,11 +17,11 @@ use super::{Sessions, show};
 use crate::errors;
 
 /// Size at which a page ends, in bytes that were read.
-const PAGE_BYTES: usize = 1 << 20;
+pub(super) const PAGE_BYTES: usize = 1 << 20;
 /// Maximum number of events that are looked at for a page.
 const PAGE_EVENTS_MAX: u64 = 10_000;
 /// Size above which a text is shortened, unless all of it is asked for, in bytes.
-const TEXT_BYTES_MAX: usize = 16 << 10;
+pub(super) const TEXT_BYTES_MAX: usize = 16 << 10;
 
 impl Sessions {
     /// A page of the calls of a session's agents.
@@ -114,6 +114,7 @@ impl<R: Read> Reader<'_, R> {
             _ => 0,
         };
         self.bytes += report.details_len();
+        let conversation = serde_json::from_value(transcript["conversation"].clone()).ok();
         let request = transcript["prompt"].is_string().then_some(transcript);
         Ok(ModelCall {
             seq: event.seq.0,
@@ -122,6 +123,7 @@ impl<R: Read> Reader<'_, R> {
             attempt,
             has_transcript: report.transcript.is_some(),
             request: request.and_then(|request| serde_json::from_value(request).ok()),
+            conversation,
             correction,
             reasoning,
             answer,
@@ -175,7 +177,7 @@ impl<R: Read> Reader<'_, R> {
     }
 }
 
-fn shorten(value: &mut Value, bytes_max: usize) {
+pub(super) fn shorten(value: &mut Value, bytes_max: usize) {
     match value {
         Value::String(text) if text.len() > bytes_max => *text = machine::excerpt(text, bytes_max),
         Value::Array(items) => items.iter_mut().for_each(|item| shorten(item, bytes_max)),

@@ -6,11 +6,11 @@ use api::{ApiError, Result, error};
 use consensus::Group;
 use evaluator::{EvalRequest, EvalResponse};
 use ids::ShardId;
-use machine::{Definition, Feature, IfLocked, Key, Lock, Read as _, limits};
+use machine::{Definition, Feature, IfLocked, Key, Lock, Read as _, conversation_lock, limits};
 use serde_json::Value;
 use tokio::task::block_in_place;
 
-use super::{Begin, Sessions, Start, admission::Delay};
+use super::{Begin, Sessions, Start, admission::Delay, conversations::check_name};
 
 impl Sessions {
     /// When a session may begin, by its start and its workflow. `None` if the workflow adds nothing.
@@ -36,17 +36,28 @@ impl Sessions {
         let input = input.map_err(|error| ApiError::invalid(error.to_string()))?;
         // The input may be large, so it is lent to the variables instead of being copied.
         let mut variables = Value::Object([("input".to_owned(), input)].into_iter().collect());
+        if admission.is_conversation && begin.lock.is_some() {
+            let detail =
+                "lock_key: the workflow's conversation is the lock of its sessions; leave lock_key out";
+            return Err(ApiError::new(error::INVALID_START, detail));
+        }
         if let Some(lock) = admission.lock.as_ref().filter(|_| begin.lock.is_none()) {
             if lock.if_locked == IfLocked::Refuse && begin.delay != Delay::None {
                 let detail =
                     "a session that starts later cannot be refused, as the workflow's `if_locked` demands";
                 return Err(ApiError::new(error::INVALID_START, detail));
             }
-            let key = self.render_key("lock", &lock.key, &variables).await?;
+            let key = if admission.is_conversation {
+                let name = self.render_key("conversation.name", &lock.key, &variables).await?;
+                check_name(&name).map_err(|detail| ApiError::new(error::INVALID_START, detail))?;
+                conversation_lock(&name)
+            } else {
+                self.render_key("lock.key", &lock.key, &variables).await?
+            };
             begin.lock = Some(Lock { key, ..lock.clone() });
         }
         if let Some((key, weight)) = admission.fairness.as_ref().filter(|_| begin.fairness_key.is_empty()) {
-            begin.fairness_key = self.render_key("fairness", key, &variables).await?;
+            begin.fairness_key = self.render_key("fairness.key", key, &variables).await?;
             begin.fairness_weight = *weight;
         }
         start.input = variables["input"].take();
@@ -54,9 +65,8 @@ impl Sessions {
     }
 
     async fn render_key(&self, field: &str, template: &str, variables: &Value) -> Result<String> {
-        let invalid = |reason: &str| {
-            ApiError::new(error::INVALID_START, format!("the workflow's {field}.key: {reason}"))
-        };
+        let invalid =
+            |reason: &str| ApiError::new(error::INVALID_START, format!("the workflow's {field}: {reason}"));
         let key = match workflow::plain::render(template, variables) {
             Some(key) => key,
             None => {

@@ -3,6 +3,7 @@
 mod admission;
 mod approvals;
 mod calls;
+mod conversations;
 mod declared;
 mod durable;
 mod ended;
