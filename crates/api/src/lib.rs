@@ -14,6 +14,7 @@ pub mod budgets;
 pub mod cache;
 pub mod calls;
 pub mod cluster;
+pub mod conversations;
 pub mod cursor;
 pub mod doctor;
 mod endpoint;

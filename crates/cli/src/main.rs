@@ -97,6 +97,9 @@ enum Command {
     /// Read and write agent memory: records that outlive the sessions that write them.
     #[command(subcommand)]
     Memory(commands::memory::Command),
+    /// Read and delete named conversations.
+    #[command(subcommand)]
+    Conversations(commands::conversations::Command),
     /// Start sessions at certain times.
     #[command(subcommand)]
     Schedules(commands::schedules::Command),
@@ -223,6 +226,7 @@ async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Budgets(command) => commands::tenant_budgets::run(command).await,
         Command::Cache(command) => commands::cache::run(command).await,
         Command::Memory(command) => commands::memory::run(command).await,
+        Command::Conversations(command) => commands::conversations::run(command).await,
         Command::Schedules(command) => commands::schedules::run(command).await,
         Command::Lock(args) => commands::lock::lock(args).await,
         Command::Archive(command) => commands::archive::run(command).await,

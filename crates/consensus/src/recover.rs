@@ -267,6 +267,7 @@ fn sessions_of(command: &Command) -> Vec<SessionId> {
         | Command::ResumeTenant { .. }
         | Command::ClearCache { .. }
         | Command::Memory { .. }
+        | Command::DeleteConversation { .. }
         | Command::Schedule { .. }
         | Command::Finalize { .. }
         | Command::BeginEpoch { .. }

@@ -57,6 +57,9 @@ enum Tag {
     TenantBudget = 42,
     TenantPause = 43,
     Spend = 44,
+    Conversation = 45,
+    Exchange = 46,
+    ConversationTimer = 47,
 }
 
 /// Key prefix of one incarnation of a shard.
@@ -174,6 +177,11 @@ pub(crate) fn append_key(out: &mut Vec<u8>, key: &Key) {
             out.tag(Tag::TenantPause).text(tenant).number(since.0).session(*id)
         }
         Key::Spend(month, tenant) => out.tag(Tag::Spend).number(month.0).text(tenant),
+        Key::Conversation(tenant, name) => out.tag(Tag::Conversation).text(tenant).text(name),
+        Key::Exchange(id, number) => out.tag(Tag::Exchange).number(*id).number(*number),
+        Key::ConversationTimer(at, id, next, tenant, name) => {
+            out.tag(Tag::ConversationTimer).number(at.0).number(*id).number(*next).text(tenant).text(name)
+        }
         Key::InboxCursor(id, step) => out.tag(Tag::InboxCursor).session(*id).step(*step),
         Key::Inbox(tenant, since, id, step) => {
             out.tag(Tag::Inbox).text(tenant).number(since.0).session(*id).step(*step)
@@ -252,6 +260,12 @@ pub fn decode_key(bytes: &[u8]) -> Option<Key> {
         42 => Key::TenantBudget(read.text()?),
         43 => Key::TenantPause(read.text()?, Timestamp(read.number()?), read.session()?),
         44 => Key::Spend(Month(read.number()?), read.text()?),
+        45 => Key::Conversation(read.text()?, read.text()?),
+        46 => Key::Exchange(read.number()?, read.number()?),
+        47 => {
+            let at = Timestamp(read.number()?);
+            Key::ConversationTimer(at, read.number()?, read.number()?, read.text()?, read.text()?)
+        }
         _ => return None,
     };
     read.0.is_empty().then_some(key)
@@ -401,8 +415,19 @@ mod tests {
         ]
     }
 
+    fn conversation_key() -> impl Strategy<Value = Key> {
+        prop_oneof![
+            (text(), text()).prop_map(|(tenant, name)| Key::Conversation(tenant, name)),
+            (0u64..3, any::<u64>()).prop_map(|(id, number)| Key::Exchange(id, number)),
+            (0u64..3, 0u64..3, 0u64..3, text(), text()).prop_map(|(at, id, next, tenant, name)| {
+                Key::ConversationTimer(Timestamp(at), id, next, tenant, name)
+            }),
+        ]
+    }
+
     fn key() -> impl Strategy<Value = Key> {
         prop_oneof![
+            3 => conversation_key(),
             4 => chunk_key(),
             7 => memory_key(),
             20 => session_key(),

@@ -8,6 +8,7 @@ mod cache;
 mod calls;
 mod changes;
 mod cluster;
+mod conversations;
 mod doctor;
 mod events;
 mod health;

@@ -5,6 +5,7 @@ mod alert;
 mod chunk;
 mod command;
 mod common;
+mod conversation;
 mod definition;
 mod event;
 mod history;
@@ -136,6 +137,9 @@ pub fn command_len(command: &Command) -> usize {
                     Resolution::Failed { failure, .. } => failure.message.len(),
                     Resolution::Saved { results, .. } => results.iter().map(result_len).sum(),
                     Resolution::Suspended(wait) => wait.name.len(),
+                    Resolution::Replied(reply) => {
+                        reply.output.len() + reply.exchange.question.len() + reply.exchange.answer.len()
+                    }
                     Resolution::Child(child) => BASE + child.input.len() + labels_len(&child.labels),
                     Resolution::Skipped
                     | Resolution::Entered
@@ -188,6 +192,7 @@ pub fn command_len(command: &Command) -> usize {
         | Command::Resume(_)
         | Command::Correct { .. }
         | Command::Delete { .. }
+        | Command::DeleteConversation { .. }
         | Command::FireTimers
         | Command::CheckDigest { .. }
         | Command::LimitQueue { .. }

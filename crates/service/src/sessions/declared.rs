@@ -6,11 +6,11 @@ use api::{ApiError, Result, error};
 use consensus::Group;
 use evaluator::{EvalRequest, EvalResponse};
 use ids::ShardId;
-use machine::{Definition, Feature, IfLocked, Key, Lock, Read as _, limits};
+use machine::{Definition, Feature, IfLocked, Key, Lock, Read as _, conversation_lock, limits};
 use serde_json::Value;
 use tokio::task::block_in_place;
 
-use super::{Begin, Sessions, Start, admission::Delay};
+use super::{Begin, Sessions, Start, admission::Delay, conversations::check_name};
 
 impl Sessions {
     /// When a session may begin, by its start and its workflow. `None` if the workflow adds nothing.
@@ -32,6 +32,11 @@ impl Sessions {
         if let Some(priority) = admission.priority.filter(|_| !begin.has_priority) {
             begin.priority = priority;
         }
+        if admission.is_conversation && begin.lock.is_some() {
+            let detail =
+                "lock_key: the workflow's conversation is the lock of its sessions; leave lock_key out";
+            return Err(ApiError::new(error::INVALID_START, detail));
+        }
         let lock_key = admission.lock.iter().map(|lock| &lock.key);
         let templates: Vec<&String> = lock_key.chain(admission.fairness.iter().map(|(key, _)| key)).collect();
         let input = workers::blocking(start.input.unparsed_len(), || {
@@ -46,20 +51,25 @@ impl Sessions {
                     "a session that starts later cannot be refused, as the workflow's `if_locked` demands";
                 return Err(ApiError::new(error::INVALID_START, detail));
             }
-            let key = self.render_key("lock", &lock.key, &variables).await?;
+            let key = if admission.is_conversation {
+                let name = self.render_key("conversation.name", &lock.key, &variables).await?;
+                check_name(&name).map_err(|detail| ApiError::new(error::INVALID_START, detail))?;
+                conversation_lock(&name)
+            } else {
+                self.render_key("lock.key", &lock.key, &variables).await?
+            };
             begin.lock = Some(Lock { key, ..lock.clone() });
         }
         if let Some((key, weight)) = admission.fairness.as_ref().filter(|_| begin.fairness_key.is_empty()) {
-            begin.fairness_key = self.render_key("fairness", key, &variables).await?;
+            begin.fairness_key = self.render_key("fairness.key", key, &variables).await?;
             begin.fairness_weight = *weight;
         }
         Ok(begin)
     }
 
     async fn render_key(&self, field: &str, template: &str, variables: &Value) -> Result<String> {
-        let invalid = |reason: &str| {
-            ApiError::new(error::INVALID_START, format!("the workflow's {field}.key: {reason}"))
-        };
+        let invalid =
+            |reason: &str| ApiError::new(error::INVALID_START, format!("the workflow's {field}: {reason}"));
         let key = match workflow::plain::render(template, variables) {
             Some(key) => key,
             None => {
