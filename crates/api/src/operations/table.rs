@@ -199,6 +199,16 @@ operations! {
         http(POST "/v1/schedules/{name}/resume", Home, Idempotent, Counted)
         grpc(ScheduleService.ResumeSchedule, Home, Never, Unmeasured);
 
+    // Conversations.
+    ListConversations: Api, Tenant,
+        http(GET "/v1/conversations", Home, Read, Counted);
+    GetConversation: Api, Tenant,
+        http(GET "/v1/conversations/{name}", Home, Read, Counted);
+    ListExchanges: Api, Tenant,
+        http(GET "/v1/conversations/{name}/exchanges", Home, Read, Counted);
+    DeleteConversation: Api, Tenant,
+        http(DELETE "/v1/conversations/{name}", Home, Idempotent, Counted);
+
     // Memory.
     ListMemory: Api, Tenant,
         http(GET "/v1/memory", Merged, Read, Counted)
@@ -256,6 +266,14 @@ operations! {
         http(DELETE "/v1/cache", Everywhere, Idempotent, Counted);
     SetQueue: Api, Tenant,
         http(PUT "/v1/queues/{name}", Everywhere, Idempotent, Counted);
+
+    // The budgets of tenants.
+    ListBudgets: Api, Tenant,
+        http(GET "/v1/budgets", Merged, Read, Counted);
+    SetBudget: Api, Admin,
+        http(PUT "/v1/budgets/{tenant}", Everywhere, Idempotent, Counted);
+    RemoveBudget: Api, Admin,
+        http(DELETE "/v1/budgets/{tenant}", Everywhere, Idempotent, Counted);
 
     // Service levels.
     GetServiceLevelHistory: Api, Tenant,

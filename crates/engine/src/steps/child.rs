@@ -91,8 +91,9 @@ impl Origin {
         }
         if declared.admission.lock.is_some() {
             // The lock lives in the shard of its key, and a child in that of its parent.
+            let what = if declared.admission.is_conversation { "conversation" } else { "lock" };
             let message =
-                format!("workflow {workflow} has a lock, which a child cannot take: give it to the parent");
+                format!("workflow {workflow} has a {what}, which a child cannot take: give it to the parent");
             return Err(permanent("child_lock", message));
         }
         if declared.durability > self.durability {
@@ -114,7 +115,8 @@ impl Job {
         permit: &mut Permit<'_>,
     ) -> Result<Plan, Failure> {
         let (session, step) = (self.work.session, self.work.step);
-        let origin = match self.read(|rows| Ok((child_of(rows.view, session, step), Origin::read(rows))))? {
+        let found = self.read(|rows| Ok((child_of(rows.view, session, step), Origin::read(rows))))?;
+        let origin = match found {
             None => return Ok(Plan::Gone),
             Some((Some((child, row)), _)) if row.status == SessionStatus::Completed => {
                 return self.child_output(child, permit).await.map(Plan::Resolved);

@@ -3,10 +3,12 @@
 mod approvals;
 mod backups;
 pub mod bootstrap;
+mod budgets;
 mod cache;
 mod calls;
 mod changes;
 mod cluster;
+mod conversations;
 mod doctor;
 mod events;
 mod health;

@@ -7,12 +7,14 @@
 
 mod admission;
 mod chunks;
+mod conversations;
 mod events;
 mod fuzz;
 mod imports;
 mod memory;
 mod schedules;
 mod sdks;
+mod spend;
 mod trees;
 mod values;
 

@@ -3,6 +3,7 @@
 mod admission;
 mod approvals;
 mod calls;
+mod conversations;
 mod declared;
 mod durable;
 mod ended;
@@ -12,6 +13,7 @@ mod filter;
 mod fingerprint;
 mod history;
 mod large;
+mod links;
 mod output;
 mod progress;
 mod read;
@@ -42,6 +44,7 @@ pub use self::{
     exporter::Exporter,
     filter::Filter,
     large::{Chunks, INLINE_BYTES_MAX, Rendered, output_placeholder},
+    links::{link_session, linked_event},
     output::Output,
     stream::SessionStream,
     types::{Start, Started},
