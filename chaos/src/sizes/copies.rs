@@ -18,9 +18,9 @@ pub(super) fn api(cluster: &Cluster, node: usize) -> anyhow::Result<Api> {
 
 /// Waits until a session has completed, and returns the number of its events.
 pub(super) async fn until_completed(api: &Api, id: &str, timeout: Duration) -> anyhow::Result<u64> {
-    let path = format!("/v1/sessions/{id}");
+    let path = format!("/v1/sessions/{id}?links=true");
     let ended = wait_until("the session to end", timeout, async || {
-        // Reading a large session takes the time that its steps need.
+        // Reading a session with many steps takes processor time away from them.
         tokio::time::sleep(Duration::from_millis(500)).await;
         api.get(&path).await.ok().filter(|session| !session["ended_at"].is_null())
     });

@@ -106,10 +106,13 @@ mod tests {
 
     use super::*;
 
+    fn delta(offset: u64, text: &str) -> Value {
+        json!({"type": "delta", "step": "a", "kind": "text", "offset": offset, "text": text})
+    }
+
     #[test]
     fn a_stream_that_differs_from_the_committed_answer_is_caught() {
         let events = [json!({"seq": 3, "type": "step_completed", "data": {"output": "né b", "report": {}}})];
-        let delta = |offset: u64, text: &str| json!({"type": "delta", "step": "a", "kind": "text", "offset": offset, "text": text});
         let (first, second, lost) = (delta(0, "né"), delta(3, " b"), delta(0, "old"));
         let (reset, takeover) = (json!({"type": "reset", "step": "a"}), json!({"type": "reset"}));
         let commit = json!({"type": "committed", "step": "a", "seq": 3});
