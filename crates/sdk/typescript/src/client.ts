@@ -1,28 +1,25 @@
 /** Client for sessions. */
 
 import { randomUUID } from "node:crypto";
-import { setMaxListeners } from "node:events";
-import { setTimeout as sleep } from "node:timers/promises";
-import { type Client as Connection, type Metadata, type ServiceError, status } from "@grpc/grpc-js";
-import {
-  type ConnectionOptions,
-  Connector,
-  checkUrls,
-  type Message,
-  method,
-  OrchestraError,
-  reach,
-} from "./connection.js";
-import { parse, stringify } from "./json.js";
-import { NearestKey } from "./nearest.js";
+import { type ConnectionOptions, Connector, checkUrls, type Message, OrchestraError } from "./connection.js";
+import { parse, stringify, VALUE_BYTES_MAX } from "./json.js";
+import { Nodes } from "./nodes.js";
+import type {
+  Call,
+  DecisionOptions,
+  Event,
+  Inbox,
+  Limits,
+  ReadOptions,
+  RetryOptions,
+  Session,
+  StartOptions,
+} from "./sessions.js";
+import { parseInSlices } from "./slices.js";
+import { type PrintOptions, printStream, type StreamItem, toItem } from "./stream.js";
 
-/** How long a request is repeated while no node takes it: longer than any election or takeover. */
-const RETRY_TIMEOUT_MS = 20_000;
-const PAUSE_MIN_MS = 50;
-const PAUSE_MAX_MS = 1_000;
-/** An open stream has lasted longer than any attempt to connect. */
-const CONNECTED_AFTER_MS = 5_000;
-const RETRYABLE = [status.UNAVAILABLE, status.RESOURCE_EXHAUSTED, status.DEADLINE_EXCEEDED];
+/** The data of an event has at most one of these values. */
+const EVENT_VALUES = ["input", "output", "payload", "value"];
 
 export interface ClientOptions extends ConnectionOptions {
   /**
@@ -32,117 +29,24 @@ export interface ClientOptions extends ConnectionOptions {
   region?: string;
 }
 
-export interface StartOptions {
-  /**
-   * Equal starts with the same key are one session, for as long as the cluster remembers it: by default until 7 days
-   * after its end. Without a key, only the client's own repetitions are recognized, and a router starts the session in
-   * the nearest region.
-   */
-  key?: string;
-  labels?: Record<string, string>;
-  /** Sessions with the same lock run one at a time, or as many at once as `lockLimit` says. */
-  lock?: string;
-  lockLimit?: number;
-  /** How long the session holds the lock at least, in milliseconds: no more than `lockLimit` begin within that time. */
-  lockHold?: number;
-  /** `replace` cancels the previous such session; `replace_queued` only if that has not begun. By default, `wait`. */
-  ifLocked?: "wait" | "refuse" | "replace" | "replace_queued";
-  /** Who goes first among those that wait for a lock or a worker. */
-  priority?: "highest" | "high" | "normal" | "low" | "lowest";
-  /** While tasks wait for a worker, those of sessions with different keys take turns, whatever their priority. */
-  fairnessKey?: string;
-  /** How many tasks the fairness key gets per turn: 1 to 100, by default 1. */
-  fairnessWeight?: number;
-  /** How long the session waits before it begins, in milliseconds. */
-  delay?: number;
-  /** By default what the workflow says. */
-  durability?: "local" | "geo";
-}
-
-export interface Session {
-  id: string;
-  status: "queued" | "running" | "waiting" | "completed" | "failed" | "canceled";
-  /** Output of a completed session. Above 8 MiB it is missing, and `details.output_url` says where it is. */
-  output: unknown;
-  /** Why it failed. */
-  error?: { class: string; code: string; message: string };
-  /** The session with its steps, as in the HTTP API. */
-  details: Message;
-}
-
-/** An event in the history of a session. */
-export interface Event {
-  /** Its number in the session, from 0; -1 for `reset`. */
-  seq: number;
-  /** Such as `step_completed`, or `reset`: see {@link Client.events}. */
-  type: string;
-  /** The step that it is about. */
-  step?: string;
-  /** Its details, which depend on the type. */
-  data: Message;
-  /** RFC 3339; empty for `reset`. */
-  at: string;
-}
-
-/** A step that waits for a person, as in the HTTP API. */
-export interface Approval {
-  session: string;
-  workflow: string;
-  step: string;
-  /** RFC 3339. */
-  since: string;
-  until: string | null;
-  /** What is to be approved. If it is too large it is missing, and `value_url` says where it is. */
-  value?: unknown;
-  value_url?: string;
-  digest: string;
-}
-
-/** A page of approvals, oldest first. */
-export interface Inbox {
-  approvals: Approval[];
-  next_cursor: string | null;
-  /** Sessions that are left out until another region has their state. */
-  geo_pending?: string[];
-  /** At a router: the regions that take no requests, whose approvals are left out. */
-  missing_regions?: string[];
-}
-
-export interface DecisionOptions {
-  /** May be missing if only one step waits. */
-  step?: string;
-  /** The digest that was shown with the value. If the value has another, the decision fails with `approval_changed`. */
-  digest?: string;
-  reason?: string;
-}
-
 /**
  * Starts sessions, reads them, and sends them signals and decisions.
  *
  * `urls` are gRPC URLs of nodes, also of a standby cluster. While one does not respond, the next is asked, for up to 20
  * seconds. Failures are {@link OrchestraError}s. A value that JSON would change is refused with a `TypeError`, before
- * anything is sent. Integers beyond `Number.MAX_SAFE_INTEGER` are `bigint`s in both directions.
+ * anything is sent. Integers beyond `Number.MAX_SAFE_INTEGER` are `bigint`s in both directions. A value may have 64
+ * MiB.
  */
 export class Client {
-  readonly #urls: string[];
-  readonly #connector: Connector;
-  readonly #connections = new Map<string, Connection>();
-  readonly #closed = new AbortController();
-  #current = 0;
-  /** The region that a router has last named as the nearest. */
-  #nearest = "";
+  readonly #nodes: Nodes;
 
   constructor(urls: string | readonly string[], options: ClientOptions = {}) {
-    this.#urls = checkUrls(urls);
-    this.#connector = new Connector(options, options.region ?? process.env.ORCHESTRA_REGION);
-    // Every call listens to it while it lasts, and there may be any number of them.
-    setMaxListeners(Number.POSITIVE_INFINITY, this.#closed.signal);
+    this.#nodes = new Nodes(checkUrls(urls), new Connector(options, options.region ?? process.env.ORCHESTRA_REGION));
   }
 
   /** Ends all calls and closes all connections. Idle connections do not keep the process running. */
   close(): void {
-    this.#closed.abort(new OrchestraError("closed", "the client is closed"));
-    for (const connection of this.#connections.values()) connection.close();
+    this.#nodes.close();
   }
 
   /** Starts a session of a workflow, and returns its id. */
@@ -159,9 +63,9 @@ export class Client {
   }
 
   async #start(what: Message, input: unknown, options: StartOptions): Promise<string> {
+    const { key, budget } = options;
     const request: Message = {
       ...what,
-      input_json: stringify(input, "the input"),
       // Loaded from a descriptor set, protobufjs treats a map as a list of entries and rejects an object.
       labels: Object.entries(options.labels ?? {}).map(([key, value]) => ({ key, value })),
       lock_key: options.lock,
@@ -173,54 +77,69 @@ export class Client {
       fairness_weight: options.fairnessWeight,
       delay_ms: Math.round(options.delay ?? 0),
       durability: options.durability,
+      budget: budget && {
+        ...amounts(budget),
+        on_exceeded: budget.onExceeded,
+        decide_within_ms: amount("decideWithin", budget.decideWithin),
+      },
     };
-    return this.#startWithKey(request, options.key || new NearestKey(this.#nearest));
-  }
-
-  /** Repeats a start as `#call` would, and follows routers to the nearest region. */
-  async #startWithKey(request: Message, key: string | NearestKey): Promise<string> {
-    const signal = this.#signal();
-    const retry = new Retry(signal);
-    for (;;) {
-      const [url, connection] = this.#connection();
-      let isSent = false;
-      let nearest = "";
-      const learn = (metadata: Metadata) => {
-        nearest ||= header(metadata, "orchestra-nearest");
-        if (nearest) this.#nearest = nearest;
-      };
-      try {
-        await reach(connection, url);
-        isSent = true;
-        request.idempotency_key = String(key);
-        return (await this.#send(connection, "StartSession", request, signal, learn)).id;
-      } catch (error) {
-        const code = header((error as Partial<ServiceError>).metadata, "orchestra-code");
-        if (isSent && key instanceof NearestKey && key.redirect(code, nearest)) continue;
-        await retry.pause(error);
-        this.#leave(url);
-      }
-    }
+    request.input_json = await encode(input, "the input");
+    return this.#nodes.start(request, key);
   }
 
   /** Reads a session. With `stale`, from any node that has it, even if that lags behind. */
-  async get(session: string, options: { stale?: boolean; signal?: AbortSignal } = {}): Promise<Session> {
-    const found = await this.#call("GetSession", { id: session, stale: options.stale }, options.signal);
-    const details = parse(found.json);
-    const { id, status, output, error } = details;
-    return { id, status, output, error, details };
+  async get(session: string, options: ReadOptions & { stale?: boolean } = {}): Promise<Session> {
+    const found = await this.#nodes.call("GetSession", { id: session, stale: options.stale }, options.signal);
+    return this.#complete(parse(found.json), options);
+  }
+
+  async #complete(details: Message, options: ReadOptions): Promise<Session> {
+    for (const name of ["input", "output"]) await this.#download(details.id, details, name, `${name}_url`, options);
+    const { id, status, output, error, parent, children, paused } = details;
+    return {
+      id,
+      status,
+      output,
+      error,
+      details,
+      ...(parent && { parent }),
+      ...(children && { children }),
+      ...(paused && { paused }),
+    };
+  }
+
+  /** Puts a value that a response has left out in the place of its URL. */
+  async #download(session: string, holder: Message, name: string, link: string, options: ReadOptions): Promise<void> {
+    if (!holder[link] || options.largeValues === false) return;
+    let pieces: Buffer[] = [];
+    const request = (): [Message] => {
+      pieces = [];
+      return [{ id: session, url: holder[link] }];
+    };
+    try {
+      for await (const { data } of this.#nodes.follow("ReadValue", { request, isOver: () => true }, options.signal)) {
+        pieces.push(data);
+      }
+    } catch (error) {
+      // Release 0.3 serves the URL over HTTP only.
+      if (hasCode(error, "unimplemented")) return;
+      throw error;
+    }
+    holder[name] = await parseInSlices(Buffer.concat(pieces.splice(0)).toString());
+    delete holder[link];
   }
 
   /**
-   * Waits until a session has ended.
+   * Waits until a session has ended. One that is paused has not.
    *
    * `signal` ends the wait: `client.wait(id, { signal: AbortSignal.timeout(60_000) })`.
    */
-  async wait(session: string, options: { signal?: AbortSignal } = {}): Promise<Session> {
+  async wait(session: string, options: ReadOptions = {}): Promise<Session> {
+    const polling = { signal: options.signal, largeValues: false };
     for (;;) {
-      const found = await this.get(session, options);
-      if (hasEnded(found)) return found;
-      for await (const _ of this.events(session, { after: found.details.events - 1, ...options }));
+      const found = await this.get(session, polling);
+      if (hasEnded(found)) return this.#complete(found.details, options);
+      for await (const _ of this.events(session, { after: found.details.events - 1, ...polling }));
     }
   }
 
@@ -230,209 +149,214 @@ export class Client {
    * If another region takes over without events that were already yielded, an event of the type `reset` follows, and
    * then all events from the first: discard what you have derived from the earlier ones.
    */
-  async *events(session: string, options: { after?: number; signal?: AbortSignal } = {}): AsyncGenerator<Event> {
-    const signal = this.#signal(options.signal);
-    const { path, requestSerialize, responseDeserialize } = method("SessionService/StreamEvents");
+  async *events(session: string, options: ReadOptions & { after?: number } = {}): AsyncGenerator<Event> {
+    const { signal } = options;
     let after = options.after ?? -1;
-    let afterHash = "";
-    let retry = new Retry(signal);
-    for (;;) {
-      const began = Date.now();
-      const [url, connection] = this.#connection();
-      let cancel = () => {};
-      try {
-        await reach(connection, url);
-        signal.throwIfAborted();
-        const request = { id: session, from_seq: after + 1, follow: true };
-        const metadata = this.#connector.metadata.clone();
-        if (afterHash) metadata.set("orchestra-after-hash", afterHash);
-        const stream = connection.makeServerStreamRequest(
-          path,
-          requestSerialize,
-          responseDeserialize,
-          request,
-          metadata,
-        );
-        cancel = () => stream.cancel();
-        signal.addEventListener("abort", cancel);
-        for await (const { seq, type, step, data_json, at, hash } of stream as AsyncIterable<Message>) {
-          const isReset = type === "reset";
-          after = isReset ? -1 : seq;
-          afterHash = isReset ? "" : hash;
-          retry = new Retry(signal);
-          yield { seq: after, type, step: step || undefined, data: isReset ? {} : parse(data_json), at };
-        }
-        const found = await this.get(session, { signal });
-        if (hasEnded(found) && found.details.events <= after + 1) return;
-        // The node is stopping.
-        this.#leave(url);
-        await pause(PAUSE_MIN_MS, signal);
-      } catch (error) {
-        // It was open, however long ago the last event was.
-        if (Date.now() - began > CONNECTED_AFTER_MS) retry = new Retry(signal);
-        await retry.pause(error);
-        this.#leave(url);
-      } finally {
-        signal.removeEventListener("abort", cancel);
-        cancel();
-      }
+    let headers = {};
+    const request = (): [Message, Record<string, string>] => [
+      { id: session, from_seq: after + 1, follow: true },
+      headers,
+    ];
+    const isOver = async () => {
+      const found = await this.get(session, { signal, largeValues: false });
+      return hasEnded(found) && found.details.events <= after + 1;
+    };
+    for await (const event of this.#nodes.follow("StreamEvents", { request, isOver }, signal)) {
+      const { seq, type, step, data_json, at, hash } = event;
+      const isReset = type === "reset";
+      after = isReset ? -1 : seq;
+      headers = hash && !isReset ? { "orchestra-after-hash": hash } : {};
+      const data = isReset ? {} : parse(data_json);
+      const name = EVENT_VALUES.find((name) => data?.[name] === null);
+      if (name) await this.#download(session, data, name, "value_url", options);
+      yield { seq: after, type, step: step || undefined, data, at };
     }
+  }
+
+  /**
+   * What the agents and workers of a session write, from its first step or behind the item with the id `after`, until
+   * the session ends. If a node is lost, the stream goes on at another.
+   *
+   * A `reset` takes text back. `StreamText` keeps track of that, and {@link Client.printStream} shows a stream to
+   * people.
+   */
+  async *stream(session: string, options: { after?: string; signal?: AbortSignal } = {}): AsyncGenerator<StreamItem> {
+    const { signal } = options;
+    let { after } = options;
+    const request = (): [Message] => [{ id: session, after }];
+    let hasSessionEnded = false;
+    // Only the stream behind `ended` closes without that item. One that began before the end may have been cut short.
+    const isOver = async () => {
+      if (!after || after !== options.after) return false;
+      if (hasSessionEnded) return true;
+      hasSessionEnded = hasEnded(await this.get(session, { signal, largeValues: false }));
+      return false;
+    };
+    for await (const message of this.#nodes.follow("StreamSession", { request, isOver }, signal)) {
+      after = message.id;
+      const item = toItem(message);
+      if (item) yield item;
+      if (item?.type === "ended") return;
+    }
+  }
+
+  /**
+   * Prints the stream of a session for people, until the session ends.
+   *
+   * Each line begins with its step. What is printed cannot be taken back, so a line says when it no longer counts.
+   * Control characters are escaped.
+   */
+  async printStream(session: string, options: PrintOptions & { signal?: AbortSignal } = {}): Promise<void> {
+    await printStream(this.stream(session, { signal: options.signal }), options);
+  }
+
+  /**
+   * What the models of a session have been asked so far, and what they answered. Texts and files above 16 KiB are
+   * shortened, unless `full` is set.
+   */
+  async *calls(session: string, options: { full?: boolean; signal?: AbortSignal } = {}): AsyncGenerator<Call> {
+    for (let from: number | null = 0; from !== null; ) {
+      const found = await this.#nodes.call(
+        "ListSessionCalls",
+        { id: session, from, full: options.full },
+        options.signal,
+      );
+      const page = parse(found.json);
+      yield* page.calls;
+      from = page.next ?? null;
+    }
+  }
+
+  /** The ids of the sessions that a session has started, newest first. */
+  async children(session: string, options: { signal?: AbortSignal } = {}): Promise<string[]> {
+    const polling = { signal: options.signal, largeValues: false };
+    const ids = new Set<string>();
+    // This also keeps the request from a node of release 0.3, which would list all sessions.
+    if (!(await this.get(session, polling)).children) return [];
+    let cursor = "";
+    do {
+      const page = await this.#nodes.call("ListSessions", { parent: session, limit: 500, cursor }, options.signal);
+      for (const { id } of page.sessions) ids.add(id);
+      for (const id of page.geo_pending) if ((await this.get(id, polling)).parent === session) ids.add(id);
+      cursor = page.next_cursor;
+    } while (cursor);
+    return [...ids];
   }
 
   /** Sends a session a named value. */
   async signal(session: string, name: string, payload: unknown = null): Promise<void> {
-    const payload_json = stringify(payload, "the payload");
-    await this.#call("SignalSession", { id: session, name, payload_json, idempotency_key: randomUUID() });
+    const payload_json = await encode(payload, "the payload");
+    await this.#nodes.call("SignalSession", { id: session, name, payload_json, idempotency_key: randomUUID() });
   }
 
-  /** Lists what waits for approval. `cursor` is the `next_cursor` of the previous page. */
-  async inbox(options: { limit?: number; cursor?: string } = {}): Promise<Inbox> {
-    return parse((await this.#call("ListInbox", options)).json);
+  /** Lists what waits for approval, and paused sessions. `cursor` is the `next_cursor` of the previous page. */
+  async inbox(options: ReadOptions & { limit?: number; cursor?: string } = {}): Promise<Inbox> {
+    const { limit, cursor, signal } = options;
+    const page: Inbox = parse((await this.#nodes.call("ListInbox", { limit, cursor }, signal)).json);
+    for (const approval of page.approvals.splice(0)) {
+      try {
+        await this.#download(approval.session, approval, "value", "value_url", options);
+        page.approvals.push(approval);
+      } catch (error) {
+        // Its session has been removed since.
+        if (!hasCode(error, "not_found")) throw error;
+      }
+    }
+    return page;
   }
 
   /** Approves a step, with another value if one is given. */
   async approve(session: string, options: DecisionOptions & { value?: unknown } = {}): Promise<void> {
     const { value, ...rest } = options;
     const decision = value === undefined ? "approve" : "edit";
-    const value_json = value === undefined ? "" : stringify(value, "the value");
-    await this.#call("ApproveStep", { id: session, decision, value_json, ...rest, idempotency_key: randomUUID() });
+    const value_json = value === undefined ? "" : await encode(value, "the value");
+    await this.#nodes.call("ApproveStep", {
+      id: session,
+      decision,
+      value_json,
+      ...rest,
+      idempotency_key: randomUUID(),
+    });
   }
 
   /** Rejects a step that waits for an approval. */
   async reject(session: string, options: DecisionOptions = {}): Promise<void> {
-    await this.#call("ApproveStep", { id: session, decision: "reject", ...options, idempotency_key: randomUUID() });
+    await this.#nodes.call("ApproveStep", {
+      id: session,
+      decision: "reject",
+      ...options,
+      idempotency_key: randomUUID(),
+    });
   }
 
   /** Cancels a session. */
   async cancel(session: string, reason = ""): Promise<void> {
-    await this.#call("CancelSession", { id: session, reason, idempotency_key: randomUUID() });
+    await this.#nodes.call("CancelSession", { id: session, reason, idempotency_key: randomUUID() });
   }
 
-  /** Runs the failed steps of a failed session again. */
-  async retry(session: string): Promise<void> {
-    await this.#call("RetrySession", { id: session, idempotency_key: randomUUID() });
+  /**
+   * Adds to the limits of a paused session, and lets it go on. To refuse, cancel it.
+   *
+   * With the `pause` that was shown, the decision cannot apply to a later one: it fails with `already_decided`.
+   */
+  async resume(session: string, raise: Limits = {}, options: { pause?: number } = {}): Promise<void> {
+    const request = { id: session, raise: amounts(raise), pause: options.pause, idempotency_key: randomUUID() };
+    await this.#nodes.call("ResumeSession", request);
+  }
+
+  /** Runs the failed steps of a failed session again, with a corrected workflow if one is given. */
+  async retry(session: string, options: RetryOptions = {}): Promise<void> {
+    const { workflowSource: workflow_source, latest } = options;
+    if (workflow_source === "") throw new TypeError("workflowSource: expected the source of a workflow; it is empty");
+    await this.#nodes.call("RetrySession", { id: session, workflow_source, latest, idempotency_key: randomUUID() });
   }
 
   /** Deletes a session that has ended, with everything about it. Does nothing if there is no such session. */
   async delete(session: string): Promise<void> {
     try {
-      await this.#call("DeleteSession", { id: session });
+      await this.#nodes.call("DeleteSession", { id: session });
     } catch (error) {
-      if (!(error instanceof OrchestraError && error.code === "not_found")) throw error;
+      if (!hasCode(error, "not_found")) throw error;
     }
   }
 
   /** Stores a workflow under the name in its source, and returns its version. */
   async applyWorkflow(source: string): Promise<number> {
-    return (await this.#call("ApplyWorkflow", { source })).version;
+    return (await this.#nodes.call("ApplyWorkflow", { source })).version;
   }
-
-  /** Aborted with the given signal, or when the client is closed. */
-  #signal(given?: AbortSignal): AbortSignal {
-    const signal = given ? AbortSignal.any([given, this.#closed.signal]) : this.#closed.signal;
-    signal.throwIfAborted();
-    return signal;
-  }
-
-  /** The node to ask, and a connection to it. */
-  #connection(): [string, Connection] {
-    const url = this.#urls[this.#current % this.#urls.length] as string;
-    const connection = this.#connections.get(url) ?? this.#connector.open(url);
-    this.#connections.set(url, connection);
-    return [url, connection];
-  }
-
-  /** Asks another node from now on, unless another call has seen to that. */
-  #leave(url: string): void {
-    if (this.#urls[this.#current % this.#urls.length] === url) this.#current++;
-  }
-
-  /**
-   * Calls a method, again and at other nodes if need be. Every request that changes something has a key, so a repetition
-   * has no further effect.
-   */
-  async #call(name: string, request: Message, given?: AbortSignal): Promise<Message> {
-    const signal = this.#signal(given);
-    const retry = new Retry(signal);
-    for (;;) {
-      const [url, connection] = this.#connection();
-      try {
-        await reach(connection, url);
-        return await this.#send(connection, name, request, signal);
-      } catch (error) {
-        await retry.pause(error);
-        this.#leave(url);
-      }
-    }
-  }
-
-  /** Calls a method once. `received` gets the initial and the trailing metadata of the response. */
-  async #send(
-    connection: Connection,
-    name: string,
-    request: Message,
-    signal: AbortSignal,
-    received?: (metadata: Metadata) => void,
-  ): Promise<Message> {
-    signal.throwIfAborted();
-    const { path, requestSerialize, responseDeserialize } = method(`SessionService/${name}`);
-    let cancel = () => {};
-    try {
-      return await new Promise((resolve, reject) => {
-        const options = { deadline: Date.now() + RETRY_TIMEOUT_MS };
-        const answered = (error: ServiceError | null, response?: Message) =>
-          error ? reject(error) : resolve(response as Message);
-        const { metadata } = this.#connector;
-        const call = connection.makeUnaryRequest(
-          ...([path, requestSerialize, responseDeserialize, request, metadata, options, answered] as const),
-        );
-        if (received) call.on("metadata", received).on("status", (ended) => received(ended.metadata));
-        cancel = () => call.cancel();
-        signal.addEventListener("abort", cancel);
-      });
-    } finally {
-      signal.removeEventListener("abort", cancel);
-    }
-  }
-}
-
-/** The value of a header in the metadata of a response, or an empty string. */
-function header(metadata: Metadata | undefined, name: string): string {
-  return String(metadata?.get(name)[0] ?? "");
 }
 
 function hasEnded(session: Session): boolean {
   return ["completed", "failed", "canceled"].includes(session.status);
 }
 
-async function pause(ms: number, signal: AbortSignal): Promise<void> {
-  await sleep(ms, undefined, { signal }).catch(() => {});
-  signal.throwIfAborted();
+function hasCode(error: unknown, code: string): boolean {
+  return error instanceof OrchestraError && error.code === code;
 }
 
-/** When a request is repeated. */
-class Retry {
-  readonly #until = Date.now() + RETRY_TIMEOUT_MS;
-  readonly #signal: AbortSignal;
-  #pause = PAUSE_MIN_MS;
+/** The JSON text of a value. One that no node would take is refused before it is sent. */
+async function encode(value: unknown, what: string): Promise<string> {
+  const text = await stringify(value, what);
+  if (Buffer.byteLength(text) <= VALUE_BYTES_MAX) return text;
+  throw new OrchestraError("too_large", `${what} exceeds the limit of ${VALUE_BYTES_MAX} bytes as JSON`);
+}
 
-  constructor(signal: AbortSignal) {
-    this.#signal = signal;
-  }
+/** The fields that the messages `Budget` and `Raise` share. A misspelled limit must not pass for none. */
+function amounts(limits: Limits): Message {
+  const known = ["steps", "iterations", "tokens", "costUsd", "duration", "onExceeded", "decideWithin"];
+  const unknown = Object.keys(limits).find((name) => !known.includes(name));
+  if (unknown) throw new TypeError(`${unknown}: expected one of ${known.join(", ")}`);
+  return {
+    steps: amount("steps", limits.steps, 1, 2 ** 32 - 1),
+    iterations: amount("iterations", limits.iterations, 1, 2 ** 32 - 1),
+    tokens: amount("tokens", limits.tokens),
+    cost_microusd: amount("costUsd", limits.costUsd, 1e6),
+    duration_ms: amount("duration", limits.duration),
+  };
+}
 
-  /** Waits before the next attempt. Throws what a repetition would not change. */
-  async pause(error: unknown): Promise<void> {
-    this.#signal.throwIfAborted();
-    const { code, details, message, metadata } = error as Partial<ServiceError>;
-    // Not from the cluster.
-    if (code === undefined || !(code in status)) throw error;
-    const asked = Number(metadata?.get("retry-after")[0] ?? 0) * 1_000;
-    const ms = Math.max(this.#pause, asked);
-    if (!RETRYABLE.includes(code) || Date.now() + ms > this.#until) {
-      const name = String(metadata?.get("orchestra-code")[0] ?? status[code].toLowerCase());
-      throw new OrchestraError(name, details || message || name);
-    }
-    await pause(asked ? ms : ms * (0.5 + Math.random() / 2), this.#signal);
-    this.#pause = Math.min(ms * 2, PAUSE_MAX_MS);
-  }
+/** A whole number of units. A tiny amount does not become 0, which would mean no limit. */
+function amount(name: string, value = 0, units = 1, max = Number.MAX_SAFE_INTEGER): number {
+  if (value >= 0 && value * units <= max) return value > 0 ? Math.max(1, Math.round(value * units)) : 0;
+  throw new RangeError(`${name}: expected a number from 0 to ${max / units}, got ${value}`);
 }

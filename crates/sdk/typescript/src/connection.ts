@@ -21,8 +21,10 @@ const OPTIONS: ClientOptions = {
   "grpc.keepalive_time_ms": KEEPALIVE_MS,
   "grpc.keepalive_timeout_ms": KEEPALIVE_MS,
   "grpc.keepalive_permit_without_calls": 1,
-  // The largest message that a node sends has an output of 8 MiB.
-  "grpc.max_receive_message_length": 16 << 20,
+  // A page of calls can have several whole values.
+  "grpc.max_receive_message_length": -1,
+  // With the default of 64 KiB, a large value would take a thousand round trips.
+  "grpc-node.flow_control_window": 1 << 20,
   // Pauses between attempts to connect are up to the caller.
   "grpc.initial_reconnect_backoff_ms": 50,
   "grpc.max_reconnect_backoff_ms": 1_000,

@@ -1,10 +1,8 @@
 /** Outputs and failures of tasks, as the cluster takes them. */
 
 import { inspect, types } from "node:util";
-import { stringify } from "./json.js";
+import { stringify, VALUE_BYTES_MAX } from "./json.js";
 
-/** Maximum size of an output as JSON. The cluster accepts no more. */
-const OUTPUT_BYTES_MAX = 256 << 10;
 /** The cluster keeps no more of a failure. */
 const CODE_BYTES_MAX = 128;
 const MESSAGE_BYTES_MAX = 4096;
@@ -45,22 +43,25 @@ export interface Failure {
 /** The causes and the stack of errors that stand for the failure of a part. */
 const recordedDetails = new WeakMap<object, string>();
 
-/** The JSON text of an output. Nothing becomes `null`. */
-export function encode(output: unknown, what = "the output"): string {
-  let text: string;
-  try {
-    text = stringify(output, what);
-  } catch (error) {
+/** The JSON text of an output; for a large one, a promise. Nothing becomes `null`. */
+export function encode(output: unknown, what = "the output"): string | Promise<string> {
+  const malformed = (error: unknown): never => {
     const isRefusal = error instanceof TypeError && error.message.startsWith(what);
     const message = isRefusal ? error.message : `${what} is not JSON: ${describe(error)}`;
     throw new TaskFailed(message, { code: "malformed_output", permanent: true });
-  }
-  const size = Buffer.byteLength(text);
-  if (size > OUTPUT_BYTES_MAX) {
-    const message = `${what} has ${size} bytes as JSON, the limit is ${OUTPUT_BYTES_MAX}`;
+  };
+  const checked = (text: string): string => {
+    if (Buffer.byteLength(text) <= VALUE_BYTES_MAX) return text;
+    const message = `${what} exceeds the limit of ${VALUE_BYTES_MAX} bytes as JSON`;
     throw new TaskFailed(message, { code: "output_too_large", permanent: true });
+  };
+  let text: string | Promise<string>;
+  try {
+    text = stringify(output, what);
+  } catch (error) {
+    return malformed(error);
   }
-  return text;
+  return typeof text === "string" ? checked(text) : text.then(checked, malformed);
 }
 
 /** What the cluster is told about something thrown, with its causes and its stack. Never throws. */

@@ -5,16 +5,25 @@
  * of workflows. Both survive the loss of nodes.
  */
 
-export {
-  type Approval,
-  Client,
-  type ClientOptions,
-  type DecisionOptions,
-  type Event,
-  type Inbox,
-  type Session,
-  type StartOptions,
-} from "./client.js";
+export { Client, type ClientOptions } from "./client.js";
 export { OrchestraError } from "./connection.js";
 export { TaskFailed } from "./failure.js";
-export { type Handler, type Task, Worker, type WorkerOptions } from "./worker.js";
+export { File, type FileObject, type FileOptions } from "./files.js";
+export type {
+  Approval,
+  Budget,
+  Call,
+  DecisionOptions,
+  Event,
+  Inbox,
+  Limits,
+  Pause,
+  PausedSession,
+  ReadOptions,
+  RetryOptions,
+  Session,
+  StartOptions,
+} from "./sessions.js";
+export { type PrintOptions, type StreamItem, type StreamKind, StreamText } from "./stream.js";
+export type { Handler, Resources, Task } from "./task.js";
+export { Worker, type WorkerOptions } from "./worker.js";

@@ -2,7 +2,14 @@
 
 import { randomUUID } from "node:crypto";
 import { types } from "node:util";
+import { breathe, isOverdue } from "./pace.js";
 
+/** Maximum size of a value as JSON. The cluster accepts no more. */
+export const VALUE_BYTES_MAX = 64 << 20;
+/** The same for a node of release 0.3. Values up to this size are written without a pause. */
+export const SMALL_BYTES_MAX = 256 << 10;
+/** Ends a value whose getters make up a new level each time. Far more than the cluster accepts. */
+const DEPTH_MAX = 2_000;
 /** The integers that the cluster keeps exactly. */
 const INTEGER_MIN = -(2n ** 63n);
 const INTEGER_MAX = 2n ** 64n - 1n;
@@ -24,38 +31,112 @@ export type Saved<T> = 0 extends 1 & T
 // biome-ignore lint/suspicious/noExplicitAny: as for `JSON.parse`
 export function parse(text: string): any {
   if (!/\d{16}/.test(text)) return JSON.parse(text);
-  // Node.js 20 does not show a reviver the digits, so they pass through it as a marked string.
+  // Node.js 20 does not show a reviver the digits, so they pass through the parser as a marked string.
   const marker = randomUUID();
-  let isInString = false;
-  const marked = text.replace(/\\.|"|-?\d[\d.eE+-]*/g, (token) => {
-    if (token === '"') isInString = !isInString;
-    const isLong = !isInString && /^-?\d+$/.test(token) && !Number.isSafeInteger(Number(token));
-    return isLong ? `"${marker}${token}"` : token;
-  });
-  if (marked.length === text.length) return JSON.parse(text);
-  return JSON.parse(marked, (_, value: unknown) =>
-    typeof value === "string" && value.startsWith(marker) ? BigInt(value.slice(marker.length)) : value,
-  );
+  const pieces: string[] = [];
+  let copied = 0;
+  for (const [start, end] of longIntegers(text)) {
+    pieces.push(text.slice(copied, start), `"${marker}${text.slice(start, end)}"`);
+    copied = end;
+  }
+  if (copied === 0) return JSON.parse(text);
+  // A reviver takes many times as long as the parser.
+  const revive = (value: unknown): unknown => {
+    if (typeof value === "string") return value.startsWith(marker) ? BigInt(value.slice(marker.length)) : value;
+    if (typeof value !== "object" || value === null) return value;
+    const members = value as Record<string | number, unknown>;
+    for (const key of Array.isArray(value) ? value.keys() : Object.keys(value)) members[key] = revive(members[key]);
+    return value;
+  };
+  return revive(JSON.parse(pieces.join("") + text.slice(copied)));
+}
+
+/** Where a JSON text has integers that are not safe. */
+function longIntegers(text: string): [number, number][] {
+  const [quote, backslash, minus, zero, nine] = [34, 92, 45, 48, 57];
+  const number = /[\d.eE+-]+/y;
+  const found: [number, number][] = [];
+  for (let at = 0; at < text.length; at++) {
+    const code = text.charCodeAt(at);
+    if (code === quote) {
+      for (at++; at < text.length && text.charCodeAt(at) !== quote; at++) if (text.charCodeAt(at) === backslash) at++;
+    } else if (code === minus || (code >= zero && code <= nine)) {
+      number.lastIndex = at;
+      number.test(text);
+      const end = number.lastIndex;
+      const token = end - at >= 16 ? text.slice(at, end) : "";
+      if (token && /^-?\d+$/.test(token) && !Number.isSafeInteger(Number(token))) found.push([at, end]);
+      at = end - 1;
+    }
+  }
+  return found;
 }
 
 /**
  * Like `JSON.stringify`, but throws a `TypeError` instead of dropping or changing something. Its message begins with
  * `what`, such as "the input". Nothing becomes `null`.
+ *
+ * A large value is written in slices, between which heartbeats go out, so the result may be a promise. The text ends
+ * early once it exceeds {@link VALUE_BYTES_MAX}.
  */
-export function stringify(value: unknown, what: string): string {
-  return new Writer(what).write(value, "") ?? "null";
+export function stringify(value: unknown, what: string): string | Promise<string> {
+  const writer = new Writer(value, what);
+  const first = writer.next();
+  if (writer.isDone) return first;
+  return (async () => {
+    let text = first;
+    while (!writer.isDone && text.length <= VALUE_BYTES_MAX) {
+      while (isOverdue()) await breathe();
+      text += writer.next();
+    }
+    return text;
+  })();
+}
+
+/** An array or object that is being written. */
+interface Frame {
+  readonly container: object;
+  /** For an object. */
+  readonly keys?: string[];
+  readonly length: number;
+  /** The member that is being written. */
+  index: number;
+  isEmpty: boolean;
+  /** For an array: its first item that is undefined, and whether another is not. */
+  missing?: number;
+  hasDefined?: boolean;
 }
 
 class Writer {
   readonly #what: string;
-  readonly #path: (string | number)[] = [];
+  readonly #frames: Frame[] = [];
   readonly #ancestors = new Set<object>();
+  #text: string;
 
-  constructor(what: string) {
+  constructor(value: unknown, what: string) {
     this.#what = what;
+    this.#text = this.#begin(value, "") ?? "null";
   }
 
-  write(given: unknown, key: string): string | undefined {
+  get isDone(): boolean {
+    return this.#frames.length === 0;
+  }
+
+  /** The next slice of the text. */
+  next(): string {
+    const pieces = [this.#text];
+    this.#text = "";
+    let length = 0;
+    for (let frame = this.#frames.at(-1); frame && length <= SMALL_BYTES_MAX; frame = this.#frames.at(-1)) {
+      const piece = ++frame.index < frame.length ? this.#member(frame) : this.#close(frame);
+      pieces.push(piece);
+      length += piece.length;
+    }
+    return pieces.join("");
+  }
+
+  /** The text of a value, or only the bracket that opens it. */
+  #begin(given: unknown, key: string | number): string | undefined {
     const value = this.#convert(given, key);
     switch (typeof value) {
       case "undefined":
@@ -71,18 +152,18 @@ class Writer {
       case "bigint":
         return this.#bigint(value);
       case "object":
-        return value === null ? "null" : this.#container(value);
+        return value === null ? "null" : this.#open(value);
       default:
         return this.#refuse(`is a ${typeof value}`, "leave it out");
     }
   }
 
   /** A value with `toJSON` has chosen its form itself. */
-  #convert(value: unknown, key: string): unknown {
+  #convert(value: unknown, key: string | number): unknown {
     if (value === undefined || value === null) return value;
     if (types.isDate(value) && Number.isNaN(value.getTime())) this.#refuse("is an invalid Date", "use null");
     const { toJSON } = value as { toJSON?: unknown };
-    const converted: unknown = typeof toJSON === "function" ? toJSON.call(value, key) : value;
+    const converted: unknown = typeof toJSON === "function" ? toJSON.call(value, String(key)) : value;
     return types.isBoxedPrimitive(converted) ? (converted as object).valueOf() : converted;
   }
 
@@ -99,67 +180,80 @@ class Writer {
     return String(value);
   }
 
-  #container(value: object): string {
-    if (this.#ancestors.has(value)) this.#refuse("contains itself", "use an id instead of the reference");
+  #open(container: object): string {
+    if (this.#ancestors.has(container)) this.#refuse("contains itself", "use an id instead of the reference");
+    if (this.#frames.length === DEPTH_MAX) this.#refuse("is nested too deeply", "flatten it");
     // From Node.js 21 on.
     const { isRawJSON } = JSON as { isRawJSON?: (value: unknown) => boolean };
-    if (isRawJSON?.(value)) return JSON.stringify(value);
-    this.#ancestors.add(value);
-    const text = Array.isArray(value) ? this.#array(value) : this.#object(value);
-    this.#ancestors.delete(value);
-    return text;
+    if (isRawJSON?.(container)) return JSON.stringify(container);
+    const keys = Array.isArray(container) ? this.#checkArray(container) : this.#keys(container);
+    const { length } = keys ?? (container as unknown[]);
+    this.#ancestors.add(container);
+    this.#frames.push({ container, keys, length, index: -1, isEmpty: true, missing: undefined, hasDefined: false });
+    return keys ? "{" : "[";
   }
 
-  #array(array: unknown[]): string {
-    // Indexes come first among the keys.
-    const last = Object.keys(array).at(-1);
+  #member(frame: Frame): string {
+    const key = frame.keys?.[frame.index] ?? frame.index;
+    const name = typeof key === "string" ? `${this.#string(key)}:` : "";
+    const text = this.#begin((frame.container as Record<string | number, unknown>)[key], key);
+    // A property that is missing reads as undefined, too.
+    if (text === undefined && frame.keys) return "";
+    if (text === undefined) frame.missing ??= frame.index;
+    else frame.hasDefined = true;
+    const comma = frame.isEmpty ? "" : ",";
+    frame.isEmpty = false;
+    return comma + name + (text ?? "null");
+  }
+
+  #close(frame: Frame): string {
+    // `Promise.all` of functions without a result has nothing to lose.
+    if (frame.missing !== undefined && frame.hasDefined) {
+      frame.index = frame.missing;
+      this.#refuse("is undefined", "use null");
+    }
+    this.#frames.pop();
+    this.#ancestors.delete(frame.container);
+    return frame.keys ? "}" : "]";
+  }
+
+  #checkArray(array: unknown[]): undefined {
+    // Indexes come first among the keys. To list millions of them would stop the process for seconds.
+    const last = array.length > SMALL_BYTES_MAX ? undefined : Object.keys(array).at(-1);
     if (last !== undefined && !/^\d+$/.test(last)) {
       this.#refuse(`is an array with the property ${JSON.stringify(last)}`, "copy its items with `[...array]`");
     }
-    const items = Array.from(array, (item, index) => this.#member(index, item));
-    const missing = items.indexOf(undefined);
-    // `Promise.all` of functions without a result has nothing to lose.
-    if (missing >= 0 && items.some((item) => item !== undefined)) {
-      this.#path.push(missing);
-      this.#refuse("is undefined", "use null");
-    }
-    return `[${items.map((item) => item ?? "null").join()}]`;
   }
 
-  #object(object: object): string {
-    const entries = Object.entries(object);
+  #keys(object: object): string[] {
     const prototype: unknown = Object.getPrototypeOf(object);
     // Not a comparison with `Object.prototype`: test runners make objects in other realms.
     const isPlain = prototype === null || Object.getPrototypeOf(prototype) === null;
+    // A typed array has a key for each item, so it is refused before they are listed.
+    const keys = isPlain || !hasHiddenContent(object) ? Object.keys(object) : [];
     if (isPlain) {
       const isData = (key: symbol) =>
         Object.prototype.propertyIsEnumerable.call(object, key) && typeof Reflect.get(object, key) !== "function";
       const symbol = Object.getOwnPropertySymbols(object).find(isData);
       if (symbol) this.#refuse(`has the key ${String(symbol)}`, "use a string as the key");
-    } else if (entries.length === 0 || hasHiddenContent(object)) {
+    } else if (keys.length === 0) {
       const name = object.constructor?.name || Object.prototype.toString.call(object);
-      this.#refuse(`is an instance of ${name}`, "convert it to a plain object, an array or a string");
+      const remedy = "convert it to a plain object, an array or a string";
+      this.#refuse(
+        `is an instance of ${name}`,
+        types.isUint8Array(object) ? `${remedy}, or to the SDK's File` : remedy,
+      );
     }
-    const members: string[] = [];
-    for (const [key, item] of entries) {
-      const text = this.#member(key, item);
-      // A property that is missing reads as undefined, too.
-      if (text !== undefined) members.push(`${this.#string(key)}:${text}`);
-    }
-    return `{${members.join()}}`;
-  }
-
-  #member(key: string | number, value: unknown): string | undefined {
-    this.#path.push(key);
-    const text = this.write(value, String(key));
-    this.#path.pop();
-    return text;
+    return keys;
   }
 
   #refuse(problem: string, remedy: string): never {
     const segment = (key: string | number) =>
       typeof key === "string" && /^[a-z_$][\w$]*$/i.test(key) ? `.${key}` : `[${JSON.stringify(key)}]`;
-    const path = this.#path.map(segment).join("").slice(0, PATH_LENGTH_MAX);
+    const path = this.#frames
+      .map(({ keys, index }) => segment(keys?.[index] ?? index))
+      .join("")
+      .slice(0, PATH_LENGTH_MAX);
     throw new TypeError(`${this.#what} is not JSON: ${path ? `$${path}` : "it"} ${problem}; ${remedy}`);
   }
 }

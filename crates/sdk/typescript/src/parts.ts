@@ -12,14 +12,16 @@ import { ambiguous, Journal, type Kind } from "./journal.js";
 import { parse } from "./json.js";
 import { innerPrefix, NAME_BYTES_MAX } from "./names.js";
 import { Order, type Position, type Scope, scopes } from "./order.js";
+import { breathe, isOverdue } from "./pace.js";
 import { Alarm, type Answer, answerable, never, signaled, thrower } from "./promises.js";
+import { isLong, parseInSlices } from "./slices.js";
 
 /** A handler that waits is given up once nothing else has happened for this long. */
 const SETTLE_MS = 10;
 /** How long a saved result that no call has asked for holds back what follows it. */
 const PATIENCE_MS = 5_000;
-/** Far below the size of a message that would break the connection instead of being refused. */
-const SAVE_BYTES_MAX = 512 << 10;
+/** A batch ends with the result that makes it this large, so that a value at its limit still fits into a message. */
+const SAVE_BYTES_MAX = 256 << 10;
 /** After so many refused calls, a handler that catches every error and tries again gets no more answers. */
 const REFUSALS_MAX = 100;
 
@@ -68,6 +70,10 @@ export class Parts {
   readonly #spoiled = new WeakSet<Scope>();
   /** The scopes of parts that have failed. */
   readonly #failed = new WeakSet<Scope>();
+  /** The saved results that are too long to be parsed within a turn. */
+  readonly #long: Message[];
+  /** The values of long results, until they are delivered. */
+  readonly #parsed = new Map<Message, unknown>();
   #count: number;
   #requested: Call[] = [];
   readonly #running = new Set<Call>();
@@ -75,7 +81,8 @@ export class Parts {
   /** Delivered failures, which count only if the handler goes on after them. */
   #failures: Finished[] = [];
   #wait?: Call;
-  #ending?: Ending;
+  /** A promise while a large output is written. */
+  #ending?: Ending | Promise<Ending>;
   #endedAt = 0;
   /** Why no further call is taken. */
   #refusal?: TaskFailed;
@@ -90,6 +97,7 @@ export class Parts {
     this.#host = host;
     this.#journal = new Journal(saved);
     this.#count = saved.length;
+    this.#long = saved.filter((result) => isLong(result.output_json));
     this.#patience = this.#fullPatience;
   }
 
@@ -103,13 +111,16 @@ export class Parts {
     const wake = () => this.#alarm.ring();
     const run = async () => {
       try {
-        this.#end({ outcome: { output_json: encode(await handler()) } });
+        const text = encode(await handler());
+        const completed = (output_json: string): Ending => ({ outcome: { output_json } });
+        this.#end(typeof text === "string" ? completed(text) : text.then(completed, (error: unknown) => ({ error })));
       } catch (error) {
         this.#end({ error });
       }
     };
     this.#host.canceled.addEventListener("abort", wake);
     try {
+      for (const result of this.#long) this.#parsed.set(result, await parseInSlices(result.output_json));
       await this.#turn(() => scopes.run(this.#root, run));
       for (;;) {
         this.#alarm.reset();
@@ -152,7 +163,8 @@ export class Parts {
     return this.#call(signal, "signal", { outcome: { wait: { signal, for_ms } } }).promise;
   }
 
-  async renew(renew_json: string): Promise<unknown> {
+  async renew(input: string | Promise<string>): Promise<unknown> {
+    const renew_json = typeof input === "string" ? input : await input;
     const scope = this.#scope();
     const refused = this.#refuse(scope);
     if (refused) return refused;
@@ -183,7 +195,7 @@ export class Parts {
     };
     this.#alarm.ring();
     if (entry) {
-      this.#journal.claim(entry, kind, () => answer(() => replay(entry.result, kind)));
+      this.#journal.claim(entry, kind, () => answer(() => replay(entry.result, kind, () => this.#value(entry.result))));
       return { promise };
     }
     if (!action) return {};
@@ -191,6 +203,11 @@ export class Parts {
     const call = { scope, stored, answer, begin: action.begin, outcome };
     this.#requested.push(call);
     return { promise, call };
+  }
+
+  #value(result: Message): unknown {
+    const value = this.#parsed.get(result);
+    return this.#parsed.delete(result) ? value : parse(result.output_json);
   }
 
   #scope(): Scope {
@@ -247,7 +264,7 @@ export class Parts {
     for (let outer = scope; outer; outer = this.#parents.get(outer)) this.#spoiled.add(outer);
   }
 
-  #end(ending: Ending): void {
+  #end(ending: Ending | Promise<Ending>): void {
     if (!this.#ending) this.#endedAt = performance.now();
     this.#ending ??= ending;
     this.#alarm.ring();
@@ -260,8 +277,11 @@ export class Parts {
     let finished: Finished;
     try {
       const output = await scopes.run(scope, work);
-      const output_json = this.#fatally(scope, () => encode(output, `the result of ${JSON.stringify(name)}`));
+      const text = this.#fatally(scope, () => encode(output, `the result of ${JSON.stringify(name)}`));
+      const output_json =
+        typeof text === "string" ? text : await text.catch((error) => this.#fatally(scope, thrower(error)));
       finished = { call, result: { name, output_json } };
+      if (isLong(output_json)) this.#parsed.set(finished.result, await parseInSlices(output_json));
     } catch (error) {
       const failed = failure(error, "failed");
       finished = { call, result: { name, failure: withoutStack(failed) }, error: restore(failed, error) };
@@ -282,12 +302,17 @@ export class Parts {
   /** Calls a function, and waits until all that it sets off can go no further without a timer or I/O. */
   #turn(act: () => unknown): Promise<void> {
     return new Promise((resolve) => {
+      let isPostponed = false;
       // Between two immediates, Node.js runs all microtasks and nothing else.
       setImmediate(() => {
+        // The turns of all tasks would add up, and hold back the heartbeats.
+        isPostponed = isOverdue();
+        if (isPostponed) return;
         this.#order.beginTurn();
         act();
       });
       setImmediate(() => {
+        if (isPostponed) return resolve(breathe().then(() => this.#turn(act)));
         this.#order.endTurn();
         resolve();
       });
@@ -315,9 +340,7 @@ export class Parts {
     if (next.error) this.#failures.push(next);
     else if (!next.isSaved) await this.#saveOutputs();
     this.#finished.shift();
-    await this.#deliver(() =>
-      next.call.answer(next.error ? thrower(next.error) : () => parse(next.result.output_json)),
-    );
+    await this.#deliver(() => next.call.answer(next.error ? thrower(next.error) : () => this.#value(next.result)));
     return true;
   }
 
@@ -421,9 +444,9 @@ function* batches(results: Message[]): Generator<Message[]> {
 }
 
 /** What a saved result is to a call. */
-function replay(saved: Message, kind: Kind): unknown {
+function replay(saved: Message, kind: Kind, value: () => unknown): unknown {
   if (saved.result === "elapsed" && kind !== "run") return undefined;
-  if (saved.result === "output_json" && kind !== "sleep") return parse(saved.output_json);
+  if (saved.result === "output_json" && kind !== "sleep") return value();
   if (saved.result === "failure" && kind === "run") throw restore(saved.failure);
   const message = `the saved result of ${JSON.stringify(saved.name)} does not come from \`task.${kind}\`; give the call another name`;
   throw new TaskFailed(message, { code: "unexpected_result", permanent: true });

@@ -10,20 +10,24 @@ import { randomInt, randomUUID } from "node:crypto";
 import { setMaxListeners } from "node:events";
 import { hostname } from "node:os";
 import { setTimeout as sleep } from "node:timers/promises";
-import { type ClientDuplexStream, type ServiceError, status } from "@grpc/grpc-js";
+import { type ServiceError, status } from "@grpc/grpc-js";
+import { Cache } from "./cache.js";
 import {
   address,
   type ConnectionOptions,
   Connector,
   checkUrls,
   type Message,
-  method,
   OrchestraError,
   reach,
 } from "./connection.js";
-import { cut, encode, explain, type Failure, failure } from "./failure.js";
-import { parse, type Saved } from "./json.js";
-import { Parts } from "./parts.js";
+import { cut, encode, explain, type Failure, failure, TaskFailed } from "./failure.js";
+import { parse, type Saved, SMALL_BYTES_MAX } from "./json.js";
+import { Link } from "./link.js";
+import { Unsent } from "./output.js";
+import { type Ending, Parts } from "./parts.js";
+import { isLong, parseInSlices } from "./slices.js";
+import type { Handler, Task } from "./task.js";
 
 /** The cluster keeps no more of a progress report. */
 const PROGRESS_BYTES_MAX = 1024;
@@ -39,73 +43,16 @@ const LOG_INTERVAL_MS = 30_000;
 const GRACE_MS = 20_000;
 const SIGNALS = ["SIGINT", "SIGTERM"] as const;
 const REFUSED = [status.INVALID_ARGUMENT, status.PERMISSION_DENIED, status.UNAUTHENTICATED, status.UNIMPLEMENTED];
+const NEEDS_UPGRADE: Failure = {
+  code: "output_too_large",
+  message: "a value of more than 256 KiB needs release 0.4, and `orchestra cluster finalize`",
+  permanent: true,
+};
 
-/** What it returns is the step's output, as JSON. */
-export type Handler = (task: Task) => unknown;
-
-/** A task to run. */
-export interface Task {
-  /** Id of this assignment of the task. */
-  readonly id: string;
-  /** Id of the session. */
-  readonly session: string;
-  /** Id of the step, as shown in events. */
-  readonly step: string;
-  /** The queue it came from. */
-  readonly queue: string;
-  /** Attempt number, starting at 1. */
-  readonly attempt: number;
-  /** Input from the workflow. Integers beyond `Number.MAX_SAFE_INTEGER` are `bigint`s. */
-  // biome-ignore lint/suspicious/noExplicitAny: its type depends on the workflow
-  readonly input: any;
-  /** Pass this to the systems that you change. It stays the same however often this attempt is assigned. */
-  readonly idempotencyKey: string;
-  /** Parent of the task's spans in the trace of the session, as W3C Trace Context. */
-  readonly traceparent: string;
-  /** Time limit of the attempt in milliseconds. */
-  readonly timeout?: number;
-  /** Aborted once the result is no longer needed, such as after the session was canceled. Pass it to what takes long. */
-  readonly canceled: AbortSignal;
-
-  /** Reports progress as text for people, of at most 1 KiB. It may start with a percentage: `40% indexing`. */
-  progress(text: string): void;
-
-  /**
-   * Runs a part of the task whose result is needed only once, and returns what `work` returns, as JSON.
-   *
-   * The result is saved in the cluster. If the task is handed out again, because its worker was lost, an attempt has
-   * failed, or after a wait, the handler starts from the beginning, and `run` returns the saved results without calling
-   * the functions. So what happens between two parts must depend on nothing but the input and their results.
-   *
-   * Results arrive in the same order in every run. Calls may share a name, unless their order depends on a timer or on I/O
-   * outside of parts. The results of a task may take up at most 1 MiB in total. An error counts as the result if the
-   * handler goes on after it; every error arrives as {@link TaskFailed}. A part can run other parts, but cannot wait with
-   * `sleep` or `signal`.
-   *
-   * A function may be called again if the worker is lost before its result is saved: give what it changes elsewhere a key
-   * that stays the same, such as `${task.session}/${task.step}/charge`.
-   */
-  run<T>(name: string, work: () => T | Promise<T>): Promise<Saved<T>>;
-
-  /**
-   * Waits without occupying this worker: the handler ends here, without its `finally` blocks, and the task is handed out
-   * again when the time is over, to any worker. Handlers can wait for one thing at a time, and do nothing else meanwhile.
-   * A time of zero or less is over at once.
-   */
-  sleep(ms: number): Promise<void>;
-
-  /**
-   * Waits for a signal to the session, and returns its payload. Like `sleep`, this does not occupy the worker. Returns
-   * `undefined` if there is none within `timeout` milliseconds.
-   */
-  // biome-ignore lint/suspicious/noExplicitAny: its type depends on the sender
-  signal(name: string, timeout?: number): Promise<any>;
-
-  /**
-   * Ends the handler, and lets the task start over with another input, without its saved results and with a new
-   * idempotency key. The session keeps its signals, and the number of the attempt stays the same.
-   */
-  renew(input: unknown): Promise<never>;
+/** A `save` or a `fetch`, and who waits for the node's `saved` or `fetched`. */
+interface Request {
+  readonly message: Message;
+  readonly answer: (response: Message) => void;
 }
 
 export interface WorkerOptions extends ConnectionOptions {
@@ -135,11 +82,13 @@ export class Worker {
   /** By the ids of their tasks, like all that follow. */
   readonly #running = new Map<string, AbortController>();
   readonly #unrecorded = new Map<string, Message>();
-  /** Results that are not saved yet, and who waits for the answer. */
-  readonly #unsaved = new Map<string, { save: Message; answer: (refused?: Failure) => void }>();
+  /** A task has one request at a time. */
+  readonly #unanswered = new Map<string, Request>();
+  readonly #outputs = new Map<string, Unsent>();
   readonly #reports = new Map<string, string>();
   readonly #quietUntil = new Map<string, number>();
-  #stream?: ClientDuplexStream<Message, Message>;
+  readonly #cache = new Cache();
+  #link?: Link;
   #isLeaving = false;
   #isFinished = false;
   /** The nodes that the worker knows. */
@@ -225,59 +174,96 @@ export class Worker {
   async #connection(url: string): Promise<void> {
     const connection = this.#connector.open(url);
     let heartbeat: NodeJS.Timeout | undefined;
-    let stream: ClientDuplexStream<Message, Message> | undefined;
+    let link: Link | undefined;
     try {
       await reach(connection, url);
-      const { path, requestSerialize, responseDeserialize } = method("WorkerService/Work");
-      const metadata = this.#connector.metadata;
-      stream = connection.makeBidiStreamRequest(path, requestSerialize, responseDeserialize, metadata);
-      const messages = stream[Symbol.asyncIterator]() as AsyncIterator<Message>;
-      const late = setTimeout(() => stream?.cancel(), GREET_MS);
-      stream.write({
+      link = new Link(connection, this.#connector.metadata, () => this.#sendOutputs());
+      const late = setTimeout(() => link?.cancel(), GREET_MS);
+      link.send({
         hello: {
           name: this.#name,
           instance: this.#instance,
           queues: [...this.#handlers.keys()],
           capacity: this.#capacity,
           in_hand: [...this.#running.keys(), ...this.#unrecorded.keys()],
+          large_values: true,
         },
       });
-      const first = await messages.next().finally(() => clearTimeout(late));
-      if (first.done || !first.value.welcome) throw new Error("the node closed the connection");
-      this.#greeted(url, stream, first.value.welcome);
-      heartbeat = setInterval(() => this.#send({ heartbeat: {} }), Math.max(first.value.welcome.lease_ms, 100) / 4);
-      for (let next = await messages.next(); !next.done; next = await messages.next()) {
-        if (next.value.leave) return;
-        this.#receive(url, next.value);
-      }
-      throw new Error("the node closed the connection");
+      const { welcome } = await link.receive().finally(() => clearTimeout(late));
+      if (!welcome) throw new Error("the node closed the connection");
+      this.#greeted(url, link, welcome);
+      heartbeat = setInterval(() => this.#send({ heartbeat: {} }), Math.max(welcome.lease_ms, 100) / 4);
+      for (let next = await link.receive(); !next.leave; next = await link.receive()) this.#receive(url, next);
     } finally {
-      this.#stream = undefined;
+      this.#link = undefined;
       clearInterval(heartbeat);
-      stream?.cancel();
+      link?.cancel();
       connection.close();
     }
   }
 
-  #greeted(url: string, stream: ClientDuplexStream<Message, Message>, welcome: Message): void {
+  #greeted(url: string, link: Link, welcome: Message): void {
     this.#log(`connected to ${url}`);
     this.#quietUntil.clear();
     this.#learn(url, welcome.endpoints);
-    this.#stream = stream;
+    link.takesLargeValues = welcome.large_values;
+    this.#link = link;
+    this.#sendOutputs();
     // What was on its way to the last node may not have arrived.
-    for (const outcome of this.#unrecorded.values()) this.#send({ outcome });
-    for (const { save } of this.#unsaved.values()) this.#send({ save });
+    for (const outcome of this.#unrecorded.values()) this.#sendOutcome(outcome);
+    for (const request of this.#unanswered.values()) this.#sendRequest(request);
     if (this.#isLeaving) this.#send({ leaving: {} });
     this.#checkFinished();
   }
 
   /** Without a connection, the next one sends what matters. */
   #send(message: Message): void {
-    this.#stream?.write(message);
+    this.#link?.send(message);
+  }
+
+  /** Whether one of the values is too large for the node, which runs an earlier release and might hang up. */
+  #needsUpgrade(values: (string | undefined)[]): boolean {
+    if (!this.#link || this.#link.takesLargeValues) return false;
+    return values.some((value) => Buffer.byteLength(value ?? "") > SMALL_BYTES_MAX);
+  }
+
+  #sendOutcome(outcome: Message): void {
+    const isRefused = this.#needsUpgrade([outcome.output_json, outcome.renew_json]);
+    this.#send({ outcome: isRefused ? { task: outcome.task, failure: NEEDS_UPGRADE } : outcome });
+  }
+
+  #sendRequest({ message, answer }: Request): void {
+    const results: Message[] = message.save?.results ?? [];
+    if (this.#needsUpgrade(results.map((result) => result.output_json))) {
+      answer({ refused: NEEDS_UPGRADE });
+    } else if (message.fetch && this.#link?.takesLargeValues === false) {
+      // It would never be answered. The next attempt comes with all its results.
+      answer({ refused: { code: "journal_unavailable", message: "the worker has moved to an earlier release" } });
+    } else {
+      this.#send(message);
+    }
+  }
+
+  #output(task: string, text: string): void {
+    if (!this.#running.has(task) || text === "") return;
+    const unsent = this.#outputs.get(task) ?? new Unsent();
+    this.#outputs.set(task, unsent);
+    unsent.push(text);
+    if (this.#link?.isCongested === false) this.#sendOutput(task);
+  }
+
+  #sendOutputs(): void {
+    if (this.#link) for (const task of this.#outputs.keys()) this.#sendOutput(task);
+  }
+
+  #sendOutput(task: string): void {
+    const text = this.#outputs.get(task)?.text;
+    this.#outputs.delete(task);
+    if (text) this.#send({ output: { task, text } });
   }
 
   #receive(url: string, received: Message): void {
-    const { task, recorded, revoked, saved, endpoints } = received;
+    const { task, recorded, revoked, saved, fetched, endpoints } = received;
     if (task) {
       void this.#run(task);
     } else if (recorded) {
@@ -286,9 +272,11 @@ export class Worker {
       this.#unrecorded.delete(revoked);
       this.#running.get(revoked)?.abort();
       this.#running.delete(revoked);
-      this.#unsaved.delete(revoked);
-    } else if (saved) {
-      this.#unsaved.get(saved.task)?.answer(saved.refused ?? undefined);
+      this.#unanswered.delete(revoked);
+      this.#outputs.delete(revoked);
+    } else if (saved || fetched) {
+      const request = this.#unanswered.get((saved ?? fetched).task);
+      if (request?.message[saved ? "save" : "fetch"]) request.answer(saved ?? fetched);
     } else if (endpoints) {
       this.#learn(url, endpoints.endpoints);
     }
@@ -306,7 +294,7 @@ export class Worker {
   #checkFinished(): void {
     if (this.#isLeaving && this.#running.size + this.#unrecorded.size === 0) {
       this.#isFinished = true;
-      this.#stream?.cancel();
+      this.#link?.cancel();
     }
   }
 
@@ -322,18 +310,32 @@ export class Worker {
 
   /** Saves results of a task, and returns why that is impossible, if so. */
   async #save(save: Message, canceled: AbortSignal): Promise<Failure | undefined> {
+    const { refused, journal } = await this.#request(save.task, { save }, canceled);
+    if (journal) this.#cache.append(save, journal);
+    return refused ?? undefined;
+  }
+
+  /** Reads a page of a task's saved results. */
+  async #fetch(fetch: Message, canceled: AbortSignal): Promise<Message> {
+    const page = await this.#request(fetch.task, { fetch }, canceled);
+    if (page.refused) throw new TaskFailed(page.refused.message, page.refused);
+    return page;
+  }
+
+  /** Sends a message, on every connection until it is answered. */
+  async #request(task: string, message: Message, canceled: AbortSignal): Promise<Message> {
     canceled.throwIfAborted();
     let abort = () => {};
     try {
       return await new Promise((answer, reject) => {
         abort = () => reject(canceled.reason);
         canceled.addEventListener("abort", abort);
-        this.#unsaved.set(save.task, { save, answer });
-        this.#send({ save });
+        this.#unanswered.set(task, { message, answer });
+        this.#sendRequest({ message, answer });
       });
     } finally {
       canceled.removeEventListener("abort", abort);
-      this.#unsaved.delete(save.task);
+      this.#unanswered.delete(task);
     }
   }
 
@@ -351,36 +353,54 @@ export class Worker {
         // A broken log must not cost the outcome.
       }
     };
-    const parts = new Parts(assigned.saved, {
-      save: (after, results) => this.#save({ task: id, after, results }, canceled),
-      report: (text) => {
-        log(`is held up: ${text}`);
-        this.#progress(id, text);
-      },
-      canceled,
-      timeout: assigned.timeout_ms || undefined,
-      grace: this.#grace,
-    });
-    const handler = this.#handlers.get(queue) as Handler;
-    const ending = await parts.execute(() => handler(this.#task(assigned, parts, canceled)));
+    let parts: Parts | undefined;
+    let ending: Ending;
+    try {
+      const fetch = (request: Message) => this.#fetch(request, canceled);
+      const saved = assigned.journal ? await this.#cache.load(assigned, fetch) : assigned.saved;
+      const text: string = assigned.input_json || "null";
+      const input: unknown = isLong(text) ? await parseInSlices(text) : parse(text);
+      parts = new Parts(saved, {
+        save: (after, results) => this.#save({ task: id, after, results }, canceled),
+        report: (text) => {
+          log(`is held up: ${text}`);
+          this.#progress(id, text);
+        },
+        canceled,
+        timeout: assigned.timeout_ms || undefined,
+        grace: this.#grace,
+      });
+      const [handler, own] = [this.#handlers.get(queue) as Handler, parts];
+      ending = await parts.execute(() => handler(this.#task(assigned, input, own, canceled)));
+    } catch (error) {
+      ending = { error };
+    }
     // A revoked task is not reported.
     if (!this.#running.delete(id)) return;
-    const outcome = { task: id, ...("error" in ending ? { failure: failure(ending.error) } : ending.outcome) };
+    const outcome: Message = { task: id, ...("error" in ending ? { failure: failure(ending.error) } : ending.outcome) };
+    if (outcome.output_json || outcome.renew_json) this.#cache.forget(id);
     this.#unrecorded.set(id, outcome);
-    this.#send({ outcome });
+    this.#sendOutput(id);
+    this.#sendOutcome(outcome);
     const explanation = "error" in ending && explain(ending.error);
     if (explanation) log(`failed: ${explanation}`);
-    if (parts.hasAbandoned) controller.abort();
+    if (parts?.hasAbandoned) controller.abort();
   }
 
-  #task(assigned: Message, parts: Parts, canceled: AbortSignal): Task {
+  #task(assigned: Message, input: unknown, parts: Parts, canceled: AbortSignal): Task {
     const { id, session, step, queue, attempt, traceparent } = assigned;
+    const { memory_bytes, millicpus } = assigned.resources ?? {};
     return {
       ...{ id, session, step, queue, attempt, traceparent, canceled },
-      input: parse(assigned.input_json || "null"),
+      input,
       idempotencyKey: assigned.idempotency_key,
       timeout: assigned.timeout_ms || undefined,
+      resources: {
+        ...(memory_bytes ? { memoryBytes: memory_bytes } : {}),
+        ...(millicpus ? { cpus: millicpus / 1000 } : {}),
+      },
       progress: (text) => this.#progress(id, text),
+      output: (text) => this.#output(id, String(text)),
       run: <T>(name: string, work: () => T | Promise<T>) => heard(parts.run(name, work) as Promise<Saved<T>>),
       sleep: (ms) => heard(parts.sleep(ms)),
       signal: (name, timeout) => heard(parts.signal(name, timeout)),

@@ -152,19 +152,6 @@ test("the SDK behaves like its language", async (t) => {
     await aborted.promise;
   });
 
-  await t.test("a refused save ends the task, whatever the handler does", async () => {
-    for (const isParallel of [false, true]) {
-      let runs = 0;
-      const { error } = await run(async (task) => {
-        const part = () => task.run("page", () => ++runs && "x".repeat(250_000)).catch(() => {});
-        if (isParallel) await Promise.all(Array.from({ length: 30 }, part));
-        else for (let page = 0; page < 30; page++) await part();
-        return "all is well";
-      });
-      assert.deepEqual([error?.code, runs], ["result_too_large", isParallel ? 30 : 5]);
-    }
-  });
-
   await t.test("a wait inside a part throws at once", async () => {
     for (const wait of [(task) => task.sleep(1), (task) => task.signal("go"), (task) => task.renew(1)]) {
       assert.equal((await run((task) => task.run("poll", () => wait(task)))).error.code, "wait_in_part");

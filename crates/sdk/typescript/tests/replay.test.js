@@ -157,3 +157,29 @@ test("a part runs in the context of its caller", async () => {
   const ended = await simulate((task) => Promise.all(["a", "b"].map((name) => user.run(name, branch, task))));
   assert.deepEqual(ended.output.flat(), ["a", "a", "b", "b"]);
 });
+
+test("a refused save ends the task, whatever the handler does", async () => {
+  const save = async (after, results) =>
+    after + results.length > 4 ? { code: "result_too_large", message: "the session is full" } : undefined;
+  for (const isParallel of [false, true]) {
+    let runs = 0;
+    const handler = async (task) => {
+      const part = () => task.run("page", () => ++runs && "x".repeat(250_000)).catch(() => {});
+      if (isParallel) await Promise.all(Array.from({ length: 30 }, part));
+      else for (let page = 0; page < 30; page++) await part();
+      return "all is well";
+    };
+    const { failure } = await simulate(handler, { save });
+    assert.deepEqual([failure?.code, runs], ["result_too_large", isParallel ? 30 : 5]);
+  }
+});
+
+test("a long result is the same when it is new and when it is replayed", async () => {
+  const rows = Array.from({ length: 30_000 }, (_, index) => ({ index }));
+  const { output } = await simulate(async (task) => {
+    assert.deepEqual(await task.run("rows", () => rows), rows);
+    await task.sleep(1);
+    return rows;
+  });
+  assert.deepEqual(output, rows);
+});

@@ -88,7 +88,7 @@ test("a failed part runs again with the next attempt", async (t) => {
 test("no outcome is lost, whatever a handler does", async (t) => {
   const { urls, client } = await cluster(t, 1);
   const { worker, stop } = serve(urls, (task) => {
-    const outputs = { function: () => {}, large: "x".repeat(1 << 20), surrogate: "\ud800", bigint: 1n };
+    const outputs = { function: () => {}, large: "x".repeat(64 << 20), surrogate: "\ud800", bigint: 1n };
     if (task.input === "long") throw new TaskFailed("€".repeat(1 << 20), { permanent: true });
     if (task.input === "half") throw new TaskFailed("\ud800", { code: 404, permanent: true });
     if (task.input === "name") return task.run("\ud800", () => 1);

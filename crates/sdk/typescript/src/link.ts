@@ -1,0 +1,75 @@
+/**
+ * The stream between a worker and a node. Long messages travel in pieces, which count as heartbeats: one message of
+ * many megabytes would look like silence until it has arrived.
+ */
+
+import type { ClientDuplexStream, Client as Connection, Metadata } from "@grpc/grpc-js";
+import { type Message, method } from "./connection.js";
+import { VALUE_BYTES_MAX } from "./json.js";
+
+const PIECE_BYTES_MAX = 1 << 20;
+/** A value at its limit, and the smaller ones that are saved with it. */
+const JOINED_BYTES_MAX = VALUE_BYTES_MAX + (2 << 20);
+const WORK = method("WorkerService/Work");
+
+export class Link {
+  readonly #stream: ClientDuplexStream<Buffer, Message>;
+  readonly #messages: AsyncIterator<Message>;
+  /** The long message that is arriving. */
+  #joined?: Buffer;
+  #received = 0;
+  /** Whether the node has said that it understands pieces and journals. */
+  takesLargeValues = false;
+
+  /** `drained` is called when the link is no longer congested. */
+  constructor(connection: Connection, metadata: Metadata, drained: () => void) {
+    const encoded = (bytes: Buffer) => bytes;
+    this.#stream = connection.makeBidiStreamRequest(WORK.path, encoded, WORK.responseDeserialize, metadata);
+    this.#stream.on("drain", drained);
+    this.#messages = this.#stream[Symbol.asyncIterator]();
+  }
+
+  /** Whether messages are waiting to be sent. */
+  get isCongested(): boolean {
+    return this.#stream.writableNeedDrain;
+  }
+
+  send(message: Message): void {
+    const encoded = WORK.requestSerialize(message);
+    const total = encoded.length;
+    if (total <= PIECE_BYTES_MAX || !this.takesLargeValues) {
+      this.#stream.write(encoded);
+      return;
+    }
+    for (let at = 0; at < total; at += PIECE_BYTES_MAX) {
+      this.#stream.write(WORK.requestSerialize({ piece: { data: encoded.subarray(at, at + PIECE_BYTES_MAX), total } }));
+    }
+  }
+
+  /** The next whole message. Throws at the end of the stream. */
+  async receive(): Promise<Message> {
+    for (;;) {
+      const { done, value } = await this.#messages.next();
+      if (done) throw new Error("the node closed the connection");
+      const message = value.piece ? this.#join(value.piece) : value;
+      if (message) return message;
+    }
+  }
+
+  cancel(): void {
+    this.#stream.cancel();
+  }
+
+  #join({ data, total }: Message): Message | undefined {
+    if (total > JOINED_BYTES_MAX || total !== (this.#joined?.length ?? total) || this.#received + data.length > total) {
+      throw new Error(`the node sent a piece that does not fit into its message of ${total} bytes`);
+    }
+    const joined = this.#joined ?? Buffer.allocUnsafe(total);
+    joined.set(data, this.#received);
+    this.#received += data.length;
+    this.#joined = joined;
+    if (this.#received < total) return undefined;
+    [this.#joined, this.#received] = [undefined, 0];
+    return WORK.responseDeserialize(joined);
+  }
+}

@@ -1,0 +1,246 @@
+/** The nodes that a client asks. While one does not take a request, the next is asked. */
+
+import { setMaxListeners } from "node:events";
+import { setTimeout as sleep } from "node:timers/promises";
+import { type Client as Connection, type Metadata, type ServiceError, status } from "@grpc/grpc-js";
+import { type Connector, type Message, method, OrchestraError, reach } from "./connection.js";
+import { NearestKey } from "./nearest.js";
+
+/** How long a request is repeated while no node takes it: longer than any election or takeover. */
+const RETRY_TIMEOUT_MS = 20_000;
+const PAUSE_MIN_MS = 50;
+const PAUSE_MAX_MS = 1_000;
+/** An open stream has lasted longer than any attempt to connect. */
+const CONNECTED_AFTER_MS = 5_000;
+const RETRYABLE = [status.UNAVAILABLE, status.RESOURCE_EXHAUSTED, status.DEADLINE_EXCEEDED];
+/** A large value gets more time, as for a line of this many characters per millisecond. */
+const UPLOAD_RATE_MIN = 256;
+
+/** What the attempts to read a stream have in common. */
+export interface Following {
+  /** The request and the headers of the next attempt. */
+  request(): [Message, Record<string, string>?];
+  /** Whether nothing is left, after a node has closed the stream without an error. */
+  isOver(): boolean | Promise<boolean>;
+}
+
+export class Nodes {
+  readonly #urls: string[];
+  readonly #connector: Connector;
+  readonly #connections = new Map<string, Connection>();
+  /** Connections to nodes that are known to be of release 0.4 or later. */
+  readonly #recent = new WeakSet<Connection>();
+  readonly #closed = new AbortController();
+  #current = 0;
+  /** The region that a router has last named as the nearest. */
+  #nearest = "";
+
+  constructor(urls: string[], connector: Connector) {
+    this.#urls = urls;
+    this.#connector = connector;
+    // Every call listens to it while it lasts, and there may be any number of them.
+    setMaxListeners(Number.POSITIVE_INFINITY, this.#closed.signal);
+  }
+
+  close(): void {
+    this.#closed.abort(new OrchestraError("closed", "the client is closed"));
+    for (const connection of this.#connections.values()) connection.close();
+  }
+
+  /** Repeats a start as `call` would, and follows routers to the nearest region. */
+  async start(request: Message, given?: string): Promise<string> {
+    const key = given || new NearestKey(this.#nearest);
+    const signal = this.#signal();
+    const retry = new Retry(signal, this.#urls.length);
+    for (;;) {
+      const [url, connection] = this.#connection();
+      let isSent = false;
+      let nearest = "";
+      const learn = (metadata: Metadata) => {
+        nearest ||= header(metadata, "orchestra-nearest");
+        if (nearest) this.#nearest = nearest;
+      };
+      try {
+        await reach(connection, url);
+        await this.#checkRelease(connection, request, signal);
+        isSent = true;
+        request.idempotency_key = String(key);
+        return (await this.#send(connection, "StartSession", request, signal, learn)).id;
+      } catch (error) {
+        const code = header((error as Partial<ServiceError>).metadata, "orchestra-code");
+        if (isSent && key instanceof NearestKey && key.redirect(code, nearest)) continue;
+        await retry.pause(error);
+        this.#leave(url);
+      }
+    }
+  }
+
+  /** The messages of a stream, from one node after the other. */
+  async *follow(name: string, following: Following, given?: AbortSignal): AsyncGenerator<Message> {
+    const signal = this.#signal(given);
+    const { path, requestSerialize, responseDeserialize } = method(`SessionService/${name}`);
+    let retry = new Retry(signal, this.#urls.length);
+    for (;;) {
+      const began = Date.now();
+      const [url, connection] = this.#connection();
+      let cancel = () => {};
+      try {
+        await reach(connection, url);
+        signal.throwIfAborted();
+        const [request, headers = {}] = following.request();
+        const metadata = this.#connector.metadata.clone();
+        for (const [name, value] of Object.entries(headers)) metadata.set(name, value);
+        const stream = connection.makeServerStreamRequest(
+          ...([path, requestSerialize, responseDeserialize, request, metadata] as const),
+        );
+        cancel = () => stream.cancel();
+        signal.addEventListener("abort", cancel);
+        for await (const message of stream as AsyncIterable<Message>) {
+          retry = new Retry(signal, this.#urls.length);
+          yield message;
+        }
+        if (await following.isOver()) return;
+        // The node is stopping.
+        this.#leave(url);
+        await pause(PAUSE_MIN_MS, signal);
+      } catch (error) {
+        // It was open, however long ago the last message was.
+        if (Date.now() - began > CONNECTED_AFTER_MS) retry = new Retry(signal, this.#urls.length);
+        await retry.pause(error);
+        this.#leave(url);
+      } finally {
+        signal.removeEventListener("abort", cancel);
+        cancel();
+      }
+    }
+  }
+
+  /** Aborted with the given signal, or when the client is closed. */
+  #signal(given?: AbortSignal): AbortSignal {
+    const signal = given ? AbortSignal.any([given, this.#closed.signal]) : this.#closed.signal;
+    signal.throwIfAborted();
+    return signal;
+  }
+
+  /** The node to ask, and a connection to it. */
+  #connection(): [string, Connection] {
+    const url = this.#urls[this.#current % this.#urls.length] as string;
+    const connection = this.#connections.get(url) ?? this.#connector.open(url);
+    this.#connections.set(url, connection);
+    return [url, connection];
+  }
+
+  /** Asks another node from now on, unless another call has seen to that. */
+  #leave(url: string): void {
+    if (this.#urls[this.#current % this.#urls.length] === url) this.#current++;
+  }
+
+  /**
+   * Calls a method, again and at other nodes if need be. Every request that changes something has a key, so a
+   * repetition has no further effect.
+   */
+  async call(name: string, request: Message, given?: AbortSignal): Promise<Message> {
+    const signal = this.#signal(given);
+    const retry = new Retry(signal, this.#urls.length);
+    for (;;) {
+      const [url, connection] = this.#connection();
+      try {
+        await reach(connection, url);
+        await this.#checkRelease(connection, request, signal);
+        return await this.#send(connection, name, request, signal);
+      } catch (error) {
+        await retry.pause(error);
+        this.#leave(url);
+      }
+    }
+  }
+
+  /** Fails if the request has a field that the node would ignore, because it runs release 0.3. */
+  async #checkRelease(connection: Connection, request: Message, signal: AbortSignal): Promise<void> {
+    const { id, budget, workflow_source, latest } = request;
+    const isNew = budget?.on_exceeded || budget?.decide_within_ms || workflow_source || latest;
+    // A router passes a request about a session on, so its answer for one says nothing about another.
+    if (!isNew || (!id && this.#recent.has(connection))) return;
+    try {
+      await this.#send(connection, "ListSessionCalls", { id, limit: 1 }, signal);
+    } catch (error) {
+      const { code } = error as Partial<ServiceError>;
+      if (id || code === undefined || ![status.INVALID_ARGUMENT, status.NOT_FOUND].includes(code)) throw error;
+    }
+    this.#recent.add(connection);
+  }
+
+  /** Calls a method once. `received` gets the initial and the trailing metadata of the response. */
+  async #send(
+    connection: Connection,
+    name: string,
+    request: Message,
+    signal: AbortSignal,
+    received?: (metadata: Metadata) => void,
+  ): Promise<Message> {
+    signal.throwIfAborted();
+    const { path, requestSerialize, responseDeserialize } = method(`SessionService/${name}`);
+    let cancel = () => {};
+    try {
+      return await new Promise((resolve, reject) => {
+        const value: string = request.input_json ?? request.payload_json ?? request.value_json ?? "";
+        const options = { deadline: Date.now() + RETRY_TIMEOUT_MS + Math.floor(value.length / UPLOAD_RATE_MIN) };
+        const answered = (error: ServiceError | null, response?: Message) =>
+          error ? reject(error) : resolve(response as Message);
+        const { metadata } = this.#connector;
+        const call = connection.makeUnaryRequest(
+          ...([path, requestSerialize, responseDeserialize, request, metadata, options, answered] as const),
+        );
+        if (received) call.on("metadata", received).on("status", (ended) => received(ended.metadata));
+        cancel = () => call.cancel();
+        signal.addEventListener("abort", cancel);
+      });
+    } finally {
+      signal.removeEventListener("abort", cancel);
+    }
+  }
+}
+
+/** The value of a header in the metadata of a response, or an empty string. */
+function header(metadata: Metadata | undefined, name: string): string {
+  return String(metadata?.get(name)[0] ?? "");
+}
+
+async function pause(ms: number, signal: AbortSignal): Promise<void> {
+  await sleep(ms, undefined, { signal }).catch(() => {});
+  signal.throwIfAborted();
+}
+
+/** When a request is repeated. */
+class Retry {
+  readonly #until = Date.now() + RETRY_TIMEOUT_MS;
+  readonly #signal: AbortSignal;
+  #pause = PAUSE_MIN_MS;
+  /** How many more nodes may know a method that one did not. */
+  #others: number;
+
+  constructor(signal: AbortSignal, nodes: number) {
+    this.#others = nodes - 1;
+    this.#signal = signal;
+  }
+
+  /** Waits before the next attempt. Throws what a repetition would not change. */
+  async pause(error: unknown): Promise<void> {
+    this.#signal.throwIfAborted();
+    const { code, details, message, metadata } = error as Partial<ServiceError>;
+    // Not from the cluster.
+    if (code === undefined || !(code in status)) throw error;
+    if (code === status.UNIMPLEMENTED && !header(metadata, "orchestra-code")) {
+      if (this.#others-- > 0) return;
+      throw new OrchestraError("unimplemented", "the node does not know this request, which needs a later release");
+    }
+    const asked = Number(metadata?.get("retry-after")[0] ?? 0) * 1_000;
+    const ms = Math.max(this.#pause, asked);
+    if (!RETRYABLE.includes(code) || Date.now() + ms > this.#until) {
+      const name = String(metadata?.get("orchestra-code")[0] ?? status[code].toLowerCase());
+      throw new OrchestraError(name, details || message || name);
+    }
+    await pause(asked ? ms : ms * (0.5 + Math.random() / 2), this.#signal);
+    this.#pause = Math.min(ms * 2, PAUSE_MAX_MS);
+  }
+}

@@ -1,0 +1,123 @@
+/** The stream of a session: what its agents and workers write, while they write it. */
+
+import type { Message } from "./connection.js";
+
+/** An agent writes `text` and `reasoning`, and a worker `output`. */
+export type StreamKind = "text" | "reasoning" | "output";
+
+/** An item of a session's stream. Its `id` is opaque, and serves to resume after it. */
+export type StreamItem =
+  /** Append `text` to what the step has of this kind. `offset` counts bytes of UTF-8. */
+  | { id: string; type: "delta"; step: string; dispatch: number; kind: StreamKind; offset: number; text: string }
+  /**
+   * Discard what the step has got since its last `committed`, or only one `kind`. Without `step`, discard everything.
+   */
+  | { id: string; type: "reset"; step?: string; kind?: StreamKind; reason: string }
+  /** What the step has got is final, and `seq` is its event. An agent with `turn` has called tools, and goes on. */
+  | { id: string; type: "committed"; step: string; dispatch: number; seq: number; turn?: number }
+  /** The last item. */
+  | { id: string; type: "ended"; status: "completed" | "failed" | "canceled" };
+
+const TYPES = ["delta", "reset", "committed", "ended"];
+const KINDS = ["text", "reasoning", "output"];
+
+/** The item in a message; none if its type or kind is of a later release. */
+export function toItem(message: Message): StreamItem | undefined {
+  // Names with `_` say which optional fields are set.
+  const fields = Object.entries(message).filter(([name, value]) => !name.startsWith("_") && value !== null);
+  const item = Object.fromEntries(fields);
+  return TYPES.includes(item.type) && KINDS.includes(item.kind ?? "text") ? (item as StreamItem) : undefined;
+}
+
+type Texts = Partial<Record<StreamKind, string>>;
+
+/** What the steps of a session have written. Give it all items of a stream: it applies the resets. */
+export class StreamText {
+  readonly #steps = new Map<string, { committed?: Texts; open?: Texts }>();
+
+  add(item: StreamItem): void {
+    if (item.type === "ended") return;
+    if (item.step === undefined) {
+      this.#steps.clear();
+      return;
+    }
+    const step = this.#steps.get(item.step) ?? {};
+    this.#steps.set(item.step, step);
+    if (item.type === "delta") {
+      step.open ??= {};
+      step.open[item.kind] = (step.open[item.kind] ?? "") + item.text;
+    } else if (item.type === "committed") {
+      [step.committed, step.open] = [step.open, undefined];
+    } else if (item.kind) {
+      delete step.open?.[item.kind];
+    } else {
+      step.open = undefined;
+    }
+  }
+
+  /** The paths of the steps, in the order of their first items. */
+  get steps(): string[] {
+    return [...this.#steps.keys()];
+  }
+
+  /** What a step is writing, or else what it has last committed. */
+  get(step: string, kind: StreamKind = "text"): string {
+    const found = this.#steps.get(step);
+    return (found?.open ?? found?.committed)?.[kind] ?? "";
+  }
+}
+
+export interface PrintOptions {
+  /** By default `process.stdout`. */
+  to?: { write(text: string): unknown };
+  /** By default all. */
+  kinds?: readonly StreamKind[];
+}
+
+/** Prints items as `Client.printStream` describes. */
+export async function printStream(items: AsyncIterable<StreamItem>, options: PrintOptions = {}): Promise<void> {
+  const { to = process.stdout, kinds = KINDS } = options;
+  /** The kinds that each step has shown since its last `committed`. */
+  const shown = new Map<string, Set<StreamKind>>();
+  /** The label of the line that is not finished. */
+  let current: string | undefined;
+  const endLine = () => {
+    if (current !== undefined) to.write("\n");
+    current = undefined;
+  };
+  const print = (label: string, text: string) => {
+    if (current !== label) endLine();
+    for (const line of text.split(/(?<=\n)/)) {
+      to.write(printable(current === undefined ? `${label} | ${line}` : line));
+      current = line.endsWith("\n") ? undefined : label;
+    }
+  };
+  try {
+    for await (const item of items) {
+      if (item.type === "delta" && item.text && kinds.includes(item.kind)) {
+        shown.set(item.step, (shown.get(item.step) ?? new Set<StreamKind>()).add(item.kind));
+        print(item.kind === "reasoning" ? `${item.step} (reasoning)` : item.step, item.text);
+      } else if (item.type === "committed") {
+        if (shown.get(item.step)?.size) endLine();
+        shown.get(item.step)?.clear();
+      } else if (item.type === "reset") {
+        for (const step of item.step === undefined ? shown.keys() : [item.step]) {
+          const open = shown.get(step);
+          if (item.step !== undefined && !(item.kind ? open?.delete(item.kind) : open?.size)) continue;
+          if (!item.kind) open?.clear();
+          endLine();
+          print(step, `[${item.reason}: the text above is discarded]\n`);
+        }
+        if (item.step === undefined) shown.clear();
+      }
+    }
+  } finally {
+    endLine();
+  }
+}
+
+/** Text of models and workers must not steer a terminal. */
+function printable(text: string): string {
+  const escaped = (character: string) => `\\u{${character.charCodeAt(0).toString(16)}}`;
+  return text.replaceAll("\r\n", "\n").replace(/(?![\n\t])[\p{Cc}\u202a-\u202e\u2066-\u2069]/gu, escaped);
+}
