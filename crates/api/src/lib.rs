@@ -10,9 +10,11 @@
 
 pub mod approvals;
 pub mod backups;
+pub mod budgets;
 pub mod cache;
 pub mod calls;
 pub mod cluster;
+pub mod conversations;
 pub mod cursor;
 pub mod doctor;
 mod endpoint;

@@ -263,8 +263,11 @@ fn sessions_of(command: &Command) -> Vec<SessionId> {
         | Command::FireTimers
         | Command::CheckDigest { .. }
         | Command::LimitQueue { .. }
+        | Command::LimitTenant { .. }
+        | Command::ResumeTenant { .. }
         | Command::ClearCache { .. }
         | Command::Memory { .. }
+        | Command::DeleteConversation { .. }
         | Command::Schedule { .. }
         | Command::Finalize { .. }
         | Command::BeginEpoch { .. }

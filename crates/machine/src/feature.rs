@@ -84,6 +84,8 @@ pub enum Feature {
     /// A workflow declares the lock, priority and fairness of its sessions. So a schedule may start a session in
     /// another shard.
     DeclaredAdmission,
+    /// Named conversations.
+    Conversations,
     /// Sessions that a step of another one starts.
     Children,
     /// Limits say what happens when they are reached, and sessions pause.
@@ -94,6 +96,8 @@ pub enum Feature {
     Corrections,
     /// Imports and forks of any size, in stages.
     StagedImports,
+    /// A shard counts what each tenant spends in a month, and tenants have budgets.
+    TenantBudgets,
 }
 
 impl Feature {
@@ -131,11 +135,13 @@ impl Feature {
             | Self::LargeValues
             | Self::RecoveryErrors
             | Self::DeclaredAdmission
+            | Self::Conversations
             | Self::Children
             | Self::Pauses
             | Self::Calls
             | Self::Corrections
             | Self::StagedImports
+            | Self::TenantBudgets
             | Self::Archive => 4,
         }
     }

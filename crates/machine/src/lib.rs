@@ -25,6 +25,7 @@ mod cache;
 mod catalog;
 mod chunk;
 mod command;
+mod conversation;
 mod definition;
 mod event;
 mod feature;
@@ -42,6 +43,7 @@ mod report;
 mod row;
 mod schedule;
 mod session;
+mod spend;
 mod staging;
 mod steps;
 mod tables;
@@ -62,6 +64,9 @@ pub use command::{
     Revision, SavedResult, StartSession, TaskWait,
 };
 pub use command::{ChildStart, Resume};
+pub use conversation::{
+    ConversationRow, Exchange, ExchangeRow, Reply, conversation_lock, read_conversation, read_exchange,
+};
 pub use definition::{
     Backoff, Block, Case, Definition, Invalid, Node, NodeKind, OnFailure, Recover, Retry, SessionLimits, Wait,
 };
@@ -93,6 +98,10 @@ pub use session::{
     expiry::expired_sessions,
     once::request_id,
     replay::{limits_at_start, replay},
+};
+pub use spend::{
+    Month, RESUMED_PER_COMMAND, TenantBudget, paused_tenants, tenant_budget, tenant_spend,
+    tenants_with_budget, tenants_with_spend,
 };
 pub use steps::child_of;
 pub use tables::{

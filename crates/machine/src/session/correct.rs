@@ -9,7 +9,6 @@ use alloc::{
     boxed::Box,
     collections::{BTreeMap, BTreeSet},
     format,
-    string::String,
     sync::Arc,
     vec::Vec,
 };
@@ -51,6 +50,11 @@ impl SessionRow {
     /// Its limits without the extension of the time limit by a retry.
     pub(crate) fn unextended_limits(&self) -> SessionLimits {
         SessionLimits { duration_ms: self.limits.duration_ms.saturating_sub(self.extended_ms), ..self.limits }
+    }
+
+    /// Its limits as its start or its last correction has set them, without what resumptions have added.
+    pub(crate) fn unraised_limits(&self) -> SessionLimits {
+        self.tree.as_ref().and_then(|tree| tree.first_limits).unwrap_or_else(|| self.unextended_limits())
     }
 }
 
@@ -95,12 +99,16 @@ impl<T: Tables> Update<'_, T> {
             self.tables.put(Key::Definition(hash), Row::Definition(Arc::clone(&definition)));
             definition
         });
-        let current = self.row.unextended_limits();
-        let first = self.row.tree.as_ref().and_then(|tree| tree.first_limits).unwrap_or(current);
+        let first = self.row.unraised_limits();
         let limits = self.row.corrections.as_ref().map_or(first, |corrections| corrections.limits);
         let definitions = self.row.definitions().collect();
         self.row.corrections = Some(Arc::new(Corrections { definitions, limits }));
-        self.row.limits = definition.limits.tightened(&requested(current, &self.definition.limits));
+        let corrected = definition.limits.tightened(&requested(first, &self.definition.limits));
+        // What people have granted has been spent, so the session could not go on without it.
+        self.row.limits = corrected.raised(&self.row.unextended_limits().raised_since(&first));
+        if let Some(first) = self.row.tree.as_mut().and_then(|tree| tree.first_limits.as_mut()) {
+            *first = corrected;
+        }
         (self.row.definition, self.row.extended_ms) = (hash, 0);
         self.definition = definition;
         self.event(None, EventData::SessionCorrected { definition: workflow });
@@ -237,7 +245,8 @@ impl<R: Read> Planner<'_, R> {
                 Some(row) if is_done(row) && remaining > 0 => return Err(too_late("has ended")),
                 Some(row) if is_done(row) => continue,
                 Some(row) if has_begun(row) => {
-                    if !self.begun_step(step, row.clone(), remaining, &path(node))? {
+                    let goes_on = self.begun_step(step, row.clone(), remaining, &path(node))?;
+                    if !goes_on {
                         return Err(too_late("has finished a part of its work"));
                     }
                 }
@@ -291,7 +300,10 @@ impl<R: Read> Planner<'_, R> {
         let (old, new) = (self.old, self.new);
         let (old, new) = (old.node(step.node), new.definition.node(step.node));
         // With nothing to lose, it evaluates its items or conditions again.
-        if (remaining > 0 || old.spec != new.spec) && !self.has_results(&row) {
+        let is_changed = old.spec != new.spec;
+        // A child keeps its workflow and its input, so going on with it would ignore the correction.
+        let needs_new_child = is_changed && row.detail.child().is_some();
+        if needs_new_child || (remaining > 0 || is_changed) && !self.has_results(&row) {
             row = emptied(row);
         }
         if has_open_scopes(self.tables, self.id, &row) {
@@ -325,7 +337,10 @@ impl<R: Read> Planner<'_, R> {
 /// Whether a step that is retried goes on in scopes that it has started.
 pub(super) fn has_open_scopes(tables: &impl Read, id: SessionId, row: &StepRow) -> bool {
     match row.detail {
-        StepDetail::None | StepDetail::Recovery { .. } | StepDetail::Saved { .. } => false,
+        StepDetail::None
+        | StepDetail::Recovery { .. }
+        | StepDetail::Saved { .. }
+        | StepDetail::Child { .. } => false,
         StepDetail::Scopes { open, .. } => open > 0,
         StepDetail::Turn { open, .. } => open > 0,
         StepDetail::Iteration { scope, .. } => tables.scope(id, scope).is_some_and(|row| row.open > 0),

@@ -5,6 +5,7 @@
 mod admission;
 mod archive;
 mod chunks;
+mod conversations;
 mod corrections;
 mod cost;
 mod definitions;
@@ -16,6 +17,8 @@ mod recovery;
 mod removal;
 mod schedules;
 mod script;
+mod spend;
 mod stages;
 mod tasks;
+mod tree_changes;
 mod trees;
