@@ -200,7 +200,7 @@ test("heartbeats go on while a large output is written", async (t) => {
 test("large values are written and read like small ones", async () => {
   const rows = Array.from({ length: 20_000 }, (_, index) => ({ index, id: 2n ** 62n, text: '\\"1234567890123456789' }));
   assert.deepEqual(await parseInSlices(await stringify(rows, "it")), rows);
-  const text = ` { "a\\\\" : [ 1 , -2.5e+3 , [ ] , { } , "],\\"{" , 12345678901234567890 ] ,"__proto__":{"b":[[null]]}} `;
+  const text = ` { "a\\\\" : [1,-2.5e+3 , [ ] , { } , "],\\"{" , 12345678901234567890 ] ,"__proto__":{"b":[[null]]}} `;
   for (let length = 1; length <= text.length; length++)
     assert.deepEqual(await parseInSlices(text, length), parse(text));
   await assert.rejects(parseInSlices('{"a":[1,"b', 3), SyntaxError);
