@@ -1,13 +1,13 @@
 //! Commands: requests in the log.
 
-use alloc::{boxed::Box, collections::BTreeMap, string::String, sync::Arc, vec::Vec};
+use alloc::{boxed::Box, string::String, sync::Arc, vec::Vec};
 
 use ids::{Digest, Dispatch, Epoch, Position, Seq, SessionId, StepId, Timestamp};
 
 use crate::{
-    Admission, AlertState, Chunk, Definition, Durability, Event, EventData, Failure, Feature, ImportStage,
-    MemoryUpdate, OwnershipRow, PauseReason, QueueLimit, Report, ScheduleUpdate, SessionLimits, TenantBudget,
-    UncleanEnd, Value, limits,
+    Admission, AlertState, Chunk, Definition, Durability, Failure, History, ImportStage, MemoryUpdate,
+    OwnershipRow, PauseReason, QueueLimit, Report, ScheduleUpdate, SessionLimits, TenantBudget, UncleanEnd,
+    Value,
 };
 
 /// A command and the shard time at which it applies.
@@ -328,54 +328,6 @@ pub struct Idempotency {
     pub key: String,
     /// SHA-256 over the request. A different request under the same key is refused.
     pub fingerprint: Digest,
-}
-
-/// Exported history of a session, from which it can be recreated.
-#[derive(Debug, Clone, PartialEq)]
-pub struct History {
-    /// The session.
-    pub origin: SessionId,
-    /// Searchable labels.
-    pub labels: Vec<(String, String)>,
-    /// Budget limits at its start.
-    pub limits: SessionLimits,
-    /// All its events, starting with the first.
-    pub events: Vec<Event>,
-    /// The item lists of its maps.
-    pub items: BTreeMap<StepId, Vec<Value>>,
-}
-
-impl History {
-    /// Feature level that a shard needs to import this history. Replicas of an older release could not read it.
-    #[must_use]
-    pub fn machine_version(&self) -> u32 {
-        let feature = |event: &Event| match &event.data {
-            EventData::StepCompleted { report: Some(report), .. }
-            | EventData::StepFailed { report: Some(report), .. } => report.feature(),
-            EventData::ToolsCalled { answer, .. } if answer.len() > limits::VALUE_BYTES_MAX => {
-                Some(Feature::LongTurns)
-            }
-            EventData::ToolsCalled { report, .. } => {
-                report.as_ref().and_then(|report| report.feature()).or(Some(Feature::Tools))
-            }
-            EventData::SessionCorrected { .. } => Some(Feature::Corrections),
-            EventData::StepSuspected { .. } => Some(Feature::Suspects),
-            EventData::SessionQueued { .. } | EventData::SessionAdmitted => Some(Feature::Admission),
-            EventData::ResultSaved { .. }
-            | EventData::TaskSuspended { .. }
-            | EventData::TaskRenewed { .. }
-            | EventData::TaskResumed { .. } => Some(Feature::SavedParts),
-            EventData::ChildStarted { .. } => Some(Feature::Children),
-            EventData::SessionPaused { .. } | EventData::SessionResumed { .. } => Some(Feature::Pauses),
-            _ => None,
-        };
-        let values = self.events.iter().flat_map(|event| event.data.values());
-        let has_chunks = values.chain(self.items.values().flatten()).any(crate::is_chunked);
-        let features =
-            self.events.iter().filter_map(feature).chain(has_chunks.then_some(Feature::LargeValues));
-        let least = if self.limits.has_policy() { Feature::Pauses } else { Feature::Import };
-        features.map(Feature::level).fold(least.level(), u32::max)
-    }
 }
 
 /// The revision with which a router applies a workflow.

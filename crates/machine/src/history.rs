@@ -1,10 +1,95 @@
-//! Histories in parts, for sessions that one command cannot import. Since feature level 4.
+//! Histories of sessions: whole, or since feature level 4 in parts, for those that one command cannot import.
 
 use alloc::{collections::BTreeMap, string::String, vec::Vec};
 
 use ids::{Digest, Seq, SessionId, StepId, Timestamp};
 
-use crate::{Durability, Event, EventData, History, SavedResult, SessionLimits, Value, event_digest, limits};
+use crate::{
+    Durability, Event, EventData, Feature, SavedResult, SessionLimits, Value, event_digest, is_chunked,
+    limits,
+};
+
+/// Exported history of a session, from which it can be recreated.
+#[derive(Debug, Clone, PartialEq)]
+pub struct History {
+    /// The session.
+    pub origin: SessionId,
+    /// Searchable labels.
+    pub labels: Vec<(String, String)>,
+    /// Budget limits at its start.
+    pub limits: SessionLimits,
+    /// All its events, starting with the first.
+    pub events: Vec<Event>,
+    /// The item lists of its maps.
+    pub items: BTreeMap<StepId, Vec<Value>>,
+}
+
+impl History {
+    /// Feature level that a shard needs to import this history. Replicas of an older release could not read it.
+    #[must_use]
+    pub fn machine_version(&self) -> u32 {
+        let feature = |event: &Event| match &event.data {
+            EventData::StepCompleted { report: Some(report), .. }
+            | EventData::StepFailed { report: Some(report), .. } => report.feature(),
+            EventData::ToolsCalled { answer, .. } if answer.len() > limits::VALUE_BYTES_MAX => {
+                Some(Feature::LongTurns)
+            }
+            EventData::ToolsCalled { report, .. } => {
+                report.as_ref().and_then(|report| report.feature()).or(Some(Feature::Tools))
+            }
+            EventData::SessionCorrected { .. } => Some(Feature::Corrections),
+            EventData::StepSuspected { .. } => Some(Feature::Suspects),
+            EventData::SessionQueued { .. } | EventData::SessionAdmitted => Some(Feature::Admission),
+            EventData::ResultSaved { .. }
+            | EventData::TaskSuspended { .. }
+            | EventData::TaskRenewed { .. }
+            | EventData::TaskResumed { .. } => Some(Feature::SavedParts),
+            EventData::ChildStarted { .. } => Some(Feature::Children),
+            EventData::SessionPaused { .. } | EventData::SessionResumed { .. } => Some(Feature::Pauses),
+            _ => None,
+        };
+        let values = self.events.iter().flat_map(|event| event.data.values());
+        let has_chunks = values.chain(self.items.values().flatten()).any(is_chunked);
+        let features =
+            self.events.iter().filter_map(feature).chain(has_chunks.then_some(Feature::LargeValues));
+        let least = if self.limits.has_policy() { Feature::Pauses } else { Feature::Import };
+        features.map(Feature::level).fold(least.level(), u32::max)
+    }
+
+    /// Splits the history into parts of at most `events_max` events. `None` unless it begins with a start.
+    #[must_use]
+    pub fn into_parts(self, events_max: usize) -> Option<(HistoryHead, Vec<HistoryPart>)> {
+        let Self { origin, labels, limits, events, items } = self;
+        let EventData::SessionStarted { definition, .. } = events.first()?.data else { return None };
+        let completion = |event: &Event| match event.data {
+            EventData::StepCompleted { started_at, .. } => Some((event.step?, started_at)),
+            _ => None,
+        };
+        let started: BTreeMap<StepId, Timestamp> = events.iter().filter_map(completion).collect();
+        let count = events.len() as u64;
+        let (mut parts, mut part, mut bytes) = (Vec::new(), HistoryPart::default(), 0);
+        for event in events {
+            if part.is_full(bytes) || (event.seq.0 > 1 && part.events.len() >= events_max) {
+                let next = HistoryPart { before: part.digest(), ..HistoryPart::default() };
+                parts.push(core::mem::replace(&mut part, next));
+                bytes = 0;
+            }
+            let step = HistoryPart::needs_start(&event);
+            part.started.extend(step.and_then(|step| Some((step, *started.get(&step)?))));
+            if let (EventData::MapExpanded { .. }, Some(step)) = (&event.data, event.step)
+                && let Some(list) = items.get(&step)
+            {
+                bytes += list.iter().map(Value::len).sum::<usize>();
+                part.items.insert(step, list.clone());
+            }
+            bytes += HistoryPart::event_len(&event);
+            part.events.push(event);
+        }
+        let head = HistoryHead { origin, labels, limits, definition, events: count, digest: part.digest() };
+        parts.push(part);
+        Some((head, parts))
+    }
+}
 
 /// What precedes the parts of a history.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -124,41 +209,5 @@ impl HistoryPart {
             EventData::StepCompleted { .. } | EventData::StepFailed { .. } | EventData::ToolsCalled { .. }
         );
         event.step.filter(|_| !has_start)
-    }
-}
-
-impl History {
-    /// Splits the history into parts of at most `events_max` events. `None` unless it begins with a start.
-    #[must_use]
-    pub fn into_parts(self, events_max: usize) -> Option<(HistoryHead, Vec<HistoryPart>)> {
-        let Self { origin, labels, limits, events, items } = self;
-        let EventData::SessionStarted { definition, .. } = events.first()?.data else { return None };
-        let completion = |event: &Event| match event.data {
-            EventData::StepCompleted { started_at, .. } => Some((event.step?, started_at)),
-            _ => None,
-        };
-        let started: BTreeMap<StepId, Timestamp> = events.iter().filter_map(completion).collect();
-        let count = events.len() as u64;
-        let (mut parts, mut part, mut bytes) = (Vec::new(), HistoryPart::default(), 0);
-        for event in events {
-            if part.is_full(bytes) || (event.seq.0 > 1 && part.events.len() >= events_max) {
-                let next = HistoryPart { before: part.digest(), ..HistoryPart::default() };
-                parts.push(core::mem::replace(&mut part, next));
-                bytes = 0;
-            }
-            let step = HistoryPart::needs_start(&event);
-            part.started.extend(step.and_then(|step| Some((step, *started.get(&step)?))));
-            if let (EventData::MapExpanded { .. }, Some(step)) = (&event.data, event.step)
-                && let Some(list) = items.get(&step)
-            {
-                bytes += list.iter().map(Value::len).sum::<usize>();
-                part.items.insert(step, list.clone());
-            }
-            bytes += HistoryPart::event_len(&event);
-            part.events.push(event);
-        }
-        let head = HistoryHead { origin, labels, limits, definition, events: count, digest: part.digest() };
-        parts.push(part);
-        Some((head, parts))
     }
 }

@@ -60,10 +60,9 @@ pub use chunk::{
     split::{Split, split_value},
 };
 pub use command::{
-    AlertChange, Approval, Command, Decision, History, Idempotency, Input, Pause, Resolution, ResolveStep,
-    Revision, SavedResult, StartSession, TaskWait,
+    AlertChange, Approval, ChildStart, Command, Decision, Idempotency, Input, Pause, Resolution, ResolveStep,
+    Resume, Revision, SavedResult, StartSession, TaskWait,
 };
-pub use command::{ChildStart, Resume};
 pub use conversation::{
     ConversationRow, Exchange, ExchangeRow, Reply, conversation_lock, read_conversation, read_exchange,
 };
@@ -73,7 +72,7 @@ pub use definition::{
 pub use event::{Event, EventData, Failure, FailureClass};
 pub use feature::{Feature, MACHINE_VERSION, MACHINE_VERSION_FIRST, MACHINE_VERSION_OLDEST};
 pub use hash::hash;
-pub use history::{HistoryHead, HistoryPart, ImportRow, ImportStage};
+pub use history::{History, HistoryHead, HistoryPart, ImportRow, ImportStage};
 pub use inbox::{InboxEntry, inbox, is_inbox_incomplete};
 pub use lineage::{Discontinuity, Lineage, Link};
 pub use memory::{

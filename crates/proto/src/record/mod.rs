@@ -15,6 +15,7 @@ mod outcome;
 mod row;
 mod schedule;
 mod spend;
+mod steps;
 mod tree;
 
 use bytes::Bytes;

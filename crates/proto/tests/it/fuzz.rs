@@ -58,7 +58,7 @@ fn damage(kind: Kind, record: &[u8], edits: &[(u16, u8)]) -> bytes::Bytes {
 /// What a damaged record decodes to is encoded and decoded again without a change.
 #[test]
 fn damaged_records_are_decoded_or_refused() {
-    let (commands, rows, outcomes) = (values::commands(), values::rows(), values::outcomes());
+    let (commands, rows, outcomes) = (values::commands(), crate::rows::rows(), values::outcomes());
     let history = record::encode_history(&values::history());
     check!().with_type::<(u16, Vec<(u16, u8)>)>().for_each(|(which, edits)| {
         let which = usize::from(*which);

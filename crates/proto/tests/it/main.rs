@@ -12,6 +12,7 @@ mod events;
 mod fuzz;
 mod imports;
 mod memory;
+mod rows;
 mod schedules;
 mod sdks;
 mod spend;
@@ -45,7 +46,7 @@ fn stored_encodings_match_the_golden_file() {
         assert_eq!(record::decode_command(&bytes).unwrap(), command, "{name}");
         line(&format!("command {name}"), &bytes);
     }
-    for (name, key, row) in values::rows() {
+    for (name, key, row) in rows::rows() {
         let bytes = record::encode_row(&row);
         assert_eq!(record::decode_row(&key, &bytes).unwrap(), row, "{name}");
         line(&format!("row {name}"), &bytes);

@@ -1,23 +1,21 @@
-//! A value of every kind that is stored or sent. A new command or row does not compile until it is added here.
+//! A value of every kind that is sent. A new command does not compile until it is added here.
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use ids::{
-    Attempt, Digest, Dispatch, Epoch, NodeId, Position, RegionId, ScopeId, Seq, SessionId, ShardId,
-    StartNumber, StepId, Timestamp,
+    Digest, Dispatch, Epoch, NodeId, Position, RegionId, ScopeId, Seq, SessionId, ShardId, StartNumber,
+    StepId, Timestamp,
 };
 use machine::{
-    Admission, AlertChange, AlertRow, AlertState, Approval, Backoff, Block, Call, Case, Command, Decision,
-    Definition, Durability, Failure, FailureClass, History, Idempotency, IdempotencyRow, Key, Node, NodeKind,
-    OnFailure, Outcome, OutputRef, OwnershipRow, Pause, PendingRow, Recover, Refusal, Report, Resolution,
-    ResolveStep, Retry, Row, ScopeKind, ScopeRow, SessionError, SessionLimits, SessionRow, SessionStatus,
-    SessionUsage, ShardRow, StartSession, StepDetail, StepRow, StepStatus, TaskWait, TokenDetails,
-    UncleanEnd, UnreferencedRow, Usage, Wait, WorkflowRow,
+    Admission, AlertChange, AlertState, Approval, Backoff, Block, Call, Case, Command, Decision, Definition,
+    Durability, Failure, FailureClass, History, Idempotency, Node, NodeKind, OnFailure, Outcome,
+    OwnershipRow, Pause, Recover, Refusal, Report, Resolution, ResolveStep, Retry, SessionLimits,
+    StartSession, TaskWait, TokenDetails, UncleanEnd, Usage, Wait,
 };
 
 use crate::{
     admission, chunks,
-    events::{cached, events, newer_events, saved_results},
+    events::{cached, events, saved_results},
     imports, memory, schedules,
 };
 
@@ -52,7 +50,7 @@ pub(crate) fn report() -> Report {
     }
 }
 
-fn limits() -> SessionLimits {
+pub(crate) fn limits() -> SessionLimits {
     SessionLimits {
         steps: 9,
         tokens: 10,
@@ -63,11 +61,11 @@ fn limits() -> SessionLimits {
     }
 }
 
-fn idempotency() -> Idempotency {
+pub(crate) fn idempotency() -> Idempotency {
     Idempotency { lock_key: "lock".into(), key: "key".into(), fingerprint: Digest([14; 32]) }
 }
 
-fn definition() -> Definition {
+pub(crate) fn definition() -> Definition {
     let retry =
         |backoff| Retry { attempts_max: 3, backoff, delay_ms: 15, delay_max_ms: 16, jitter_permille: 17 };
     let kinds = [
@@ -243,7 +241,7 @@ fn import(durability: Durability) -> Command {
     Command::ImportSession { session: session(), tenant: "t".into(), history, durability }
 }
 
-fn ownership() -> OwnershipRow {
+pub(crate) fn ownership() -> OwnershipRow {
     OwnershipRow { owner: 160, epoch: Epoch(161), begun: Epoch(162) }
 }
 
@@ -287,7 +285,6 @@ fn command_name(command: &Command) -> &'static str {
     }
 }
 
-/// Events of feature level 3.
 /// A workflow node of feature level 3.
 fn agent() -> Node {
     let tools = vec![("a".into(), 1), ("b".into(), 2)];
@@ -308,231 +305,6 @@ pub(crate) fn history() -> History {
         events: events(),
         items: BTreeMap::from([(step(), vec!["7".into()])]),
     }
-}
-
-#[expect(clippy::too_many_lines, reason = "a value of every row")]
-pub(crate) fn rows() -> Vec<(String, Key, Row)> {
-    let session_row = SessionRow {
-        tenant: "t".into(),
-        workflow: "w".into(),
-        definition: Digest([24; 32]),
-        status: SessionStatus::Failed,
-        created_at: Timestamp(49),
-        updated_at: Timestamp(50),
-        ended_at: Some(Timestamp(51)),
-        next_seq: Seq(52),
-        head: Digest([53; 32]),
-        next_scope: ScopeId(54),
-        usage: SessionUsage { steps: 55, iterations: 56, models: usage(), ..SessionUsage::default() },
-        limits: limits(),
-        active: 57,
-        waiting: 58,
-        buffered_signals: 59,
-        error: Some(Box::new(SessionError { step: Some(step()), failure: failure(FailureClass::Permanent) })),
-        labels: vec![("a".into(), "b".into())],
-        durability: Durability::Local,
-        idempotency: Some(idempotency().into()),
-        admission: Admission::default(),
-        admitted_at: None,
-        extended_ms: 0,
-        tree: None,
-        corrections: None,
-    };
-    let scope = |kind| ScopeRow { parent: Some(step()), block: 60, kind, open: 61, failed: Some(Seq(62)) };
-    let step_row = |status, output, detail| StepRow {
-        status,
-        attempt: Attempt(63),
-        dispatch: Dispatch(64),
-        ready_at: Timestamp(65),
-        started_at: Some(Timestamp(66)),
-        ended_at: Some(Timestamp(67)),
-        remaining: 68,
-        output,
-        failed: Some(Seq(69)),
-        timer: Some(Timestamp(70)),
-        detail,
-        suspicions: Vec::new(),
-    };
-    let alert = |state| AlertRow {
-        state,
-        since: Timestamp(71),
-        fired_at: Some(Timestamp(72)),
-        resolved_at: Some(Timestamp(73)),
-        value: "74".into(),
-        notified: true,
-    };
-    let (id, first) = (session(), ScopeId(75));
-    let mut all = vec![
-        (
-            Key::Shard,
-            Row::Shard(Box::new(ShardRow {
-                position: Position(76),
-                now: Timestamp(77),
-                epoch: Epoch(78),
-                machine_version: 2,
-                ..ShardRow::default()
-            })),
-        ),
-        (Key::Definition(Digest([24; 32])), Row::Definition(Arc::new(definition()))),
-        (
-            Key::Workflow("t".into(), "w".into()),
-            Row::Workflow(Box::new(WorkflowRow {
-                definition: Digest([24; 32]),
-                version: 79,
-                applied_at: Timestamp(80),
-                revision: 0,
-            })),
-        ),
-        (Key::Item(id, step(), 81), Row::Item("8".into())),
-        (
-            Key::Pending(id, step()),
-            Row::Pending(PendingRow {
-                attempt: Attempt(82),
-                dispatch: Dispatch(83),
-                work: true,
-                external: true,
-            }),
-        ),
-        (
-            Key::Idempotency("t".into(), "lock".into(), "key".into()),
-            Row::Idempotency(Box::new(IdempotencyRow { session: id, fingerprint: Digest([14; 32]) })),
-        ),
-        (Key::ByTenant("t".into(), 84, id), Row::Present),
-    ];
-    let statuses = [
-        SessionStatus::Running,
-        SessionStatus::Waiting,
-        SessionStatus::Completed,
-        SessionStatus::Failed,
-        SessionStatus::Canceled,
-    ];
-    all.extend(statuses.into_iter().map(|status| {
-        (Key::Session(id), Row::Session(Arc::new(SessionRow { status, ..session_row.clone() })))
-    }));
-    let kinds = [
-        ScopeKind::Root,
-        ScopeKind::Case,
-        ScopeKind::Branch(1),
-        ScopeKind::Item(2),
-        ScopeKind::Iteration(3),
-        ScopeKind::Recovery(4),
-    ];
-    all.extend(kinds.into_iter().map(|kind| (Key::Scope(id, first), Row::Scope(scope(kind)))));
-    let steps = [
-        (StepStatus::Blocked, OutputRef::None, StepDetail::None),
-        (StepStatus::Ready, OutputRef::Event(Seq(85)), StepDetail::None),
-        (StepStatus::Backoff, OutputRef::Scope(first), StepDetail::None),
-        (StepStatus::Waiting, OutputRef::Branches { first }, StepDetail::None),
-        (
-            StepStatus::Running,
-            OutputRef::Items { first, count: 86 },
-            StepDetail::Scopes { first, count: 87, started: 88, open: 89, failed: 90 },
-        ),
-        (
-            StepStatus::Completed,
-            OutputRef::None,
-            StepDetail::Iteration { iteration: 91, scope: first, previous: Some(ScopeId(92)) },
-        ),
-        (StepStatus::Skipped, OutputRef::None, StepDetail::Recovery { recovery: 93, scope: first }),
-        (StepStatus::Failed, OutputRef::None, StepDetail::None),
-        (StepStatus::Canceled, OutputRef::None, StepDetail::None),
-    ];
-    all.extend(steps.into_iter().map(|(status, output, detail)| {
-        (Key::Step(id, step()), Row::Step(Box::new(step_row(status, output, detail))))
-    }));
-    let states = [AlertState::Pending, AlertState::Firing, AlertState::Resolved];
-    all.extend(states.into_iter().map(|state| (Key::Alert("a".into()), Row::Alert(Box::new(alert(state))))));
-    all.extend(
-        events()
-            .into_iter()
-            .map(|event| (Key::Event(id, event.seq), Row::Event(Arc::new(event), Digest([94; 32])))),
-    );
-    let suspected = StepRow {
-        suspicions: vec![end(), end()],
-        ..step_row(StepStatus::Ready, OutputRef::None, StepDetail::None)
-    };
-    all.push((Key::Step(id, step()), Row::Step(Box::new(suspected))));
-    all.extend(
-        newer_events()
-            .into_iter()
-            .map(|event| (Key::Event(id, event.seq), Row::Event(Arc::new(event), Digest([95; 32])))),
-    );
-    let detail =
-        StepDetail::Turn { turn: 116, answered: Seq(117), first, count: 118, started: 119, open: 120 };
-    let turn = step_row(StepStatus::Running, OutputRef::None, detail);
-    all.push((Key::Step(id, step()), Row::Step(Box::new(turn))));
-    let detail = StepDetail::Saved { results: 197, bytes: 198, last: Seq(199) };
-    let suspended = step_row(StepStatus::Waiting, OutputRef::None, detail);
-    all.push((Key::Step(id, step()), Row::Step(Box::new(suspended))));
-    all.push((Key::Scope(id, first), Row::Scope(scope(ScopeKind::Call { turn: 121, place: 122 }))));
-    let unreferenced = UnreferencedRow { since: Position(98) };
-    all.push((Key::Unreferenced(Digest([96; 32])), Row::Unreferenced(unreferenced)));
-    all.push((Key::CacheCleared("t".into()), Row::CacheCleared(Position(125))));
-    all.push((Key::Ownership("o".into()), Row::Ownership(Box::new(ownership()))));
-    all.push((
-        Key::Shard,
-        Row::Shard(Box::new(ShardRow { degraded: true, limited_at: Position(202), ..ShardRow::default() })),
-    ));
-    let aged = ShardRow {
-        origin: 301,
-        founded_at: Timestamp(302),
-        first_start_at: Timestamp(303),
-        ..ShardRow::default()
-    };
-    all.push((Key::Shard, Row::Shard(Box::new(aged))));
-    all.push((Key::Shard, Row::Shard(Box::new(ShardRow { archives: true, ..ShardRow::default() }))));
-    let revised =
-        WorkflowRow { definition: Digest([24; 32]), version: 1, applied_at: Timestamp(80), revision: 304 };
-    all.push((Key::Workflow("t".into(), "w".into()), Row::Workflow(Box::new(revised))));
-    all.extend(memory::rows());
-    all.extend(schedules::rows());
-    all.extend(admission::rows(&session_row));
-    all.extend(chunks::rows(session(), &session_row));
-    all.extend(crate::trees::rows(
-        &session_row,
-        &step_row(StepStatus::Waiting, OutputRef::None, StepDetail::None),
-    ));
-    all.extend(imports::rows(&session_row));
-    all.extend(crate::spend::rows());
-    all.extend(crate::conversations::rows(session()));
-    let named = |(key, row): (Key, Row)| {
-        let name = match &row {
-            Row::Shard(_) => "Shard".to_owned(),
-            Row::Definition(_) => "Definition".to_owned(),
-            Row::Workflow(_) => "Workflow".to_owned(),
-            Row::Session(row) => format!("Session {}", row.status.name()),
-            Row::Scope(row) => format!("Scope {:?}", row.kind),
-            Row::Step(row) => format!("Step {}", row.status.name()),
-            Row::Item(_) => "Item".to_owned(),
-            Row::Event(event, _) => format!("Event {}", event.data.kind()),
-            Row::Pending(_) => "Pending".to_owned(),
-            Row::Idempotency(_) => "Idempotency".to_owned(),
-            Row::Alert(row) => format!("Alert {:?}", row.state),
-            Row::Unreferenced(_) => "Unreferenced".to_owned(),
-            Row::CacheCleared(_) => "CacheCleared".to_owned(),
-            Row::NamespaceName(_) => "NamespaceName".to_owned(),
-            Row::Namespace(_) => "Namespace".to_owned(),
-            Row::Memory(_) => "Memory".to_owned(),
-            Row::MemoryChange(_) => "MemoryChange".to_owned(),
-            Row::MemoryUsage(_) => "MemoryUsage".to_owned(),
-            Row::Ownership(_) => "Ownership".to_owned(),
-            Row::Schedule(_) => "Schedule".to_owned(),
-            Row::Queued(_) => "Queued".to_owned(),
-            Row::Lock(_) => "Lock".to_owned(),
-            Row::QueueLimit(_) => "QueueLimit".to_owned(),
-            Row::Conversation(_) => "Conversation".to_owned(),
-            Row::Exchange(_) => "Exchange".to_owned(),
-            Row::Holding(_) => "Holding".to_owned(),
-            Row::Chunk(_) => "Chunk".to_owned(),
-            Row::ChunkHolders(_) => "ChunkHolders".to_owned(),
-            Row::Import(_) => "Import".to_owned(),
-            Row::TenantBudget(_) => "TenantBudget".to_owned(),
-            Row::Spend(_) => "Spend".to_owned(),
-            Row::Present => "Present".to_owned(),
-        };
-        (name, key, row)
-    };
-    all.into_iter().map(named).collect()
 }
 
 pub(crate) fn outcomes() -> Vec<(String, Outcome)> {
