@@ -48,12 +48,16 @@ impl History {
             EventData::SessionPaused { .. } | EventData::SessionResumed { .. } => Some(Feature::Pauses),
             _ => None,
         };
-        let values = self.events.iter().flat_map(|event| event.data.values());
-        let has_chunks = values.chain(self.items.values().flatten()).any(is_chunked);
+        let has_chunks = self.values().any(is_chunked);
         let features =
             self.events.iter().filter_map(feature).chain(has_chunks.then_some(Feature::LargeValues));
         let least = if self.limits.has_policy() { Feature::Pauses } else { Feature::Import };
         features.map(Feature::level).fold(least.level(), u32::max)
+    }
+
+    /// The values of its events, and its items.
+    pub(crate) fn values(&self) -> impl Iterator<Item = &Value> {
+        self.events.iter().flat_map(|event| event.data.values()).chain(self.items.values().flatten())
     }
 
     /// Splits the history into parts of at most `events_max` events. `None` unless it begins with a start.

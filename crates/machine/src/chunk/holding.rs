@@ -8,7 +8,7 @@ use alloc::{collections::BTreeMap, vec::Vec};
 use ids::{Digest, SessionId, Timestamp};
 
 use super::{
-    lifetime::{add_holder, remove_holder},
+    lifetime::{add_holder, check_stored, remove_holder},
     manifest::extents,
 };
 use crate::{
@@ -30,6 +30,21 @@ fn held_bytes(tables: &impl Read, session: SessionId, digest: Digest) -> Option<
         Some(Row::Holding(bytes)) => Some(bytes),
         _ => None,
     }
+}
+
+/// Checks that the values of a history use only chunks that `holder` holds.
+///
+/// Any other may be another tenant's, so the refusal does not depend on whether the shard has it.
+pub(crate) fn check_held<'a>(
+    tables: &impl Read,
+    holder: Option<SessionId>,
+    mut values: impl Iterator<Item = &'a Value>,
+) -> Result<(), Refusal> {
+    let is_held = |digest| holder.is_some_and(|id| held_bytes(tables, id, digest).is_some());
+    values.try_for_each(|value| match extents(value).find(|extent| !is_held(extent.chunk)) {
+        Some(extent) => Err(Refusal::MissingChunk(extent.chunk)),
+        None => check_stored(tables, value),
+    })
 }
 
 /// Checks that a session that stores `used` bytes has room for these values.

@@ -60,19 +60,14 @@ pub(crate) fn put(tables: &mut impl Tables, now: Timestamp, chunk: &Chunk) -> Re
     Ok(Outcome::Done)
 }
 
-/// Checks that the shard has all chunks that a command refers to.
+/// Checks that the shard has all chunks that a command refers to. Imports have a stricter check of their own.
 pub(crate) fn check_command(tables: &impl Read, command: &Command) -> core::result::Result<(), Refusal> {
     let mut result = Ok(());
-    let mut visit = |value: &Value| {
+    command.visit_values(&mut |value: &Value| {
         if is_chunked(value) && result.is_ok() {
             result = check_stored(tables, value);
         }
-    };
-    if let Command::ImportSession { history, .. } = command {
-        let values = history.events.iter().flat_map(|event| event.data.values());
-        values.chain(history.items.values().flatten()).for_each(&mut visit);
-    }
-    command.visit_values(&mut visit);
+    });
     result
 }
 

@@ -9,7 +9,7 @@ use crate::{
     Row, SessionLimits, SessionRow, ShardRow, StartSession, Tables, TimerKind, Work,
     apply::{Result, check_len, check_value},
     catalog::reference_definition,
-    chunk::lifetime::add_holder,
+    chunk::{holding::check_held, lifetime::add_holder},
     limits::{IMPORT_EVENTS_MAX, IMPORT_RETRIES_MAX},
     replay,
     session::update::Update,
@@ -41,6 +41,9 @@ pub(crate) fn import<T: Tables>(
     let retries = history.events.iter().filter(|event| event.data == EventData::SessionRetried).count();
     check_len("retries", retries, IMPORT_RETRIES_MAX)?;
     check_values(&tables.shard(), &history.events)?;
+    // A client writes the history, so the digest of a chunk must not be enough to read it.
+    let is_own = tables.session(history.origin).is_some_and(|row| row.tenant == owner);
+    check_held(&*tables, is_own.then_some(history.origin), history.values())?;
     let mut events = history.events.clone();
     let start = start_of((id, owner, durability), (&history.labels, history.limits), &mut events)?;
     let definition =

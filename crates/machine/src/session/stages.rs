@@ -13,8 +13,8 @@ use crate::{
     Refusal, Row, Tables, TimerKind,
     apply::{Result, check_len},
     catalog::reference_definition,
-    chunk::lifetime::{add_holder, check_stored},
-    chunk_digests, event_digest, limits,
+    chunk::{holding::check_held, lifetime::add_holder},
+    event_digest, limits,
     session::{
         import::{check_values, mark_imported, publish, start_of},
         replay::replay_part,
@@ -100,17 +100,6 @@ fn hold_chunks<T: Tables>(
     Ok(added)
 }
 
-/// Checks that the values of a part use only chunks that its import holds. Others may be another tenant's.
-fn check_chunks(tables: &impl Read, id: SessionId, part: &HistoryPart) -> core::result::Result<(), Refusal> {
-    part.values().try_for_each(|value| {
-        let mut digests = chunk_digests(value).into_iter();
-        match digests.find(|digest| tables.get(&Key::Holding(id, *digest)).is_none()) {
-            Some(digest) => Err(Refusal::MissingChunk(digest)),
-            None => check_stored(tables, value),
-        }
-    })
-}
-
 /// Writes the row of an import, and postpones its removal.
 fn keep<T: Tables>(
     tables: &mut T,
@@ -192,7 +181,7 @@ fn replay_stage<R: Read>(
         return Err(Refusal::NotReplayable(event.seq));
     }
     check_values(&tables.shard(), new)?;
-    check_chunks(tables, id, part)?;
+    check_held(tables, Some(id), part.values())?;
 
     let HistoryHead { origin, labels, limits, definition, events: total, digest } = &row.head;
     let mut events = new.to_vec();

@@ -1,14 +1,16 @@
 //! Large values: their chunks, who holds them, and the size of sessions.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::sync::Arc;
 
 use ids::{Digest, RegionId, Seq, SessionId, ShardId, Timestamp};
 use machine::{
-    Admission, Chunk, Command, Durability, History, Input, Key, MACHINE_VERSION, MemoryTables, Outcome,
-    Read as _, Refusal, Resolution, ResolveStep, Row, SavedResult, SessionLimits, Split, StartSession,
-    Tables as _, Value, apply, check_chunks, chunk_digest, chunk_digests, is_chunked, limits,
+    Admission, Chunk, Command, Durability, EventData, History, Input, Key, MACHINE_VERSION, MemoryTables,
+    Outcome, Read as _, Refusal, Report, Resolution, ResolveStep, Row, SavedResult, SessionLimits, Split,
+    StartSession, Tables as _, Value, apply, check_chunks, chunk_digest, chunk_digests, is_chunked, limits,
     pending_effects, split_value, value_len,
 };
+
+use crate::stages::history;
 
 const MIB: usize = 1 << 20;
 const TASK: &str = "name: w\nretention: 1s\nsteps: [{id: a, task: {queue: q}}]\n";
@@ -103,6 +105,11 @@ impl Shard {
 
     fn signal(&mut self, id: u128, payload: Value) -> Result<Outcome, Refusal> {
         self.run(Command::Signal { session: session(1), name: "s".into(), payload, id })
+    }
+
+    fn import(&mut self, tenant: &str, history: History) -> Result<Outcome, Refusal> {
+        let (session, history, durability) = (session(9), Arc::new(history), Durability::Local);
+        self.run(Command::ImportSession { session, tenant: tenant.into(), history, durability })
     }
 
     fn cancel(&mut self, unique: u128) {
@@ -291,21 +298,31 @@ fn a_fork_holds_the_chunks_of_its_original() {
     let mut shard = Shard::new(MACHINE_VERSION, TASK);
     let input = shard.store(text(12, MIB));
     shard.start(1, input.clone()).unwrap();
-    let events = vec![shard.tables.event(session(1), Seq(0)).unwrap()];
-    let limits = SessionLimits::default();
-    let history =
-        Arc::new(History { origin: session(1), labels: vec![], limits, events, items: BTreeMap::new() });
-    let import = Command::ImportSession {
-        session: session(2),
-        tenant: "t".into(),
-        history,
-        durability: Durability::Local,
-    };
-    assert!(matches!(Shard::new(MACHINE_VERSION, TASK).run(import.clone()), Err(Refusal::MissingChunk(_))));
-    shard.run(import).unwrap();
+    let original = history(&shard.tables, session(1));
+    let elsewhere = Shard::new(MACHINE_VERSION, TASK).import("t", original.clone());
+    assert!(matches!(elsewhere, Err(Refusal::MissingChunk(_))));
+    shard.import("t", original).unwrap();
     shard.cancel(1);
     assert_eq!(shard.chunks_after(1_000), chunk_digests(&input).len() as u64);
-    assert_eq!(shard.bytes(2), 1 << 20);
+    assert_eq!(shard.bytes(9), 1 << 20);
+}
+
+#[test]
+fn an_imported_transcript_reaches_no_chunk_of_another_tenant() {
+    let mut shard = Shard::new(MACHINE_VERSION, TASK);
+    let secret = shard.store(text(15, 100));
+    shard.start(1, "1".into()).unwrap();
+    shard.resolve(Resolution::Completed("1".into())).unwrap();
+    shard.start(2, secret.clone()).unwrap();
+    let mut forged = history(&shard.tables, session(1));
+    let EventData::StepCompleted { report, .. } = &mut forged.events[1].data else { panic!("{forged:?}") };
+    *report = Some(Box::new(Report { transcript: Some(secret.clone()), ..Report::default() }));
+
+    let refused = Err(Refusal::MissingChunk(chunk_digests(&secret)[0]));
+    for origin in [session(1), session(2), session(3)] {
+        assert_eq!(shard.import("other", History { origin, ..forged.clone() }), refused, "{origin}");
+    }
+    shard.import("t", History { origin: session(2), ..forged }).unwrap();
 }
 
 #[test]

@@ -5,8 +5,8 @@ use std::{collections::BTreeMap, sync::Arc};
 use ids::{Digest, Position, RegionId, Seq, SessionId, ShardId, StepId, Timestamp};
 use machine::{
     Chunk, Command, DefinitionSearch, Durability, Effect, Event, History, HistoryPart, ImportStage, Input,
-    Key, MemoryTables, Outcome, Output, Read as _, Refusal, Row, Value, apply, check_chunks, chunk_digests,
-    limits, limits_at_start, pending_effects, split_value,
+    Key, MemoryTables, Outcome, Output, Read as _, Refusal, Row, Tables as _, Value, apply, check_chunks,
+    chunk_digests, limits, limits_at_start, pending_effects, split_value,
 };
 
 use crate::script::Script;
@@ -86,6 +86,10 @@ pub(crate) fn import(
 
 /// Stages of any size leave the same rows, and ask for the same work, as the single command.
 pub(crate) fn check_stages_equal_one_command(tables: &MemoryTables, now: Timestamp, history: &History) {
+    // The single command shares chunks only with a session of the same tenant.
+    let (mut tables, mut origin) = (tables.clone(), tables.session(history.origin).unwrap());
+    Arc::make_mut(&mut origin).tenant = "other".into();
+    tables.put(Key::Session(history.origin), Row::Session(origin));
     let (mut expected, tenant) = (tables.clone(), "other".into());
     let command = Command::ImportSession {
         session: copy(),

@@ -116,7 +116,9 @@ impl World {
             crate::stages::check_stages_equal_one_command(&self.tables, self.now, &history);
         }
         let history = Arc::new(history);
-        let (tenant, durability) = ("other".into(), Durability::Geo);
+        // The chunks of another tenant come only in stages.
+        let owner = if self.tables.session(origin).unwrap().usage.chunks > 0 { "t" } else { "other" };
+        let (tenant, durability) = (owner.into(), Durability::Geo);
         let command = Command::ImportSession { session: new, tenant, history, durability };
         let mut world = Self {
             tables: self.tables.clone(),
@@ -130,7 +132,7 @@ impl World {
         let retries = events.iter().filter(|event| event.data == EventData::SessionRetried).count();
         assert!(retries < 100, "too many retries to import: {retries}");
         let row = world.tables.session(new).unwrap();
-        assert_eq!(row.tenant, "other");
+        assert_eq!(row.tenant, owner);
         // The copy of a queued session begins at once.
         let was_queued = self.tables.session(origin).unwrap().status == SessionStatus::Queued;
         let added = row.next_seq.0 - events.len() as u64;
