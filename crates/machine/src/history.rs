@@ -48,9 +48,9 @@ impl History {
             EventData::SessionPaused { .. } | EventData::SessionResumed { .. } => Some(Feature::Pauses),
             _ => None,
         };
-        let has_chunks = self.values().any(is_chunked);
+        let has_sizes = self.limits.bytes > 0 || self.values().any(is_chunked);
         let features =
-            self.events.iter().filter_map(feature).chain(has_chunks.then_some(Feature::LargeValues));
+            self.events.iter().filter_map(feature).chain(has_sizes.then_some(Feature::LargeValues));
         let least = if self.limits.has_policy() { Feature::Pauses } else { Feature::Import };
         features.map(Feature::level).fold(least.level(), u32::max)
     }

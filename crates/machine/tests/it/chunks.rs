@@ -294,6 +294,16 @@ fn level_3_has_no_chunks_and_counts_no_bytes() {
 }
 
 #[test]
+fn a_history_with_a_limit_of_size_needs_level_4() {
+    let mut shard = Shard::new(3, TASK);
+    shard.start(1, "1".into()).unwrap();
+    let mut exported = history(&shard.tables, session(1));
+    assert_eq!(exported.machine_version(), 2);
+    exported.limits.bytes = 1 << 20;
+    assert_eq!(exported.machine_version(), 4);
+}
+
+#[test]
 fn a_fork_holds_the_chunks_of_its_original() {
     let mut shard = Shard::new(MACHINE_VERSION, TASK);
     let input = shard.store(text(12, MIB));
