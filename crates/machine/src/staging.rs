@@ -116,4 +116,8 @@ impl Tables for Staging<'_> {
     fn delete(&mut self, key: &Key) {
         self.change(key, None);
     }
+
+    fn is_replay(&self) -> bool {
+        true
+    }
 }

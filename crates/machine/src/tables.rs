@@ -363,6 +363,10 @@ pub trait Tables: Read {
     fn expect_none(&mut self, key: &Key) {
         let _ = key;
     }
+    /// Whether a session is being rebuilt from its events.
+    fn is_replay(&self) -> bool {
+        false
+    }
     /// Reports an observation about a session to metrics and traces. Must not influence what is applied.
     fn observe(&mut self, session: &ObservedSession<'_>, observation: Observation<'_>) {
         let _ = (session, observation);
@@ -405,9 +409,14 @@ pub enum Observation<'a> {
 #[derive(Debug, Clone, Default)]
 pub struct MemoryTables {
     rows: BTreeMap<Key, Row>,
+    is_replay: bool,
 }
 
 impl MemoryTables {
+    pub(crate) fn for_replay() -> Self {
+        Self { rows: BTreeMap::new(), is_replay: true }
+    }
+
     /// All rows, in key order.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = (&Key, &Row)> {
         self.rows.iter()
@@ -442,5 +451,9 @@ impl Tables for MemoryTables {
 
     fn expect_none(&mut self, key: &Key) {
         debug_assert!(!self.rows.contains_key(key), "{key:?} already has a row");
+    }
+
+    fn is_replay(&self) -> bool {
+        self.is_replay
     }
 }

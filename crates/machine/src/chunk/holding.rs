@@ -1,7 +1,7 @@
 //! What a session stores: the chunks that it holds, and the bytes that count against its limit.
 //!
 //! A chunk counts once, up to the last byte that the session refers to. That follows from the manifests alone, so a
-//! replay arrives at the same size without having the chunks.
+//! replay counts it without having the chunks.
 
 use alloc::{collections::BTreeMap, vec::Vec};
 
@@ -47,9 +47,17 @@ pub(crate) fn check_held<'a>(
     })
 }
 
+/// Whether the size of sessions is limited.
+///
+/// Not in a replay, which may count more than the original did: that has not counted what it stored below feature level
+/// 4, and a map that has started over has only its last list.
+fn is_limited(tables: &impl Tables) -> bool {
+    !tables.is_replay() && tables.shard().has(Feature::LargeValues)
+}
+
 /// Checks that a session that stores `used` bytes has room for these values.
 pub(crate) fn check_room<'a>(
-    tables: &impl Read,
+    tables: &impl Tables,
     (session, limits, used): (SessionId, &SessionLimits, u64),
     values: impl Iterator<Item = &'a Value>,
 ) -> Result<(), Refusal> {
@@ -67,10 +75,7 @@ pub(crate) fn check_room<'a>(
         added += u64::from(end.saturating_sub(held_bytes(tables, session, digest).unwrap_or(0)));
     }
     // What stores nothing must pass, such as the failure of a step whose output did not fit.
-    if added > 0
-        && used.saturating_add(added) > limits.bytes_max()
-        && tables.shard().has(Feature::LargeValues)
-    {
+    if added > 0 && used.saturating_add(added) > limits.bytes_max() && is_limited(tables) {
         return Err(session_is_full(limits));
     }
     Ok(())
@@ -85,7 +90,7 @@ impl<T: Tables> Update<'_, T> {
     ) -> Result<(), Refusal> {
         let (tables, limits) = (&*self.tables, &self.row.limits);
         let used = self.row.usage.bytes + other_bytes as u64;
-        if other_bytes > 0 && used > limits.bytes_max() && tables.shard().has(Feature::LargeValues) {
+        if other_bytes > 0 && used > limits.bytes_max() && is_limited(tables) {
             return Err(session_is_full(limits));
         }
         check_room(tables, (self.id, limits, used), values)

@@ -44,7 +44,7 @@ pub fn replay(
 ) -> Result<MemoryTables, Refusal> {
     let start = queued_as_before(start, events);
     let limits = definition.limits.tightened(&start.limits);
-    let (started, tables) = (&BTreeMap::new(), MemoryTables::default());
+    let (started, tables) = (&BTreeMap::new(), MemoryTables::for_replay());
     let mut replay =
         Replay { id: start.session, limits, definition: Arc::clone(definition), items, started, tables };
     replay.tables.put(Key::Shard, Row::Shard(Box::new(ShardRow { machine_version, ..ShardRow::default() })));

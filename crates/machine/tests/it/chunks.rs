@@ -10,7 +10,7 @@ use machine::{
     pending_effects, split_value, value_len,
 };
 
-use crate::stages::history;
+use crate::stages::{check_stages_equal_one_command, history};
 
 const MIB: usize = 1 << 20;
 const TASK: &str = "name: w\nretention: 1s\nsteps: [{id: a, task: {queue: q}}]\n";
@@ -291,6 +291,22 @@ fn level_3_has_no_chunks_and_counts_no_bytes() {
     assert!(matches!(shard.start(1, manifest), Err(Refusal::TooLarge { .. })));
     shard.start(1, text(11, 100)).unwrap();
     assert_eq!((shard.bytes(1), shard.tables.shard().value_bytes_max()), (0, limits::VALUE_BYTES_MAX));
+}
+
+#[test]
+fn a_session_that_outgrew_its_limit_before_level_4_can_be_copied() {
+    // This limit stands for the default, which a test cannot afford to reach.
+    let mut shard = Shard::new(3, &format!("{TASK}limits: {{size: 256KiB}}\n"));
+    shard.start(1, "1".into()).unwrap();
+    for id in 0..2 {
+        shard.signal(id, text(16, 200_000)).unwrap();
+    }
+    shard.run(Command::Finalize { machine_version: MACHINE_VERSION }).unwrap();
+    let original = history(&shard.tables, session(1));
+    check_stages_equal_one_command(&shard.tables, shard.now, &original);
+    shard.import("t", original).unwrap();
+    let more = Command::Signal { session: session(9), name: "s".into(), payload: "1".into(), id: 2 };
+    assert!(matches!(shard.run(more), Err(Refusal::TooLarge { .. })), "the copy is limited");
 }
 
 #[test]
