@@ -20,7 +20,7 @@ use std::{sync::Arc, time::Duration};
 
 use futures_util::future::{BoxFuture, Either};
 use ids::{NodeId, ShardId, Timestamp};
-use machine::{Command, Effect, Outcome};
+use machine::{Command, Effect, Outcome, Refusal};
 use openraft::async_runtime::watch::WatchReceiver as _;
 use parking_lot::Mutex;
 use proto::peer::request;
@@ -30,7 +30,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use crate::{
     Clock as _, ClusterClock, ConsistencyCheck, Effects, Permission,
     group::{
-        batcher::{Proposal, ProposalResult, Proposed, ShardTime, TransferRequest},
+        batcher::{COMMAND_BYTES_MAX, Proposal, ProposalResult, Proposed, ShardTime, TransferRequest},
         chunks::Route,
         copies::Copies,
         failover::Suspicion,
@@ -350,6 +350,12 @@ impl Group {
     fn enqueue(&self, proposed: Proposed) -> Result<oneshot::Receiver<ProposalResult>, ProposeError> {
         let (reply, outcome) = oneshot::channel();
         let proposal = Proposal { bytes: proposed.bytes(), proposed, reply };
+        if proposal.bytes > COMMAND_BYTES_MAX && matches!(proposal.proposed, Proposed::Command(_)) {
+            let what = "the size of the request without its large values".to_owned();
+            let refusal = Refusal::TooLarge { what, limit: COMMAND_BYTES_MAX as u64 };
+            let _ = proposal.reply.send(Ok((Outcome::Refused(refusal), 0)));
+            return Ok(outcome);
+        }
         self.proposals.try_send(proposal).map_err(|error| match error {
             mpsc::error::TrySendError::Full(_) => ProposeError::Overloaded { retry_after_ms: 100 },
             mpsc::error::TrySendError::Closed(_) => ProposeError::Stopped,

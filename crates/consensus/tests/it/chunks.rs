@@ -4,8 +4,11 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use consensus::{Group, Node, NodeOptions, StoreError};
-use ids::{RegionId, Seq, SessionId, ShardId};
-use machine::{Command, NodeKind, Outcome, Read as _, Refusal, check_chunks, limits, split_value};
+use ids::{Dispatch, RegionId, Seq, SessionId, ShardId, StepId, Timestamp};
+use machine::{
+    Command, Failure, FailureClass, NodeKind, Outcome, Read as _, Refusal, Resolution, ResolveStep,
+    SavedResult, check_chunks, limits, split_value,
+};
 
 use crate::{
     node::{definition_of, options, start_session, start_with},
@@ -98,6 +101,28 @@ async fn only_what_the_session_holds_or_is_too_large_is_not_sent() {
     let refusal = Refusal::TooLarge { what: "payload".into(), limit: 64 << 20 };
     assert_eq!(entries(signal(2, huge.clone())).await, (Outcome::Refused(refusal), 0));
     assert!(matches!(group.store_value(huge).await, Err(StoreError::Refused(Refusal::TooLarge { .. }))));
+    drop(group);
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_command_that_no_message_could_carry_stays_out_of_the_log() {
+    let temp = tempfile::tempdir().unwrap();
+    let node = start_with(options(temp.path())).await;
+    let group = put_workflow(&node).await;
+    // Failures are no values, so they are not stored in chunks.
+    let failure = Failure::new(FailureClass::Permanent, "broken", "x".repeat(limits::MESSAGE_BYTES_MAX));
+    let results = vec![SavedResult { name: "part".into(), result: Err(failure) }; 10_000];
+    let save = Command::ResolveStep(ResolveStep {
+        session: session(1),
+        step: StepId::default(),
+        dispatch: Dispatch(1),
+        started_at: Timestamp(0),
+        resolution: Resolution::Saved { after: 0, results },
+        report: None,
+    });
+    let proposed = group.propose_here(save).await.unwrap();
+    assert!(matches!(proposed, (Outcome::Refused(Refusal::TooLarge { .. }), 0)), "{proposed:?}");
     drop(group);
     node.stop().await;
 }

@@ -115,7 +115,8 @@ impl Entry {
 }
 
 fn result_len(saved: &SavedResult) -> usize {
-    let result = saved.result.as_ref().map_or_else(|failure| failure.message.len(), Bytes::len);
+    let result =
+        saved.result.as_ref().map_or_else(|failure| failure.code.len() + failure.message.len(), Bytes::len);
     saved.name.len() + result + 8
 }
 
