@@ -4,10 +4,11 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use consensus::{Group, Node, NodeOptions, StoreError};
+use futures_util::FutureExt as _;
 use ids::{Dispatch, RegionId, Seq, SessionId, ShardId, StepId, Timestamp};
 use machine::{
     Command, Failure, FailureClass, NodeKind, Outcome, Read as _, Refusal, Resolution, ResolveStep,
-    SavedResult, check_chunks, limits, split_value,
+    SavedResult, check_chunks, chunk_digest, limits, split_value,
 };
 
 use crate::{
@@ -101,6 +102,34 @@ async fn only_what_the_session_holds_or_is_too_large_is_not_sent() {
     let refusal = Refusal::TooLarge { what: "payload".into(), limit: 64 << 20 };
     assert_eq!(entries(signal(2, huge.clone())).await, (Outcome::Refused(refusal), 0));
     assert!(matches!(group.store_value(huge).await, Err(StoreError::Refused(Refusal::TooLarge { .. }))));
+    drop(group);
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_chunk_that_is_removed_before_its_command_is_sent_again() {
+    let temp = tempfile::tempdir().unwrap();
+    let node = start_with(options(temp.path())).await;
+    let (group, value) = (put_workflow(&node).await, text(10, 4 * MIB));
+    let first = split_value(&value).1.remove(0);
+    let is_stored = || group.latest().chunk(chunk_digest(&first)).is_some();
+    // It advances only while it is polled, and has more chunks than it sends at once.
+    let mut upload = Box::pin(group.propose_here(start(1, value.clone())));
+    while !is_stored() {
+        assert!(upload.as_mut().now_or_never().is_none());
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+    // Another session comes to hold the chunk, which ends its grace period, and takes it along.
+    let cancel = Command::Cancel { session: session(2), reason: String::new() };
+    let delete = Command::Delete { session: session(2) };
+    for command in [start(2, split_value(&first).0), cancel, delete, Command::FireTimers] {
+        group.propose(command).await.unwrap();
+    }
+    assert!(!is_stored());
+
+    assert_eq!(upload.await.unwrap().0, Outcome::Started { session: session(1), created: true });
+    assert!(content(&group, 1, 0) == Some(value));
+    assert_eq!(check_chunks(&group.view()), Ok(()));
     drop(group);
     node.stop().await;
 }
