@@ -1,24 +1,22 @@
 //! Random commands against several workflows at once, with every invariant checked after every command.
 
+mod checks;
 mod ops;
 mod replay;
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{collections::BTreeMap, sync::Arc};
 
-use ids::{Digest, NodeId, Position, Seq, SessionId, StartNumber, StepId, Timestamp};
+use ids::{Digest, NodeId, Position, SessionId, StartNumber, StepId, Timestamp};
 use machine::{
-    Admission, AlertChange, AlertState, Approval, Command, Decision, Definition, DefinitionSearch,
-    Durability, Effect, Failure, FailureClass, Idempotency, Input, Key, MemoryTables, NodeKind, Outcome,
-    Pause, Read as _, Report, Resolution, ResolveStep, Row, SavedResult, Schedule, ScheduleUpdate,
-    SessionLimits, SessionStatus, ShardRow, SlotAction, StartSession, StepStatus, Tables as _, TaskWait,
-    TimerKind, UncleanEnd, Usage, Value, Work, apply, chain, pending_effects,
+    Admission, AlertChange, AlertState, Approval, Command, ConversationRow, Decision, Definition,
+    DefinitionSearch, Durability, Effect, Failure, FailureClass, Feature, Idempotency, Input, Key,
+    MemoryTables, NodeKind, Outcome, Pause, Read as _, Report, Resolution, ResolveStep, Row, SavedResult,
+    Schedule, ScheduleUpdate, SessionLimits, ShardRow, SlotAction, StartSession, Tables as _, TaskWait,
+    UncleanEnd, Usage, Value, Work, apply, pending_effects, read_conversation,
 };
 use proptest::{prelude::*, test_runner::TestRunner};
 
-use self::ops::{Op, admission, chunked, memory_update, op, put_chunk, session};
+use self::ops::{CONVERSATION, Op, admission, chunked, memory_update, op, put_chunk, reply, session};
 use crate::{
     invariants::{Change, INVARIANTS},
     schedules::schedule,
@@ -83,6 +81,10 @@ impl World {
     fn nth_work(&self, nth: usize) -> Option<Work> {
         let (pending, _) = pending_effects(&self.tables, None, 1000);
         pending.get(nth % pending.len().max(1)).copied()
+    }
+
+    fn conversation(&self) -> ConversationRow {
+        read_conversation(&self.tables, "t", CONVERSATION).unwrap_or_default()
     }
 
     fn command(&self, op: &Op) -> Option<Command> {
@@ -150,6 +152,11 @@ impl World {
             }
             Op::Put(workflow) => Command::PutDefinition(Arc::clone(&self.definitions[*workflow])),
             Op::Chunk(number) => put_chunk(*number),
+            Op::DeleteConversation { stale } => Command::DeleteConversation {
+                tenant: "t".into(),
+                name: CONVERSATION.into(),
+                id: self.conversation().id.saturating_sub(u64::from(*stale)),
+            },
             Op::Scan => return None,
             Op::Unreferenced => {
                 let (definitions, at) = self.scanned.clone();
@@ -229,6 +236,9 @@ impl World {
                         results: vec![saved; usize::from(how % 4)],
                     }
                 }
+                NodeKind::Work | NodeKind::Agent { .. } if how % 8 < 6 && row.conversation().is_some() => {
+                    reply(&self.conversation(), how)
+                }
                 NodeKind::Work if how > 200 => Resolution::Completed(chunked(how / 8)),
                 NodeKind::Work | NodeKind::Memory | NodeKind::Call | NodeKind::Task { .. } => {
                     Resolution::Completed(Value::from_static(b"4"))
@@ -253,6 +263,7 @@ impl World {
         let reports = matches!(
             resolution,
             Resolution::Completed(_)
+                | Resolution::Replied(_)
                 | Resolution::Called { .. }
                 | Resolution::Failed { pause: Pause { untried: false, .. }, .. }
         );
@@ -270,6 +281,8 @@ impl World {
             report: (reports && how.is_multiple_of(4)).then(|| {
                 Box::new(Report {
                     usage: Usage { tokens_in: 5, tokens_out: 1, cost_microusd: 2 },
+                    transcript: (how > 180 && self.tables.shard().has(Feature::Transcripts))
+                        .then(|| chunked(how / 8)),
                     ..Report::default()
                 })
             }),
@@ -307,129 +320,6 @@ impl World {
             }
         }
         self.check();
-    }
-
-    fn check(&self) {
-        let (pending, _) = pending_effects(&self.tables, None, usize::MAX - 1);
-        let in_flight: Vec<Work> = self.in_flight.values().copied().collect();
-        assert_eq!(in_flight, pending, "emitted minus resolved effects differ from the pending ones");
-        let mut sessions = BTreeSet::new();
-        for (key, row) in self.tables.iter() {
-            if let (Key::Session(id), Row::Session(row)) = (key, row) {
-                sessions.insert(*id);
-                self.check_counters(*id, row);
-                self.check_chain(*id, row);
-            }
-        }
-        self.check_orphans(&sessions);
-        crate::inbox::check_index(&self.tables);
-        assert_eq!(machine::check_chunks(&self.tables), Ok(()));
-    }
-
-    fn steps(&self, id: SessionId) -> Vec<(StepId, machine::StepRow)> {
-        let (from, to) = (Key::Step(id, StepId::default()), Key::Step(id.successor(), StepId::default()));
-        let rows = self.tables.scan(&from, &to, usize::MAX).into_iter();
-        rows.filter_map(|(key, row)| match (key, row) {
-            (Key::Step(_, step), Row::Step(row)) => Some((step, *row)),
-            _ => None,
-        })
-        .collect()
-    }
-
-    /// A session's counters match its steps, and a session that has not ended has something pending.
-    fn check_counters(&self, id: SessionId, row: &machine::SessionRow) {
-        let steps = self.steps(id);
-        let count = |of: &[StepStatus]| steps.iter().filter(|(_, row)| of.contains(&row.status)).count();
-        assert_eq!(row.active as usize, count(&[StepStatus::Ready, StepStatus::Backoff]), "active of {id}");
-        assert_eq!(row.waiting as usize, count(&[StepStatus::Waiting]), "waiting of {id}");
-        if row.status.is_ended() || row.status == SessionStatus::Queued {
-            assert_eq!((row.active, row.waiting), (0, 0), "{id} is {}", row.status.name());
-        } else {
-            assert!(row.active + row.waiting > 0, "{id} is stuck: it has not ended, but nothing is pending");
-        }
-    }
-
-    /// Events are numbered without gaps, and each digest covers the previous one.
-    fn check_chain(&self, id: SessionId, row: &machine::SessionRow) {
-        let rows = self.tables.scan(&Key::Event(id, Seq(0)), &Key::Event(id, row.next_seq), usize::MAX);
-        // Sweeping a session removes its events before its row.
-        if rows.len() as u64 != row.next_seq.0 && row.status.is_ended() {
-            return;
-        }
-        let events: Vec<_> = rows
-            .iter()
-            .filter_map(|(_, row)| match row {
-                Row::Event(event, digest) => Some((event.as_ref(), digest)),
-                _ => None,
-            })
-            .collect();
-        assert_eq!(events.len() as u64, row.next_seq.0);
-        assert_eq!(chain(Digest::default(), 0, events), Ok(row.head), "hash chain of {id}");
-    }
-
-    /// No row outlives its session, and ended sessions have timers only for their retention and their lock.
-    fn check_orphans(&self, sessions: &BTreeSet<SessionId>) {
-        for (key, _) in self.tables.iter() {
-            let of = match key {
-                Key::Scope(id, _)
-                | Key::Step(id, _)
-                | Key::Item(id, ..)
-                | Key::Event(id, _)
-                | Key::Pending(id, _)
-                | Key::Listener(id, ..)
-                | Key::Signal(id, ..)
-                | Key::SignalId(id, _)
-                | Key::Timer(_, id, _)
-                | Key::ByTenant(_, _, id)
-                | Key::Holding(id, _)
-                | Key::Queued(id)
-                | Key::Expired(_, id)
-                | Key::Import(id)
-                | Key::Staged(id, _)
-                | Key::LockPlace(_, _, _, id)
-                | Key::TenantPause(_, _, id)
-                | Key::Inbox(_, _, id, _) => id,
-                Key::Shard
-                | Key::Definition(_)
-                | Key::Workflow(..)
-                | Key::Session(_)
-                | Key::Idempotency(..)
-                | Key::Alert(_)
-                | Key::Unreferenced(_)
-                | Key::CacheCleared(_)
-                | Key::QueueLimit(..)
-                | Key::TenantBudget(_)
-                | Key::Spend(..)
-                | Key::InboxCursor(..)
-                | Key::NamespaceName(..)
-                | Key::Namespace(_)
-                | Key::Memory(..)
-                | Key::MemoryChange(..)
-                | Key::MemoryRequest(..)
-                | Key::MemoryTimer(..)
-                | Key::MemoryUsage(..)
-                | Key::Chunk(_)
-                | Key::ChunkHolders(_)
-                | Key::ChunkTimer(..)
-                | Key::Conversation(..)
-                | Key::Exchange(..)
-                | Key::ConversationTimer(..)
-                | Key::Ownership(_)
-                | Key::Schedule(..)
-                | Key::ScheduleSlot(..)
-                | Key::Lock(..) => continue,
-            };
-            assert!(sessions.contains(of), "{key:?} outlives its session");
-            let ended = self.tables.session(*of).unwrap().status.is_ended();
-            match key {
-                Key::Timer(_, _, kind) => {
-                    let is_last = matches!(kind, TimerKind::Retention | TimerKind::Unlock);
-                    assert_eq!(ended, is_last, "{key:?}, session ended: {ended}");
-                }
-                Key::Pending(..) | Key::Listener(..) => assert!(!ended, "{key:?} of an ended session"),
-                _ => {}
-            }
-        }
     }
 }
 

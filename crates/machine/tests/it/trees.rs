@@ -1,23 +1,21 @@
 //! Children and budgets that pause: random commands against trees, with their invariants checked after each.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{collections::BTreeSet, sync::Arc};
 
-use ids::{RegionId, Seq, SessionId, ShardId, StepId, Timestamp};
+use ids::{RegionId, Seq, SessionId, ShardId, Timestamp};
 use machine::{
     Admission, ChildStart, Command, Definition, Durability, Effect, Event, EventData, Failure, FailureClass,
     History, InboxEntry, Input, Key, MemoryTables, NodeKind, Outcome, Output, Pause, PauseReason, Read as _,
     Refusal, Report, Resolution, ResolveStep, Resume, Row, SessionLimits, SessionRow, SessionStatus,
-    SessionUsage, StartSession, StepStatus, Usage, Value, Work, apply, child_of, limits, limits_at_start,
-    pending_effects, replay,
+    SessionUsage, StartSession, StepStatus, Usage, Value, Work, apply, child_of, limits, pending_effects,
+    replay,
 };
 use proptest::prelude::*;
 
 use crate::{
     invariants::Change,
     spend::{spend_only_grows_in_a_month, the_index_is_what_waits_for_the_tenant},
+    stages::{check_stages_equal_one_command, history},
 };
 
 const WORKFLOWS: [&str; 7] = [
@@ -288,17 +286,7 @@ impl World {
     }
 
     pub(crate) fn history(&self, origin: SessionId) -> History {
-        let events = events(&self.tables, origin);
-        let mut items: BTreeMap<StepId, Vec<Value>> = BTreeMap::new();
-        for row in self.tables.iter() {
-            if let (&Key::Item(id, step, _), Row::Item(item)) = row
-                && id == origin
-            {
-                items.entry(step).or_default().push(item.clone());
-            }
-        }
-        let limits = limits_at_start(&self.tables.session(origin).unwrap(), &events);
-        History { origin, labels: Vec::new(), limits, events, items }
+        history(&self.tables, origin)
     }
 
     /// Each session follows from its own events, whatever its relatives did.
@@ -334,6 +322,9 @@ proptest! {
             }
         }
         world.check_replays();
+        for (id, _) in sessions(&world.tables).take(2) {
+            check_stages_equal_one_command(&world.tables, world.now, &world.history(id));
+        }
     }
 }
 

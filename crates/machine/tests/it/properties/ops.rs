@@ -2,10 +2,13 @@
 
 use ids::{RegionId, SessionId, ShardId, Timestamp};
 use machine::{
-    Admission, Chunk, Command, IfLocked, Lock, MemoryPolicy, MemoryRequest, MemoryUpdate, NewMemory,
-    Priority, Value, split_value,
+    Admission, Chunk, Command, ConversationRow, Exchange, IfLocked, Lock, MemoryPolicy, MemoryRequest,
+    MemoryUpdate, NewMemory, Priority, Reply, Resolution, Value, conversation_lock, split_value,
 };
 use proptest::prelude::*;
+
+/// The name of the only conversation.
+pub(super) const CONVERSATION: &str = "c";
 
 #[derive(Debug, Clone)]
 pub(super) enum Op {
@@ -34,6 +37,10 @@ pub(super) enum Op {
     Put(usize),
     /// Stores the chunk of a value of [`chunked`].
     Chunk(u8),
+    /// Names the present conversation, or the one before it.
+    DeleteConversation {
+        stale: bool,
+    },
     /// Scans for unreferenced definitions.
     Scan,
     /// Submits the result of the last scan, which may be outdated.
@@ -60,13 +67,14 @@ pub(super) fn op() -> impl Strategy<Value = Op> {
         2 => (0u8..2, 0u8..12, 0u8..6).prop_map(|(name, how, id)| Op::Schedule(name, how, id)),
         1 => (0usize..6).prop_map(Op::Put),
         2 => (0u8..2).prop_map(Op::Chunk),
+        1 => any::<bool>().prop_map(|stale| Op::DeleteConversation { stale }),
         1 => Just(Op::Scan),
         1 => Just(Op::Unreferenced),
         3 => (1u16..2000).prop_map(Op::Advance),
     ]
 }
 
-/// Half of the sessions may begin at once. The others share two locks, or are delayed, or both.
+/// Some sessions may begin at once. The others share two locks or a conversation, or are delayed, or both.
 pub(super) fn admission(now: Timestamp, how: u8) -> Admission {
     let if_locked = match how {
         1 => IfLocked::Refuse,
@@ -83,6 +91,7 @@ pub(super) fn admission(now: Timestamp, how: u8) -> Admission {
         lock: match how {
             0..6 => Some(lock("a")),
             6..8 => Some(lock("b")),
+            15.. => Some(lock(&conversation_lock(CONVERSATION))),
             _ => None,
         },
         fairness_key: String::new(),
@@ -124,6 +133,18 @@ pub(super) fn memory_update(request: u128, record: u8, how: u8) -> MemoryUpdate 
             MemoryUpdate::Write { request, records: vec![new(record), new(how % 4)] }
         }
     }
+}
+
+/// The reply of a leader that has read this conversation, or the one before it.
+pub(super) fn reply(read: &ConversationRow, how: u8) -> Resolution {
+    let value = |least: u8| if how > least { chunked(how / 8) } else { Value::from_static(b"8") };
+    Resolution::Replied(Box::new(Reply {
+        output: value(230),
+        exchange: Exchange { question: value(120), answer: value(180), tokens: 1 },
+        conversation: read.id.saturating_sub(u64::from(how.is_multiple_of(7))),
+        context_from: u64::from(how % 5),
+        retention_ms: u64::from(how) * 20,
+    }))
 }
 
 fn chunk_text(number: u8) -> Value {
