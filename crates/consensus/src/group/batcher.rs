@@ -43,7 +43,7 @@ const MIRRORED_COST: u32 = 1;
 /// Maximum bytes of commands per entry. A larger command gets an entry of its own.
 const ENTRY_BYTES_MAX: usize = 1 << 20;
 /// Maximum estimated size of a command. An entry that no message can carry would hold up all later ones.
-pub(super) const COMMAND_BYTES_MAX: usize = crate::net::links::MESSAGE_BYTES_MAX / 2;
+pub(super) const COMMAND_BYTES_MAX: usize = crate::net::MESSAGE_BYTES_MAX / 2;
 /// Maximum number of commands per entry.
 const ENTRY_COMMANDS_MAX: usize = 1024;
 

@@ -15,7 +15,7 @@ mod throttle;
 pub(crate) mod wire;
 
 pub(crate) use lane::CallError;
-pub(crate) use links::{CallerIdentity, Links, connect};
+pub(crate) use links::{CallerIdentity, Links, MESSAGE_BYTES_MAX, connect};
 pub(crate) use service::{Service, serve};
 pub(crate) use snapshots::{blocking, receive_rows};
 pub(crate) use starts::{Start, Starts};
