@@ -215,6 +215,48 @@ fn seconds(text: &str) -> Option<Duration> {
     Duration::try_from_secs_f64(text.parse().ok()?).ok()
 }
 
+impl CallError {
+    /// An error that a retry may resolve.
+    #[must_use]
+    pub fn transient(code: &'static str, message: impl Into<String>, unhealthy: bool) -> Self {
+        let class = FailureClass::Transient;
+        Self {
+            class,
+            code,
+            message: message.into(),
+            retry_after: None,
+            unhealthy,
+            usage: None,
+            details: None,
+        }
+    }
+
+    /// The caller's time is up, which says nothing about the provider.
+    #[must_use]
+    pub fn timeout() -> Self {
+        Self::transient("timeout", "step deadline exceeded", false)
+    }
+
+    pub(crate) fn is_timeout(&self) -> bool {
+        self.code == "timeout" && !self.unhealthy
+    }
+
+    /// An error that a retry will not resolve.
+    #[must_use]
+    pub fn permanent(code: &'static str, message: impl Into<String>) -> Self {
+        let class = FailureClass::Permanent;
+        Self {
+            class,
+            code,
+            message: message.into(),
+            retry_after: None,
+            unhealthy: false,
+            usage: None,
+            details: None,
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;

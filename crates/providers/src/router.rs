@@ -452,48 +452,6 @@ pub(crate) async fn before<T>(deadline: Option<Instant>, work: impl Future<Outpu
     tokio::time::timeout_at(deadline, work).await.ok()
 }
 
-impl CallError {
-    /// An error that a retry may resolve.
-    #[must_use]
-    pub fn transient(code: &'static str, message: impl Into<String>, unhealthy: bool) -> Self {
-        let class = FailureClass::Transient;
-        Self {
-            class,
-            code,
-            message: message.into(),
-            retry_after: None,
-            unhealthy,
-            usage: None,
-            details: None,
-        }
-    }
-
-    /// The caller's time is up, which says nothing about the provider.
-    #[must_use]
-    pub fn timeout() -> Self {
-        Self::transient("timeout", "step deadline exceeded", false)
-    }
-
-    pub(crate) fn is_timeout(&self) -> bool {
-        self.code == "timeout" && !self.unhealthy
-    }
-
-    /// An error that a retry will not resolve.
-    #[must_use]
-    pub fn permanent(code: &'static str, message: impl Into<String>) -> Self {
-        let class = FailureClass::Permanent;
-        Self {
-            class,
-            code,
-            message: message.into(),
-            retry_after: None,
-            unhealthy: false,
-            usage: None,
-            details: None,
-        }
-    }
-}
-
 impl std::fmt::Debug for Router {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Router").field("roles", &self.options.roles).finish_non_exhaustive()
