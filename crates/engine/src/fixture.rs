@@ -87,13 +87,18 @@ impl Fixture {
 
     /// Starts a session, and returns the work of its task.
     pub(crate) async fn start_task(&self, unique: u128) -> Work {
+        self.start_with_input(unique, "null".to_owned()).await
+    }
+
+    /// Like [`Self::start_task`], with this JSON text as the input.
+    pub(crate) async fn start_with_input(&self, unique: u128, input: String) -> Work {
         let session = SessionId::new(RegionId(0), SHARD, unique);
         let start = StartSession {
             session,
             tenant: "test".into(),
             workflow: "task".into(),
             definition: self.definition,
-            input: "null".into(),
+            input: input.into(),
             labels: Vec::new(),
             limits: SessionLimits::default(),
             durability: Durability::Local,

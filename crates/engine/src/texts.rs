@@ -6,10 +6,12 @@
 use bytes::Bytes;
 use evaluator::{EvalRequest, EvalResponse};
 use machine::{Failure, FailureClass};
+use serde_json::Value;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::{
     evaluation::{failed, unexpected},
+    offload::offload,
     values::{
         self, READ_BYTES_MAX,
         narrow::{self, Prepared},
@@ -36,6 +38,14 @@ enum Variables {
     Small(Vec<u8>),
     Large,
     Gone,
+}
+
+/// Parses the result of an expression, unless that would take too much of the node's memory.
+pub(crate) fn parse(json: &[u8]) -> Result<Value, String> {
+    offload(json.len(), || {
+        workflow::footprint::check(json).map_err(|error| error.to_string())?;
+        serde_json::from_slice(json).map_err(|error| error.to_string())
+    })
 }
 
 impl Job {
@@ -66,6 +76,16 @@ impl Job {
             }
             Variables::Gone => Ok(None),
         }
+    }
+
+    /// The value of an expression. If it cannot be parsed, the failure has this code.
+    pub(crate) async fn parsed(&self, text: &str, code: &str) -> Result<Option<Value>, Failure> {
+        // The slot ends here: steps that each hold one while they wait for another would wait forever.
+        let Some((json, _slot)) = self.json(text).await? else { return Ok(None) };
+        parse(&json).map(Some).map_err(|reason| {
+            let message = format!("the value of `{text}` cannot be read: {reason}");
+            Failure::new(FailureClass::Permanent, code, message)
+        })
     }
 
     /// The items of an expression whose value is a list, each as JSON text.

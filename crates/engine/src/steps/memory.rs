@@ -14,8 +14,8 @@ use workflow::{Memory, MemoryOperation};
 
 use super::Plan;
 use crate::{
-    offload::offload,
     permits::{Line, Permit},
+    texts::parse,
     work::{Job, completed},
 };
 
@@ -102,7 +102,7 @@ impl Job {
         let Some(expression) = expression else { return Ok(Some(json!({}))) };
         let Some((text, _slot)) = self.json(expression).await? else { return Ok(None) };
         check_size("metadata", text.len(), workflow::evaluate::RENDERED_BYTES_MAX)?;
-        offload(text.len(), || serde_json::from_slice::<Value>(&text)).map(Some).map_err(invalid)
+        parse(&text).map(Some).map_err(invalid)
     }
 
     /// Updates a namespace, so that the update lasts as long as the session's own state.

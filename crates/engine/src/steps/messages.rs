@@ -6,7 +6,7 @@ use serde_json::Value;
 use workflow::Agent;
 
 use super::transcript::Transcript;
-use crate::{offload::offload, work::Job};
+use crate::work::Job;
 
 /// The failure code of messages and files that have none of the known shapes.
 const INVALID_MESSAGES: &str = "invalid_messages";
@@ -56,12 +56,7 @@ impl Job {
 
     async fn value_or_null(&self, expression: Option<&str>) -> Result<Option<Value>, Failure> {
         let Some(expression) = expression else { return Ok(Some(Value::Null)) };
-        // The slot ends here: steps that each hold one while they wait for another would wait forever.
-        let Some((json, _slot)) = self.json(expression).await? else { return Ok(None) };
-        let value = offload(json.len(), || serde_json::from_slice::<Value>(&json));
-        value
-            .map(Some)
-            .map_err(|error| invalid(format!("the value of `{expression}` cannot be read: {error}")))
+        self.parsed(expression, INVALID_MESSAGES).await
     }
 }
 
@@ -72,4 +67,29 @@ pub(super) fn nothing_to_answer() -> Failure {
 
 fn invalid(message: String) -> Failure {
     Failure::new(FailureClass::Permanent, INVALID_MESSAGES, message)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use serde_json::json;
+
+    use super::*;
+    use crate::fixture::Fixture;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn messages_that_would_take_too_much_memory_are_refused() {
+        let fixture = Fixture::start().await;
+        let work = fixture.start_with_input(1, format!("[{}0]", "[[[[0]]]],".repeat(20_000))).await;
+        let job = Job::new(Arc::clone(&fixture.context), work);
+        let agent: Agent =
+            serde_json::from_value(json!({"role": "r", "prompt": "", "messages": "input"})).unwrap();
+        let Err(failure) = Box::pin(job.given(&agent, None)).await else { panic!("they are accepted") };
+        assert!(
+            failure.code == INVALID_MESSAGES && failure.message.contains("bytes of memory"),
+            "{failure:?}"
+        );
+        fixture.stop().await;
+    }
 }
