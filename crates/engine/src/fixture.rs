@@ -72,6 +72,11 @@ impl Fixture {
         &self.context.group
     }
 
+    /// Raises the shard to the feature level of this release.
+    pub(crate) async fn finalize(&self) {
+        self.group().propose(Command::Finalize { machine_version: machine::MACHINE_VERSION }).await.unwrap();
+    }
+
     /// Stores a workflow of one task.
     pub(crate) async fn define(&self, name: &str) -> Digest {
         self.define_step(name, "{id: a, task: {queue: q, input: input}}").await

@@ -188,7 +188,9 @@ impl Job {
         drop(variables);
         // A message lists the fields that do exist, so it takes the whole variables, unless they are too much.
         let slot = if slot.is_some() { slot } else { SLOTS.acquire().await.ok() };
-        let whole = match self.variables(&narrow::texts(&request)) {
+        let whole =
+            self.read(|rows| rows.values.variables(self.scope_of_texts(rows), narrow::texts(&request)));
+        let whole = match whole {
             Ok(Some(whole)) => whole,
             Ok(None) => return Ok(None),
             Err(_) => return Err(failed(&error)),

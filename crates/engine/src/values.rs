@@ -74,6 +74,8 @@ pub struct Values<'a, R> {
     definition: &'a Definition,
     /// Maximum size of a text that it builds, and of a value that it loads, in bytes.
     bytes_max: usize,
+    /// The JSON text that stands for `arguments` instead of what the model wrote.
+    arguments: Option<&'a Bytes>,
 }
 
 /// A value that has not been read any further than it had to be.
@@ -94,7 +96,12 @@ enum Part<'a> {
 impl<'a, R: Read> Values<'a, R> {
     /// Reads values of a session that runs `definition`.
     pub fn new(view: &'a R, session: SessionId, definition: &'a Definition) -> Self {
-        Self { view, session, definition, bytes_max: READ_BYTES_MAX }
+        Self { view, session, definition, bytes_max: READ_BYTES_MAX, arguments: None }
+    }
+
+    /// The same values, with other `arguments` if there are any.
+    pub(crate) fn with_arguments(self, arguments: Option<&'a Bytes>) -> Self {
+        Self { arguments, ..self }
     }
 
     /// The same values, but whatever takes more than `bytes_max` is [`Error::TooLarge`].

@@ -66,6 +66,8 @@ pub(crate) struct Job {
     unreadable: AtomicBool,
     /// The slot that stands for the memory of a large outcome, until that has been proposed.
     slot: OnceLock<SemaphorePermit<'static>>,
+    /// The arguments of a tool as a person has approved them. Once set, the step's texts see these as `arguments`.
+    pub(crate) arguments: OnceLock<Bytes>,
 }
 
 /// The rows of a step in one view.
@@ -79,7 +81,13 @@ pub(crate) struct StepRows<'a> {
 
 impl Job {
     pub(crate) fn new(context: Arc<Context>, work: Work) -> Self {
-        Self { context, work, unreadable: AtomicBool::new(false), slot: OnceLock::new() }
+        Self {
+            context,
+            work,
+            unreadable: AtomicBool::new(false),
+            slot: OnceLock::new(),
+            arguments: OnceLock::new(),
+        }
     }
 
     pub(crate) async fn run(
@@ -239,7 +247,7 @@ impl Job {
         if row.status != StepStatus::Ready || row.dispatch != dispatch {
             return Ok(None);
         }
-        let values = Values::new(view, id, &definition);
+        let values = Values::new(view, id, &definition).with_arguments(self.arguments.get());
         read(&StepRows { view, session: &session, definition: &definition, row: &row, values }).map(Some)
     }
 
@@ -262,11 +270,6 @@ impl Job {
             }
             _ => failure,
         }
-    }
-
-    /// The whole variables for the step's texts. [`Self::render`] and its siblings read only what these name.
-    pub(crate) fn variables(&self, texts: &[&str]) -> Result<Option<Vec<u8>>, Failure> {
-        self.read(|rows| rows.values.variables(self.scope_of_texts(rows), texts.iter().copied()))
     }
 
     /// The scope of the step; for the condition of a loop, that of the iteration which has ended.

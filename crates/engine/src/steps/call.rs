@@ -40,7 +40,9 @@ impl Job {
         }
         let Some(caller) = self.caller()? else { return Ok(Plan::Gone) };
         let _room = permit.enter(caller.tenant.clone(), Line::Calls, || {}).await;
-        let Some(arguments) = self.parsed_value(&call.arguments).await? else { return Ok(Plan::Gone) };
+        let Some(arguments) = self.parsed(&call.arguments, "invalid_request").await? else {
+            return Ok(Plan::Gone);
+        };
         let tools = &self.context.services.tools;
         let output = permit.released(pin!(tools.mcp(&caller, &call.server, &call.tool, arguments))).await;
         Ok(self.call_outcome(output))
@@ -66,7 +68,7 @@ impl Job {
                 ListSource::Step(step) => {
                     let list = match lists.remove(&step) {
                         Some(list) => Some(list),
-                        None => self.parsed_value(&format!("steps.{step}.output")).await?,
+                        None => self.parsed(&format!("steps.{step}.output"), "value_unavailable").await?,
                     };
                     let Some(list) = list else { return Ok(None) };
                     tools::mcp::describe(lists.entry(step).or_insert(list), &name)
@@ -91,35 +93,29 @@ impl Job {
     }
 
     async fn http_request<'a>(&self, call: &'a HttpCall) -> Result<Option<HttpRequest<'a>>, Failure> {
+        // No slot is kept: the server decides how long a request takes.
+        if let Some(arguments) = &call.arguments {
+            let Some(approved) = self.value(arguments, None).await? else { return Ok(None) };
+            self.arguments.get_or_init(|| approved);
+        }
         let mut templates: Vec<&str> = call.url.values.iter().map(String::as_str).collect();
         templates.extend(call.query.iter().chain(&call.headers).map(|(_, value)| value.as_str()));
         templates.extend(call.text.as_deref());
-        let mut texts = templates.clone();
-        texts.extend(call.json.as_deref());
-        let Some(mut variables) = self.variables(&texts)? else { return Ok(None) };
-        if let Some(arguments) = &call.arguments {
-            let Some(arguments) = self.parsed_value(arguments).await? else { return Ok(None) };
-            variables = tokio::task::block_in_place(|| with_arguments(&variables, arguments));
+        let Some(mut rendered) = self.render(&templates).await?.map(Vec::into_iter) else { return Ok(None) };
+        let mut json = None;
+        if let Some(text) = &call.json {
+            // Requests that send the same stored value share its memory.
+            let stored = self.read(|rows| Ok(rows.values.stored(self.work.step.scope, text)))?.flatten();
+            let Some(value) = self.value(text, stored).await? else { return Ok(None) };
+            json = Some(Body::Json(value));
         }
-        let rendered = self.evaluation().render(&templates, &variables).await?;
-        let json = match &call.json {
-            Some(json) => Some(self.evaluation().value(json, &variables).await?),
-            None => None,
-        };
-        let mut rendered = rendered.into_iter();
         let values = rendered.by_ref().take(call.url.values.len()).collect();
         let mut named = |fields: &[(String, String)]| -> Vec<(String, String)> {
             fields.iter().map(|(name, _)| name.clone()).zip(rendered.by_ref()).collect()
         };
         let (query, headers) = (named(&call.query), named(&call.headers));
-        let json = json.map(|json| Body::Json(tokio::task::block_in_place(|| json.to_string().into())));
         let body = json.or_else(|| rendered.next().map(Body::Text));
         Ok(Some(HttpRequest { call, values, query, headers, body }))
-    }
-
-    async fn parsed_value(&self, text: &str) -> Result<Option<Value>, Failure> {
-        let Some(variables) = self.variables(&[text])? else { return Ok(None) };
-        self.evaluation().value(text, &variables).await.map(Some)
     }
 
     fn call_outcome(&self, output: Result<Bytes, tools::Error>) -> Plan {
@@ -133,14 +129,40 @@ impl Job {
     }
 }
 
-/// The variables with other `arguments`.
-fn with_arguments(variables: &[u8], arguments: Value) -> Vec<u8> {
-    let mut fields: serde_json::Map<String, Value> = serde_json::from_slice(variables).unwrap_or_default();
-    fields.insert("arguments".to_owned(), arguments);
-    Value::Object(fields).to_string().into_bytes()
-}
-
 fn failure(error: tools::Error) -> Failure {
     let class = if error.is_transient { FailureClass::Transient } else { FailureClass::Permanent };
     Failure::new(class, error.code, error.message)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use serde_json::json;
+    use workflow::{Spec, Task};
+
+    use super::*;
+    use crate::fixture::{Fixture, TIMEOUT};
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_request_reads_only_what_it_names_of_a_large_input() {
+        let fixture = Fixture::start().await;
+        fixture.finalize().await;
+        let input = json!({"city": "Oslo", "days": [1, 2], "text": "x".repeat(1 << 20)});
+        let job =
+            Job::new(Arc::clone(&fixture.context), fixture.start_with_input(1, input.to_string()).await);
+        let source =
+            "name: w\nsteps: [{id: a, http: {post: 'https://h.example/{{ input.city }}', json: input.days}}]";
+        let spec = Spec::parse(&workflow::compile("w", source).unwrap().nodes[0].spec).unwrap();
+        let Task::Http(call) = spec.task else { panic!("no request") };
+
+        // The whole input is too large for this process, and no other one gets its turn. The request is not sent.
+        let turn = fixture.context.services.guard.turn(true).await;
+        let request = tokio::time::timeout(TIMEOUT, Box::pin(job.http_request(&call))).await;
+        let request = request.expect("no evaluator is needed").unwrap().unwrap();
+        assert_eq!(request.values, ["Oslo"]);
+        assert!(matches!(&request.body, Some(Body::Json(json)) if json == "[1,2]"), "{:?}", request.body);
+        drop(turn);
+        fixture.stop().await;
+    }
 }

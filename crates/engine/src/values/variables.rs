@@ -77,9 +77,10 @@ impl<'a, R: Read> Values<'a, R> {
                         _ => Part::Stored(NULL),
                     }
                 }
-                ("arguments", ScopeKind::Call { place, .. }) => {
-                    Part::Stored(self.arguments(parent, place)?.into())
-                }
+                ("arguments", ScopeKind::Call { place, .. }) => Part::Stored(match self.arguments {
+                    Some(approved) => approved.clone(),
+                    None => self.arguments(parent, place)?.into(),
+                }),
                 ("error", ScopeKind::Recovery(recovery)) => of_value(self.cause(parent, recovery)),
                 _ => continue,
             }));
