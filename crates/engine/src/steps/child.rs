@@ -16,10 +16,11 @@ use machine::{
     Read as _, Resolution, Row, SessionStatus, child_of, limits,
 };
 use tokio::task::spawn_blocking;
-use workflow::{Agent, Declared, Inputs, Task, Use};
+use workflow::{Agent, Declared, Inputs, Task, Use, payload::Payload};
 
 use super::Plan;
 use crate::{
+    offload::offload,
     permits::Permit,
     values::Values,
     work::{Job, StepRows, completed},
@@ -128,8 +129,15 @@ impl Job {
         let (definition, declared) =
             permit.released(pin!(self.find_workflow(&origin.tenant, workflow))).await?;
         origin.check(workflow, &declared)?;
-        let Some(input) = self.value(text, stored).await? else { return Ok(Plan::Gone) };
-        let input = complete_input(workflow, declared, input).await?;
+        let input = match stored.filter(|_| declared.inputs == Inputs::default()) {
+            // Nothing is checked, so a large value is passed on without being read.
+            Some(stored) => stored,
+            None => {
+                let Some((input, slot)) = self.json(text).await? else { return Ok(Plan::Gone) };
+                self.keep_slot(slot);
+                complete_input(workflow, &declared.inputs, input)?
+            }
+        };
         let gate = self.context.services.children.gate();
         if let Some(gate) = &gate {
             // It does not wait for room, because parents that wait for their children could take all of it.
@@ -263,19 +271,16 @@ fn named(catalog: &Group, tenant: &str, name: &str) -> Result<Option<Arc<Definit
     Ok(definition)
 }
 
-/// Checks an input against what the workflow declares, and adds the defaults. Any other input is not even parsed.
-async fn complete_input(name: &str, declared: Arc<Declared>, input: Bytes) -> Result<Bytes, Failure> {
-    if declared.inputs == Inputs::default() {
+/// Checks an input against what the workflow declares, and adds the defaults. A large one is not parsed.
+fn complete_input(name: &str, inputs: &Inputs, input: Bytes) -> Result<Bytes, Failure> {
+    if *inputs == Inputs::default() {
         return Ok(input);
     }
-    let complete = move || {
-        workflow::footprint::check(&input).map_err(|large| large.to_string())?;
-        let given = serde_json::from_slice(&input).map_err(|error| error.to_string())?;
-        let input = declared.inputs.complete(given).map_err(|mismatch| mismatch.to_string())?;
-        Ok::<_, String>(Bytes::from(input.to_string()))
-    };
-    let input = spawn_blocking(complete).await.map_err(unavailable)?;
-    input.map_err(|why| permanent("child_input", format!("workflow {name}: {why}")))
+    let completed = offload(input.len(), || {
+        let given = Payload::read(input).map_err(|error| error.to_string())?;
+        inputs.complete_payload(given).map(Payload::into_text).map_err(|mismatch| mismatch.to_string())
+    });
+    completed.map_err(|why| permanent("child_input", format!("workflow {name}: {why}")))
 }
 
 fn permanent(code: &str, message: String) -> Failure {
@@ -284,4 +289,20 @@ fn permanent(code: &str, message: String) -> Failure {
 
 fn unavailable(error: impl std::fmt::Display) -> Failure {
     Failure::new(FailureClass::Transient, "value_unavailable", error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_large_input_is_completed_without_being_parsed() {
+        let source = "name: w\ninputs: {rows: {type: list}, by: {type: integer, default: 2}}";
+        let inputs = workflow::declared(source).inputs;
+        // Parsed, it would take more memory than is allowed.
+        let rows = format!("[{}0]", "[[[[0]]]],".repeat(30_000));
+        let complete = |name: &str| complete_input("w", &inputs, format!(r#"{{"{name}":{rows}}}"#).into());
+        assert!(complete("rows").unwrap().ends_with(br#"0],"by":2}"#));
+        assert_eq!(complete("by").unwrap_err().code, "child_input");
+    }
 }
