@@ -145,7 +145,7 @@ impl Job {
     }
 
     /// Calls `read` with a limit in bytes. If that is too low, calls it again with a slot and the highest limit.
-    async fn read_large<T: Send>(
+    pub(crate) async fn read_large<T: Send>(
         &self,
         read: impl Fn(&StepRows<'_>, usize) -> Result<T, values::Error> + Send + Sync,
     ) -> Result<Option<(T, Slot)>, Failure> {

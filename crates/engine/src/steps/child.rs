@@ -120,7 +120,7 @@ impl Job {
         let origin = match found {
             None => return Ok(Plan::Gone),
             Some((Some((child, row)), _)) if row.status == SessionStatus::Completed => {
-                return self.child_output(child, permit).await.map(Plan::Resolved);
+                return self.child_output(child).await.map(Plan::from);
             }
             Some((Some(_), _)) => return Ok(Plan::Resolved(Resolution::Entered)),
             Some((None, origin)) => origin,
@@ -237,27 +237,18 @@ impl Job {
         Ok(())
     }
 
-    /// Joins the output of a completed child. A read error is waited out: another attempt would start another child.
-    async fn child_output(&self, child: SessionId, permit: &mut Permit<'_>) -> Result<Resolution, Failure> {
-        loop {
-            let group = self.context.group.clone();
-            let read = spawn_blocking(move || {
-                let view = group.latest();
-                let definition = view.session(child).and_then(|row| view.definition(row.definition));
-                let text = definition.map(|definition| {
-                    Values::new(&view, child, &definition).text(OutputRef::Scope(ScopeId(0)))
-                });
-                view.check().map(|()| text).ok()
-            });
-            let unusable =
-                |why: String| permanent("value_unavailable", format!("the output of child {child}: {why}"));
-            match read.await {
-                Ok(Some(Some(Ok(text)))) => return completed(text.into()),
-                Ok(Some(Some(Err(error)))) => return Err(unusable(error.to_string())),
-                Ok(Some(None)) => return Err(unusable("the child has been removed".to_owned())),
-                Ok(None) | Err(_) => permit.released(pin!(tokio::time::sleep(RETRY_PAUSE))).await,
-            }
-        }
+    /// Joins the output of a completed child; `None` if it is no longer needed.
+    async fn child_output(&self, child: SessionId) -> Result<Option<Resolution>, Failure> {
+        let read = self.read_large(|rows, bytes_max| {
+            let definition = rows.view.session(child).and_then(|row| rows.view.definition(row.definition));
+            let Some(definition) = definition else { return Ok(None) };
+            let values = Values::new(rows.view, child, &definition).within(bytes_max);
+            values.text(OutputRef::Scope(ScopeId(0))).map(Some)
+        });
+        let Some((text, slot)) = read.await? else { return Ok(None) };
+        self.keep_slot(slot);
+        let removed = || permanent("value_unavailable", format!("child {child} has been removed"));
+        completed(text.ok_or_else(removed)?.into()).map(Some)
     }
 }
 
