@@ -5,7 +5,10 @@
 
 use std::{
     pin::{Pin, pin},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
 };
 
 use hashbrown::{HashMap, HashSet};
@@ -34,6 +37,8 @@ pub(crate) enum Line {
 #[derive(Debug)]
 pub(crate) struct Permits {
     jobs: Semaphore,
+    /// Number of permits that were added for waits which have ended. The next jobs remove them.
+    surplus: AtomicUsize,
     lines: Mutex<HashMap<(String, Line), Arc<Semaphore>>>,
     /// The steps that wait for their turn at a provider.
     waiting: Mutex<HashSet<(SessionId, StepId)>>,
@@ -46,6 +51,9 @@ pub(crate) struct Permit<'a> {
     held: Option<SemaphorePermit<'a>>,
 }
 
+/// A permit that was added for a wait, until it is dropped.
+struct Loan<'a>(&'a Permits);
+
 /// Records whether a step waits for its turn at a provider, until it is dropped.
 #[derive(Debug)]
 pub(crate) struct WaitFlag<'a> {
@@ -55,12 +63,33 @@ pub(crate) struct WaitFlag<'a> {
 
 impl Permits {
     pub(crate) fn new() -> Self {
-        Self { jobs: Semaphore::new(CONCURRENCY), lines: Mutex::default(), waiting: Mutex::default() }
+        Self {
+            jobs: Semaphore::new(CONCURRENCY),
+            surplus: AtomicUsize::new(0),
+            lines: Mutex::default(),
+            waiting: Mutex::default(),
+        }
     }
 
     pub(crate) async fn acquire(&self) -> Permit<'_> {
-        // The semaphore is never closed.
-        Permit { permits: self, held: self.jobs.acquire().await.ok() }
+        loop {
+            // The semaphore is never closed.
+            let held = self.jobs.acquire().await.ok();
+            let repaid =
+                self.surplus.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1));
+            match held {
+                Some(held) if repaid.is_ok() => held.forget(),
+                held => return Permit { permits: self, held },
+            }
+        }
+    }
+
+    /// Lets another job run during a wait. Unlike with [`Permit::released`], the caller goes on at once afterwards, so
+    /// nobody waits for what it has got while it waits for a permit.
+    pub(crate) async fn lend<T>(&self, wait: impl Future<Output = T>) -> T {
+        self.jobs.add_permits(1);
+        let _loan = Loan(self);
+        wait.await
     }
 
     pub(crate) fn wait_flag(&self, session: SessionId, step: StepId) -> WaitFlag<'_> {
@@ -105,6 +134,12 @@ impl Permit<'_> {
     }
 }
 
+impl Drop for Loan<'_> {
+    fn drop(&mut self) {
+        self.0.surplus.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
 impl WaitFlag<'_> {
     pub(crate) fn set(&self, is_waiting: bool) {
         let mut waiting = self.permits.waiting.lock();
@@ -119,5 +154,28 @@ impl WaitFlag<'_> {
 impl Drop for WaitFlag<'_> {
     fn drop(&mut self) {
         self.set(false);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::{FutureExt as _, future::join_all};
+    use tokio::task::coop::unconstrained;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_job_lends_its_permit_only_while_it_waits() {
+        let permits = Permits::new();
+        let acquire = || unconstrained(permits.acquire()).now_or_never();
+        let mut held = join_all((0..CONCURRENCY).map(|_| permits.acquire())).await;
+        assert!(acquire().is_none());
+        let mut wait = Box::pin(permits.lend(std::future::pending::<()>()));
+        assert!(wait.as_mut().now_or_never().is_none());
+        held.push(acquire().expect("another job runs"));
+        drop((wait, held.pop()));
+        assert!(acquire().is_none(), "the limit holds again");
+        drop(held.pop());
+        assert!(acquire().is_some());
     }
 }

@@ -144,6 +144,11 @@ impl Job {
         Ok(read?.unwrap_or(Variables::Gone))
     }
 
+    /// Small steps go on meanwhile, however many large ones wait.
+    async fn wait_for_slot(&self) -> Slot {
+        self.context.permits.lend(SLOTS.acquire()).await.ok()
+    }
+
     /// Calls `read` with a limit in bytes. If that is too low, calls it again with a slot and the highest limit.
     pub(crate) async fn read_large<T: Send>(
         &self,
@@ -151,7 +156,7 @@ impl Job {
     ) -> Result<Option<(T, Slot)>, Failure> {
         let (mut found, mut slot) = (self.read(|rows| Ok(read(rows, UNSLOTTED_BYTES_MAX)))?, None);
         if matches!(found, Some(Err(values::Error::TooLarge))) {
-            slot = SLOTS.acquire().await.ok();
+            slot = self.wait_for_slot().await;
             found = self.read(|rows| Ok(read(rows, READ_BYTES_MAX)))?;
         }
         let found = found.transpose().map_err(|error| {
@@ -187,7 +192,7 @@ impl Job {
         };
         drop(variables);
         // A message lists the fields that do exist, so it takes the whole variables, unless they are too much.
-        let slot = if slot.is_some() { slot } else { SLOTS.acquire().await.ok() };
+        let slot = if slot.is_some() { slot } else { self.wait_for_slot().await };
         let whole =
             self.read(|rows| rows.values.variables(self.scope_of_texts(rows), narrow::texts(&request)));
         let whole = match whole {
