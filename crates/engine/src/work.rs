@@ -331,6 +331,15 @@ impl Job {
                     let failure = Failure::new(FailureClass::Permanent, "output_too_large", message);
                     resolve.resolution = self.failed(failure);
                 }
+                // The step is still ready, and nothing else would end its attempt or record what that has cost.
+                Ok(Outcome::Refused(Refusal::MissingChunk(_))) => {
+                    let message = values::Error::MissingChunk.to_string();
+                    resolve.resolution =
+                        self.failed(Failure::new(FailureClass::Transient, "value_unavailable", message));
+                    if let Some(report) = &mut resolve.report {
+                        report.transcript = None;
+                    }
+                }
                 Ok(Outcome::Refused(refusal)) => {
                     tracing::debug!(session = %self.work.session, step = %self.work.step, ?refusal, "outcome refused");
                     return Some(false);
@@ -380,5 +389,22 @@ mod tests {
         assert_eq!(job.propose(Timestamp(0), failed, None).await, Some(true));
         assert!(inherited.lock().is_empty());
         fixture.stop().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn an_outcome_that_lacks_a_chunk_fails_its_attempt_and_keeps_its_cost() {
+        let (fixture, other) = (Fixture::start().await, Fixture::start().await);
+        fixture.finalize().await;
+        other.finalize().await;
+        let text = format!("{:?}", "x".repeat(2 * limits::VALUE_BYTES_MAX));
+        let elsewhere = other.group().store_value(text.into()).await.unwrap();
+        let job = Job::new(Arc::clone(&fixture.context), fixture.start_task(1).await);
+        let usage = machine::Usage { tokens_in: 7, ..machine::Usage::default() };
+        let report = Some(Box::new(Report { usage, ..Report::default() }));
+
+        assert_eq!(job.propose(Timestamp(0), Resolution::Completed(elsewhere), report).await, Some(true));
+        assert_eq!(fixture.group().latest().session(job.work.session).unwrap().usage.models, usage);
+        fixture.stop().await;
+        other.stop().await;
     }
 }
