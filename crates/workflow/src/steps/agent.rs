@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::{
     Child, Task, parallel,
-    toolset::{McpTool, Toolset},
+    toolset::{KINDS, McpTool, ONE_KIND, Toolset},
 };
 use crate::{
     compile::{Compiler, duration_ms, scope::Scope},
@@ -282,21 +282,18 @@ impl Read for Tool {
             false => fields.required("description"),
         };
         let arguments = fields.optional("arguments").map(|schema| (schema, fields.position("arguments")));
-        let given = (fields.has("task"), fields.has("steps"));
         let task = fields.optional::<Task>("task").map(|task| Steps::of_tool(task, tree.at));
         let child = fields.optional::<Child>("child").map(|child| Steps::of_child(child, tree.at));
         let steps = fields.optional("steps").or(child);
         let reuse = fields.optional("reuse").unwrap_or(false);
-        if reuse && (given.1 || is_child) {
-            reader.diagnostics.add(fields.position("reuse"), "reuse requires `task` instead of `steps`");
+        if reuse && (fields.has("steps") || is_child) {
+            reader.diagnostics.add(fields.position("reuse"), "reuse requires `task`, `http` or `mcp`");
         }
-        // A `Toolset` reads the tools that have these. Here they are only suggested.
-        let _ = (fields.has("http"), fields.has("mcp"));
+        // A `Toolset` reads the tools with `http` or `mcp`, and those with several kinds. Here they are only suggested.
+        let has_kind = KINDS.map(|kind| fields.has(kind)).contains(&true);
         // A misspelt field has already been reported.
-        if fields.deny_unknown() && u8::from(given.0) + u8::from(given.1) + u8::from(is_child) != 1 {
-            reader
-                .diagnostics
-                .add(tree.at, "a tool must have either `task` or `steps`, or else `child`, `http` or `mcp`");
+        if fields.deny_unknown() && !has_kind {
+            reader.diagnostics.add(tree.at, ONE_KIND);
         }
         Some(Self {
             name: name?,

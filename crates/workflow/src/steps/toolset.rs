@@ -18,6 +18,12 @@ use crate::{
 const APPROVED_ARGUMENTS: &str =
     "steps.call_approval.status == 'skipped' ? steps.call_arguments.output : steps.call_approval.output";
 
+/// The fields that say what a tool does.
+pub(super) const KINDS: [&str; 5] = ["task", "steps", "child", "http", "mcp"];
+/// The error of a tool that has none of these, or several.
+pub(super) const ONE_KIND: &str =
+    "a tool must have either `task` or `steps`, or else `child`, `http` or `mcp`";
+
 /// All tools of an agent.
 pub(super) struct Toolset(pub(super) Vec<Tool>);
 
@@ -26,14 +32,16 @@ impl Read for Toolset {
         let Kind::List(entries) = &tree.kind else { return Read::read(tree, reader).map(Self) };
         let mut tools = Vec::new();
         for entry in entries {
-            let fields = if let Kind::Map(fields) = &entry.kind { fields.as_slice() } else { &[] };
-            let has = |name: &str| fields.iter().any(|(key, _)| key.value == name);
-            if has("mcp") {
-                tools.extend(mcp_tools(entry, reader).unwrap_or_default());
-            } else if has("http") {
-                tools.extend(http_tool(entry, reader));
-            } else {
-                tools.extend(Tool::read(entry, reader));
+            let Some(mut fields) = Fields::of(entry, "a tool", reader) else { continue };
+            let kinds: Vec<&str> = KINDS.into_iter().filter(|kind| fields.has(kind)).collect();
+            match kinds[..] {
+                ["mcp"] => tools.extend(mcp_tools(entry, reader).unwrap_or_default()),
+                ["http"] => tools.extend(http_tool(entry, reader)),
+                [] | [_] => tools.extend(Tool::read(entry, reader)),
+                _ => {
+                    let message = format!("{ONE_KIND}; found `{}`", kinds.join("` and `"));
+                    reader.diagnostics.add(entry.at, message);
+                }
             }
         }
         Some(Self(tools))

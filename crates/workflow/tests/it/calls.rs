@@ -52,3 +52,26 @@ fn mistakes_in_calls_are_reported() {
         assert!(errors.contains(expected), "{to}: {errors}");
     }
 }
+
+#[test]
+fn tools_of_all_kinds_go_together_and_each_has_one() {
+    let compile = |tools: &str| {
+        let source = format!("name: w\nsteps: [{{id: a, agent: {{role: r, prompt: p, tools: [{tools}]}}}}]");
+        workflow::compile("w", &source).map_err(|errors| errors.to_string())
+    };
+    let (child, http, mcp) =
+        ("child: {workflow: x}", "http: {get: 'https://h.example'}", "mcp: {server: s, tools: [u]}");
+    compile(&format!(
+        "{{name: c, {child}}}, {{name: h, description: d, {http}, reuse: true}}, {{{mcp}, approve: always}}"
+    ))
+    .unwrap();
+    for (fields, expected) in [
+        ("reuse: false".to_owned(), "or else `child`, `http` or `mcp`"),
+        (format!("{child}, {mcp}"), "found `child` and `mcp`"),
+        (format!("{http}, task: {{queue: q}}"), "found `task` and `http`"),
+        (format!("{child}, reuse: true"), "reuse requires `task`, `http` or `mcp`"),
+    ] {
+        let error = compile(&format!("{{name: t, description: d, {fields}}}")).unwrap_err();
+        assert!(error.contains(expected) && !error.contains("unknown field"), "{fields}: {error}");
+    }
+}
