@@ -207,3 +207,39 @@ async fn a_file_goes_through_the_command_line_byte_for_byte() {
     let missing = run(&node, &["sessions", "save", id, "copy.pdf", "--at", "/nothing"]);
     assert!(text(&missing).contains("no such part"), "{}", text(&missing));
 }
+
+/// Opens connections that read no more of their responses than the first bytes.
+async fn stalled_readers(node: &Fixture, path: &str, accept: &str, count: usize) -> Vec<TcpStream> {
+    let (url, mut sockets) = (node.node.url(), Vec::new());
+    let address = url.trim_start_matches("http://");
+    for _ in 0..count {
+        let mut socket = TcpStream::connect(address).await.unwrap();
+        let head = format!("GET {path} HTTP/1.1\r\nhost: {address}\r\naccept: {accept}\r\n\r\n");
+        socket.write_all(head.as_bytes()).await.unwrap();
+        let mut first = [0; 2_000];
+        timeout(TIMEOUT, socket.read_exact(&mut first)).await.unwrap().unwrap();
+        assert!(first.starts_with(b"HTTP/1.1 200"));
+        sockets.push(socket);
+    }
+    sockets
+}
+
+/// A number in the status of the node's process.
+fn process_status(node: &Fixture, name: &str) -> usize {
+    let status = std::fs::read_to_string(format!("/proc/{}/status", node.node.pid())).unwrap();
+    let line = status.lines().find_map(|line| line.strip_prefix(name)).unwrap();
+    line.split_whitespace().next().unwrap().parse().unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stalled_readers_hold_neither_threads_nor_values() {
+    const READERS: usize = 32;
+    let node = Fixture::start("").await;
+    // More than the buffers of two sockets take.
+    let id = node.start_inline(&echo(), &json!("x".repeat(16 << 20))).await;
+    let threads = process_status(&node, "Threads:");
+    let _values = stalled_readers(&node, &format!("/v1/sessions/{id}/events/0/value"), "*/*", READERS).await;
+    // Threads that have nothing to do end after some seconds.
+    let has_few = async || (process_status(&node, "Threads:") < threads + READERS / 2).then_some(());
+    wait_until("the readers to hold no threads", TIMEOUT, has_few).await.unwrap();
+}

@@ -68,7 +68,6 @@ impl SessionService for Service {
         let tenant = self.tenant(&request)?;
         let api::ReadValueRequest { id, url } = request.into_inner();
         let chunks = self.gateway.sessions.stream_linked(&tenant, parse_id(&id)?, &url).await?;
-        let chunks = stream::unfold(chunks, |mut chunks| async { Some((chunks.recv().await?, chunks)) });
         let messages = |chunk: Vec<u8>| {
             let pieces = proto::pieces::cut(chunk.into());
             stream::iter(pieces.map(|data| Ok::<_, Status>(api::ReadValueResponse { data })))

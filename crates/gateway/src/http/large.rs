@@ -14,7 +14,6 @@ use axum::{
     response::{IntoResponse as _, Response},
 };
 use edge::upload::{Upload, declared_len};
-use futures_util::stream;
 use ids::{Seq, SessionId};
 use serde::Serialize;
 use service::sessions::{Chunks, Rendered};
@@ -63,7 +62,6 @@ pub(super) fn whole(gateway: &Gateway, id: SessionId, body: &impl Serialize) -> 
 }
 
 pub(super) fn streamed(chunks: Chunks) -> Response {
-    let chunks = stream::unfold(chunks, |mut chunks| async { Some((chunks.recv().await?, chunks)) });
     (JSON, Body::from_stream(chunks)).into_response()
 }
 

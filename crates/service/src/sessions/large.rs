@@ -5,9 +5,13 @@
 
 use std::{io, ops::Range, sync::LazyLock};
 
-use api::{ApiError, Result, error, events::Event, sessions::Session, sizes};
+use api::{ApiError, Result, events::Event, sessions::Session, sizes};
 use consensus::Group;
 use engine::values::{self, Values};
+use futures_util::{
+    StreamExt as _, TryStreamExt as _,
+    stream::{self, BoxStream},
+};
 use ids::{ScopeId, Seq, SessionId};
 use machine::{
     Feature, OutputRef, Read,
@@ -15,13 +19,14 @@ use machine::{
 };
 use serde::Serialize;
 use serde_json::Value;
-use tokio::{sync::mpsc, task::block_in_place};
+use tokio::task::{block_in_place, spawn_blocking};
 
-use super::Sessions;
+use super::{
+    Sessions,
+    outline::{self, Outline, unreadable},
+};
 use crate::errors;
 
-/// Chunks buffered ahead of the reader.
-const CHUNKS_AHEAD: usize = 4;
 /// Maximum size of an output that is parsed for a response, and of an input or an event's value in a gRPC message.
 pub const INLINE_BYTES_MAX: usize = 1 << 20;
 /// The output of a session.
@@ -30,11 +35,10 @@ pub(super) const OUTPUT: OutputRef = OutputRef::Scope(ScopeId(0));
 /// What every placeholder begins with. It is random, so that no value of a client can look like one.
 static MARK: LazyLock<String> = LazyLock::new(|| format!("{:032x}:", random::any::<u128>()));
 
-/// The JSON text of a value, piece by piece.
-pub type Chunks = mpsc::Receiver<io::Result<Vec<u8>>>;
+/// The JSON text of a value, piece by piece. Each is read when it is asked for.
+pub type Chunks = BoxStream<'static, io::Result<Vec<u8>>>;
 
-/// The JSON text of a response.
-#[derive(Debug)]
+/// The JSON text of a response, in one line.
 pub enum Rendered {
     /// It has no large value.
     Whole(Vec<u8>),
@@ -70,7 +74,7 @@ struct Template {
 
 impl Template {
     fn new(response: &impl Serialize) -> Result<Self> {
-        let text = serde_json::to_string(response).map_err(internal)?;
+        let text = serde_json::to_string(response).map_err(unreadable)?;
         let gap = |(at, _): (usize, &str)| {
             let name = text[at + MARK.len()..].split('"').next()?;
             Some((at.checked_sub(1)?..at + MARK.len() + name.len() + 1, parse_source(name)))
@@ -82,47 +86,59 @@ impl Template {
         Ok(Self { text, gaps })
     }
 
-    /// Passes the text on with its values, until `sink` returns false.
-    fn write(&self, group: &Group, id: SessionId, sink: &mut dyn FnMut(Vec<u8>) -> bool) -> Result<()> {
+    /// Replaces the placeholders by gaps for the events that have their values.
+    fn outline(&self, group: &Group, id: SessionId) -> Result<Outline> {
         // What has been written no longer changes, so there is no need for a consistent view.
         let view = group.latest();
         let definition = view.session(id).and_then(|row| view.definition(row.definition));
         let definition = definition.ok_or_else(|| ApiError::not_found(format!("session {id} any more")))?;
-        let (values, text, mut at) = (Values::new(&view, id, &definition), self.text.as_bytes(), 0);
+        let (mut text, mut at) = (Vec::with_capacity(self.text.len()), 0);
         for (gap, source) in &self.gaps {
-            if at < gap.start && !sink(text[at..gap.start].to_vec()) {
-                return Ok(());
-            }
-            let written = values.stream(*source, sink);
-            view.check().map_err(errors::storage)?;
-            match written {
-                Ok(()) => at = gap.end,
-                Err(values::Error::SinkClosed) => return Ok(()),
-                Err(missing) => return Err(internal(missing)),
-            }
+            text.extend_from_slice(&self.text.as_bytes()[at..gap.start]);
+            outline::append(&mut text, &view, (id, &definition), *source)?;
+            at = gap.end;
         }
-        if at < text.len() {
-            sink(text[at..].to_vec());
-        }
-        Ok(())
+        text.extend_from_slice(&self.text.as_bytes()[at..]);
+        view.check().map_err(errors::storage)?;
+        Ok(Outline::new(id, text))
     }
 
-    fn stream(self, group: Group, id: SessionId) -> Chunks {
-        let (sender, chunks) = mpsc::channel(CHUNKS_AHEAD);
-        tokio::task::spawn_blocking(move || {
-            let written = self.write(&group, id, &mut |chunk| sender.blocking_send(Ok(chunk)).is_ok());
-            if let Err(ApiError { detail: problem, .. }) = written {
-                tracing::error!(session = %id, problem, "cannot read the full output");
-                // The client must not mistake a partial value for a complete one.
-                let _ = sender.blocking_send(Err(io::Error::other(problem)));
-            }
-        });
-        chunks
+    fn stream(&self, group: &Group, id: SessionId) -> Result<Chunks> {
+        let pieces = stream::try_unfold(
+            (group.clone(), self.outline(group, id)?),
+            |(group, mut outline)| async move {
+                let read = spawn_blocking(move || {
+                    next_piece(&group, &mut outline).map(|piece| piece.map(|piece| (piece, (group, outline))))
+                });
+                read.await.map_err(unreadable).and_then(std::convert::identity)
+            },
+        );
+        // The client must not mistake a partial value for a complete one.
+        let broken = move |ApiError { detail: problem, .. }: ApiError| {
+            tracing::error!(session = %id, problem, "cannot read the full output");
+            io::Error::other(problem)
+        };
+        Ok(pieces.map_err(broken).boxed())
     }
 }
 
+fn next_piece(group: &Group, outline: &mut Outline) -> Result<Option<Vec<u8>>> {
+    let view = group.latest();
+    let piece = outline.next_piece(&view);
+    view.check().map_err(errors::storage)?;
+    piece
+}
+
+/// An imported value may have line breaks between its tokens. They would end an event, or a line of a file.
+fn in_one_line(mut json: Vec<u8>) -> Vec<u8> {
+    for byte in &mut json {
+        *byte = if matches!(*byte, b'\n' | b'\r') { b' ' } else { *byte };
+    }
+    json
+}
+
 /// Streams a value that no longer changes.
-pub(super) fn stream(group: Group, id: SessionId, source: OutputRef) -> Chunks {
+pub(super) fn stream(group: &Group, id: SessionId, source: OutputRef) -> Result<Chunks> {
     Template { text: String::new(), gaps: vec![(0..0, source)] }.stream(group, id)
 }
 
@@ -146,10 +162,6 @@ pub(super) fn read_within<R: Read>(
         Err(values::Error::SinkClosed) => Ok(None),
         Err(error) => Err(error),
     }
-}
-
-pub(super) fn internal(error: impl std::fmt::Display) -> ApiError {
-    ApiError::new(error::INTERNAL, format!("cannot read a value: {error}"))
 }
 
 impl Sessions {
@@ -179,7 +191,7 @@ impl Sessions {
         if template.gaps.is_empty() {
             return Ok(Rendered::Whole(template.text.into_bytes()));
         }
-        Ok(Rendered::Streamed(template.stream(self.shards.group_of(id)?.clone(), id)))
+        Ok(Rendered::Streamed(template.stream(self.shards.group_of(id)?, id)?.map_ok(in_one_line).boxed()))
     }
 
     /// Like [`Self::render`], for protocols that need the text in one piece.
@@ -189,12 +201,12 @@ impl Sessions {
             return Ok(template.text);
         }
         block_in_place(|| {
-            let mut text = Vec::new();
-            template.write(self.shards.group_of(id)?, id, &mut |chunk| {
-                text.extend_from_slice(&chunk);
-                true
-            })?;
-            String::from_utf8(text).map_err(internal)
+            let group = self.shards.group_of(id)?;
+            let (mut outline, mut text) = (template.outline(group, id)?, Vec::new());
+            while let Some(piece) = next_piece(group, &mut outline)? {
+                text.extend(in_one_line(piece));
+            }
+            String::from_utf8(text).map_err(unreadable)
         })
     }
 

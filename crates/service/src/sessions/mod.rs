@@ -14,6 +14,7 @@ mod fingerprint;
 mod history;
 mod large;
 mod links;
+mod outline;
 mod output;
 mod progress;
 mod read;

@@ -10,7 +10,8 @@ use workflow::payload;
 
 use super::{
     Sessions,
-    large::{self, Chunks, OUTPUT, internal, read_within},
+    large::{self, Chunks, OUTPUT, read_within},
+    outline::unreadable,
 };
 use crate::errors;
 
@@ -67,8 +68,8 @@ impl Sessions {
             });
         }
         view.check().map_err(errors::storage)?;
-        match output.map_err(internal)? {
-            Some(text) => String::from_utf8(text).map(Output::Inline).map_err(internal),
+        match output.map_err(unreadable)? {
+            Some(text) => String::from_utf8(text).map(Output::Inline).map_err(unreadable),
             None => Ok(Output::Url(path(id))),
         }
     }
@@ -103,7 +104,7 @@ impl Sessions {
         if !has_value {
             return Err(ApiError::not_found(format!("value in event {} of session {id}", seq.0)));
         }
-        Ok(large::stream(group.clone(), id, OutputRef::Event(seq)))
+        large::stream(group, id, OutputRef::Event(seq))
     }
 
     /// Streams the value that a response has left out and named by its URL.
@@ -135,7 +136,7 @@ impl Sessions {
             let detail = format!("session {id} is {} and has no output", row.status.name());
             return Err(ApiError::new(error::CONFLICT, detail));
         }
-        Ok(large::stream(group.clone(), id, OUTPUT))
+        large::stream(group, id, OUTPUT)
     }
 
     /// The content of a result file: an element `{path, content}` of the session's output, or of its field `files`.
@@ -150,7 +151,7 @@ impl Sessions {
                 (is_whole, found) = (output.is_some(), output.and_then(|output| find_file(&output, path)));
                 Ok::<_, engine::values::Error>(())
             })
-            .map_err(internal)?;
+            .map_err(unreadable)?;
             view.check().map_err(errors::storage)?;
         }
         let hint =
@@ -173,7 +174,7 @@ impl Sessions {
         };
         self.until_durable(id).await?;
         let output = output.ok_or_else(|| ApiError::not_found(format!("approval {step} in session {id}")))?;
-        Ok(large::stream(group.clone(), id, output))
+        large::stream(group, id, output)
     }
 }
 

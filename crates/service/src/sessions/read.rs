@@ -22,7 +22,7 @@ use workflow::SpecCache;
 use super::{
     Filter, Sessions, admission,
     approvals::{SHOWN_BYTES_MAX, read_shown},
-    large, output, pending, progress,
+    large, outline, output, pending, progress,
     show::{self, failure_of, kind, needs, unusable_answer, waits_for},
 };
 use crate::errors;
@@ -196,7 +196,8 @@ impl Sessions {
                 && let Some(answer) = Arc::make_mut(&mut event).data.value_mut()
             {
                 let content = block_in_place(|| rows.content(&stored));
-                *answer = content.ok_or_else(|| large::internal(format!("event {next} lacks a chunk")))?;
+                *answer =
+                    content.ok_or_else(|| outline::unreadable(format!("event {next} lacks a chunk")))?;
             }
             next = Seq(next.0 + 1);
             events.push(show::event(&event, digest, event.step.map(|step| values.path(step))));
