@@ -1,6 +1,6 @@
 //! The events of a session: page by page, or as server-sent events.
 
-use std::{convert::Infallible, future::ready, sync::Arc, time::Duration};
+use std::{convert::identity, future::ready, io, sync::Arc, time::Duration};
 
 use api::{
     ApiError,
@@ -8,13 +8,15 @@ use api::{
     sessions::{is_stale, parse_id},
 };
 use axum::{
+    body::Body,
     extract::{Path, Query, State, rejection::QueryRejection},
-    http::{HeaderMap, HeaderValue, StatusCode},
-    response::{IntoResponse as _, Response, Sse, sse},
+    http::{HeaderMap, HeaderValue, StatusCode, header},
+    response::{IntoResponse as _, Response},
 };
 use futures_util::{StreamExt as _, stream};
 use ids::{Seq, SessionId};
-use service::sessions::linked_event;
+use service::sessions::{Chunks, Rendered, linked_event};
+use tokio::time::timeout;
 
 use super::{Tenant, UNBUFFERED, accepts, large};
 use crate::state::Gateway;
@@ -49,24 +51,44 @@ pub(super) async fn events(
         Some(last) => resume(&gateway, &tenant, id, last).await?,
         None => Some(query.from),
     };
-    // An empty id makes a browser forget the last one.
-    let reset =
-        from.is_none().then(|| Ok(sse::Event::default().id("").event("reset").data(r#"{"type":"reset"}"#)));
     let events = gateway.sessions.stream_events(tenant, id, Seq(from.unwrap_or(0)), true).await?;
     if events.is_done() {
         // Without this status, a browser that has all events would reconnect forever (WHATWG, server-sent events).
         return Ok(StatusCode::NO_CONTENT.into_response());
     }
-    let keep_alive = sse::KeepAlive::new().interval(KEEP_ALIVE);
     let events = events.encode(move |event| {
-        let data = gateway.sessions.render_text(id, linked(event).as_ref().unwrap_or(event)).ok()?;
-        let message = sse::Event::default().id(event_id(&gateway, event)).event(&event.kind);
-        Some(edge::upload::blocking(data.len(), || message.data(&data)))
+        let data = gateway.sessions.render(id, linked(event).as_ref().unwrap_or(event));
+        data.map(|data| message(&event_id(&gateway, event), &event.kind, data))
     });
-    // After an error the stream just ends, and the client resumes it.
-    let events = events.scan((), |_, event| ready(event.ok().flatten().map(Ok::<_, Infallible>)));
-    let stream = Sse::new(stream::iter(reset).chain(events)).keep_alive(keep_alive);
-    Ok((UNBUFFERED, stream).into_response())
+    let events = events.map(|event| event.and_then(identity).unwrap_or_else(broken));
+    // An empty id makes a browser forget the last one.
+    let reset =
+        from.is_none().then(|| message("", "reset", Rendered::Whole(br#"{"type":"reset"}"#.to_vec())));
+    let messages = stream::unfold(Box::pin(stream::iter(reset).chain(events)), |mut messages| async move {
+        let next = timeout(KEEP_ALIVE, messages.next()).await;
+        next.unwrap_or_else(|_| Some(piece(b":\n\n".to_vec()))).map(|next| (next, messages))
+    });
+    // After an error the stream just ends. The client drops an unfinished event, and resumes.
+    let pieces = messages.flatten().take_while(|piece| ready(piece.is_ok()));
+    let headers = [(header::CONTENT_TYPE, "text/event-stream"), (header::CACHE_CONTROL, "no-cache")];
+    Ok((UNBUFFERED, headers, Body::from_stream(pieces)).into_response())
+}
+
+/// A server-sent event. One of axum would hold all of a large value for as long as its client takes to read it.
+fn message(id: &str, kind: &str, data: Rendered) -> Chunks {
+    let head = format!("id: {id}\nevent: {kind}\ndata: ").into_bytes();
+    match data {
+        Rendered::Whole(text) => piece([&head[..], &text[..], &b"\n\n"[..]].concat()),
+        Rendered::Streamed(chunks) => piece(head).chain(chunks).chain(piece(b"\n\n".to_vec())).boxed(),
+    }
+}
+
+fn piece(bytes: Vec<u8>) -> Chunks {
+    stream::iter([Ok(bytes)]).boxed()
+}
+
+fn broken(error: ApiError) -> Chunks {
+    stream::iter([Err(io::Error::other(error.detail))]).boxed()
 }
 
 /// The id after which a client resumes: the sequence number. With standbys, also the start of the hash, because another
