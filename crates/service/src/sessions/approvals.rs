@@ -8,7 +8,6 @@ use api::{
     approvals::{InboxPage, PausedSession, WaitingApproval},
     cursor::{Scan, inbox_cursor, page, parse_inbox_cursor},
     error,
-    sessions::Shown,
 };
 use engine::values::Values;
 use ids::{Digest, Seq, SessionId, StepId, Timestamp};
@@ -16,10 +15,9 @@ use machine::{
     Approval, Command, Decision, Durability, Event, EventData, InboxEntry, Key, Read, Refusal, Row,
     StepStatus,
 };
-use sha2::Digest as _;
 use tokio::task::block_in_place;
 
-use super::{Sessions, fingerprint, pending, show, steer::Request};
+use super::{Sessions, fingerprint, pending, show, shown::read_shown, steer::Request};
 use crate::errors;
 
 /// Maximum events searched for an earlier decision.
@@ -31,31 +29,11 @@ const PAGE_BYTES: usize = 1 << 20;
 /// Maximum size of the values in one response. Further ones have a URL instead. With the rest of a page, they fit into
 /// the 4 MiB that most gRPC clients accept.
 pub(super) const SHOWN_BYTES_MAX: usize = 2 << 20;
-/// What a value with a URL counts towards a page. It is not sent, but all of it is read for its digest.
+/// What a value with a URL counts towards a page. It is not sent, but may have to be read for its digest.
 const LINKED_BYTES: usize = PAGE_BYTES / 8;
 
 /// A page of the inbox, and when each of its `geo` sessions last changed.
 type Inbox = (InboxPage, Vec<(SessionId, Timestamp)>);
-
-/// Reads the value of an approval. It is included if it fits into `room`, which it then reduces.
-pub(super) fn read_shown<R: Read>(
-    values: &Values<'_, R>,
-    (session, step): (SessionId, StepId),
-    room: &mut usize,
-) -> Result<Shown> {
-    let (mut hash, mut json) = (sha2::Sha256::new(), Some(Vec::new()));
-    let read = values.stream(values.to_approve(step), &mut |chunk| {
-        hash.update(&chunk);
-        json.take_if(|json| json.len() + chunk.len() > *room);
-        json.iter_mut().for_each(|json| json.extend_from_slice(&chunk));
-        true
-    });
-    read.map_err(|error| ApiError::new(error::INTERNAL, format!("the value to approve: {error}")))?;
-    *room -= json.as_ref().map_or(0, Vec::len);
-    let value = json.and_then(|json| serde_json::from_slice(&json).ok());
-    let value_url = value.is_none().then(|| format!("/v1/sessions/{session}/approvals/{step}"));
-    Ok(Shown { value, value_url, digest: Text(Digest(hash.finalize().into())) })
-}
 
 /// Which approval a decision is meant for. Without either, only one step may be waiting.
 #[derive(Debug, Clone, Copy)]
@@ -105,7 +83,7 @@ impl Sessions {
                 continue;
             }
             let (values, mut room) = (Values::new(view, session, &definition), SHOWN_BYTES_MAX);
-            let shown = read_shown(&values, (session, step), &mut room)?;
+            let shown = read_shown(view, (session, &definition), step, &mut room)?;
             bytes += if shown.value_url.is_some() { LINKED_BYTES } else { 0 };
             approvals.push(WaitingApproval {
                 session: Text(session),
@@ -181,7 +159,9 @@ impl Sessions {
         let values = Values::new(view, id, &definition);
         let is_named = |step, path: &str| name.is_none_or(|name| name == path || name.parse() == Ok(step));
         let has_digest = |step| match digest {
-            Some(digest) => read_shown(&values, (id, step), &mut 0).map(|shown| *shown.digest == digest),
+            Some(digest) => {
+                read_shown(view, (id, &definition), step, &mut 0).map(|shown| *shown.digest == digest)
+            }
             None => Ok(true),
         };
         let mut approvals = waiting(view, id);

@@ -20,6 +20,7 @@ mod progress;
 mod read;
 mod retry;
 mod show;
+mod shown;
 mod stages;
 mod start;
 mod steer;

@@ -21,9 +21,10 @@ use workflow::SpecCache;
 
 use super::{
     Filter, Sessions, admission,
-    approvals::{SHOWN_BYTES_MAX, read_shown},
+    approvals::SHOWN_BYTES_MAX,
     large, outline, output, pending, progress,
     show::{self, failure_of, kind, needs, unusable_answer, waits_for},
+    shown::read_shown,
 };
 use crate::errors;
 
@@ -294,7 +295,7 @@ impl Sessions {
                 },
             };
             let shown = approval
-                .then(|| block_in_place(|| read_shown(&values, (id, step), &mut room)))
+                .then(|| block_in_place(|| read_shown(&view, (id, &definition), step, &mut room)))
                 .transpose()?;
             pending_steps.push(PendingStep {
                 shown,
