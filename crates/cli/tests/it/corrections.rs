@@ -54,3 +54,22 @@ async fn a_corrected_session_keeps_what_it_has_paid_for() {
     }
     assert_eq!(calls(&node).await, 4, "no model was asked again");
 }
+
+/// Starts a session that fails at its only step.
+async fn start_failing(url: &str) -> String {
+    let workflow = json!({"name": "w", "steps": [{"id": "a", "value": "input - 1"}]});
+    let request = reqwest::Client::new().post(format!("{url}/v1/sessions?wait_ms=60000"));
+    let response = request.json(&json!({"workflow": workflow, "input": "x"})).send().await.unwrap();
+    let ended: Value = response.json().await.unwrap();
+    assert_eq!(ended["status"], "failed", "{ended}");
+    ended["id"].as_str().unwrap().to_owned()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_correction_is_held_to_the_allow_list() {
+    let node = Fixture::start("[tools.tenants.default]\nqueues = ['mail-*']\n").await;
+    let id = start_failing(&node.node.url()).await;
+    let correction = json!({"workflow_source": "name: w\nsteps: [{id: a, task: {queue: bank}}]\n"});
+    let (status, refused) = node.post(&format!("/v1/sessions/{id}/retry"), &correction).await;
+    assert!(status.is_client_error() && refused.to_string().contains("may not use the queue"), "{refused}");
+}

@@ -244,7 +244,8 @@ async fn stalled_readers_hold_neither_threads_nor_values() {
     wait_until("the readers to hold no threads", TIMEOUT, has_few).await.unwrap();
 
     let before = process_status(&node, "VmRSS:");
-    let _events = stalled_readers(&node, &format!("/v1/sessions/{id}/events"), "text/event-stream", READERS).await;
+    let _events =
+        stalled_readers(&node, &format!("/v1/sessions/{id}/events"), "text/event-stream", READERS).await;
     let kibibytes = process_status(&node, "VmRSS:").saturating_sub(before);
     assert!(kibibytes < READERS * (6 << 10), "{kibibytes} KiB");
 }

@@ -37,6 +37,7 @@ impl Sessions {
             WorkflowRef::Source(source.clone())
         };
         let (_, corrected) = self.workflows.definition(tenant, &workflow).await?;
+        self.workflows.check_policy(tenant, &corrected)?;
         let (wanted, allowed) =
             (corrected.limits.duration_ms, self.capacity.capped(corrected.limits).duration_ms);
         if wanted != current.limits.duration_ms && wanted != allowed {
