@@ -136,11 +136,10 @@ impl Client {
         }
     }
 
-    /// Whether the cluster takes large values. If no node tells its feature level, a request itself will say what is
-    /// too large.
-    pub(crate) async fn takes_large_values(&self) -> bool {
+    /// Whether the cluster has a feature. It may, if no node tells its feature level.
+    pub(crate) async fn may_have(&self, feature: machine::Feature) -> bool {
         let activity = self.call(&api::health::ACTIVE).send().await.ok();
-        activity.is_none_or(|reply| machine::Feature::LargeValues.is_in(reply.body.feature_level))
+        activity.is_none_or(|reply| feature.is_in(reply.body.feature_level))
     }
 
     /// The region of all requests, if one was given.

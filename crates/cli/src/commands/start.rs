@@ -13,7 +13,7 @@ use api::{
     workflows,
 };
 use clap::{Args, error::ErrorKind};
-use machine::SessionStatus;
+use machine::{Feature, SessionStatus};
 use serde_json::{Value, json};
 
 use super::{budget::BudgetArgs, follow::follow, inputs, memory::duration};
@@ -308,8 +308,11 @@ async fn input(args: &StartArgs, client: &Client, has_attachments: bool) -> anyh
     let files = match &args.workdir {
         None => Vec::new(),
         Some(root) => {
-            let limits =
-                if client.takes_large_values().await { workdir::LIMITS } else { workdir::OLD_LIMITS };
+            let limits = if client.may_have(Feature::LargeValues).await {
+                workdir::LIMITS
+            } else {
+                workdir::OLD_LIMITS
+            };
             let read = workdir::read(root, limits)?;
             let listed = if args.dry_run { usize::MAX } else { LISTED_MAX };
             for skipped in read.skipped.iter().take(listed) {
