@@ -26,6 +26,12 @@ impl WaitLimit {
         Self { of_tenant: Arc::default(), max }
     }
 
+    /// The same limit with a count of its own.
+    #[must_use]
+    pub(crate) fn separate(&self) -> Self {
+        Self::new(self.max)
+    }
+
     /// Acquires a permit for a waiting request.
     ///
     /// # Errors

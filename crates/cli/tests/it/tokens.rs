@@ -263,3 +263,15 @@ async fn the_command_line_shows_tokens_with_escapes() {
     let session: Value = serde_json::from_str(&stdout).unwrap();
     assert_eq!(run(&["sessions", "stream", session["id"].as_str().unwrap()]).await[0], tokens);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn streams_are_counted_apart_from_other_waiting_requests() {
+    let node = Fixture::start("[http]\nwaiting_per_tenant = 1\n").await;
+    let id = start(&node.node.url(), &one_task()).await;
+    let open = async |route: &str| {
+        let request = node.request(Method::GET, &format!("/v1/sessions/{id}/{route}"));
+        request.header("accept", "text/event-stream").send().await.unwrap()
+    };
+    let responses = [open("stream").await, open("events").await, open("stream").await];
+    assert_eq!(responses.each_ref().map(|response| response.status().as_u16()), [200, 200, 429]);
+}

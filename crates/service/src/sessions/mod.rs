@@ -78,6 +78,8 @@ pub struct Sessions {
     specs: Arc<SpecCache>,
     waiters: Arc<ended::Waiters>,
     wait_limit: WaitLimit,
+    /// Streams of tokens are counted apart. A client opens one beside its wait, and can do without it.
+    stream_limit: WaitLimit,
     stopping: watch::Receiver<bool>,
     has_geo: bool,
     /// The engines use it for as long as it is kept here.
@@ -108,6 +110,7 @@ impl Sessions {
             providers: Arc::clone(&services.router),
             specs: Arc::clone(&services.specs),
             waiters: Arc::default(),
+            stream_limit: wait_limit.separate(),
             wait_limit,
             stopping,
             has_geo,

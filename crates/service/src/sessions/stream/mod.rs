@@ -34,7 +34,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// Pause after the leader has sent only text of work that this node knows to be over.
 const STALE_PAUSE: Duration = Duration::from_millis(5);
 
-/// The items of a session's stream. It counts as a waiting request until it is dropped.
+/// The items of a session's stream. It counts towards the limits of streams until it is dropped.
 #[derive(Debug)]
 pub struct SessionStream {
     sessions: Arc<Sessions>,
@@ -64,7 +64,7 @@ impl Sessions {
         let invalid =
             || ApiError::invalid("Last-Event-ID or after: expected the id of an item of this stream");
         let mut transcript = Transcript { cursor: cursor.ok_or_else(invalid)?, items: Vec::new() };
-        let wait_permit = self.wait_limit.acquire(&tenant)?;
+        let wait_permit = self.stream_limit.acquire(&tenant)?;
         let updates = self.shards.group_of(id)?.effects().watch(id);
         // This also shows whether the tenant has such a session.
         let Cursor { next, hash, .. } = &transcript.cursor;
