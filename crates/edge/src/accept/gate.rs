@@ -5,7 +5,7 @@ use std::{
     net::{IpAddr, Ipv6Addr},
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -52,7 +52,8 @@ pub struct Gate {
     pub(super) limits: ConnectionLimits,
     pub(super) proxies: Proxies,
     permits: Arc<Semaphore>,
-    per_address: Mutex<HashMap<IpAddr, usize>>,
+    /// By address, and by whether the connections are set aside.
+    per_address: Mutex<HashMap<(IpAddr, bool), usize>>,
     refused: AtomicU64,
     logged: Mutex<Option<Instant>>,
 }
@@ -62,6 +63,8 @@ pub struct Gate {
 pub(crate) struct ConnectionPermit {
     pub(super) gate: Arc<Gate>,
     address: IpAddr,
+    /// Changes only under the lock of the counts.
+    is_aside: AtomicBool,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -99,16 +102,17 @@ impl Gate {
         let address = address_key(from);
         let permit = Arc::clone(&self.permits).try_acquire_owned();
         let mut per_address = self.per_address.lock();
-        let count = per_address.entry(address).or_default();
+        let count = per_address.entry((address, false)).or_default();
         // Loopback is exempt: it is a local proxy, or the operator's own load.
         let is_exempt = from.is_loopback() || self.proxies.contains(from);
         let is_over = *count >= self.limits.connections_per_address && !is_exempt;
         if let (Ok(permit), false) = (permit, is_over) {
             *count += 1;
-            return Some(ConnectionPermit { gate: Arc::clone(self), address, _permit: permit });
+            let is_aside = AtomicBool::new(false);
+            return Some(ConnectionPermit { gate: Arc::clone(self), address, is_aside, _permit: permit });
         }
         if *count == 0 {
-            per_address.remove(&address);
+            per_address.remove(&(address, false));
         }
         drop(per_address);
         let refused = self.refused.fetch_add(1, Ordering::Relaxed) + 1;
@@ -123,14 +127,30 @@ impl Gate {
     }
 }
 
+impl ConnectionPermit {
+    /// Moves the connection to a second count of its address, if that has room. A client opens a stream of tokens
+    /// beside its other connection, and must not be kept out by it.
+    pub(super) fn set_aside(&self) {
+        let (mut per_address, aside) = (self.gate.per_address.lock(), (self.address, true));
+        let count = per_address.get(&aside).copied().unwrap_or(0);
+        if count < self.gate.limits.connections_per_address && !self.is_aside.swap(true, Ordering::Relaxed) {
+            per_address.insert(aside, count + 1);
+            count_down(&mut per_address, (self.address, false));
+        }
+    }
+}
+
 impl Drop for ConnectionPermit {
     fn drop(&mut self) {
-        let mut per_address = self.gate.per_address.lock();
-        if let Some(count) = per_address.get_mut(&self.address) {
-            *count -= 1;
-            if *count == 0 {
-                per_address.remove(&self.address);
-            }
+        count_down(&mut self.gate.per_address.lock(), (self.address, *self.is_aside.get_mut()));
+    }
+}
+
+fn count_down(counts: &mut HashMap<(IpAddr, bool), usize>, key: (IpAddr, bool)) {
+    if let Some(count) = counts.get_mut(&key) {
+        *count -= 1;
+        if *count == 0 {
+            counts.remove(&key);
         }
     }
 }
@@ -165,6 +185,19 @@ mod tests {
         let _here: Vec<_> = (0..3).map(|_| gate.admit(here).unwrap()).collect();
         assert!(gate.admit(here).is_none() && gate.admit(other).is_none(), "the total limit is 6");
         assert_eq!((gate.refused(), gate.open()), (3, 6));
+    }
+
+    #[test]
+    fn as_many_connections_can_be_set_aside_as_an_address_may_have() {
+        let gate = Gate::new("http", ConnectionLimits { connections_per_address: 1, ..TEST_LIMITS });
+        let address = IpAddr::from([192, 0, 2, 1]);
+        let first = gate.admit(address).unwrap();
+        first.set_aside();
+        let second = gate.admit(address).unwrap();
+        second.set_aside();
+        assert!(gate.admit(address).is_none());
+        drop((first, second));
+        assert!(gate.per_address.lock().is_empty());
     }
 
     #[test]

@@ -20,6 +20,7 @@ use std::{
     time::Duration,
 };
 
+use api::Operation;
 use axum::{
     Router,
     body::{Body, Bytes, HttpBody},
@@ -137,17 +138,21 @@ async fn serve_connection<Io>(
 {
     let (limits, is_proxy) = (permit.gate.limits, permit.gate.proxies.contains(from.ip()));
     let endpoints = Endpoints { client: from, local: io.local() };
-    let activity = Arc::new(Activity::new());
+    let (activity, permit) = (Arc::new(Activity::new()), Arc::new(permit));
     let body_timeout = Duration::from_secs(limits.body_seconds);
     let service = {
-        let (activity, stopping) = (Arc::clone(&activity), stopping.clone());
+        let (activity, permit, stopping) = (Arc::clone(&activity), Arc::clone(&permit), stopping.clone());
         service_fn(move |request: Request<Incoming>| {
             let (router, in_flight) = (router.clone(), activity.begin());
             let is_last = is_proxy && request.version() == Version::HTTP_11 && *stopping.borrow();
+            let stream_permit = is_stream_of_tokens(&request).then(|| Arc::clone(&permit));
             async move {
                 let mut request = body::wrap(request, body_timeout);
                 request.extensions_mut().insert(ConnectInfo(endpoints));
                 let mut response = router.oneshot(request).await?;
+                if let Some(permit) = stream_permit.filter(|_| response.status().is_success()) {
+                    permit.set_aside();
+                }
                 if is_last {
                     response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
                 }
@@ -193,6 +198,13 @@ async fn serve_connection<Io>(
     } else {
         let _ = timeout(CLOSE_TIMEOUT, served).await;
     }
+}
+
+fn is_stream_of_tokens(request: &Request<Incoming>) -> bool {
+    let path = request.uri().path();
+    // The first check spares all other requests the search.
+    path.ends_with("/stream")
+        && Operation::from_http(request.method(), path) == Some(Operation::StreamSession)
 }
 
 /// Tracks whether a connection is idle, receives a request head, or has requests in flight.
