@@ -27,6 +27,7 @@ mod streams;
 mod task;
 mod timeouts;
 mod transfers;
+mod unsent;
 
 pub use blocking::blocking;
 pub use delivery::Delivery;

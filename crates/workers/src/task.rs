@@ -132,6 +132,19 @@ pub struct Assignment {
     pub resources: Option<api::Resources>,
 }
 
+impl Assignment {
+    /// Size of its input and its saved results, in bytes.
+    pub(crate) fn values_len(&self) -> usize {
+        self.input.len() + self.saved.iter().map(prost::Message::encoded_len).sum::<usize>()
+    }
+
+    /// Whether it counts towards the limits on the memory of tasks that have not been sent.
+    #[must_use]
+    pub fn is_large(&self) -> bool {
+        self.values_len() > proto::pieces::PIECE_BYTES_MAX
+    }
+}
+
 impl From<Assignment> for api::Task {
     fn from(of: Assignment) -> Self {
         let id = of.id.text();

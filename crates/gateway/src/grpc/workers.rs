@@ -244,8 +244,12 @@ impl Outgoing {
             let mut batch = Vec::with_capacity(BATCH_MAX.min(1 + self.orders.len()));
             let mut next = Some(first);
             while let Some(mut order) = next {
-                // A page counts as unsent only until it is in a batch, so no other may follow it there.
-                let is_last = matches!(order, ToWorker::Fetched(..)) || batch.len() + 1 >= BATCH_MAX;
+                // A page or a large task counts as unsent only until it is in a batch, so none may follow it there.
+                let is_last = match &order {
+                    ToWorker::Fetched(..) => true,
+                    ToWorker::Task(task) if task.is_large() => true,
+                    _ => batch.len() + 1 >= BATCH_MAX,
+                };
                 let is_sent = match (&mut order, &self.old_worker) {
                     (ToWorker::Task(task), Some(worker)) => {
                         let connection = worker.upgrade()?;

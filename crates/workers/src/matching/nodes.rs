@@ -30,9 +30,34 @@ pub(super) struct NodeSlots {
     /// counted in `credit`.
     pub(super) full: bool,
     pub(super) credit: u32,
+    /// A large task was declined. Further ones would probably be read in vain, so until the queue is empty, each
+    /// follows one that was accepted.
+    is_paced: bool,
 }
 
 impl NodeSlots {
+    /// Records that a task was declined.
+    pub(super) fn decline(&mut self, is_large: bool) {
+        (self.full, self.credit) = (true, 0);
+        self.is_paced |= is_large;
+    }
+
+    /// Records that a task was accepted. Returns whether that lets others follow; small ones double their pace.
+    pub(super) fn accept(&mut self, is_large: bool) -> bool {
+        if self.is_paced {
+            self.credit = self.credit.saturating_add(if is_large { 1 } else { 2 });
+        }
+        self.is_paced
+    }
+
+    /// Tries the node again, as a notice of free slots may have been lost. Under a rate limit it gets no more tasks than
+    /// it can take, because declined ones disturb the turns of fairness keys.
+    fn reopen(&mut self, has_backlog: bool) {
+        self.is_paced &= has_backlog;
+        let room = if self.is_paced { Some(1) } else { self.rate_room };
+        (self.full, self.credit) = room.map_or((false, 0), |room| (true, room.max(1)));
+    }
+
     pub(super) fn has_free_slot(&self) -> bool {
         self.used < self.capacity && (!self.full || self.credit > 0)
     }
@@ -109,9 +134,7 @@ impl Matching {
             let queue = state.queues.entry(Arc::clone(key)).or_default();
             let slots = queue.nodes.entry(node).or_default();
             (slots.capacity, slots.limited, slots.rate_room) = *capacity;
-            // A notice of free slots may have been lost, so the node is tried again. Under a rate limit it gets no
-            // more tasks than it can take, because declined ones disturb the turns of fairness keys.
-            (slots.full, slots.credit) = slots.rate_room.map_or((false, 0), |room| (true, room.max(1)));
+            slots.reopen(!queue.entries.is_empty());
         }
         drop(state);
         for queue in capacities.keys() {
@@ -170,7 +193,21 @@ pub(crate) async fn expire_leases(matching: Arc<Matching>) {
 
 #[cfg(test)]
 mod tests {
+    use super::NodeSlots;
     use crate::fixture::{self, Fixture, until};
+
+    #[test]
+    fn large_tasks_follow_one_another_after_one_was_declined() {
+        let mut slots = NodeSlots { capacity: 100, ..NodeSlots::default() };
+        assert!(!slots.accept(true));
+        slots.decline(true);
+        assert!(!slots.has_free_slot());
+        slots.reopen(true);
+        assert_eq!((slots.full, slots.credit), (true, 1));
+        assert!(slots.accept(true) && slots.credit == 2);
+        slots.reopen(false);
+        assert!(!slots.full);
+    }
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_queue_without_workers_drops_recalled_tasks() {

@@ -8,13 +8,13 @@ use machine::Work;
 use proto::peer::{self, answer, question};
 
 use super::{Lease, Matching, Rank, Slot, Waiting, line::Step};
-use crate::{Assignment, request::request};
+use crate::{Assignment, request::request, unsent};
 
 /// The result of offering a task to a node.
 pub enum OfferResult {
     /// A worker has it.
     Accepted(Lease),
-    /// No worker of that node has a free slot. The task is queued again.
+    /// No worker of that node has a free slot, or room for a large task. The task is queued again.
     Declined,
     /// Unknown. Its dispatch must be raised before another worker gets it; until then, the lease prevents
     /// that.
@@ -29,7 +29,7 @@ impl Matching {
         assignment: Box<Assignment>,
         (work, rank): (Work, &Rank),
     ) -> OfferResult {
-        let (id, key) = (assignment.id, (work.session, work.step));
+        let (id, key, is_large) = (assignment.id, (work.session, work.step), assignment.is_large());
         let (lease, more) = {
             let mut state = self.state.lock();
             let lease = self.lease(&mut state, id, &slot.queue, slot.node);
@@ -45,13 +45,18 @@ impl Matching {
                     (leased.worker, leased.incarnation) = (worker, incarnation);
                     leased.lost_at = None;
                 }
+                let slots =
+                    state.queues.get_mut(&slot.queue).and_then(|queue| queue.nodes.get_mut(&slot.node));
+                if slots.is_some_and(|slots| slots.accept(is_large)) {
+                    self.start_queued(state, &slot.queue);
+                }
                 OfferResult::Accepted(lease)
             }
             response @ (Ok(None) | Err(AskError::NotSent)) => {
                 let mut state = self.state.lock();
                 let queue = state.queues.entry(Arc::clone(&slot.queue)).or_default();
                 let slots = queue.nodes.entry(slot.node).or_default();
-                (slots.full, slots.credit) = (true, 0);
+                slots.decline(is_large);
                 if response.is_err() {
                     // Until the node announces itself again.
                     slots.capacity = 0;
@@ -84,6 +89,10 @@ impl Matching {
         let me = self.peers.me();
         if node == me {
             return Ok(self.pool.assign(assignment, me, more));
+        }
+        let reserved = assignment.is_large().then(|| unsent::reserve(&assignment));
+        if matches!(reserved, Some(None)) {
+            return Ok(None);
         }
         let offer = peer::Offer {
             id: Some(assignment.id.message()),

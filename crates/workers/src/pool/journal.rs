@@ -4,7 +4,6 @@ use std::{sync::Weak, time::Duration};
 
 use consensus::Group;
 use machine::Read as _;
-use prost::Message;
 use proto::{
     api::{Fetch, TaskFailure},
     pieces::{PIECE_BYTES_MAX, WHOLE_BYTES_MAX},
@@ -39,7 +38,7 @@ impl Pool {
             ),
             permanent: false,
         };
-        let len = TASK_BYTES + task.input.len() + task.saved.iter().map(Message::encoded_len).sum::<usize>();
+        let len = TASK_BYTES + task.values_len();
         let room = WHOLE_BYTES_MAX.checked_sub(len).ok_or_else(too_large)?;
         let Some(journal) = task.journal.take().filter(|journal| journal.earlier > 0) else { return Ok(()) };
         let fetch = Fetch { count: journal.earlier, mark: journal.earlier_mark, ..Fetch::default() };

@@ -12,7 +12,7 @@ use machine::QueueLimit;
 use tokio::{sync::mpsc, time::Instant};
 
 use super::{
-    super::{Assignment, QueueKey, TaskId, WorkerEntry},
+    super::{Assignment, QueueKey, TaskId, WorkerEntry, unsent::Unsent},
     Hello, ToWorker,
     shares::{Share, Shares},
 };
@@ -38,6 +38,7 @@ struct Worker {
     queues: Vec<Arc<QueueKey>>,
     busy: u32,
     messages: mpsc::Sender<ToWorker>,
+    unsent: Unsent,
     last_seen: Instant,
 }
 
@@ -144,8 +145,8 @@ impl Registry {
             busy += u32::from(!held.finishing);
             tasks.entry(task.session.shard()).or_default().push(*task);
         }
-        let last_seen = Instant::now();
-        self.workers.insert(worker, Worker { hello, queues, busy, messages: sender, last_seen });
+        let (unsent, last_seen) = (Unsent::new(), Instant::now());
+        self.workers.insert(worker, Worker { hello, queues, busy, messages: sender, unsent, last_seen });
         Some(Added { worker, messages, tasks })
     }
 
@@ -201,7 +202,7 @@ impl Registry {
     }
 
     /// Gives a task to the next worker of its queue that has a free slot, and returns the worker's name.
-    pub(super) fn assign(&mut self, assignment: Box<Assignment>) -> Option<Arc<str>> {
+    pub(super) fn assign(&mut self, mut assignment: Box<Assignment>) -> Option<Arc<str>> {
         let has_room = self.shares.get(assignment.queue.as_ref()).is_none_or(Share::has_room);
         let (queue, state) = self.queues.get_key_value_mut(&assignment.queue).filter(|_| has_room)?;
         for _ in 0..state.workers.len() {
@@ -212,6 +213,9 @@ impl Registry {
                 continue;
             }
             let Ok(room) = worker.messages.try_reserve() else { continue };
+            if !worker.unsent.admit(&mut assignment) {
+                continue;
+            }
             let held = HeldTask::new(&worker.hello.tenant, vec![Arc::clone(queue)], Some(id));
             if let Some(share) = self.shares.get_mut(assignment.queue.as_ref()) {
                 share.start(assignment.id, Instant::now());

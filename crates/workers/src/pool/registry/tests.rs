@@ -170,3 +170,15 @@ async fn a_rate_outlasts_a_pause_and_goes_to_all_waiting_leaders() {
     tokio::time::advance(Duration::from_secs(1)).await;
     assert_eq!(registry.expire_starts(), [((NodeId(2), queue("a")), 2), ((NodeId(1), queue("a")), 1)]);
 }
+
+#[test]
+fn a_worker_that_does_not_read_gets_no_further_large_tasks() {
+    let mut registry = Registry::default();
+    let mut added = registry.add(hello("w", 100, vec![])).unwrap();
+    let input = Bytes::from(vec![0; crate::unsent::WORKER_BYTES_MAX / 4]);
+    let large = |number| Box::new(Assignment { input: input.clone(), ..*assignment(number, "a") });
+    assert_eq!((0..5).filter_map(|number| registry.assign(large(number))).count(), 4);
+    assert!(registry.assign(assignment(5, "a")).is_some(), "a small task needs no room");
+    drop(added.messages.try_recv().unwrap());
+    assert!(registry.assign(large(4)).is_some());
+}
