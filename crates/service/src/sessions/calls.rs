@@ -3,7 +3,6 @@
 use api::{
     ApiError, Result, Text,
     calls::{CALLS_PAGE_MAX, CallPage, CallsQuery, ModelCall, ToolUse, TriedModel},
-    error,
     sessions::Failure,
 };
 use bytes::Bytes;
@@ -13,7 +12,7 @@ use machine::{Event, EventData, Read, Report};
 use providers::{Redactor, Turn};
 use serde_json::Value;
 
-use super::{Sessions, show};
+use super::{Sessions, show, whole::read_in_turn};
 use crate::errors;
 
 /// Size at which a page ends, in bytes that were read.
@@ -36,7 +35,7 @@ impl Sessions {
         };
         let (group, redactor) = (group.clone(), self.providers.redactor().clone());
         // A transcript may have megabytes.
-        let reading = tokio::task::spawn_blocking(move || -> Result<CallPage> {
+        let reading = read_in_turn(move || -> Result<CallPage> {
             let view = group.view();
             let values = Values::new(&view, id, &definition);
             let text_bytes_max = if query.full { usize::MAX } else { TEXT_BYTES_MAX };
@@ -45,7 +44,7 @@ impl Sessions {
             view.check().map_err(errors::storage)?;
             page
         });
-        let page = reading.await.map_err(|cause| ApiError::new(error::INTERNAL, cause.to_string()))??;
+        let page = reading.await?;
         self.until_durable(id).await?;
         Ok(page)
     }

@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use api::{
     ApiError, Result, Text,
     conversations::{Conversation, ConversationPage, Exchange, ExchangePage, ExchangesQuery, PAGE_MAX},
-    error,
 };
 use consensus::Group;
 use ids::ShardId;
@@ -18,6 +17,7 @@ use serde_json::Value;
 use super::{
     Sessions,
     calls::{PAGE_BYTES, TEXT_BYTES_MAX, shorten},
+    whole::read_in_turn,
 };
 use crate::errors;
 
@@ -57,13 +57,13 @@ impl Sessions {
         let (group, row) = self.find_conversation(tenant, name).await?;
         let (group, row) = (group.clone(), row.ok_or_else(|| not_found(name))?);
         // An exchange may have megabytes.
-        let reading = tokio::task::spawn_blocking(move || -> Result<Option<ExchangePage>> {
+        let reading = read_in_turn(move || -> Result<Option<ExchangePage>> {
             let view = group.view();
             let page = read_page(&view, &row, &query);
             view.check().map_err(errors::storage)?;
             Ok(page)
         });
-        let page = reading.await.map_err(|cause| ApiError::new(error::INTERNAL, cause.to_string()))??;
+        let page = reading.await?;
         page.ok_or_else(|| not_found(name))
     }
 

@@ -28,6 +28,7 @@ mod stream;
 mod tree;
 mod types;
 mod updates;
+mod whole;
 
 use std::sync::Arc;
 

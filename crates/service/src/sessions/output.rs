@@ -12,6 +12,7 @@ use super::{
     Sessions,
     large::{self, Chunks, OUTPUT, read_within},
     outline::unreadable,
+    whole::read_in_turn,
 };
 use crate::errors;
 
@@ -144,15 +145,16 @@ impl Sessions {
         let session = self.get(tenant, id, false).await?;
         let (mut is_whole, mut found) = (true, None);
         if *session.summary.status == SessionStatus::Completed {
-            let view = self.shards.group_of(id)?.latest();
-            let (_, definition) = self.owned(&view, tenant, id)?;
-            block_in_place(|| {
-                let output = read_within(&Values::new(&view, id, &definition), OUTPUT, SEARCHED_BYTES_MAX)?;
-                (is_whole, found) = (output.is_some(), output.and_then(|output| find_file(&output, path)));
-                Ok::<_, engine::values::Error>(())
-            })
-            .map_err(unreadable)?;
-            view.check().map_err(errors::storage)?;
+            let (group, path) = (self.shards.group_of(id)?.clone(), path.to_owned());
+            let (_, definition) = self.owned(&group.latest(), tenant, id)?;
+            let searching = read_in_turn(move || {
+                let view = group.latest();
+                let output = read_within(&Values::new(&view, id, &definition), OUTPUT, SEARCHED_BYTES_MAX);
+                view.check().map_err(errors::storage)?;
+                let output = output.map_err(unreadable)?;
+                Ok((output.is_some(), output.and_then(|output| find_file(&output, &path))))
+            });
+            (is_whole, found) = searching.await?;
         }
         let hint =
             if is_whole { String::new() } else { format!("; the full output is at {}", self::path(id)) };
