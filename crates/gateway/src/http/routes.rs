@@ -153,12 +153,10 @@ fn handler(operation: Operation, method: MethodFilter) -> Option<MethodRouter<Ar
         Operation::GetRunbook => on(method, doctor::runbook),
         Operation::GetLogLevels => on(method, system::log),
         Operation::SetLogLevels => on(method, system::set_log),
-        // Over HTTP, each kind of value has a route of its own.
-        Operation::ReadValue => return None,
-        // The first exists only over gRPC, and the others only at routers.
-        Operation::Work | Operation::ListRegions | Operation::FailOverRegion | Operation::DrainRegion => {
-            return None;
-        }
+        // These exist only over gRPC.
+        Operation::Work | Operation::ReadValue => return None,
+        // These exist only at routers.
+        Operation::ListRegions | Operation::FailOverRegion | Operation::DrainRegion => return None,
     })
 }
 
