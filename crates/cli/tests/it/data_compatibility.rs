@@ -170,6 +170,52 @@ async fn new_cron_spellings_are_stored_only_after_finalize() {
     );
 }
 
+/// A node of release 0.3 may have a replica until then, and could apply none of this.
+#[tokio::test(flavor = "multi_thread")]
+async fn what_needs_level_4_is_refused_until_finalize() {
+    let node = Upgraded::open("0.3.0").await;
+    let workflow = |value: &str| json!({"name": "w", "steps": [{"id": "a", "value": value}]});
+    let start = |bytes: usize| json!({"workflow": workflow("1"), "input": "x".repeat(bytes)});
+    let failing = json!({"workflow": workflow("input - 1"), "input": "x"});
+    let failed = node.post("/v1/sessions?wait_ms=60000", &failing).await;
+    let retry = format!("/v1/sessions/{}/retry", failed["id"].as_str().unwrap());
+    let requests = [
+        ("/v1/sessions", start(300 << 10)),
+        ("/v1/sessions", start(2 << 20)),
+        ("/v1/sessions", json!({"workflow": workflow("1"), "budget": {"steps": 5, "on_exceeded": "pause"}})),
+        (retry.as_str(), json!({"workflow_source": workflow("input").to_string()})),
+    ];
+    for (path, body) in &requests {
+        let (status, refused) = node.send(path, None, body).await;
+        assert!(
+            !status.is_success() && refused.to_string().contains("cluster finalize"),
+            "{path}: {refused}"
+        );
+    }
+
+    let options = Options {
+        endpoints: vec![node.grpc.clone()],
+        name: "w".into(),
+        queues: vec!["long".into()],
+        capacity: 1,
+        ca: None,
+        token: None,
+    };
+    let handler = |_: Task| std::future::ready(Ok::<_, Failure>(json!("x".repeat(2 << 20))));
+    tokio::spawn(worker::run(options, handler, std::future::pending()));
+    let task = json!({"queue": "long"});
+    let ended = node.post("/v1/sessions?wait_ms=60000", &task).await;
+    let session = node.get(&format!("/v1/sessions/{}", ended["id"].as_str().unwrap())).await;
+    assert_eq!(session["error"]["code"], "output_too_large");
+
+    node.finalize().await;
+    for (path, body) in &requests {
+        node.post(path, body).await;
+    }
+    let ended = node.post("/v1/sessions?wait_ms=60000", &task).await;
+    assert_eq!(ended["output"].as_str().map(str::len), Some(2 << 20));
+}
+
 async fn everything_works(node: &Upgraded) {
     approvals_are_listed_and_decided(node).await;
     repeated_starts_find_their_sessions(node).await;

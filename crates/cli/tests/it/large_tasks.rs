@@ -116,3 +116,39 @@ async fn a_task_that_an_old_worker_cannot_receive_fails() {
     node.start_inline(&workflow, &input).await;
     assert!(worker.task().await.input_json.parse::<Value>().unwrap() == input);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_old_worker_gets_all_saved_results_with_its_task() {
+    // More than a page of results, and each is stored in chunks.
+    let results = || ["a", "b", "c", "d", "e"].map(|letter| letter.repeat(300 << 10));
+    let node = Fixture::start("").await;
+    let grpc = format!("http://{}", node.grpc);
+    let handler = move |task: Task| async move {
+        for result in results() {
+            task.run("part", || async { Ok(result.clone()) }).await?;
+        }
+        Ok(json!(task.signal("go", None).await?))
+    };
+    let first = tokio::spawn(worker::run(options(grpc.clone()), handler, pending()));
+    let (_, started) = node.post("/v1/sessions", &json!({"queue": "q"})).await;
+    let id = started["id"].as_str().unwrap();
+    let describe = format!("/v1/sessions/{id}/describe");
+    let waits = async || (node.get(&describe).await.1["coming"][0]["signal"] == "go").then_some(());
+    testkit::wait_until("the task to wait", crate::fixture::TIMEOUT, waits).await.unwrap();
+    first.abort();
+    let is_gone = async || (node.get("/v1/workers").await.1["workers"] == json!([])).then_some(());
+    testkit::wait_until("the worker to be gone", crate::fixture::TIMEOUT, is_gone).await.unwrap();
+
+    let mut old = Raw::connect(&grpc, "instance-1", &[]).await;
+    node.post(&format!("/v1/sessions/{id}/signal"), &json!({"name": "go", "payload": 7})).await;
+    let task = old.task().await;
+    let long = task.saved.into_iter().filter_map(|saved| match saved.result? {
+        proto::api::saved_result::Result::OutputJson(json) if json.len() > 1_000 => Some(json),
+        _ => None,
+    });
+    assert!(task.journal.is_none() && long.eq(results().map(|result| json!(result).to_string())));
+    // It sends no pieces, so its output is one long message.
+    let output = json!(document(2 << 20));
+    old.finish(&task.id, &output.to_string()).await;
+    assert!(node.until(id, &["completed", "failed"]).await["output"] == output);
+}
