@@ -20,7 +20,7 @@ const AT_ONCE: usize = 64;
 
 /// Reads the inputs, and refuses the first one that a node would refuse.
 pub(super) async fn read(client: &Client, path: &Path, declared: &Inputs) -> anyhow::Result<Records> {
-    let (limit, advice) = match client.takes_large_values().await {
+    let (limit, advice) = match client.may_have(machine::Feature::LargeValues).await {
         true => (LARGE_VALUE_BYTES_MAX, ""),
         false => (VALUE_BYTES_MAX, "; `orchestra cluster finalize` raises the limit"),
     };

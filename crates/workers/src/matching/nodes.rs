@@ -50,8 +50,8 @@ impl NodeSlots {
         self.is_paced
     }
 
-    /// Tries the node again, as a notice of free slots may have been lost. Under a rate limit it gets no more tasks than
-    /// it can take, because declined ones disturb the turns of fairness keys.
+    /// Tries the node again, as a notice of free slots may have been lost. Under a rate limit it gets no more tasks
+    /// than it can take, because declined ones disturb the turns of fairness keys.
     fn reopen(&mut self, has_backlog: bool) {
         self.is_paced &= has_backlog;
         let room = if self.is_paced { Some(1) } else { self.rate_room };
