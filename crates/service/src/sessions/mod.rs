@@ -14,11 +14,13 @@ mod fingerprint;
 mod history;
 mod large;
 mod links;
+mod outline;
 mod output;
 mod progress;
 mod read;
 mod retry;
 mod show;
+mod shown;
 mod stages;
 mod start;
 mod steer;
@@ -26,6 +28,7 @@ mod stream;
 mod tree;
 mod types;
 mod updates;
+mod whole;
 
 use std::sync::Arc;
 
@@ -76,6 +79,8 @@ pub struct Sessions {
     specs: Arc<SpecCache>,
     waiters: Arc<ended::Waiters>,
     wait_limit: WaitLimit,
+    /// Streams of tokens are counted apart. A client opens one beside its wait, and can do without it.
+    stream_limit: WaitLimit,
     stopping: watch::Receiver<bool>,
     has_geo: bool,
     /// The engines use it for as long as it is kept here.
@@ -106,6 +111,7 @@ impl Sessions {
             providers: Arc::clone(&services.router),
             specs: Arc::clone(&services.specs),
             waiters: Arc::default(),
+            stream_limit: wait_limit.separate(),
             wait_limit,
             stopping,
             has_geo,
