@@ -72,6 +72,11 @@ impl Fixture {
         &self.context.group
     }
 
+    /// Raises the shard to the feature level of this release.
+    pub(crate) async fn finalize(&self) {
+        self.group().propose(Command::Finalize { machine_version: machine::MACHINE_VERSION }).await.unwrap();
+    }
+
     /// Stores a workflow of one task.
     pub(crate) async fn define(&self, name: &str) -> Digest {
         self.define_step(name, "{id: a, task: {queue: q, input: input}}").await
@@ -87,13 +92,18 @@ impl Fixture {
 
     /// Starts a session, and returns the work of its task.
     pub(crate) async fn start_task(&self, unique: u128) -> Work {
+        self.start_with_input(unique, "null".to_owned()).await
+    }
+
+    /// Like [`Self::start_task`], with this JSON text as the input.
+    pub(crate) async fn start_with_input(&self, unique: u128, input: String) -> Work {
         let session = SessionId::new(RegionId(0), SHARD, unique);
         let start = StartSession {
             session,
             tenant: "test".into(),
             workflow: "task".into(),
             definition: self.definition,
-            input: "null".into(),
+            input: input.into(),
             labels: Vec::new(),
             limits: SessionLimits::default(),
             durability: Durability::Local,

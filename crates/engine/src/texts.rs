@@ -6,10 +6,12 @@
 use bytes::Bytes;
 use evaluator::{EvalRequest, EvalResponse};
 use machine::{Failure, FailureClass};
+use serde_json::Value;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::{
     evaluation::{failed, unexpected},
+    offload::offload,
     values::{
         self, READ_BYTES_MAX,
         narrow::{self, Prepared},
@@ -36,6 +38,14 @@ enum Variables {
     Small(Vec<u8>),
     Large,
     Gone,
+}
+
+/// Parses the result of an expression, unless that would take too much of the node's memory.
+pub(crate) fn parse(json: &[u8]) -> Result<Value, String> {
+    offload(json.len(), || {
+        workflow::footprint::check(json).map_err(|error| error.to_string())?;
+        serde_json::from_slice(json).map_err(|error| error.to_string())
+    })
 }
 
 impl Job {
@@ -66,6 +76,16 @@ impl Job {
             }
             Variables::Gone => Ok(None),
         }
+    }
+
+    /// The value of an expression. If it cannot be parsed, the failure has this code.
+    pub(crate) async fn parsed(&self, text: &str, code: &str) -> Result<Option<Value>, Failure> {
+        // The slot ends here: steps that each hold one while they wait for another would wait forever.
+        let Some((json, _slot)) = self.json(text).await? else { return Ok(None) };
+        parse(&json).map(Some).map_err(|reason| {
+            let message = format!("the value of `{text}` cannot be read: {reason}");
+            Failure::new(FailureClass::Permanent, code, message)
+        })
     }
 
     /// The items of an expression whose value is a list, each as JSON text.
@@ -124,14 +144,19 @@ impl Job {
         Ok(read?.unwrap_or(Variables::Gone))
     }
 
+    /// Small steps go on meanwhile, however many large ones wait.
+    async fn wait_for_slot(&self) -> Slot {
+        self.context.permits.lend(SLOTS.acquire()).await.ok()
+    }
+
     /// Calls `read` with a limit in bytes. If that is too low, calls it again with a slot and the highest limit.
-    async fn read_large<T: Send>(
+    pub(crate) async fn read_large<T: Send>(
         &self,
         read: impl Fn(&StepRows<'_>, usize) -> Result<T, values::Error> + Send + Sync,
     ) -> Result<Option<(T, Slot)>, Failure> {
         let (mut found, mut slot) = (self.read(|rows| Ok(read(rows, UNSLOTTED_BYTES_MAX)))?, None);
         if matches!(found, Some(Err(values::Error::TooLarge))) {
-            slot = SLOTS.acquire().await.ok();
+            slot = self.wait_for_slot().await;
             found = self.read(|rows| Ok(read(rows, READ_BYTES_MAX)))?;
         }
         let found = found.transpose().map_err(|error| {
@@ -167,8 +192,10 @@ impl Job {
         };
         drop(variables);
         // A message lists the fields that do exist, so it takes the whole variables, unless they are too much.
-        let slot = if slot.is_some() { slot } else { SLOTS.acquire().await.ok() };
-        let whole = match self.variables(&narrow::texts(&request)) {
+        let slot = if slot.is_some() { slot } else { self.wait_for_slot().await };
+        let whole =
+            self.read(|rows| rows.values.variables(self.scope_of_texts(rows), narrow::texts(&request)));
+        let whole = match whole {
             Ok(Some(whole)) => whole,
             Ok(None) => return Ok(None),
             Err(_) => return Err(failed(&error)),

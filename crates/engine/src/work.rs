@@ -66,6 +66,8 @@ pub(crate) struct Job {
     unreadable: AtomicBool,
     /// The slot that stands for the memory of a large outcome, until that has been proposed.
     slot: OnceLock<SemaphorePermit<'static>>,
+    /// The arguments of a tool as a person has approved them. Once set, the step's texts see these as `arguments`.
+    pub(crate) arguments: OnceLock<Bytes>,
 }
 
 /// The rows of a step in one view.
@@ -79,7 +81,13 @@ pub(crate) struct StepRows<'a> {
 
 impl Job {
     pub(crate) fn new(context: Arc<Context>, work: Work) -> Self {
-        Self { context, work, unreadable: AtomicBool::new(false), slot: OnceLock::new() }
+        Self {
+            context,
+            work,
+            unreadable: AtomicBool::new(false),
+            slot: OnceLock::new(),
+            arguments: OnceLock::new(),
+        }
     }
 
     pub(crate) async fn run(
@@ -239,7 +247,7 @@ impl Job {
         if row.status != StepStatus::Ready || row.dispatch != dispatch {
             return Ok(None);
         }
-        let values = Values::new(view, id, &definition);
+        let values = Values::new(view, id, &definition).with_arguments(self.arguments.get());
         read(&StepRows { view, session: &session, definition: &definition, row: &row, values }).map(Some)
     }
 
@@ -262,11 +270,6 @@ impl Job {
             }
             _ => failure,
         }
-    }
-
-    /// The whole variables for the step's texts. [`Self::render`] and its siblings read only what these name.
-    pub(crate) fn variables(&self, texts: &[&str]) -> Result<Option<Vec<u8>>, Failure> {
-        self.read(|rows| rows.values.variables(self.scope_of_texts(rows), texts.iter().copied()))
     }
 
     /// The scope of the step; for the condition of a loop, that of the iteration which has ended.
@@ -328,6 +331,15 @@ impl Job {
                     let failure = Failure::new(FailureClass::Permanent, "output_too_large", message);
                     resolve.resolution = self.failed(failure);
                 }
+                // The step is still ready, and nothing else would end its attempt or record what that has cost.
+                Ok(Outcome::Refused(Refusal::MissingChunk(_))) => {
+                    let message = values::Error::MissingChunk.to_string();
+                    resolve.resolution =
+                        self.failed(Failure::new(FailureClass::Transient, "value_unavailable", message));
+                    if let Some(report) = &mut resolve.report {
+                        report.transcript = None;
+                    }
+                }
                 Ok(Outcome::Refused(refusal)) => {
                     tracing::debug!(session = %self.work.session, step = %self.work.step, ?refusal, "outcome refused");
                     return Some(false);
@@ -377,5 +389,22 @@ mod tests {
         assert_eq!(job.propose(Timestamp(0), failed, None).await, Some(true));
         assert!(inherited.lock().is_empty());
         fixture.stop().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn an_outcome_that_lacks_a_chunk_fails_its_attempt_and_keeps_its_cost() {
+        let (fixture, other) = (Fixture::start().await, Fixture::start().await);
+        fixture.finalize().await;
+        other.finalize().await;
+        let text = format!("{:?}", "x".repeat(2 * limits::VALUE_BYTES_MAX));
+        let elsewhere = other.group().store_value(text.into()).await.unwrap();
+        let job = Job::new(Arc::clone(&fixture.context), fixture.start_task(1).await);
+        let usage = machine::Usage { tokens_in: 7, ..machine::Usage::default() };
+        let report = Some(Box::new(Report { usage, ..Report::default() }));
+
+        assert_eq!(job.propose(Timestamp(0), Resolution::Completed(elsewhere), report).await, Some(true));
+        assert_eq!(fixture.group().latest().session(job.work.session).unwrap().usage.models, usage);
+        fixture.stop().await;
+        other.stop().await;
     }
 }

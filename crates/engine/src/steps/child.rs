@@ -16,10 +16,11 @@ use machine::{
     Read as _, Resolution, Row, SessionStatus, child_of, limits,
 };
 use tokio::task::spawn_blocking;
-use workflow::{Agent, Declared, Inputs, Task, Use};
+use workflow::{Agent, Declared, Inputs, Task, Use, payload::Payload};
 
 use super::Plan;
 use crate::{
+    offload::offload,
     permits::Permit,
     values::Values,
     work::{Job, StepRows, completed},
@@ -119,7 +120,7 @@ impl Job {
         let origin = match found {
             None => return Ok(Plan::Gone),
             Some((Some((child, row)), _)) if row.status == SessionStatus::Completed => {
-                return self.child_output(child, permit).await.map(Plan::Resolved);
+                return self.child_output(child).await.map(Plan::from);
             }
             Some((Some(_), _)) => return Ok(Plan::Resolved(Resolution::Entered)),
             Some((None, origin)) => origin,
@@ -128,8 +129,15 @@ impl Job {
         let (definition, declared) =
             permit.released(pin!(self.find_workflow(&origin.tenant, workflow))).await?;
         origin.check(workflow, &declared)?;
-        let Some(input) = self.value(text, stored).await? else { return Ok(Plan::Gone) };
-        let input = complete_input(workflow, declared, input).await?;
+        let input = match stored.filter(|_| declared.inputs == Inputs::default()) {
+            // Nothing is checked, so a large value is passed on without being read.
+            Some(stored) => stored,
+            None => {
+                let Some((input, slot)) = self.json(text).await? else { return Ok(Plan::Gone) };
+                self.keep_slot(slot);
+                complete_input(workflow, &declared.inputs, input)?
+            }
+        };
         let gate = self.context.services.children.gate();
         if let Some(gate) = &gate {
             // It does not wait for room, because parents that wait for their children could take all of it.
@@ -229,27 +237,18 @@ impl Job {
         Ok(())
     }
 
-    /// Joins the output of a completed child. A read error is waited out: another attempt would start another child.
-    async fn child_output(&self, child: SessionId, permit: &mut Permit<'_>) -> Result<Resolution, Failure> {
-        loop {
-            let group = self.context.group.clone();
-            let read = spawn_blocking(move || {
-                let view = group.latest();
-                let definition = view.session(child).and_then(|row| view.definition(row.definition));
-                let text = definition.map(|definition| {
-                    Values::new(&view, child, &definition).text(OutputRef::Scope(ScopeId(0)))
-                });
-                view.check().map(|()| text).ok()
-            });
-            let unusable =
-                |why: String| permanent("value_unavailable", format!("the output of child {child}: {why}"));
-            match read.await {
-                Ok(Some(Some(Ok(text)))) => return completed(text.into()),
-                Ok(Some(Some(Err(error)))) => return Err(unusable(error.to_string())),
-                Ok(Some(None)) => return Err(unusable("the child has been removed".to_owned())),
-                Ok(None) | Err(_) => permit.released(pin!(tokio::time::sleep(RETRY_PAUSE))).await,
-            }
-        }
+    /// Joins the output of a completed child; `None` if it is no longer needed.
+    async fn child_output(&self, child: SessionId) -> Result<Option<Resolution>, Failure> {
+        let read = self.read_large(|rows, bytes_max| {
+            let definition = rows.view.session(child).and_then(|row| rows.view.definition(row.definition));
+            let Some(definition) = definition else { return Ok(None) };
+            let values = Values::new(rows.view, child, &definition).within(bytes_max);
+            values.text(OutputRef::Scope(ScopeId(0))).map(Some)
+        });
+        let Some((text, slot)) = read.await? else { return Ok(None) };
+        self.keep_slot(slot);
+        let removed = || permanent("value_unavailable", format!("child {child} has been removed"));
+        completed(text.ok_or_else(removed)?.into()).map(Some)
     }
 }
 
@@ -263,19 +262,16 @@ fn named(catalog: &Group, tenant: &str, name: &str) -> Result<Option<Arc<Definit
     Ok(definition)
 }
 
-/// Checks an input against what the workflow declares, and adds the defaults. Any other input is not even parsed.
-async fn complete_input(name: &str, declared: Arc<Declared>, input: Bytes) -> Result<Bytes, Failure> {
-    if declared.inputs == Inputs::default() {
+/// Checks an input against what the workflow declares, and adds the defaults. A large one is not parsed.
+fn complete_input(name: &str, inputs: &Inputs, input: Bytes) -> Result<Bytes, Failure> {
+    if *inputs == Inputs::default() {
         return Ok(input);
     }
-    let complete = move || {
-        workflow::footprint::check(&input).map_err(|large| large.to_string())?;
-        let given = serde_json::from_slice(&input).map_err(|error| error.to_string())?;
-        let input = declared.inputs.complete(given).map_err(|mismatch| mismatch.to_string())?;
-        Ok::<_, String>(Bytes::from(input.to_string()))
-    };
-    let input = spawn_blocking(complete).await.map_err(unavailable)?;
-    input.map_err(|why| permanent("child_input", format!("workflow {name}: {why}")))
+    let completed = offload(input.len(), || {
+        let given = Payload::read(input).map_err(|error| error.to_string())?;
+        inputs.complete_payload(given).map(Payload::into_text).map_err(|mismatch| mismatch.to_string())
+    });
+    completed.map_err(|why| permanent("child_input", format!("workflow {name}: {why}")))
 }
 
 fn permanent(code: &str, message: String) -> Failure {
@@ -284,4 +280,20 @@ fn permanent(code: &str, message: String) -> Failure {
 
 fn unavailable(error: impl std::fmt::Display) -> Failure {
     Failure::new(FailureClass::Transient, "value_unavailable", error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_large_input_is_completed_without_being_parsed() {
+        let source = "name: w\ninputs: {rows: {type: list}, by: {type: integer, default: 2}}";
+        let inputs = workflow::declared(source).inputs;
+        // Parsed, it would take more memory than is allowed.
+        let rows = format!("[{}0]", "[[[[0]]]],".repeat(30_000));
+        let complete = |name: &str| complete_input("w", &inputs, format!(r#"{{"{name}":{rows}}}"#).into());
+        assert!(complete("rows").unwrap().ends_with(br#"0],"by":2}"#));
+        assert_eq!(complete("by").unwrap_err().code, "child_input");
+    }
 }

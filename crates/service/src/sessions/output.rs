@@ -10,7 +10,9 @@ use workflow::payload;
 
 use super::{
     Sessions,
-    large::{self, Chunks, OUTPUT, internal, read_within},
+    large::{self, Chunks, OUTPUT, read_within},
+    outline::unreadable,
+    whole::read_in_turn,
 };
 use crate::errors;
 
@@ -67,8 +69,8 @@ impl Sessions {
             });
         }
         view.check().map_err(errors::storage)?;
-        match output.map_err(internal)? {
-            Some(text) => String::from_utf8(text).map(Output::Inline).map_err(internal),
+        match output.map_err(unreadable)? {
+            Some(text) => String::from_utf8(text).map(Output::Inline).map_err(unreadable),
             None => Ok(Output::Url(path(id))),
         }
     }
@@ -103,7 +105,7 @@ impl Sessions {
         if !has_value {
             return Err(ApiError::not_found(format!("value in event {} of session {id}", seq.0)));
         }
-        Ok(large::stream(group.clone(), id, OutputRef::Event(seq)))
+        large::stream(group, id, OutputRef::Event(seq))
     }
 
     /// Streams the value that a response has left out and named by its URL.
@@ -135,7 +137,7 @@ impl Sessions {
             let detail = format!("session {id} is {} and has no output", row.status.name());
             return Err(ApiError::new(error::CONFLICT, detail));
         }
-        Ok(large::stream(group.clone(), id, OUTPUT))
+        large::stream(group, id, OUTPUT)
     }
 
     /// The content of a result file: an element `{path, content}` of the session's output, or of its field `files`.
@@ -143,15 +145,16 @@ impl Sessions {
         let session = self.get(tenant, id, false).await?;
         let (mut is_whole, mut found) = (true, None);
         if *session.summary.status == SessionStatus::Completed {
-            let view = self.shards.group_of(id)?.latest();
-            let (_, definition) = self.owned(&view, tenant, id)?;
-            block_in_place(|| {
-                let output = read_within(&Values::new(&view, id, &definition), OUTPUT, SEARCHED_BYTES_MAX)?;
-                (is_whole, found) = (output.is_some(), output.and_then(|output| find_file(&output, path)));
-                Ok::<_, engine::values::Error>(())
-            })
-            .map_err(internal)?;
-            view.check().map_err(errors::storage)?;
+            let (group, path) = (self.shards.group_of(id)?.clone(), path.to_owned());
+            let (_, definition) = self.owned(&group.latest(), tenant, id)?;
+            let searching = read_in_turn(move || {
+                let view = group.latest();
+                let output = read_within(&Values::new(&view, id, &definition), OUTPUT, SEARCHED_BYTES_MAX);
+                view.check().map_err(errors::storage)?;
+                let output = output.map_err(unreadable)?;
+                Ok((output.is_some(), output.and_then(|output| find_file(&output, &path))))
+            });
+            (is_whole, found) = searching.await?;
         }
         let hint =
             if is_whole { String::new() } else { format!("; the full output is at {}", self::path(id)) };
@@ -173,7 +176,7 @@ impl Sessions {
         };
         self.until_durable(id).await?;
         let output = output.ok_or_else(|| ApiError::not_found(format!("approval {step} in session {id}")))?;
-        Ok(large::stream(group.clone(), id, output))
+        large::stream(group, id, output)
     }
 }
 

@@ -21,9 +21,10 @@ use workflow::SpecCache;
 
 use super::{
     Filter, Sessions, admission,
-    approvals::{SHOWN_BYTES_MAX, read_shown},
-    large, output, pending, progress,
+    approvals::SHOWN_BYTES_MAX,
+    large, outline, output, pending, progress,
     show::{self, failure_of, kind, needs, unusable_answer, waits_for},
+    shown::read_shown,
 };
 use crate::errors;
 
@@ -196,7 +197,8 @@ impl Sessions {
                 && let Some(answer) = Arc::make_mut(&mut event).data.value_mut()
             {
                 let content = block_in_place(|| rows.content(&stored));
-                *answer = content.ok_or_else(|| large::internal(format!("event {next} lacks a chunk")))?;
+                *answer =
+                    content.ok_or_else(|| outline::unreadable(format!("event {next} lacks a chunk")))?;
             }
             next = Seq(next.0 + 1);
             events.push(show::event(&event, digest, event.step.map(|step| values.path(step))));
@@ -293,7 +295,7 @@ impl Sessions {
                 },
             };
             let shown = approval
-                .then(|| block_in_place(|| read_shown(&values, (id, step), &mut room)))
+                .then(|| block_in_place(|| read_shown(&view, (id, &definition), step, &mut room)))
                 .transpose()?;
             pending_steps.push(PendingStep {
                 shown,
