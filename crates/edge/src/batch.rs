@@ -12,14 +12,12 @@ use axum::{
 };
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use offload::offload;
 use serde_json::{Map, Value, json};
 use tokio::{sync::Mutex, time::Instant};
 use workflow::payload;
 
-use crate::{
-    json::{Body, Json, parse, too_large_without},
-    upload::blocking,
-};
+use crate::json::{Body, Json, parse, too_large_without};
 
 /// Number of starts in flight. Those of one shard share their commits.
 const AT_ONCE: usize = 64;
@@ -68,7 +66,7 @@ pub async fn start_all<F: Future<Output = Result<Response, ApiError>>>(
         return Err(ApiError::invalid("query: a batch takes no parameters"));
     }
     let body = body?;
-    let (body, inputs) = blocking(body.len(), || take_inputs(body))?;
+    let (body, inputs) = offload(body.len(), || take_inputs(body))?;
     let (BatchRequest { sessions }, inputs) = (parse(Ok(body))?, &inputs);
     if sessions.len() > BATCH_STARTS_MAX {
         let detail = format!("sessions: expected at most {BATCH_STARTS_MAX}, found {}", sessions.len());
@@ -164,7 +162,7 @@ fn request(
     start.remove("input");
     let separator = if start.is_empty() { "" } else { "," };
     let others = Value::Object(start).to_string().replacen('{', separator, 1);
-    let body = blocking(input.len(), || [&b"{\"input\":"[..], &input[..], others.as_bytes()].concat());
+    let body = offload(input.len(), || [&b"{\"input\":"[..], &input[..], others.as_bytes()].concat());
     Ok((headers, body.into()))
 }
 

@@ -11,10 +11,9 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use bytes::Bytes;
+use offload::offload;
 use serde::{Deserialize, Serialize};
 use workflow::payload::{self, Payload};
-
-use crate::upload::blocking;
 
 /// A value with a longer text is checked apart from its request.
 const PARSED_BYTES_MAX: usize = BODY_BYTES_MAX / 4;
@@ -63,7 +62,7 @@ pub fn parse_with_value<T: for<'de> Deserialize<'de>>(
     if body.len() <= PARSED_BYTES_MAX {
         return Ok((parse(Ok(body))?, None));
     }
-    blocking(body.len(), || {
+    offload(body.len(), || {
         let range = payload::field(&body, name).filter(|range| range.len() > PARSED_BYTES_MAX);
         if body.len() - range.as_ref().map_or(0, ExactSizeIterator::len) > BODY_BYTES_MAX {
             return Err(too_large_without(&body, name));

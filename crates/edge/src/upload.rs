@@ -9,22 +9,12 @@ use std::{
 use api::{ApiError, sizes};
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
-use tokio::runtime::{Handle, RuntimeFlavor};
 use tonic::Status;
 
 /// Each gRPC message follows a flag and its length.
 pub const PREFIX_LEN: usize = 5;
 /// Room behind a body, so that the defaults of a workflow can be added to its input in place.
 const SPARE_BYTES: usize = 4 << 10;
-/// Work on more bytes than this would hold up the other requests of its thread.
-const INLINE_BYTES_MAX: usize = 256 << 10;
-
-/// Does work whose duration grows with `bytes`. For many, other tasks move to another thread meanwhile.
-pub fn blocking<T>(bytes: usize, work: impl FnOnce() -> T) -> T {
-    let has_threads =
-        || Handle::try_current().is_ok_and(|of| of.runtime_flavor() == RuntimeFlavor::MultiThread);
-    if bytes > INLINE_BYTES_MAX && has_threads() { tokio::task::block_in_place(work) } else { work() }
-}
 
 /// The length that a body has announced; 0 if it has not.
 #[must_use]

@@ -18,7 +18,6 @@ mod files;
 mod fixture;
 mod guard;
 mod migration;
-mod offload;
 mod permits;
 mod reservations;
 mod spend;

@@ -10,8 +10,8 @@ use futures_util::FutureExt as _;
 use hashbrown::HashMap;
 use ids::{SessionId, ShardId};
 use machine::{
-    Command, Failure, FailureClass, Month, OnExceeded, PauseReason, TenantBudget, Usage, paused_tenants,
-    tenant_budget, tenant_spend,
+    Command, Failure, FailureClass, Feature, Month, OnExceeded, PauseReason, Read as _, TenantBudget, Usage,
+    paused_tenants, tenant_budget, tenant_spend,
 };
 use parking_lot::Mutex;
 use tokio::{
@@ -131,6 +131,10 @@ impl Job {
         permit: &mut Permit<'_>,
     ) -> Verdict {
         let (services, group) = (&self.context.services, &self.context.group);
+        // `finalize` raises one shard after another, so the catalog can have a budget before this one can pause.
+        if !group.latest().shard().has(Feature::TenantBudgets) {
+            return Verdict::Allowed(None);
+        }
         let account = Arc::clone(services.tenants.0.lock().entry(tenant.clone()).or_default());
         let mut reserve = pin!(account.reserve(estimate, || balance(services, group, &tenant)));
         let at_once = reserve.as_mut().now_or_never();

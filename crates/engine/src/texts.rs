@@ -6,12 +6,12 @@
 use bytes::Bytes;
 use evaluator::{EvalRequest, EvalResponse};
 use machine::{Failure, FailureClass};
+use offload::offload;
 use serde_json::Value;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::{
     evaluation::{failed, unexpected},
-    offload::offload,
     values::{
         self, READ_BYTES_MAX,
         narrow::{self, Prepared},

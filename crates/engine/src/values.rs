@@ -12,11 +12,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use ids::{ScopeId, Seq, SessionId, StepId};
 use machine::{Definition, EventData, NodeKind, OutputRef, Read, ScopeKind, ScopeRow, limits};
+use offload::offload;
 use serde_json::{Value, json};
 
 use self::indexed::Indexed;
 pub(crate) use self::turns::{forget_conversations, truncated_results};
-use crate::offload::offload;
 
 /// Maximum size of a session's output in a response, in bytes. A larger one is streamed.
 pub const OUTPUT_BYTES_MAX: usize = 8 << 20;

@@ -56,7 +56,7 @@ pub use chunk::{
     Chunk, ChunkHoldersRow,
     check::check_chunks,
     chunk_digest,
-    manifest::{chunk_digests, is_chunked, value_len},
+    manifest::{chunk_digests, is_chunked, split_manifest, value_len},
     split::{Split, split_value},
 };
 pub use command::{

@@ -9,6 +9,7 @@ mod opening;
 mod request;
 mod tools;
 
+use offload::offload;
 use serde_json::Value;
 
 pub(crate) use self::{
@@ -17,7 +18,7 @@ pub(crate) use self::{
     opening::{VendorMessage, VendorPart},
     request::{JSON_RULE, SCHEMA_INTRODUCTION, Target, VendorRequest},
 };
-use crate::{Request, blocking};
+use crate::Request;
 
 /// A way in which a request differs from the usual form of its wire format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -276,7 +277,7 @@ impl Dialect {
             return Vec::new();
         }
         let target: Target = target.into();
-        blocking::run(request.text_bytes(), || {
+        offload(request.text_bytes(), || {
             let body = self.body(target, request);
             let has_effect = |change: &Change| self.without(*change).body(target, request) != body;
             self.changes().filter(has_effect).map(|change| change.note().to_owned()).collect()
@@ -294,7 +295,7 @@ impl Dialect {
         let (parameter, text) = words_of(refusal);
         let names = |text: &str, words: &[&str]| words.iter().any(|word| text.contains(word));
         let keeps_limit = names(&text, TOO_LOW_WORDS);
-        blocking::run(request.text_bytes(), || {
+        offload(request.text_bytes(), || {
             let body = self.body(target, request);
             let helps = |change: &Change| {
                 !(keeps_limit && *change == Change::DefaultLimit)

@@ -9,7 +9,6 @@
 //! - **Not here:** sessions.
 
 mod answer;
-mod blocking;
 mod breaker;
 mod cache;
 mod delta;

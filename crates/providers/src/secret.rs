@@ -60,7 +60,9 @@ impl Redactor {
     pub fn learn(&self, value: &str) {
         let mut known = self.known.lock();
         if value.len() >= REDACTED_LEN_MIN && !known.iter().any(|known| known == value) {
-            known.push(value.to_owned());
+            // The longest first, or a part of it would remain if it contains another one.
+            let at = known.partition_point(|known| known.len() >= value.len());
+            known.insert(at, value.to_owned());
         }
     }
 
@@ -97,6 +99,14 @@ impl fmt::Debug for Redactor {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn nothing_remains_of_a_secret_that_contains_another() {
+        let redactor = Redactor::default();
+        redactor.learn("abcdef");
+        redactor.learn("abcdef-123456");
+        assert_eq!(redactor.redact("a abcdef-123456 b abcdef"), "a [redacted] b [redacted]");
+    }
 
     #[test]
     fn a_secret_is_removed_however_its_text_is_split() {

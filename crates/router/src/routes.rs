@@ -21,8 +21,8 @@ use bytes::Bytes;
 use edge::{
     Json, batch,
     origin::{self, Edge},
-    upload::blocking,
 };
+use offload::offload;
 use proto::api::worker_service_server::WorkerServiceServer;
 use tokio::time::Instant;
 use tonic::Status;
@@ -92,7 +92,7 @@ async fn forward(State(router): State<Arc<Shared>>, request: Request) -> Result<
 }
 
 async fn answer(router: &Arc<Shared>, parts: Parts, body: Bytes) -> Response {
-    let plan = blocking(body.len(), || Plan::from_http(&parts, &body));
+    let plan = offload(body.len(), || Plan::from_http(&parts, &body));
     dispatch::answer(router, plan, parts, body).await
 }
 

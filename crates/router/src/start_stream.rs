@@ -10,12 +10,13 @@ use axum::{
     response::Response,
 };
 use bytes::Bytes;
-use edge::upload::{Messages, blocking};
+use edge::upload::Messages;
 use futures_util::{
     FutureExt as _, StreamExt as _,
     future::{AbortHandle, Abortable, BoxFuture},
     stream::{self, Fuse, FuturesUnordered},
 };
+use offload::offload;
 use prost::Message;
 use proto::api::StartError;
 use tonic::{Code, Status, Streaming};
@@ -141,7 +142,7 @@ impl Starts {
         let call = async move {
             let _reservation = Reservation::new(start.len())?;
             let (plan, body) =
-                blocking(start.len(), move || (Plan::from_grpc(path, &start), grpc::frame(&start)));
+                offload(start.len(), move || (Plan::from_grpc(path, &start), grpc::frame(&start)));
             let response = dispatch::answer(&router, plan, parts, body).await;
             grpc::read(response).await
         };

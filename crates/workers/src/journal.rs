@@ -4,9 +4,8 @@
 
 use ids::{Digest, Seq, SessionId};
 use machine::{EventData, FailureClass, Key, Read, Row, SavedResult, Value};
+use offload::offload;
 use proto::api::{self, saved_result::Result as Saved};
-
-use crate::blocking;
 
 /// What a result takes in a message beside its texts, at most.
 const RESULT_BYTES: usize = 32;
@@ -134,7 +133,7 @@ pub fn read(view: &impl Read, session: SessionId, bounds: Bounds) -> Result<Page
         }
         let result = match stored {
             Stored::Output(value) => {
-                let text = blocking(len, || String::from_utf8(view.content(&value)?.into()).ok());
+                let text = offload(len, || String::from_utf8(view.content(&value)?.into()).ok());
                 Saved::OutputJson(text.ok_or(Missing(seq))?)
             }
             Stored::Other(result) => result,

@@ -12,7 +12,6 @@
 //! - A worker is alive while its node hears from it; a node is alive while it announces itself. Lost tasks are
 //!   assigned again under a new dispatch. That counts as a failed attempt only if it happens repeatedly.
 
-mod blocking;
 mod delivery;
 mod dispatch;
 #[cfg(test)]
@@ -29,7 +28,6 @@ mod timeouts;
 mod transfers;
 mod unsent;
 
-pub use blocking::blocking;
 pub use delivery::Delivery;
 pub use dispatch::{Running, redispatch, until_durable};
 pub use listing::{Listing, QueueEntry, WorkerEntry};

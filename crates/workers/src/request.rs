@@ -5,13 +5,12 @@ use std::time::Duration;
 use consensus::{AskError, Peers};
 use futures_util::future::BoxFuture;
 use ids::{NodeId, ShardId};
+use offload::offload;
 use prost::Message as _;
 use proto::{
     peer::{Answer, Question, QuestionPiece, answer, question},
     pieces::{self, PIECE_BYTES_MAX, WHOLE_BYTES_MAX},
 };
-
-use crate::blocking;
 
 /// Timeout for a response from another node.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
@@ -35,7 +34,7 @@ pub(crate) fn request_within(
     timeout: Duration,
 ) -> BoxFuture<'_, Result<answer::Body, AskError>> {
     let question = Question { body: Some(body) };
-    let message = blocking(question.encoded_len(), || question.encode_to_vec());
+    let message = offload(question.encoded_len(), || question.encode_to_vec());
     // On the heap: most tasks stay on one node, and their futures are copied several times.
     Box::pin(async move {
         let timeout = timeout + TIMEOUT_PER_MIB * u32::try_from(message.len() >> 20).unwrap_or(0);

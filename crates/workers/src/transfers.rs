@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use hashbrown::HashMap;
+use offload::offload;
 use parking_lot::Mutex;
 use prost::Message as _;
 use proto::{
@@ -10,8 +11,6 @@ use proto::{
     pieces::Joiner,
 };
 use tokio::time::Instant;
-
-use crate::blocking;
 
 /// A sender that is silent for this long has given up.
 const ABANDONED_AFTER: Duration = Duration::from_secs(10);
@@ -43,7 +42,7 @@ impl Transfers {
             self.0.lock().insert(id, (joiner, Instant::now()));
             return Some(Received::Answer(answer::Body::Done(Empty {})));
         };
-        blocking(encoded.len(), || Question::decode(encoded)).ok()?.body.map(Box::new).map(Received::Request)
+        offload(encoded.len(), || Question::decode(encoded)).ok()?.body.map(Box::new).map(Received::Request)
     }
 }
 

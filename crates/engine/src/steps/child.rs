@@ -15,12 +15,12 @@ use machine::{
     ChildStart, Command, Definition, Durability, Failure, FailureClass, Key, NodeKind, Outcome, OutputRef,
     Read as _, Resolution, Row, SessionStatus, child_of, limits,
 };
+use offload::offload;
 use tokio::task::spawn_blocking;
 use workflow::{Agent, Declared, Inputs, Task, Use, payload::Payload};
 
 use super::Plan;
 use crate::{
-    offload::offload,
     permits::Permit,
     values::Values,
     work::{Job, StepRows, completed},

@@ -10,14 +10,12 @@ use machine::{
     ConversationRow, Exchange, Failure, FailureClass, Read, Reply, Report, Resolution, SessionRow, limits,
     read_conversation, read_exchange,
 };
+use offload::offload;
 use providers::{Answer, Caller, Content, Message, Request, Reuse, Role, Router, parse_files};
 use serde_json::{Value, json};
 use workflow::{ConversationSettings, OnOverflow};
 
-use crate::{
-    offload::offload,
-    work::{Job, check_len},
-};
+use crate::work::{Job, check_len};
 
 const CONTEXT_EXCEEDED: &str = "context_exceeded";
 /// Bytes of text per token.

@@ -7,10 +7,9 @@ use std::{
 
 use bytes::Bytes;
 use hashbrown::HashMap;
+use offload::{INLINE_BYTES_MAX, offload};
 use parking_lot::Mutex;
 use quick_cache::{Weighter, sync::Cache};
-
-use crate::offload::{INLINE_BYTES_MAX, offload};
 
 /// Size of all cached texts, in bytes: enough for two of the largest. An index adds four bytes for each member of the
 /// long lists and objects that were looked into.

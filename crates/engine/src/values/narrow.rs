@@ -1,4 +1,5 @@
 //! Gives a step only the parts of its variables that its texts name, so that its cost does not depend on the rest.
+use offload::offload;
 
 #[cfg(test)]
 mod tests;

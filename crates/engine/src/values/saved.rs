@@ -5,6 +5,7 @@ use std::sync::LazyLock;
 use bytes::Bytes;
 use ids::{Digest, Seq};
 use machine::{Feature, Read, StepDetail, limits};
+use offload::offload;
 use proto::api;
 use quick_cache::sync::Cache;
 use workers::journal::{self, Bounds, Link, Missing};
@@ -48,7 +49,7 @@ impl<R: Read> Values<'_, R> {
         let page = journal::read(self.view, self.session, bounds)?;
         let input = |seq: Seq| {
             let stored = self.view.value(self.session, seq).ok_or(Error::Missing(seq))?;
-            let input = workers::blocking(machine::value_len(&stored), || self.view.content(&stored));
+            let input = offload(machine::value_len(&stored), || self.view.content(&stored));
             input.map(|input| (seq, input)).ok_or(Error::Missing(seq))
         };
         let renewal = self.renewal(last)?.map(input).transpose()?;

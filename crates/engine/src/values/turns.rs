@@ -5,12 +5,12 @@ use std::sync::{Arc, LazyLock};
 use bytes::Bytes;
 use ids::{Digest, ScopeId, Seq, SessionId, StepId};
 use machine::{EventData, Key, NodeKind, OutputRef, Read, Row, StepDetail};
+use offload::offload;
 use providers::{ToolResult, Turn};
 use quick_cache::{Weighter, sync::Cache};
 use serde_json::Value;
 
 use super::{CONVERSATION_BYTES_MAX, Error, JsonWriter, Values};
-use crate::offload::offload;
 
 /// Maximum size of a tool output that a model sees, in bytes.
 const RESULT_BYTES_MAX: usize = 64 << 10;

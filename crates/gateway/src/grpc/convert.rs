@@ -8,6 +8,7 @@ use ::api::{
 };
 use ids::TraceContext;
 use machine::{SessionLimits, limits::VALUE_BYTES_MAX};
+use offload::offload;
 use prost::Message;
 use proto::api;
 use serde::Serialize;
@@ -32,7 +33,7 @@ pub(super) fn parse_value(what: &str, text: String) -> Result<Payload, ApiError>
         return parse_json(what, &text).map(Payload::Parsed);
     }
     crate::decoding::charge(text.len())?;
-    let read = edge::upload::blocking(text.len(), || Payload::read(text.into()));
+    let read = offload(text.len(), || Payload::read(text.into()));
     read.map_err(|error| ApiError::from_json(what, &error))
 }
 

@@ -11,6 +11,7 @@ use ::api::error::{self, ApiError};
 use consensus::{Group, Node};
 use futures_util::{Stream, StreamExt as _, stream};
 use machine::limits;
+use offload::offload;
 use prost::Message as _;
 use proto::{
     api::{
@@ -24,7 +25,7 @@ use tokio::{
     time::{Instant, Interval, interval_at},
 };
 use tonic::{Request, Response, Status, Streaming};
-use workers::{Connection, Hello, TaskId, TaskResult, ToWorker, blocking};
+use workers::{Connection, Hello, TaskId, TaskResult, ToWorker};
 
 use super::Service;
 use crate::state::Gateway;
@@ -146,7 +147,7 @@ async fn listen(
             () = &mut stopped => return,
         };
         let Ok(Some(message)) = message else { return };
-        let Ok(message) = blocking(joiner.received(), || joiner.join(message)) else { return };
+        let Ok(message) = offload(joiner.received(), || joiner.join(message)) else { return };
         match message.message {
             Some(from_worker::Message::Outcome(outcome)) => {
                 let Ok(id) = outcome.task.parse() else { return };
@@ -218,7 +219,7 @@ impl Outgoing {
         let messages = stream::iter([Message::Welcome(welcome)]).chain(batches.flat_map(stream::iter));
         let split = move |message: Message| {
             let message = api::ToWorker { message: Some(message) };
-            stream::iter(blocking(message.encoded_len(), || pieces::split(message, whole_max)))
+            stream::iter(offload(message.encoded_len(), || pieces::split(message, whole_max)))
         };
         messages.flat_map(split).map(Ok)
     }
@@ -267,9 +268,7 @@ impl Outgoing {
 
 fn to_message(order: ToWorker) -> Message {
     match order {
-        ToWorker::Task(assignment) => {
-            blocking(assignment.input.len(), || Message::Task((*assignment).into()))
-        }
+        ToWorker::Task(assignment) => offload(assignment.input.len(), || Message::Task((*assignment).into())),
         ToWorker::Fetched(fetched, _) => Message::Fetched(*fetched),
         ToWorker::Recorded(id) => Message::Recorded(id.text()),
         ToWorker::Saved(saved) => Message::Saved(saved),

@@ -53,6 +53,12 @@ pub fn chunk_digests(value: &Value) -> Vec<Digest> {
     extents(value).map(|extent| extent.chunk).filter(|chunk| seen.insert(*chunk)).collect()
 }
 
+/// A manifest for each extent of a manifest, so that its text can be read one chunk at a time.
+#[must_use]
+pub fn split_manifest(value: &Value) -> Vec<Value> {
+    extents(value).map(|extent| encode(core::iter::once(extent))).collect()
+}
+
 /// The extents of a manifest; none for JSON text.
 pub(super) fn extents(value: &Value) -> impl Iterator<Item = Extent> {
     let encoded: &[u8] = if is_chunked(value) { &value[1..] } else { &[] };

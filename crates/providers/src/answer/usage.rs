@@ -1,9 +1,10 @@
 //! The tokens of a call, from whatever its vendor reports.
 
+use offload::offload;
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
-use crate::{Request, Usage, blocking};
+use crate::{Request, Usage};
 
 /// Tokens as the vendor counts them. It may report them in parts; the latest value counts.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -102,7 +103,7 @@ pub(super) fn is_cut(request: &Request, tokens_read: u64, cutting: Cutting) -> b
     let fills_a_context = (tokens_read - 3..=tokens_read.saturating_add(1)).any(u64::is_power_of_two);
     let has_more_words = || {
         let words = || request.texts().flat_map(str::split_whitespace).count();
-        blocking::run(request.text_bytes(), words) as u64 > tokens_read
+        offload(request.text_bytes(), words) as u64 > tokens_read
     };
     let seems_longer = || estimate(request.text_bytes()) > tokens_read;
     match cutting {

@@ -1,9 +1,10 @@
 //! What an answer is found by.
 
 use ids::Digest;
+use offload::offload;
 use sha2::{Digest as _, Sha256};
 
-use crate::{Content, Request, ToolResult, Turn, blocking};
+use crate::{Content, Request, ToolResult, Turn};
 
 /// Digest of everything that an answer depends on. `endpoint` is where the provider is: nodes may know different ones
 /// by the same name.
@@ -11,7 +12,7 @@ use crate::{Content, Request, ToolResult, Turn, blocking};
 /// The request's correction and idempotency key are left out: an answer that was corrected is an answer to the same
 /// question.
 pub(crate) fn key(scope: &str, endpoint: &str, request: &Request) -> Digest {
-    blocking::run(request.text_bytes(), || digest(scope, endpoint, request))
+    offload(request.text_bytes(), || digest(scope, endpoint, request))
 }
 
 fn digest(scope: &str, endpoint: &str, request: &Request) -> Digest {

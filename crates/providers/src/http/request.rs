@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, convert::Infallible};
 
 use bytes::Bytes;
+use offload::offload;
 use reqwest::{
     Body, RequestBuilder,
     header::{CONTENT_LENGTH, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue},
@@ -11,7 +12,7 @@ use serde_json::{Map, Value};
 
 use super::HttpProvider;
 use crate::{
-    CallError, File, Header, Request, Secret, Settings, UNSUPPORTED_FILE, blocking,
+    CallError, File, Header, Request, Secret, Settings, UNSUPPORTED_FILE,
     dialect::{Dialect, Target},
     message,
 };
@@ -99,7 +100,7 @@ impl HttpProvider {
         let call = self.post(&request.model, &wire.path(&request.model), wire.query())?;
         let call = call.header("idempotency-key", dialect.idempotency_key(request));
         let call = call.header(CONTENT_TYPE, "application/json");
-        Ok(blocking::run(request.text_bytes(), || {
+        Ok(offload(request.text_bytes(), || {
             let mut body = dialect.body(self.target(request), request);
             if let Some(model) = self.settings.models.get(&request.model) {
                 fill(&mut body, &model.body);

@@ -2,11 +2,11 @@
 
 use std::borrow::Cow;
 
+use offload::offload;
 use serde::{Serialize, Serializer};
 use serde_json::Value;
 
 use super::Redactor;
-use crate::blocking;
 
 /// A JSON object that is written field by field. Its strings have none of the secrets that were known at its start.
 pub struct RedactedObject {
@@ -26,7 +26,7 @@ impl Redactor {
 impl RedactedObject {
     /// Adds a text.
     pub fn text(&mut self, name: &str, text: &str) {
-        blocking::run(text.len(), || write(&mut self.json, name, &redacted(text, &self.secrets)));
+        offload(text.len(), || write(&mut self.json, name, &redacted(text, &self.secrets)));
     }
 
     /// Adds a value, unless it is null. Do not add a large one on a thread of the runtime.

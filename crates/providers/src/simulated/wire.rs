@@ -17,13 +17,11 @@ use axum::{
     routing::{get, post},
 };
 use futures_util::{Stream, StreamExt as _, stream};
+use offload::offload;
 use serde_json::{Value, json};
 
 use super::{Fault, Outage, Vendor, files, reply};
-use crate::{
-    blocking,
-    dialect::{JSON_RULE, SCHEMA_INTRODUCTION},
-};
+use crate::dialect::{JSON_RULE, SCHEMA_INTRODUCTION};
 
 /// Maximum size of a request, in bytes.
 const REQUEST_BYTES_MAX: usize = 256 << 20;
@@ -52,11 +50,11 @@ pub(super) fn routes(vendor: Arc<Vendor>) -> Router {
 async fn answer(State(vendor): State<Arc<Vendor>>, body: Bytes, format: Format) -> Response {
     let counters = &vendor.counters;
     counters.calls.fetch_add(1, Ordering::Relaxed);
-    let Ok(request) = blocking::run(body.len(), || serde_json::from_slice::<Value>(&body)) else {
+    let Ok(request) = offload(body.len(), || serde_json::from_slice::<Value>(&body)) else {
         return refuse(format, StatusCode::BAD_REQUEST, "invalid_request_error", "the body is not JSON");
     };
-    let (prompt, described) = blocking::run(body.len(), || without_schema(prompt(&request)));
-    let (latency, fault) = vendor.draw_fault(blocking::run(prompt.len(), || reply::hash(&prompt)));
+    let (prompt, described) = offload(body.len(), || without_schema(prompt(&request)));
+    let (latency, fault) = vendor.draw_fault(offload(prompt.len(), || reply::hash(&prompt)));
     tokio::time::sleep(latency).await;
     let outage = *vendor.outage.lock();
     if outage == Some(Outage::Refuses) {

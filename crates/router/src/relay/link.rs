@@ -3,9 +3,9 @@
 use std::{convert::Infallible, sync::Arc};
 
 use axum::http::header;
-use edge::upload::blocking;
 use futures_util::{StreamExt as _, stream};
 use ids::RegionId;
+use offload::offload;
 use prost::Message as _;
 use proto::{
     api::{FromWorker, from_worker, to_worker, worker_service_client::WorkerServiceClient},
@@ -48,7 +48,7 @@ impl Link {
         let channel = router.clients.grpc.dedicated(region, node);
         // What a node of any release takes whole is not split.
         let split = |message: FromWorker| {
-            stream::iter(blocking(message.encoded_len(), || pieces::split(message, WHOLE_BYTES_MAX)))
+            stream::iter(offload(message.encoded_len(), || pieces::split(message, WHOLE_BYTES_MAX)))
         };
         let mut request = Request::new(ReceiverStream::new(outgoing).flat_map(split));
         let headers = caller.authorization.iter().map(|value| (header::AUTHORIZATION, value.clone()));
@@ -61,7 +61,7 @@ impl Link {
                 let mut incoming = client.work(request).await?.into_inner();
                 let mut joiner = Joiner::default();
                 while let Some(received) = incoming.message().await? {
-                    let received = blocking(joiner.received(), || joiner.join(received))?;
+                    let received = offload(joiner.received(), || joiner.join(received))?;
                     match received.message {
                         Some(to_worker::Message::Leave(_)) => region.avoid(node),
                         Some(message) => {

@@ -9,12 +9,12 @@ mod link;
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use api::ApiError;
-use edge::upload::blocking;
 use futures_util::{
     StreamExt as _,
     stream::{self, BoxStream},
 };
 use ids::{RegionId, SessionId};
+use offload::offload;
 use prost::Message as _;
 use proto::{
     api::{
@@ -76,7 +76,7 @@ impl WorkerService for Workers {
         tokio::spawn(relay.run(welcome, incoming, sender));
         let split = move |message: to_worker::Message| {
             let message = ToWorker { message: Some(message) };
-            stream::iter(blocking(message.encoded_len(), || pieces::split(message, whole_max)))
+            stream::iter(offload(message.encoded_len(), || pieces::split(message, whole_max)))
         };
         Ok(Response::new(ReceiverStream::new(outgoing).flat_map(split).map(Ok).boxed()))
     }
@@ -159,8 +159,8 @@ impl Relay {
                     let Ok(Some(received)) = received else { return };
                     heard_at = Instant::now();
                     let len = joiner.received();
-                    let Ok(received) = blocking(len, || joiner.join(received)) else { return };
-                    blocking(len, || self.handle_worker(received.message));
+                    let Ok(received) = offload(len, || joiner.join(received)) else { return };
+                    offload(len, || self.handle_worker(received.message));
                 }
                 // The worker learns the reason of a refusal when it connects again.
                 Some(event) = self.events.1.recv() => if self.handle_node(event).is_err() { return },

@@ -15,6 +15,7 @@ use machine::{
     Approval, Command, Decision, Durability, Event, EventData, InboxEntry, Key, Read, Refusal, Row,
     StepStatus,
 };
+use offload::offload;
 use tokio::task::block_in_place;
 
 use super::{Sessions, fingerprint, pending, show, shown::read_shown, steer::Request};
@@ -116,7 +117,7 @@ impl Sessions {
         let group = self.check_owner(tenant, id).await?;
         let len = if let Decision::Edit(value) = &decision { value.len() } else { 0 };
         self.check_size(group, "the value", len).await?;
-        let text = workers::blocking(len, || fingerprint::decision(&decision));
+        let text = offload(len, || fingerprint::decision(&decision));
         let parts = ["approve", target.step.unwrap_or_default(), &text].into_iter().chain(target.digest);
         let request = Request { tenant, key, parts: &parts.collect::<Vec<_>>() };
         let mut step = None;

@@ -7,6 +7,7 @@ use consensus::Group;
 use evaluator::{EvalRequest, EvalResponse};
 use ids::ShardId;
 use machine::{Definition, Feature, IfLocked, Key, Lock, Read as _, conversation_lock, limits};
+use offload::offload;
 use serde_json::Value;
 use tokio::task::block_in_place;
 
@@ -39,7 +40,7 @@ impl Sessions {
         }
         let lock_key = admission.lock.iter().map(|lock| &lock.key);
         let templates: Vec<&String> = lock_key.chain(admission.fairness.iter().map(|(key, _)| key)).collect();
-        let input = workers::blocking(start.input.unparsed_len(), || {
+        let input = offload(start.input.unparsed_len(), || {
             start.input = declared.inputs.complete_payload(std::mem::take(&mut start.input))?;
             Ok(start.input.small_fields(&|name| templates.iter().any(|template| template.contains(name))))
         });

@@ -203,7 +203,7 @@ pub(super) fn check_values(
     items: &std::collections::BTreeMap<ids::StepId, Vec<Bytes>>,
     mut is_valid: impl FnMut(&Bytes) -> bool,
 ) -> Result<()> {
-    if let Some(event) = events.iter().find(|event| !event.data.value().is_none_or(&mut is_valid)) {
+    if let Some(event) = events.iter().find(|event| !event.data.values().all(&mut is_valid)) {
         return Err(invalid(&format!("the value of event {} is not JSON", event.seq)));
     }
     match items.iter().find(|(_, items)| !items.iter().all(&mut is_valid)) {

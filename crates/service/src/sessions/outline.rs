@@ -12,8 +12,6 @@ use machine::{Definition, Key, OutputRef, Read, Row};
 const GAP: u8 = 0;
 /// Size at which a piece ends. It may be longer by one chunk or small value.
 const PIECE_BYTES: usize = 64 << 10;
-/// A stored manifest is a byte 0 and extents of this size. So that byte and any one of them are a manifest too.
-const EXTENT_BYTES: usize = 40;
 
 /// Rows in which the value of each event is a gap with its number.
 struct WithGaps<'a, R>(&'a R);
@@ -47,7 +45,7 @@ pub(super) struct Outline {
     session: SessionId,
     text: Bytes,
     /// The unread extents of the value that comes before `text`.
-    extents: Bytes,
+    extents: std::vec::IntoIter<Bytes>,
 }
 
 /// Appends an output to a text, with gaps for the values that it consists of. None of them is read.
@@ -67,7 +65,7 @@ pub(super) fn append(
 impl Outline {
     /// `text` is JSON, and what [`append`] has added.
     pub(super) fn new(session: SessionId, text: Vec<u8>) -> Self {
-        Self { session, text: text.into(), extents: Bytes::new() }
+        Self { session, text: text.into(), extents: Vec::new().into_iter() }
     }
 
     /// The next text or value; `None` at the end.
@@ -91,8 +89,7 @@ impl Outline {
     pub(super) fn next_piece(&mut self, rows: &impl Read) -> Result<Option<Vec<u8>>> {
         let mut piece = Vec::new();
         while piece.len() < PIECE_BYTES {
-            if !self.extents.is_empty() {
-                let manifest = Bytes::from([&[0][..], &self.extents.split_to(EXTENT_BYTES)[..]].concat());
+            if let Some(manifest) = self.extents.next() {
                 let written = rows.write_content(&manifest, &mut |text| {
                     piece.extend_from_slice(text);
                     true
@@ -102,7 +99,7 @@ impl Outline {
             }
             match self.next_part(rows)? {
                 Some(Part::Stored(stored)) if machine::is_chunked(&stored) => {
-                    self.extents = stored.slice(1..)
+                    self.extents = machine::split_manifest(&stored).into_iter();
                 }
                 Some(Part::Stored(text) | Part::Text(text)) => piece.extend_from_slice(&text),
                 None => break,

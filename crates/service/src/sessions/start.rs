@@ -12,6 +12,7 @@ use machine::{
     Admission, Command, Definition, Idempotency, Key, NodeKind, Outcome, Read, Refusal, Row, SessionRow,
     SessionStatus, StartSession, hash, limits,
 };
+use offload::offload;
 
 use super::{
     Sessions, fingerprint,
@@ -123,8 +124,7 @@ impl Sessions {
             ));
         }
         let len = start.input.unparsed_len();
-        let mut prepared =
-            workers::blocking(len, || self.prepare(tenant, id, (workflow, &definition), start))?;
+        let mut prepared = offload(len, || self.prepare(tenant, id, (workflow, &definition), start))?;
         self.check_size(group, "the input", prepared.input.len()).await?;
         prepared.admission = self.admission(group, declared.as_ref().unwrap_or(&start.begin)).await?;
         let (input, durability) = (prepared.input.clone(), prepared.durability);
@@ -137,7 +137,7 @@ impl Sessions {
             Ok(Outcome::Started { session, created }) => (session, created),
             Ok(_) => return Err(ApiError::new(error::INTERNAL, "unexpected outcome of a start")),
             Err(refused) if [error::KEY_REUSED.name, error::ID_REUSED.name].contains(&refused.code.name) => {
-                let earlier = workers::blocking(len, || self.find_started(group, tenant, id, start, &input));
+                let earlier = offload(len, || self.find_started(group, tenant, id, start, &input));
                 if earlier.is_none() {
                     self.until_all_durable(group).await?;
                 }

@@ -8,6 +8,7 @@ use api::{ApiError, Result, error};
 use consensus::Group;
 use ids::SessionId;
 use machine::{Command, Durability, Feature, Key, Read, hash};
+use offload::offload;
 use workflow::payload::Payload;
 
 use super::{Sessions, fingerprint};
@@ -99,7 +100,7 @@ impl Sessions {
         let group = self.check_owner(tenant, id).await?;
         let payload = payload.into_text();
         self.check_size(group, "the payload", payload.len()).await?;
-        let text = key.map(|_| workers::blocking(payload.len(), || fingerprint::value(&payload)));
+        let text = key.map(|_| offload(payload.len(), || fingerprint::value(&payload)));
         // Below feature level 3, shards recognize a repeated signal by this id alone.
         let signal = key.map_or_else(random::any, |key| hash(&[tenant, "signal", key]));
         let parts = ["signal", &name, text.as_deref().unwrap_or_default()];

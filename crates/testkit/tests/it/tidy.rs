@@ -8,9 +8,10 @@ use std::{
 };
 
 /// The crates that each crate may use. The diagram in docs/ARCHITECTURE.md is generated from this table and the next.
-const MAY_USE: [(&str, &[&str]); 35] = [
+const MAY_USE: [(&str, &[&str]); 36] = [
     ("ids", &[]),
     ("random", &[]),
+    ("offload", &[]),
     ("machine", &["ids"]),
     ("geo", &["ids", "machine"]),
     ("tls", &[]),
@@ -20,11 +21,11 @@ const MAY_USE: [(&str, &[&str]); 35] = [
     ("workflow", &["ids", "machine"]),
     ("evaluator", &["workflow"]),
     ("storage", &["ids", "machine", "proto"]),
-    ("providers", &["ids", "machine"]),
+    ("providers", &["ids", "machine", "offload"]),
     ("tools", &["providers", "workflow"]),
     ("consensus", &["ids", "machine", "proto", "random", "storage", "tls"]),
     ("memory", &["consensus", "ids", "machine", "redis-tier", "storage"]),
-    ("workers", &["consensus", "ids", "machine", "proto", "random", "workflow"]),
+    ("workers", &["consensus", "ids", "machine", "offload", "proto", "random", "workflow"]),
     (
         "engine",
         &[
@@ -33,6 +34,7 @@ const MAY_USE: [(&str, &[&str]); 35] = [
             "ids",
             "machine",
             "memory",
+            "offload",
             "proto",
             "providers",
             "random",
@@ -44,9 +46,9 @@ const MAY_USE: [(&str, &[&str]); 35] = [
     ),
     ("api", &["ids", "machine", "sla", "workflow"]),
     ("auth", &["api"]),
-    ("edge", &["api", "quic", "tls", "workflow"]),
+    ("edge", &["api", "offload", "quic", "tls", "workflow"]),
     ("dashboard", &["api"]),
-    ("router", &["api", "edge", "ids", "machine", "proto", "random", "sla", "tls"]),
+    ("router", &["api", "edge", "ids", "machine", "offload", "proto", "random", "sla", "tls"]),
     (
         "service",
         &[
@@ -58,6 +60,7 @@ const MAY_USE: [(&str, &[&str]); 35] = [
             "ids",
             "machine",
             "memory",
+            "offload",
             "proto",
             "providers",
             "random",
@@ -103,6 +106,7 @@ const MAY_USE: [(&str, &[&str]); 35] = [
             "edge",
             "ids",
             "machine",
+            "offload",
             "proto",
             "regions",
             "service",

@@ -10,6 +10,7 @@ use consensus::{
 use machine::{
     Command, Failure, FailureClass, Outcome, Pause, Read as _, Refusal, Resolution, ResolveStep, limits,
 };
+use offload::offload;
 use proto::{
     api::TaskWait,
     peer::{self, Empty, answer},
@@ -17,7 +18,7 @@ use proto::{
 use tokio::sync::oneshot;
 
 use super::{Ended, Matching, nodes::release_early};
-use crate::{Delivery, TaskId, TaskResult, blocking, until_durable};
+use crate::{Delivery, TaskId, TaskResult, until_durable};
 
 /// Who receives the result of a task.
 enum Receiver {
@@ -166,7 +167,7 @@ pub fn resolution(result: &TaskResult) -> Resolution {
     };
     let checked = |what: &str, json: &Bytes, resolution: fn(Bytes) -> Resolution| {
         // The node of the worker has checked its size.
-        match blocking(json.len(), || workflow::payload::normalize(json.clone())) {
+        match offload(json.len(), || workflow::payload::normalize(json.clone())) {
             Ok(value) => resolution(value),
             Err(error) => {
                 failed(FailureClass::Permanent, "malformed_output", format!("{what} is not JSON: {error}"))

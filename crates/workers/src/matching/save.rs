@@ -5,6 +5,7 @@ use machine::{
     Command, Failure, FailureClass, Feature, Outcome, Read as _, Refusal, Resolution, ResolveStep,
     SavedResult, StepDetail, limits,
 };
+use offload::offload;
 use proto::{
     api::{self, TaskFailure, saved_result::Result as Saved},
     peer::{self, Empty, answer},
@@ -15,7 +16,7 @@ use super::{
     outcome::{belongs_to, code},
 };
 use crate::{
-    TaskId, blocking,
+    TaskId,
     journal::{self, Bounds},
     until_durable,
 };
@@ -125,7 +126,7 @@ fn result(of: api::SavedResult) -> Result<SavedResult, String> {
     let name = of.name;
     let result = match of.result {
         Some(Saved::OutputJson(json)) => {
-            let value = blocking(json.len(), || workflow::payload::normalize(json.into()));
+            let value = offload(json.len(), || workflow::payload::normalize(json.into()));
             Ok(value.map_err(|error| format!("the result of {name:?} is not JSON: {error}"))?)
         }
         Some(Saved::Failure(TaskFailure { code, message, permanent })) => {

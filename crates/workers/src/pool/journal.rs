@@ -4,6 +4,7 @@ use std::{sync::Weak, time::Duration};
 
 use consensus::Group;
 use machine::Read as _;
+use offload::offload;
 use proto::{
     api::{Fetch, TaskFailure},
     pieces::{PIECE_BYTES_MAX, WHOLE_BYTES_MAX},
@@ -12,7 +13,7 @@ use tokio::time::{Instant, sleep};
 
 use super::Pool;
 use crate::{
-    Assignment, TaskId, blocking,
+    Assignment, TaskId,
     journal::{self, Bounds, Link, Missing, Page},
 };
 
@@ -96,7 +97,7 @@ fn read_marked(
     if !is_own || journal::mark(bounds.last, link.digest) != mark {
         return Err(Missing(bounds.last));
     }
-    let page = blocking(bounds.bytes_max, || journal::read(&view, id.session, bounds));
+    let page = offload(bounds.bytes_max, || journal::read(&view, id.session, bounds));
     view.check().map_err(|_| Missing(bounds.last))?;
     page
 }

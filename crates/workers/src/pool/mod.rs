@@ -19,6 +19,7 @@ use std::{
 
 use consensus::Peers;
 use ids::{NodeId, Position, ShardId};
+use offload::offload;
 use parking_lot::Mutex;
 use proto::{
     api::{self, TaskFailure, saved_result},
@@ -30,7 +31,7 @@ pub use self::connection::{Connection, Hello, ToWorker};
 pub(super) use self::limits::share_limits;
 use self::registry::{Loss, Registry, WaitingLeader};
 use crate::{
-    Assignment, Matching, QueueKey, TaskId, Timeouts, WorkerEntry, blocking,
+    Assignment, Matching, QueueKey, TaskId, Timeouts, WorkerEntry,
     delivery::LocalPool as _,
     request::{request, request_leader},
 };
@@ -202,7 +203,7 @@ impl Pool {
             if let Some(refused) = refusal {
                 break api::Saved { task: save.task.clone(), refused: Some(refused), journal: None };
             }
-            match self.save_at_leader(id, &tenant, blocking(longest, || save.clone())).await {
+            match self.save_at_leader(id, &tenant, offload(longest, || save.clone())).await {
                 Some(saved) => break saved,
                 None => tokio::time::sleep(RETRY_PAUSE).await,
             }
