@@ -94,7 +94,7 @@ class Cluster(unittest.TestCase):
         with self.assertRaisesRegex(OSError, ": 401 "):
             worker.call("GET", "/v1/sessions")
         metrics = "http://orchestra-0.orchestra-nodes.cluster.svc.cluster.local:7103/metrics"
-        self.assertIn("orchestra_workers", run("curl", "--silent", "--fail", metrics))
+        self.assertIn("orchestra_shards_led", run("curl", "--silent", "--fail", metrics))
 
     def test_2_a_trial_a_rollback_and_an_upgrade_fail_no_call(self):
         before = self.nodes.call("GET", "/v1/cluster")
