@@ -127,7 +127,7 @@ impl SetBudgetRequest {
                 "expected `cost_microusd`, `tokens` or both; DELETE removes a budget",
             ));
         }
-        let name = self.on_exceeded.as_deref().unwrap_or(OnExceeded::Pause.name());
+        let name = self.on_exceeded.as_deref().unwrap_or_else(|| OnExceeded::Pause.name());
         let on_exceeded = OnExceeded::ALL.into_iter().find(|option| option.name() == name);
         let on_exceeded =
             on_exceeded.ok_or_else(|| ApiError::invalid("on_exceeded: expected `pause` or `stop`"))?;

@@ -16,7 +16,7 @@ use crate::{
 pub static OPENAPI: LazyLock<String> = LazyLock::new(|| format!("{:#}\n", document()));
 
 const INTRODUCTION: &str = "Durable AI-agent sessions. Times are RFC 3339 in UTC, names of durations end in _ms, and \
-    values are limited to 256 KiB. If tokens are configured, every request needs one, except for health checks and \
+    values are limited to 64 MiB. If tokens are configured, every request needs one, except for health checks and \
     the other operations without security.";
 
 const RESOURCES: &[(&str, &[&dyn Describe])] = &[

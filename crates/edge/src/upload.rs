@@ -15,6 +15,8 @@ use tonic::Status;
 pub const PREFIX_LEN: usize = 5;
 /// Room behind a body, so that the defaults of a workflow can be added to its input in place.
 const SPARE_BYTES: usize = 4 << 10;
+/// Up to this size, the buffer of a body grows with what arrives.
+const GROWING_BYTES_MAX: usize = 256 << 10;
 
 /// The length that a body has announced; 0 if it has not.
 #[must_use]
@@ -57,7 +59,7 @@ impl Upload {
             return Err(sizes::too_large("the body", self.limit));
         }
         // Only a client that has sent much gets room for all that it has announced.
-        if self.received.len() > INLINE_BYTES_MAX {
+        if self.received.len() > GROWING_BYTES_MAX {
             self.received.reserve(piece.len() + declared_len(&self.body).min(self.limit) + SPARE_BYTES);
         }
         self.received.extend_from_slice(piece);

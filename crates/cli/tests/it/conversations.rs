@@ -32,8 +32,9 @@ fn chat(mut conversation: Value) -> Value {
 async fn repeating_model(request: String) -> axum::response::Response {
     let request: Value = request.parse().unwrap();
     let of_user = request["messages"].as_array().unwrap().iter().filter(|message| message["role"] == "user");
-    let said = of_user
-        .map(|message| message["content"].as_str().or(message["content"][0]["text"].as_str()).unwrap());
+    let said = of_user.map(|message| {
+        message["content"].as_str().or_else(|| message["content"][0]["text"].as_str()).unwrap()
+    });
     let said: Vec<&str> = said.collect();
     if said.last() == Some(&"small") && said.len() > SMALL_CONTEXT {
         let error = r#"{"error":{"type":"invalid_request_error","code":"context_length_exceeded"}}"#;

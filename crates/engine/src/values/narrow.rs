@@ -1,5 +1,4 @@
 //! Gives a step only the parts of its variables that its texts name, so that its cost does not depend on the rest.
-use offload::offload;
 
 #[cfg(test)]
 mod tests;
@@ -12,6 +11,7 @@ use std::{
 use evaluator::{EvalRequest, EvalResponse};
 use ids::ScopeId;
 use machine::{OutputRef, Read, limits};
+use offload::offload;
 use quick_cache::{Weighter, sync::Cache};
 use serde_json::{Value, json};
 use workflow::{
@@ -20,7 +20,6 @@ use workflow::{
 };
 
 use super::{Error, JsonWriter, Part, Values, indexed::unquoted};
-use crate::offload::offload;
 
 /// Maximum size of a value that names a member of another, in bytes. With a longer one, all members are read.
 const KEY_BYTES_MAX: usize = 4 << 10;

@@ -131,8 +131,8 @@ pub(crate) fn start() -> StartSession {
     }
 }
 
-pub(crate) fn commands() -> Vec<(String, Command)> {
-    let resolutions = [
+fn resolutions() -> [Resolution; 8] {
+    [
         Resolution::Completed("1".into()),
         Resolution::Failed {
             failure: failure(FailureClass::Transient),
@@ -145,7 +145,10 @@ pub(crate) fn commands() -> Vec<(String, Command)> {
         Resolution::Chosen(None),
         Resolution::Items(vec!["1".into(), "2".into()]),
         Resolution::Again(true),
-    ];
+    ]
+}
+
+pub(crate) fn commands() -> Vec<(String, Command)> {
     let decisions = [Decision::Approve, Decision::Edit("2".into()), Decision::Reject { reason: "no".into() }];
     let changes = [
         AlertChange::Breached { hold_ms: 30, value: "31".into() },
@@ -176,7 +179,7 @@ pub(crate) fn commands() -> Vec<(String, Command)> {
         Command::CheckDigest { agreed: None },
         Command::Finalize { machine_version: 2 },
     ];
-    all.extend(resolutions.into_iter().map(|of| resolve(of, Some(report()))));
+    all.extend(resolutions().into_iter().map(|of| resolve(of, Some(report()))));
     all.push(resolve(Resolution::Skipped, None));
     all.extend(decisions.into_iter().map(|decision| Command::Approve {
         session: session(),
