@@ -161,6 +161,10 @@ groups:
         expr: "max(orchestra_archive_waiting_seconds) > 900"
         labels: {rule: "archive failing", severity: warning, action: "bring back the store of the archive"}
         annotations: {summary: "archive failing: archive_waiting_seconds > 900", runbook_url: "http://127.0.0.1:7100/runbooks/archive-failing.md"}
+      - alert: OrchestraThreshold
+        expr: "max(orchestra_tenant_budget_share) > 0.799"
+        labels: {rule: "tenant budget", severity: warning, action: "run orchestra budgets list --all-tenants"}
+        annotations: {summary: "tenant budget: tenant_budget_share > 0.799", runbook_url: "http://127.0.0.1:7100/runbooks/tenant-budget.md"}
   - name: "orchestra: session initialization"
     rules:
       - record: orchestra:missed:share_1h
