@@ -141,6 +141,15 @@ fn list(nodes: &[NodeId]) -> String {
 }
 
 impl Node {
+    /// The new shards that have yet to apply their first entry, and so are still at the lowest feature level.
+    pub fn founding_shards(&self) -> impl Iterator<Item = ShardId> {
+        let is_founding = |group: &&Group| {
+            let is_new = group.latest().shard().position == Position::default();
+            is_new && group.is_owned() && group.members().len() == 1
+        };
+        self.groups().values().filter(is_founding).map(Group::shard)
+    }
+
     /// The release of every node, as far as this one knows.
     #[must_use]
     pub fn releases(&self) -> BTreeMap<NodeId, Release> {

@@ -23,6 +23,33 @@ fn new_node_creates_a_cluster_only_on_request() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn new_cluster_on_a_slow_disk_is_ready_only_at_the_newest_feature_level() {
+    if Command::new("strace").arg("--version").output().is_err() {
+        return testkit::not_run("strace");
+    }
+    let slow_syncs = "strace --daemonize --follow-forks --seccomp-bpf --output=/dev/null --trace=fdatasync \
+                      --inject=fdatasync:delay_enter=100ms";
+    let temp = tempfile::tempdir().unwrap();
+    let spec = NodeSpec {
+        directory: temp.path().join("node"),
+        http: free_address().unwrap(),
+        grpc: free_address().unwrap(),
+        peer: free_address().unwrap(),
+        command: slow_syncs.split_whitespace().map(str::to_owned).collect(),
+        program: None,
+        name: String::new(),
+        join: Vec::new(),
+        config: "[node]\nshards = 1\n".to_owned(),
+        env: Vec::new(),
+    };
+    let (mut node, url) = (NodeProcess::spawn(&spec).unwrap(), format!("http://{}", spec.http));
+    let http = testkit::client(None, None).unwrap().build().unwrap();
+    node.until_ready(&http, &url).await.unwrap();
+    let status: Value = http.get(format!("{url}/v1/cluster")).send().await.unwrap().json().await.unwrap();
+    assert_eq!(status["feature_level"], machine::MACHINE_VERSION, "{status}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn founder_with_an_empty_disk_rejoins_its_cluster() {
     let temp = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start(temp.path(), 3, "").await.unwrap();

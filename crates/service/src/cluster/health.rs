@@ -28,6 +28,7 @@ impl Cluster {
                 }
             })
             .collect();
+        errors.extend(self.node().founding_shards().map(|shard| format!("shard {shard}: being founded")));
         if self.node().groups().values().any(|group| group.is_owned() && !group.may_act()) {
             errors.push("waiting to learn whether the partner has taken over".to_owned());
         }
