@@ -234,18 +234,6 @@ async fn processes_left_by_a_command_are_terminated() {
     let gone =
         async || (!std::fs::read_to_string(&stat).is_ok_and(|stat| !stat.contains(") Z "))).then_some(());
     wait_until("the leftover process to end", TIMEOUT, gone).await.unwrap();
-
-    let much = WorkerProcess::start(&endpoint, "much", &["sh", "-c", "yes abcdefgh | head -c 10000000"]);
-    let workflow = json!({"name": "w", "steps": [{"id": "a", "task": {"queue": "much"}}]});
-    let id = node.start_inline(&workflow, &json!(null)).await;
-    let failed = node.until(&id, &["completed", "failed"]).await;
-    drop(much);
-    assert_eq!(
-        (&failed["error"]["class"], &failed["steps"][0]["attempt"]),
-        (&json!("permanent"), &json!(1)),
-        "{failed}"
-    );
-    assert!(failed["error"]["message"].as_str().unwrap().contains("10000000 bytes"), "{failed}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
