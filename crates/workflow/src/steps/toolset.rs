@@ -3,6 +3,7 @@
 use super::{
     Action, Task,
     agent::Tool,
+    branch::{Branch, Case},
     http::Http,
     mcp::{Mcp, Server},
     wait::{Wait, WaitFor},
@@ -171,6 +172,10 @@ fn mcp_tools(tree: &Tree, reader: Reader<'_>) -> Option<Vec<Tool>> {
 pub(crate) fn with_list_steps(steps: Vec<Step>) -> Vec<Step> {
     let mut all = Vec::with_capacity(steps.len());
     for mut next in steps {
+        if next.recover.is_some() && needs_lists(&next) {
+            all.push(recovered_together(next));
+            continue;
+        }
         if let Some(Action::Agent(agent)) = &mut next.action {
             let mut queues: Vec<String> = Vec::new();
             for tool in agent.tools.iter_mut().filter_map(|tool| tool.mcp.as_mut()) {
@@ -183,7 +188,7 @@ pub(crate) fn with_list_steps(steps: Vec<Step>) -> Vec<Step> {
                     let list = step(text(&id, next.id.at), Action::Task(Box::new(task)));
                     // The first of them waits for what the agent did. The others and the agent follow in order.
                     let (after, when, retry) = (next.after.take(), next.when.clone(), next.retry.clone());
-                    all.push(Step { after, when, retry, ..list });
+                    all.push(Step { after, when, retry, timeout: next.timeout.clone(), ..list });
                 }
                 tool.listing = Some(Listing { source: ListSource::Step(id), tool: tool.tool.clone() });
             }
@@ -191,6 +196,20 @@ pub(crate) fn with_list_steps(steps: Vec<Step>) -> Vec<Step> {
         all.push(next);
     }
     all
+}
+
+fn needs_lists(step: &Step) -> bool {
+    let Some(Action::Agent(agent)) = &step.action else { return false };
+    agent.tools.iter().filter_map(|tool| tool.mcp.as_ref()).any(|tool| tool.queue.is_some())
+}
+
+/// A `recover` covers only its own step. So a branch takes the agent's place, with the agent and its tasks inside.
+fn recovered_together(mut agent: Step) -> Step {
+    let id = agent.id.clone();
+    let (after, when, recover) = (agent.after.take(), agent.when.take(), agent.recover.take());
+    let case = Case { when: text("true", id.at), steps: with_list_steps(vec![agent]).into() };
+    let branch = Branch { cases: vec![case], otherwise: None };
+    Step { after, when, recover, ..step(id, Action::Branch(Box::new(branch))) }
 }
 
 fn step(id: Text, action: Action) -> Step {

@@ -35,6 +35,19 @@ fn calls_compile_to_steps_that_wait_for_feature_level_4() {
 }
 
 #[test]
+fn recover_and_timeout_of_an_agent_cover_the_task_that_lists_its_tools() {
+    let fields = "after: [first]\n    timeout: 9s\n    recover: {steps: [{id: why, value: error}]}";
+    let definition = workflow::compile("w", &SOURCE.replace("after: [first]", fields)).unwrap();
+    let outer = &definition.nodes[3];
+    assert_eq!((outer.name.as_str(), &outer.after[..], outer.recover.is_some()), ("desk", &[0][..], true));
+    let [list, agent] = &definition.nodes[4..6] else { panic!("two steps inside") };
+    assert_eq!((list.name.as_str(), agent.name.as_str()), ("desk_tools_1", "desk"));
+    assert_ne!(list.block, outer.block);
+    assert_eq!((list.block, list.timeout_ms, agent.timeout_ms), (agent.block, 9_000, 9_000));
+    assert!(agent.recover.is_none());
+}
+
+#[test]
 fn mistakes_in_calls_are_reported() {
     for (from, to, expected) in [
         ("h.example/{{ input }}", "{{ input }}", "a URL must have a fixed host"),
