@@ -224,9 +224,11 @@ fn body_value(media_type: &str, mut body: Vec<u8>, secrets: &Spellings) -> Resul
     }
     let format = media_type.rsplit(['/', '+']).next().unwrap_or_default();
     if format == "json" {
-        footprint::check(&body)
+        // Some servers send a byte order mark, which is no part of JSON.
+        let json = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body.as_slice());
+        footprint::check(json)
             .map_err(|error| Error::permanent("output_too_large", format!("the response: {error}")))?;
-        if let Ok(value) = workflow::json::parse(&body) {
+        if let Ok(value) = workflow::json::parse(json) {
             return Ok(value);
         }
     }
@@ -247,6 +249,12 @@ fn body_value(media_type: &str, mut body: Vec<u8>, secrets: &Spellings) -> Resul
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn json_may_begin_with_a_byte_order_mark() {
+        let value = body_value("application/json", "\u{feff}[1]".into(), &Spellings::default());
+        assert_eq!(value.unwrap(), json!([1]));
+    }
 
     #[test]
     fn a_body_is_json_or_text_or_a_file() {
