@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use testkit::wait_until;
 
 use crate::{
-    children::{apply, for_each},
+    children::{apply, for_each, until_children},
     fixture::{Fixture, TIMEOUT},
     tools::calls,
 };
@@ -67,6 +67,22 @@ async fn a_tree_pauses_after_one_call_too_many_and_a_decision_counts_once() {
         .unwrap();
     node.until(&id, &["completed"]).await;
     assert_eq!(calls(&node).await, 4);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn resuming_the_child_of_a_paused_session_names_the_parent() {
+    let node = Fixture::start("").await;
+    let steps = json!([{"id": "one", "agent": {"role": "writer", "prompt": "One"}},
+        {"id": "two", "agent": {"role": "writer", "prompt": "Two"}}]);
+    apply(&node, &json!({"name": "write", "steps": steps})).await;
+    let book = json!({"name": "book", "steps": [{"id": "all", "child": {"workflow": "write"}}]});
+    let id = start(&node, &book, &json!({"tokens": 1, "on_exceeded": "pause"})).await;
+    until_paused(&node).await;
+    let child = until_children(&node, &id, "waiting", 1).await.remove(0);
+    let (path, raise) = (format!("/v1/sessions/{child}/resume"), json!({"raise": {"tokens": 9_000}}));
+    let (_, refused) = node.post(&path, &raise).await;
+    assert_eq!(refused["code"], "has_parent", "{refused}");
+    assert!(refused["detail"].as_str().unwrap().contains(&id), "{refused}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

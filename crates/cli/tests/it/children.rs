@@ -23,7 +23,7 @@ pub(crate) fn for_each(workflow: &str) -> Value {
 }
 
 /// The ids of a session's children, once there are this many with a status.
-async fn until_children(node: &Fixture, parent: &str, status: &str, count: usize) -> Vec<String> {
+pub(crate) async fn until_children(node: &Fixture, parent: &str, status: &str, count: usize) -> Vec<String> {
     let listed = wait_until("the children", TIMEOUT, async || {
         let (_, page) = node.get(&format!("/v1/sessions?parent={parent}&status={status}")).await;
         let ids = page["sessions"].as_array()?.iter().map(|child| child["id"].as_str().unwrap().to_owned());

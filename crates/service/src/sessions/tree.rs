@@ -71,8 +71,10 @@ impl Sessions {
         let request = Request { tenant, key, parts: &parts };
         self.shards.read(group).await?;
         let (row, _) = self.owned(&group.latest(), tenant, id)?;
-        // What is added does not matter for the budget of the tenant: the machine says whom to ask.
-        if row.paused().is_some_and(|paused| !paused.reason.is_tenant_budget())
+        // What is added does not matter for the budget of the tenant or the parent: the machine says whom to ask.
+        if row
+            .paused()
+            .is_some_and(|paused| !paused.reason.is_tenant_budget() && !paused.reason.is_inherited())
             && !request.was_applied(&group.latest(), id)
         {
             self.check_raise(&raise, row.limits, row.extended_ms)?;
