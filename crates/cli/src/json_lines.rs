@@ -188,6 +188,31 @@ impl ListFilter {
     }
 }
 
+/// Decodes a whole file of JSON, which may have the same encodings, and drops its byte order mark.
+pub(crate) fn decode(bytes: Vec<u8>) -> anyhow::Result<String> {
+    let mut text = match Encoding::detect(&bytes[..bytes.len().min(4)])? {
+        Encoding::Utf8 => from_utf8(bytes)?,
+        encoding @ Encoding::Utf16(_) => {
+            let (mut rest, mut text) = (bytes.as_slice(), String::new());
+            while let Some(line) = encoding.read_line(&mut rest, None)? {
+                text.push_str(&line);
+            }
+            text
+        }
+    };
+    if text.starts_with('\u{feff}') {
+        text.remove(0);
+    }
+    Ok(text)
+}
+
+fn from_utf8(bytes: Vec<u8>) -> anyhow::Result<String> {
+    String::from_utf8(bytes).map_err(|error| {
+        let byte = error.utf8_error().valid_up_to() + 1;
+        anyhow!("byte {byte} is not UTF-8: save the file as UTF-8")
+    })
+}
+
 #[derive(Debug, Clone, Copy)]
 enum Encoding {
     Utf8,
@@ -226,10 +251,7 @@ impl Encoding {
                     }
                     bytes.extend(piece.into_iter().filter(|byte| keeps(u16::from(*byte))));
                 }
-                String::from_utf8(bytes).map_err(|error| {
-                    let byte = error.utf8_error().valid_up_to() + 1;
-                    anyhow!("byte {byte} is not UTF-8: save the file as UTF-8")
-                })?
+                from_utf8(bytes)?
             }
             Self::Utf16(unit) => {
                 const INVALID: &str = "not UTF-16 like the start of the file: save the file as UTF-8";

@@ -57,6 +57,16 @@ pub(crate) fn content(text: &str) {
     if std::io::stdout().is_terminal() { line(text) } else { write_line(text) }
 }
 
+/// The same for the content of a file, to which no line end is added.
+pub(crate) fn file_content(bytes: &[u8]) {
+    let mut stdout = std::io::stdout();
+    if stdout.is_terminal() {
+        line(String::from_utf8_lossy(bytes));
+    } else {
+        check_written(stdout.write_all(bytes).and_then(|()| stdout.flush()));
+    }
+}
+
 /// Prints text that arrives in pieces, which may end within a line or a character.
 #[derive(Default)]
 pub(crate) struct Pieces {

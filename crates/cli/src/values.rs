@@ -7,9 +7,14 @@ use std::{
 };
 
 use anyhow::{Context as _, bail, ensure};
-use base64::{Engine as _, engine::general_purpose::STANDARD};
+use base64::{
+    Engine as _,
+    engine::general_purpose::{STANDARD, STANDARD_NO_PAD},
+};
 use machine::limits::LARGE_VALUE_BYTES_MAX;
 use serde_json::{Value, json};
+
+use crate::json_lines;
 
 /// Media types by the bytes that their files begin with.
 const SIGNATURES: [(&[u8], &str); 7] = [
@@ -22,7 +27,7 @@ const SIGNATURES: [(&[u8], &str); 7] = [
     (b"OggS\0", "audio/ogg"),
 ];
 /// Media types by extension, for files that their first bytes do not tell apart.
-const EXTENSIONS: [(&str, &str); 15] = [
+const EXTENSIONS: [(&str, &str); 18] = [
     ("pdf", "application/pdf"),
     ("json", "application/json"),
     ("xml", "application/xml"),
@@ -30,11 +35,14 @@ const EXTENSIONS: [(&str, &str); 15] = [
     ("docx", "application/vnd.openxmlformats-officedocument.wordprocessingml.document"),
     ("xlsx", "application/vnd.openxmlformats-officedocument.spreadsheetml.sheet"),
     ("pptx", "application/vnd.openxmlformats-officedocument.presentationml.presentation"),
+    ("txt", "text/plain"),
     ("csv", "text/csv"),
     ("html", "text/html"),
     ("md", "text/markdown"),
     ("svg", "image/svg+xml"),
     ("webp", "image/webp"),
+    ("heic", "image/heic"),
+    ("heif", "image/heif"),
     ("mp3", "audio/mpeg"),
     ("wav", "audio/wav"),
     ("mp4", "video/mp4"),
@@ -62,8 +70,15 @@ pub(crate) fn read(what: &str, argument: &str) -> anyhow::Result<Value> {
         Some(path) => read_file(Path::new(path), LARGE_VALUE_BYTES_MAX),
         None => Ok(argument.as_bytes().to_vec()),
     };
-    let text = text.with_context(|| format!("{what} {argument}"))?;
-    workflow::json::parse(&text).with_context(|| format!("{what}: expected JSON"))
+    let text = text.and_then(json_lines::decode).with_context(|| format!("{what} {argument}"))?;
+    ensure!(!text.trim().is_empty(), "{what}: expected JSON, but it is empty");
+    workflow::json::parse(text.as_bytes()).with_context(|| {
+        if Path::new(argument).is_file() {
+            format!("{what}: expected JSON; to read that file, write @{argument}")
+        } else {
+            format!("{what}: expected JSON")
+        }
+    })
 }
 
 fn read_file(path: &Path, limit: usize) -> anyhow::Result<Vec<u8>> {
@@ -115,10 +130,19 @@ fn media_type(path: &Path, content: &[u8]) -> &'static str {
 /// What to write for a value: the bytes of a file object, a string as it is, and anything else as JSON.
 pub(crate) fn content(value: &Value) -> anyhow::Result<Vec<u8>> {
     match (value, value["media_type"].is_string(), value["base64"].as_str()) {
-        (_, true, Some(encoded)) => STANDARD.decode(encoded).context("the field `base64` of the file"),
+        (_, true, Some(encoded)) => decode(encoded).context("the field `base64` of the file"),
         (Value::String(text), ..) => Ok(text.clone().into_bytes()),
         _ => Ok(serde_json::to_vec(value)?),
     }
+}
+
+/// Like agents, accepts line breaks, the alphabet for URLs and missing padding.
+fn decode(encoded: &str) -> Result<Vec<u8>, base64::DecodeError> {
+    STANDARD.decode(encoded).or_else(|error| {
+        let digits = encoded.split_ascii_whitespace().collect::<String>().replace('-', "+").replace('_', "/");
+        // Only the first error has an offset in the field.
+        STANDARD_NO_PAD.decode(digits.trim_end_matches('=')).map_err(|_| error)
+    })
 }
 
 #[cfg(test)]
@@ -131,9 +155,41 @@ mod tests {
             ("scan.md", &b"%PDF-1.7"[..], "application/pdf"),
             ("table.CSV", &b"a,b"[..], "text/csv"),
             ("notes", &b"a"[..], "text/plain"),
+            ("notes.txt", &b"caf\xe9"[..], "text/plain"),
+            ("IMG_0001.HEIC", &b"\0\0\0\x18ftypheic"[..], "image/heic"),
             ("core", &b"\xff\0"[..], "application/octet-stream"),
         ] {
             assert_eq!(media_type(Path::new(name), content), expected);
+        }
+    }
+
+    #[test]
+    fn json_is_read_as_windows_writes_it() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("input.json");
+        let read_back = |bytes: &[u8]| {
+            std::fs::write(&path, bytes).unwrap();
+            read("--input", &format!("@{}", path.display())).map_err(|error| format!("{error:#}"))
+        };
+        let text = "\u{feff}{\r\n  \"name\": \"Zoë 😀\"\r\n}\r\n";
+        let utf16 = |bytes: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(bytes).collect();
+        for bytes in [text.as_bytes().to_vec(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)] {
+            assert_eq!(read_back(&bytes), Ok(json!({"name": "Zoë 😀"})));
+        }
+        assert!(read_back(b"\"caf\xe9\"").unwrap_err().contains("byte 5 is not UTF-8"));
+        assert!(read_back(b"\n").unwrap_err().contains("it is empty"));
+        let without_at = read("--input", path.to_str().unwrap()).unwrap_err();
+        assert!(without_at.to_string().contains("write @"), "{without_at}");
+    }
+
+    #[test]
+    fn a_file_is_saved_from_any_base64_that_agents_read() {
+        let saved = |base64: &str| content(&json!({"media_type": "image/png", "base64": base64}));
+        for base64 in ["+/+/YQ==", "-_-_YQ", "+/+/\r\nYQ==\n"] {
+            assert_eq!(saved(base64).unwrap(), b"\xfb\xff\xbfa");
+        }
+        for base64 in ["YQ==YQ==", "YW!j", "YWJjZ"] {
+            assert!(saved(base64).is_err(), "{base64}");
         }
     }
 }

@@ -1,19 +1,19 @@
 //! `sessions save`: writes a value of a session, or a file in it, to disk.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 use api::{approvals, events, sessions};
 use clap::Args;
 use serde_json::Value;
 
-use crate::{Remote, values};
+use crate::{Remote, output, values};
 
 #[derive(Debug, Args)]
 pub(crate) struct SaveArgs {
     /// Session id.
     id: String,
-    /// File to write. It is replaced if it exists.
+    /// File to write, or `-` for standard output. It is replaced if it exists.
     path: PathBuf,
     /// Save only this part of the value, as a JSON Pointer such as /report or /pages/0.
     #[arg(long, value_name = "POINTER")]
@@ -42,5 +42,10 @@ pub(super) async fn save(args: SaveArgs) -> anyhow::Result<()> {
             "--at {pointer}: the value has no such part; expected a JSON Pointer, such as /report or /pages/0"
         )
     })?;
-    std::fs::write(&args.path, values::content(part)?).with_context(|| args.path.display().to_string())
+    let content = values::content(part)?;
+    if args.path == Path::new("-") {
+        output::file_content(&content);
+        return Ok(());
+    }
+    std::fs::write(&args.path, content).with_context(|| args.path.display().to_string())
 }

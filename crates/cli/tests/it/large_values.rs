@@ -204,6 +204,8 @@ async fn a_file_goes_through_the_command_line_byte_for_byte() {
     let saved = run(&node, &["sessions", "save", id, "copy.pdf", "--at", "/document"]);
     assert!(saved.status.success(), "{}", text(&saved));
     assert!(std::fs::read(node.directory().join("copy.pdf")).unwrap() == pdf);
+    let piped = run(&node, &["sessions", "save", id, "-", "--at", "/document"]);
+    assert!(piped.stdout == pdf && !node.directory().join("-").exists());
     let missing = run(&node, &["sessions", "save", id, "copy.pdf", "--at", "/nothing"]);
     assert!(text(&missing).contains("no such part"), "{}", text(&missing));
 }

@@ -40,6 +40,8 @@ class Values(unittest.IsolatedAsyncioTestCase):
         self.assertEqual(sent[0], {"media_type": "text/csv", "base64": "YSxi", "name": "table.CSV"})
         self.assertEqual(sent[1], {"media_type": "application/pdf", "base64": "JVBERi0x"})
         self.assertEqual([file["media_type"] for file in sent[2:]], ["application/octet-stream", "image/x"])
+        by_name = [File(b"\xff", name=name).media_type for name in ("a.HEIC", "a.txt")]
+        self.assertEqual(by_name, ["image/heic", "text/plain"])
         self.assertEqual(File.from_json(sent[0]), table)
         for bad in (None, {"base64": "YQ=="}, {**sent[0], "base64": "YQ=!"}, {**sent[0], "name": 1}):
             with self.assertRaisesRegex(ValueError, "file"):

@@ -292,6 +292,7 @@ test("a file has the media type of its content or name, and only valid ones are 
     [typeOf("%PDF-1.7", "a.md"), typeOf("a", "a.CSV"), typeOf("a"), typeOf("\xff")],
     ["application/pdf", "text/csv", "text/plain", "application/octet-stream"],
   );
+  assert.deepEqual([typeOf("\xff", "a.HEIC"), typeOf("\xff", "a.txt")], ["image/heic", "text/plain"]);
   assert.equal(
     await stringify(new File(Uint8Array.of(0, 97).subarray(1)), "it"),
     '{"media_type":"text/plain","base64":"YQ=="}',
