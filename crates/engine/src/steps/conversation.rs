@@ -175,15 +175,17 @@ impl Conversation {
             if !is_too_long || self.settings.on_overflow == OnOverflow::Fail || self.sent.is_empty() {
                 return answer;
             }
-            self.halve(&mut request.messages);
+            self.halve(&mut request);
             caller.timeout = caller.timeout.map(|left| left.saturating_sub(took));
             (refused, was_asked) = (answer.report, answer.asked);
         }
     }
 
     /// Removes the oldest exchanges until half of the tokens are left. The last one goes only when it is alone.
-    fn halve(&mut self, messages: &mut Vec<Message>) {
-        let (start, count) = (messages.len() - 2 * self.sent.len(), self.sent.len());
+    fn halve(&mut self, request: &mut Request) {
+        // A vendor may refuse a key that it has seen with another body, or repeat its refusal.
+        request.idempotency_key.push_str("/h");
+        let (start, count) = (request.messages.len() - 2 * self.sent.len(), self.sent.len());
         let mut tokens: u64 = self.sent.iter().sum();
         let half = tokens / 2;
         while let Some(oldest) = self.sent.pop_front() {
@@ -192,7 +194,7 @@ impl Conversation {
                 break;
             }
         }
-        messages.drain(start..start + 2 * (count - self.sent.len()));
+        request.messages.drain(start..start + 2 * (count - self.sent.len()));
     }
 
     /// A sentence for the report, if the request lacks any exchange.
@@ -294,11 +296,22 @@ mod tests {
         let given = Message { role: Role::System, content: Vec::new() };
         request.messages.insert(0, given.clone());
         for first in [5_u64, 6] {
-            conversation.halve(&mut request.messages);
+            conversation.halve(&mut request);
             assert_eq!(conversation.first(), first);
             assert_eq!(request.messages[1].content, [Content::Text(first.to_string())]);
         }
-        conversation.halve(&mut request.messages);
+        conversation.halve(&mut request);
         assert_eq!((conversation.first(), request.messages), (7, vec![given]));
+    }
+
+    #[test]
+    fn a_shorter_request_has_another_idempotency_key() {
+        let (mut conversation, mut request) = joined(1, &[10; 4]);
+        let mut keys = Vec::new();
+        for _ in 0..3 {
+            keys.push(request.idempotency_key.clone());
+            conversation.halve(&mut request);
+            assert!(!keys.contains(&request.idempotency_key), "{keys:?}");
+        }
     }
 }
