@@ -11,10 +11,13 @@ use futures_util::{FutureExt as _, future::FusedFuture as _};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use tokio::sync::{mpsc, oneshot};
 
-use super::{inbox::whole_value, stream::show_tokens};
+use super::{
+    inbox::whole_value,
+    stream::{HeldLines, show_tokens},
+};
 use crate::{
     client::{Client, Problem, Streamed},
-    output::{escape, floods, line, prompt, text, warn},
+    output::{escape, floods, fragment, prompt, text, warn},
 };
 
 /// How long the last tokens may take, once the session has ended.
@@ -33,7 +36,7 @@ enum Change {
 /// and no tokens unless `shown`, so that programs can parse the output.
 pub(super) async fn follow(client: &Client, id: &str, shown: bool) -> anyhow::Result<()> {
     let mut progress = Progress::new(shown);
-    let bar = progress.bar.clone();
+    let (bar, held) = (progress.bar.clone(), HeldLines::default());
     let (waits, waiting) = mpsc::unbounded_channel();
     let following = client.follow(id, 0, |item, _| {
         let change = match item {
@@ -42,7 +45,7 @@ pub(super) async fn follow(client: &Client, id: &str, shown: bool) -> anyhow::Re
                 Change::Restarted
             }
             Streamed::Event(event) => {
-                progress.event(event);
+                progress.event(event, &held);
                 match &*event.kind {
                     "wait_started" | "task_suspended" => Change::Waiting,
                     "session_paused" => {
@@ -60,7 +63,7 @@ pub(super) async fn follow(client: &Client, id: &str, shown: bool) -> anyhow::Re
     });
     let tokens = async {
         if shown {
-            show_tokens(client, id, bar.as_ref()).await;
+            show_tokens(client, id, bar.as_ref(), &held).await;
         }
     };
     let mut tokens = Box::pin(tokens.fuse());
@@ -71,6 +74,7 @@ pub(super) async fn follow(client: &Client, id: &str, shown: bool) -> anyhow::Re
     }
     if !tokens.is_terminated() && tokio::time::timeout(TOKENS_TIMEOUT, tokens).await.is_err() {
         prompt("\n");
+        fragment(&held.release(false));
     }
     progress.end();
     Ok(())
@@ -228,7 +232,7 @@ impl Progress {
         (self.done, self.tokens, self.cost_microusd) = (0, 0, 0);
     }
 
-    fn event(&mut self, event: &Event) {
+    fn event(&mut self, event: &Event, held: &HeldLines) {
         let (kind, step) = (&*event.kind, text(&event.step));
         let code = || text(&event.data["error"]["code"]);
         let text = match kind {
@@ -256,7 +260,7 @@ impl Progress {
                 self.done, self.tokens
             ));
         } else if self.lines {
-            line(format!("  {text}"));
+            fragment(&held.add(&format!("  {text}")));
         }
     }
 

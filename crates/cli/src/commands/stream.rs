@@ -1,6 +1,9 @@
 //! Shows the stream of a session: for `sessions stream`, and beside the progress of `start --wait`.
 
-use std::collections::BTreeSet;
+use std::{
+    collections::BTreeSet,
+    sync::{Mutex, PoisonError},
+};
 
 use api::stream::StreamItem;
 use indicatif::ProgressBar;
@@ -28,13 +31,44 @@ pub(super) async fn run(id: &str, after: Option<String>, remote: &Remote) -> any
     result
 }
 
+/// Lines of progress that wait for the end of a line of tokens, because a log often has both standard streams.
+#[derive(Default)]
+pub(super) struct HeldLines {
+    /// `None` unless a line of tokens is unfinished.
+    lines: Mutex<Option<String>>,
+}
+
+impl HeldLines {
+    /// What to print now for a line of progress.
+    pub(super) fn add(&self, line: &str) -> String {
+        let mut lines = self.lines.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(held) = lines.as_mut() else { return format!("{line}\n") };
+        held.extend([line, "\n"]);
+        String::new()
+    }
+
+    /// What to print after tokens, which may have left their line unfinished.
+    pub(super) fn release(&self, is_unfinished: bool) -> String {
+        let mut lines = self.lines.lock().unwrap_or_else(PoisonError::into_inner);
+        let held = lines.take().unwrap_or_default();
+        if !is_unfinished {
+            return held;
+        }
+        *lines = Some(held);
+        String::new()
+    }
+}
+
 /// Prints the stream of a session to standard error, above the progress line if there is one.
-pub(super) async fn show_tokens(client: &Client, id: &str, bar: Option<&ProgressBar>) {
+pub(super) async fn show_tokens(client: &Client, id: &str, bar: Option<&ProgressBar>, held: &HeldLines) {
     let bar = bar.filter(|bar| !bar.is_hidden());
     let (mut lines, mut unprinted) = (Lines { skips_revisions: true, ..Lines::default() }, String::new());
     let followed = client.stream(id, None, |item, _| {
         let text = lines.render(item);
-        let Some(bar) = bar else { return prompt(&text) };
+        let Some(bar) = bar else {
+            prompt(&text);
+            return fragment(&held.release(lines.open.is_some()));
+        };
         // It is hidden while a question waits for its answer.
         if bar.is_hidden() {
             if unprinted.len() < DEFERRED_BYTES_MAX {
@@ -65,7 +99,10 @@ pub(super) async fn show_tokens(client: &Client, id: &str, bar: Option<&Progress
             bar.set_prefix("");
             bar.suspend(|| prompt(&unprinted));
         }
-        None => prompt(&unprinted),
+        None => {
+            prompt(&unprinted);
+            fragment(&held.release(false));
+        }
     }
 }
 
@@ -136,6 +173,14 @@ impl Lines {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn progress_waits_for_the_end_of_a_line_of_tokens() {
+        let held = HeldLines::default();
+        assert_eq!(held.add("a"), "a\n");
+        assert_eq!([held.release(true), held.add("b"), held.release(true), held.add("c")].concat(), "");
+        assert_eq!([held.release(false), held.add("d")], ["b\nc\n", "d\n"]);
+    }
 
     #[test]
     fn every_line_names_its_step() {
