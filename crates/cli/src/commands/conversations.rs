@@ -6,10 +6,10 @@ use api::conversations::{self, Conversation, ConversationsQuery, Exchange, Excha
 use clap::Subcommand;
 use serde_json::json;
 
-use super::raw_entries;
+use super::{calls::show_each, raw_entries};
 use crate::{
     Remote,
-    output::{Format, json, line, message, shortened, table, text},
+    output::{Format, json, line, message, table, text},
 };
 
 const COLUMNS: [&str; 5] = ["conversation", "exchanges", "bytes", "updated", "expires"];
@@ -107,10 +107,7 @@ async fn show(name: &str, from: u64, full: bool, remote: &Remote) -> anyhow::Res
 
 fn show_exchange(exchange: &Exchange, full: bool) {
     line(format!("exchange {}  {}  {}", exchange.number, text(&exchange.at), text(&exchange.session)));
-    if !exchange.files.is_null() {
-        let files = if full { text(&exchange.files) } else { text(&shortened(&exchange.files)) };
-        line(format!("  files: {files}"));
-    }
+    show_each("file", &exchange.files, full);
     line(format!("  prompt: {}", message(&exchange.prompt)));
     line(format!("  answer: {}", message(&exchange.answer)));
     line("");
