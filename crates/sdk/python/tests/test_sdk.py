@@ -77,11 +77,18 @@ def fork(task):
 asyncio.run(worker.run())
 """
 
+_GIVEN_PORTS: set[int] = set()
+
 
 def free_address() -> str:
-    with socket.socket() as listener:
-        listener.bind(("127.0.0.1", 0))
-        return f"127.0.0.1:{listener.getsockname()[1]}"
+    """Never the same twice: the kernel may offer a port again before its node listens on it."""
+    while True:
+        with socket.socket() as listener:
+            listener.bind(("127.0.0.1", 0))
+            port = listener.getsockname()[1]
+        if port not in _GIVEN_PORTS:
+            _GIVEN_PORTS.add(port)
+            return f"127.0.0.1:{port}"
 
 
 class Cluster:

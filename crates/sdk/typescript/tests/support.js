@@ -21,11 +21,16 @@ steps:
   - {id: thanks, value: "steps.charge.output"}
 `;
 
+const givenAddresses = new Set();
+
+/** Never the same twice: the kernel may offer a port again before its node listens on it. */
 export async function freeAddress() {
   const server = createServer().listen(0, "127.0.0.1");
   await once(server, "listening");
   const address = `127.0.0.1:${server.address().port}`;
   await new Promise((closed) => server.close(closed));
+  if (givenAddresses.has(address)) return freeAddress();
+  givenAddresses.add(address);
   return address;
 }
 
