@@ -216,7 +216,7 @@ async fn only_the_tenants_own_starts_belong_to_a_conversation() {
     assert_eq!(fork["error"]["code"], "no_conversation");
     for (user, lock_key, expected) in [
         ("a/b", None, "conversation.name: expected"),
-        ("", None, "conversation.name"),
+        ("", None, "conversation.name: expected a letter"),
         ("ann", Some("k"), "lock_key"),
     ] {
         let body =

@@ -53,7 +53,7 @@ impl Sessions {
                 return Err(ApiError::new(error::INVALID_START, detail));
             }
             let key = if admission.is_conversation {
-                let name = self.render_key("conversation.name", &lock.key, &variables).await?;
+                let name = self.render_field("conversation.name", &lock.key, &variables).await?;
                 check_name(&name).map_err(|detail| ApiError::new(error::INVALID_START, detail))?;
                 conversation_lock(&name)
             } else {
@@ -69,10 +69,17 @@ impl Sessions {
     }
 
     async fn render_key(&self, field: &str, template: &str, variables: &Value) -> Result<String> {
-        let invalid =
-            |reason: &str| ApiError::new(error::INVALID_START, format!("the workflow's {field}: {reason}"));
-        let key = match workflow::plain::render(template, variables) {
-            Some(key) => key,
+        let key = self.render_field(field, template, variables).await?;
+        if key.is_empty() || key.len() > limits::NAME_BYTES_MAX {
+            let reason = format!("expected 1 to {} bytes; found {}", limits::NAME_BYTES_MAX, key.len());
+            return Err(invalid_field(field, &reason));
+        }
+        Ok(key)
+    }
+
+    async fn render_field(&self, field: &str, template: &str, variables: &Value) -> Result<String> {
+        let text = match workflow::plain::render(template, variables) {
+            Some(text) => text,
             None => {
                 let request = EvalRequest::Render(vec![template.to_owned()]);
                 let payload = block_in_place(|| serde_json::to_vec(variables)).unwrap_or_default();
@@ -84,18 +91,11 @@ impl Sessions {
                     Err(busy @ (evaluator::Error::Unavailable(_) | evaluator::Error::Overloaded)) => {
                         return Err(ApiError::new(error::UNAVAILABLE, busy.to_string()));
                     }
-                    Err(failed) => return Err(invalid(&failed.to_string())),
+                    Err(failed) => return Err(invalid_field(field, &failed.to_string())),
                 }
             }
         };
-        if key.is_empty() || key.len() > limits::NAME_BYTES_MAX {
-            return Err(invalid(&format!(
-                "expected 1 to {} bytes; found {}",
-                limits::NAME_BYTES_MAX,
-                key.len()
-            )));
-        }
-        Ok(key)
+        Ok(text)
     }
 
     /// The shard that already knows a start whose lock is the workflow's, as far as this node's replicas tell. The lock
@@ -107,4 +107,8 @@ impl Sessions {
         let mut groups = self.shards.node().groups().values();
         groups.find(|group| group.latest().get(&key).is_some()).map(Group::shard)
     }
+}
+
+fn invalid_field(field: &str, reason: &str) -> ApiError {
+    ApiError::new(error::INVALID_START, format!("the workflow's {field}: {reason}"))
 }
