@@ -94,6 +94,7 @@ impl From<Usage> for Spend {
 /// The new budget of a tenant, with at least one limit.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
+#[schemars(extend("not" = {"properties": {"cost_microusd": {"type": "null"}, "tokens": {"type": "null"}}}))]
 pub struct SetBudgetRequest {
     /// The limit of cost in millionths of a US dollar; null for none.
     #[serde(skip_serializing_if = "Option::is_none")]
