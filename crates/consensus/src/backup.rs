@@ -10,7 +10,7 @@ use std::{
 
 use bytes::Bytes;
 use ids::{Position, ShardId};
-use machine::{Key, Read as _, Row, ShardRow, Tables as _};
+use machine::{Key, MACHINE_VERSION, Read as _, Row, ShardRow, Tables as _};
 use openraft::{Membership, impls::leader_id_adv::LeaderId};
 use storage::{CheckpointFile, Directory, Identity, LogDb, LogOptions, RowDigest, StateDb, StateOptions};
 use tokio::sync::oneshot;
@@ -43,6 +43,11 @@ pub enum Error {
     /// The target directory is not empty.
     #[error("{0} is not empty: restore into a new directory")]
     NotEmpty(String),
+    /// This release would take the rows of a newer one for damage.
+    #[error(
+        "the copy has feature level {0}, and this release supports up to {MACHINE_VERSION}: use a newer one"
+    )]
+    Newer(u32),
     /// A background task panicked.
     #[error("the checkpoint task panicked")]
     Panicked,
@@ -119,15 +124,21 @@ impl Node {
 ///
 /// # Errors
 ///
-/// The path does not hold a state database, or a read fails.
+/// The path does not hold a state database of a known feature level, or a read fails.
 pub fn scrub_checkpoint(state: &Path, shards: u16) -> Result<Vec<ScrubbedShard>, Error> {
     let copy = StateDb::open_read_only(state, OPTIONS)?;
+    check_level(&copy, shards)?;
     let read = |shard| -> Result<_, Error> {
         let position = copy.view(shard).shard().position;
         let at = CheckpointShard { shard, position, digest: copy.digest(shard)? };
         Ok(ScrubbedShard { at, rows: copy.scrub(shard).map(|scrubbed| scrubbed.rows) })
     };
     (0..shards).map(ShardId).map(read).collect()
+}
+
+fn check_level(db: &StateDb, shards: u16) -> Result<(), Error> {
+    let levels = (0..shards).map(|shard| db.view(ShardId(shard)).shard().machine_version);
+    levels.max().filter(|level| *level > MACHINE_VERSION).map_or(Ok(()), |level| Err(Error::Newer(level)))
 }
 
 /// What a new cluster is to the one that its state comes from.
@@ -185,6 +196,7 @@ async fn initialize(
     let (state, log_path) = (state.to_owned(), path.join("log"));
     tokio::task::spawn_blocking(move || -> Result<(), Error> {
         let db = StateDb::open(&state, OPTIONS)?;
+        check_level(&db, shards)?;
         // The other node may have kept running since the copy was made, so that time is no outage of the new one.
         let key = Bytes::from_static(storage::MetadataEntry::PRESENCE_KEY);
         db.put_node_metadata(vec![storage::MetadataEntry { key, value: None }])?;
@@ -217,4 +229,32 @@ async fn initialize(
     // Last, since a directory without an identity is not a data directory.
     Directory::adopt(path, &identity)?;
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use ids::RegionId;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_copy_of_a_newer_feature_level_is_neither_damaged_nor_restored() {
+        let fill = async |state: &Path| -> Result<(), Error> {
+            let db = StateDb::open(state, OPTIONS)?;
+            let row = ShardRow { machine_version: MACHINE_VERSION + 1, ..db.latest(ShardId(1)).shard() };
+            let mut batch = db.batch(ShardId(1));
+            batch.put(Key::Shard, Row::Shard(Box::new(row)));
+            batch.commit(b"applied")?;
+            Ok(db.flush()?)
+        };
+        let (copy, data) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        fill(copy.path()).await.unwrap();
+        assert!(matches!(scrub_checkpoint(copy.path(), 2), Err(Error::Newer(_))));
+
+        let node = crate::new_node_id();
+        let identity = Identity { cluster: 1, node, region: RegionId(0), shards: 2, joined: false };
+        let created =
+            create_cluster(data.path(), (identity, Relation::Successor), Member::default(), fill).await;
+        assert!(matches!(created, Err(Error::Newer(_))), "{created:?}");
+    }
 }
