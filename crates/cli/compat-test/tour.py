@@ -89,7 +89,7 @@ class Tour:
 
     def __init__(self, client: Path, server: Path, codes: Iterable[str], sdk: Path) -> None:
         self.answers: dict[str, list[Any]] = defaultdict(list)
-        self._client = client
+        self._client, self._server = client, server
         with ExitStack() as stack:
             self._directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
             self._start(server, stack)
@@ -128,11 +128,13 @@ class Tour:
 
     def _run(self, command: str, *statuses: int, url: str = "") -> str:
         words, environment = shlex.split(command), ENVIRONMENT | {"ORCHESTRA_URL": url or self._owner.url}
+        # This command reads the rows itself, which needs a program that knows their feature level.
+        program = self._server if command.startswith("backup verify") else self._client
         ended = subprocess.run(
-            [self._client, *words], cwd=self._directory, env=environment, capture_output=True, text=True, timeout=LIMIT
+            [program, *words], cwd=self._directory, env=environment, capture_output=True, text=True, timeout=LIMIT
         )
         if ended.returncode not in (statuses or (0,)):
-            raise RuntimeError(f"`{self._client.name} {command}` exits with {ended.returncode}: {ended.stderr}")
+            raise RuntimeError(f"`{program.name} {command}` exits with {ended.returncode}: {ended.stderr}")
         return ended.stdout
 
     def _command(self, command: str, *statuses: int, session: str = "", url: str = "") -> Any:
