@@ -2,8 +2,10 @@
 //!
 //! - **Invariant:** a request's tenant follows from its token alone; without tokens there is one tenant.
 
+mod principal;
 mod rate;
 mod tokens;
 
+pub use principal::Principal;
 pub use rate::{BucketStates, RateLimits, Rates};
-pub use tokens::{Principal, Tokens, authorization};
+pub use tokens::{Tokens, authorization};

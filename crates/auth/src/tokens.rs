@@ -1,58 +1,11 @@
-//! Bearer tokens, and the permissions of those who hold them.
+//! Bearer tokens.
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use api::{ApiError, Permission, Result, error};
+use api::{ApiError, Permission, Result};
 use http::{HeaderMap, header};
 
-/// The authenticated sender of a request.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Principal {
-    /// The tenant whose data it sees.
-    pub tenant: String,
-    /// Whether it may change and back up the cluster.
-    pub admin: bool,
-    /// Whether it may read metrics, which cover all tenants.
-    pub metrics: bool,
-    /// The numbers of the regions that may store the data of its tenant; empty for all.
-    pub regions: Vec<u16>,
-}
-
-impl Principal {
-    /// Checks that the principal has a permission.
-    ///
-    /// # Errors
-    ///
-    /// It does not. The error says what kind of token would.
-    pub fn require(&self, permission: Permission) -> Result<()> {
-        let detail = match permission {
-            Permission::Public | Permission::Tenant => return Ok(()),
-            Permission::Metrics if self.admin || self.metrics => return Ok(()),
-            Permission::Admin if self.admin => return Ok(()),
-            Permission::Metrics => {
-                "metrics cover all tenants: use a token with `metrics = true` in [[tokens]]"
-            }
-            Permission::Admin => {
-                "this request concerns all tenants: use a token with `admin = true` in [[tokens]]"
-            }
-        };
-        Err(ApiError::new(error::FORBIDDEN, detail))
-    }
-
-    /// Checks that the region with this number may store the data of its tenant.
-    ///
-    /// # Errors
-    ///
-    /// It may not. The error says which regions may.
-    pub fn require_region(&self, region: u16) -> Result<()> {
-        if self.regions.is_empty() || self.regions.contains(&region) {
-            return Ok(());
-        }
-        let detail =
-            format!("this is region {region}, and the tenant is kept within the regions {:?}", self.regions);
-        Err(ApiError::new(error::WRONG_REGION, detail))
-    }
-}
+use crate::Principal;
 
 /// The configured tokens. Cheap to clone.
 #[derive(Clone)]
@@ -66,15 +19,7 @@ impl Tokens {
     /// Takes the principals by token. If there are none, every client is tenant `default` and may do everything.
     #[must_use]
     pub fn new(principals: BTreeMap<String, Principal>) -> Self {
-        let anybody = || {
-            Arc::new(Principal {
-                tenant: "default".to_owned(),
-                admin: true,
-                metrics: true,
-                regions: Vec::new(),
-            })
-        };
-        let anybody = principals.is_empty().then(anybody);
+        let anybody = principals.is_empty().then(|| Arc::new(Principal::anybody()));
         let principals = principals.into_iter().map(|(token, principal)| (token, Arc::new(principal)));
         Self { principals: Arc::new(principals.collect()), anybody }
     }

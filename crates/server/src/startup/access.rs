@@ -54,8 +54,15 @@ fn read_tokens(config: &Config, redactor: &Redactor) -> Result<BTreeMap<String, 
         redactor.learn(&value);
         let regions =
             config.tenants.get(&token.tenant).map(|tenant| tenant.regions.clone()).unwrap_or_default();
-        let principal =
-            Principal { tenant: token.tenant.clone(), admin: token.admin, metrics: token.metrics, regions };
+        let principal = Principal {
+            tenant: token.tenant.clone(),
+            admin: token.admin,
+            metrics: token.metrics,
+            regions,
+            subject: token.token_env.as_str().into(),
+            credential: token.token_env.as_str().into(),
+            roles: Arc::default(),
+        };
         if let Some(other) = tokens.insert(value, principal) {
             let message = format!(
                 "{}: the token of tenant {} equals one of tenant {}; every token must be unique",
