@@ -47,7 +47,7 @@ pub use endpoint::{BODY_BYTES_MAX, Done, Endpoint, REGION_HEADER};
 pub use error::{ApiError, CODES, Code, Problem, Result};
 pub use number::WholeNumber;
 pub use openapi::OPENAPI;
-pub use operations::{Operation, Permission};
+pub use operations::{Operation, Right};
 pub use text::{Text, TextForm};
 #[cfg(feature = "transport")]
 pub use transport::grpc_code;

@@ -1,18 +1,16 @@
-//! The authenticated sender of a request, and its permissions.
+//! The authenticated sender of a request, and its rights.
 
 use std::sync::Arc;
 
-use api::{ApiError, Permission, Result, error};
+use api::{ApiError, Result, Right, error};
+
+use crate::{CLUSTER_ADMIN, Grant};
 
 /// The authenticated sender of a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Principal {
     /// The tenant whose data it sees.
     pub tenant: String,
-    /// Whether it may change and back up the cluster.
-    pub admin: bool,
-    /// Whether it may read metrics, which cover all tenants.
-    pub metrics: bool,
     /// The numbers of the regions that may store the data of its tenant; empty for all.
     pub regions: Vec<u16>,
     /// Who it is: a person or a service. It stays the same when its credential is replaced.
@@ -21,6 +19,8 @@ pub struct Principal {
     pub credential: Arc<str>,
     /// The names of its roles.
     pub roles: Arc<[String]>,
+    /// What its roles allow.
+    pub grant: Grant,
 }
 
 impl Principal {
@@ -29,33 +29,66 @@ impl Principal {
     pub fn anybody() -> Self {
         Self {
             tenant: "default".to_owned(),
-            admin: true,
-            metrics: true,
             regions: Vec::new(),
             subject: "anonymous".into(),
             credential: "none".into(),
-            roles: Arc::default(),
+            roles: Arc::new([CLUSTER_ADMIN.to_owned()]),
+            grant: Grant::of(Right::ALL.iter().copied()),
         }
     }
 
-    /// Checks that the principal has a permission.
+    /// Whether the principal has a right.
+    #[must_use]
+    pub fn has(&self, right: Right) -> bool {
+        self.grant.has(right)
+    }
+
+    /// Checks that the principal has a right.
     ///
     /// # Errors
     ///
-    /// It does not. The error says what kind of token would.
-    pub fn require(&self, permission: Permission) -> Result<()> {
-        let detail = match permission {
-            Permission::Public | Permission::Tenant => return Ok(()),
-            Permission::Metrics if self.admin || self.metrics => return Ok(()),
-            Permission::Admin if self.admin => return Ok(()),
-            Permission::Metrics => {
-                "metrics cover all tenants: use a token with `metrics = true` in [[tokens]]"
+    /// It does not. The error names the right and the principal's roles.
+    pub fn require(&self, right: Right) -> Result<()> {
+        if self.has(right) {
+            return Ok(());
+        }
+        let roles = if self.roles.is_empty() { "none".to_owned() } else { self.roles.join(", ") };
+        let hint = match right {
+            Right::MetricsRead => {
+                ". Metrics cover all tenants: use a token with `metrics = true` in [[tokens]]"
             }
-            Permission::Admin => {
-                "this request concerns all tenants: use a token with `admin = true` in [[tokens]]"
+            _ if right.is_cluster_wide() => {
+                ". It concerns all tenants: use a token with such a role, or with `admin = true` in [[tokens]]"
             }
+            _ => "",
         };
+        let detail = format!("this request needs the right {right}, which your roles ({roles}) lack{hint}");
         Err(ApiError::new(error::FORBIDDEN, detail))
+    }
+
+    /// Checks that the principal may serve a queue.
+    ///
+    /// # Errors
+    ///
+    /// It may not. The error says which queues it may serve.
+    pub fn require_queue(&self, queue: &str) -> Result<()> {
+        if self.grant.serves(queue) {
+            return Ok(());
+        }
+        self.require(Right::QueuesWork)?;
+        let detail = format!("queue {queue:?}: your roles allow only {}", self.grant.queues().join(", "));
+        Err(ApiError::new(error::FORBIDDEN, detail))
+    }
+
+    /// Checks that the principal itself has all that it wants to give to another.
+    ///
+    /// # Errors
+    ///
+    /// It lacks one of the rights or queues.
+    pub fn require_grant(&self, wanted: &Grant) -> Result<()> {
+        wanted.rights().try_for_each(|right| self.require(right))?;
+        // `*` occurs only at the end, so a pattern that matches the text of another matches all of its queues.
+        wanted.queues().iter().try_for_each(|pattern| self.require_queue(pattern))
     }
 
     /// Checks that the region with this number may store the data of its tenant.
@@ -70,5 +103,24 @@ impl Principal {
         let detail =
             format!("this is region {region}, and the tenant is kept within the regions {:?}", self.regions);
         Err(ApiError::new(error::WRONG_REGION, detail))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Roles;
+
+    #[test]
+    fn nobody_gives_more_than_they_have() {
+        let grant = |role: &str| Roles::default().grant(&[role.to_owned()]);
+        let may_give = |own: &str, wanted: &str| {
+            Principal { grant: grant(own), ..Principal::anybody() }.require_grant(&grant(wanted)).is_ok()
+        };
+        assert!(may_give("tenant-admin", "operator") && may_give("tenant-admin", "worker:build-*"));
+        assert!(!may_give("tenant-admin", "legacy") && !may_give("tenant-admin", "auditor"));
+        assert!(may_give("worker:build-*", "worker:build-arm*"));
+        assert!(!may_give("worker:build-*", "worker:build*") && !may_give("worker:build-*", "worker"));
+        assert!(!may_give("worker:build", "worker:build*"));
     }
 }

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use api::{ApiError, Permission, Result};
+use api::{ApiError, Result, Right};
 use http::{HeaderMap, header};
 
 use crate::Principal;
@@ -46,14 +46,14 @@ impl Tokens {
         principal.cloned().ok_or_else(ApiError::unauthenticated)
     }
 
-    /// The principal of an `Authorization` header, if it has a permission.
+    /// The principal of an `Authorization` header, if it has a right.
     ///
     /// # Errors
     ///
-    /// The token is invalid, or lacks the permission.
-    pub fn authorize(&self, authorization: Option<&str>, permission: Permission) -> Result<Arc<Principal>> {
+    /// The token is invalid, or lacks the right.
+    pub fn authorize(&self, authorization: Option<&str>, right: Right) -> Result<Arc<Principal>> {
         let principal = self.authenticate(authorization)?;
-        principal.require(permission)?;
+        principal.require(right)?;
         Ok(principal)
     }
 }

@@ -2,7 +2,7 @@
 
 use std::{net::IpAddr, sync::Arc};
 
-use api::{ApiError, Operation, Permission, REGION_HEADER, Result, error, operations::Surface};
+use api::{ApiError, Operation, REGION_HEADER, Result, Right, error, operations::Surface};
 use auth::{BucketStates, Principal};
 use axum::http::{Extensions, HeaderMap, HeaderName, HeaderValue, Request};
 use ids::{SessionId, TraceContext};
@@ -21,29 +21,29 @@ pub(crate) struct Waited;
 /// The sender of a request, and the rules that apply to it.
 pub(crate) struct Admission {
     surface: Surface,
-    permission: Permission,
+    right: Option<Right>,
+    needs_token: bool,
     /// An invalid token is refused only after the request has counted towards the limit of its address.
     principal: Result<Arc<Principal>>,
     buckets: Option<BucketStates>,
 }
 
 impl Admission {
-    /// Authenticates a request. One below the paths of the API that has no row needs `fallback`.
+    /// Authenticates a request. One below the paths of the API that has no row needs a token if
+    /// `unlisted_needs_token`.
     pub(crate) fn new<B>(
         gateway: &Gateway,
         request: &Request<B>,
         operation: Option<Operation>,
-        fallback: Permission,
+        unlisted_needs_token: bool,
     ) -> Self {
-        let (surface, permission) = match operation {
-            Some(operation) => (operation.surface(), operation.permission()),
-            None => match Surface::from_unknown_path(request.uri().path()) {
-                Surface::Api => (Surface::Api, fallback),
-                surface => (surface, Permission::Public),
-            },
-        };
+        let surface =
+            operation.map_or_else(|| Surface::from_unknown_path(request.uri().path()), Operation::surface);
+        let right = operation.and_then(Operation::right);
+        let needs_token =
+            right.is_some() || operation.is_none() && surface == Surface::Api && unlisted_needs_token;
         let principal = gateway.tokens.authenticate(auth::authorization(request.headers()));
-        Self { surface, permission, principal, buckets: None }
+        Self { surface, right, needs_token, principal, buckets: None }
     }
 
     /// The tenant, if the token is valid.
@@ -65,10 +65,12 @@ impl Admission {
                 return Err(refusal);
             }
         }
-        if self.permission != Permission::Public {
+        if self.needs_token {
             let principal = self.principal.clone()?;
-            principal.require(self.permission)?;
-            if self.permission == Permission::Tenant {
+            if let Some(right) = self.right {
+                principal.require(right)?;
+            }
+            if self.right.is_none_or(Right::is_regional) {
                 principal.require_region(gateway.node.identity().region.0)?;
             }
             request.extensions_mut().insert(principal);

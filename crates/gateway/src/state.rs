@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use auth::{RateLimits, Tokens};
+use auth::{RateLimits, Roles, Tokens};
 use consensus::Node;
 use edge::origin::Edge;
 use regions::Regions;
@@ -48,6 +48,8 @@ pub struct Gateway {
     pub logs: Logs,
     /// Principals by token.
     pub tokens: Tokens,
+    /// What each role allows.
+    pub roles: Roles,
     /// Request rate limits.
     pub limits: RateLimits,
     /// The limit on requests that wait for events.

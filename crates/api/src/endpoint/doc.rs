@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::schemas::{self, Schemas};
 use crate::{
     error::Problem,
-    operations::{Operation, Permission, Placement, Route},
+    operations::{Operation, Placement, Route},
     text::TextForm as _,
 };
 
@@ -28,8 +28,9 @@ pub(crate) struct Doc<'a> {
 impl<'a> Doc<'a> {
     pub(super) fn new(operation: Operation, route: &Route, schemas: &'a mut Schemas) -> Self {
         let mut head = json!({"operationId": operation.id()});
-        if operation.permission() == Permission::Public {
-            head["security"] = json!([]);
+        match operation.right() {
+            Some(right) => head["x-right"] = right.name().into(),
+            None => head["security"] = json!([]),
         }
         let mut doc = Self { schemas, head, parameters: Vec::new(), body: None, responses: json!({}) };
         for name in route.parameters() {

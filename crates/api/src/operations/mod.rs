@@ -4,6 +4,7 @@
 //! not compile.
 
 mod policy;
+mod right;
 mod table;
 
 use std::{collections::BTreeMap, sync::LazyLock};
@@ -11,7 +12,8 @@ use std::{collections::BTreeMap, sync::LazyLock};
 use http::Method;
 
 pub use self::{
-    policy::{Permission, Placement, Policy, Retry, Route, Rpc, ServiceLevel, Surface},
+    policy::{Placement, Policy, Retry, Route, Rpc, ServiceLevel, Surface},
+    right::Right,
     table::Operation,
 };
 

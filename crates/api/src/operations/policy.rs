@@ -1,18 +1,5 @@
 //! The columns of the table of operations.
 
-/// Who may call an operation, if tokens are configured.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Permission {
-    /// Anybody, without a token.
-    Public,
-    /// Any valid token.
-    Tenant,
-    /// A token with `metrics = true` or `admin = true`.
-    Metrics,
-    /// A token with `admin = true`.
-    Admin,
-}
-
 /// The kind of client that an operation is meant for, which decides the checks in front of it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Surface {

@@ -1,11 +1,23 @@
 //! One row for each operation.
 //!
-//! A row names the [`Surface`] and the [`Permission`]. Then follow the route and the gRPC method, each with its
-//! [`Placement`], [`Retry`] and [`ServiceLevel`].
+//! A row names the [`Surface`] and the [`Right`] that it needs, or `Public`. Then follow the route and the gRPC method,
+//! each with its [`Placement`], [`Retry`] and [`ServiceLevel`].
 
 use http::Method;
 
-use super::policy::{Permission, Placement, Policy, Retry, Route, Rpc, ServiceLevel, Surface};
+use super::{
+    policy::{Placement, Policy, Retry, Route, Rpc, ServiceLevel, Surface},
+    right::Right,
+};
+
+macro_rules! right {
+    (Public) => {
+        None
+    };
+    ($right:ident) => {
+        Some(Right::$right)
+    };
+}
 
 macro_rules! policy {
     ($region:ident, $retry:ident, $level:ident) => {
@@ -21,7 +33,7 @@ macro_rules! rpc_path {
 
 macro_rules! operations {
     ($(
-        $name:ident: $surface:ident, $permission:ident,
+        $name:ident: $surface:ident, $right:ident,
         $(http($method:ident $path:literal, $($http:ident),+))?
         $(grpc($service:ident.$rpc:ident, $($grpc:ident),+))?;
     )*) => {
@@ -51,10 +63,10 @@ macro_rules! operations {
                 match self { $(Self::$name => Surface::$surface,)* }
             }
 
-            /// The permission that it needs.
+            /// The right that it needs, unless anybody may call it without a token.
             #[must_use]
-            pub const fn permission(self) -> Permission {
-                match self { $(Self::$name => Permission::$permission,)* }
+            pub const fn right(self) -> Option<Right> {
+                match self { $(Self::$name => right!($right),)* }
             }
 
             /// Its route, if it is served over HTTP.
@@ -96,231 +108,231 @@ macro_rules! operations {
 
 operations! {
     // Sessions.
-    StartSession: Api, Tenant,
+    StartSession: Api, SessionsStart,
         http(POST "/v1/sessions", Start, WithKey, Timed)
         grpc(SessionService.StartSession, Start, WithClientKey, Timed);
-    ListSessions: Api, Tenant,
+    ListSessions: Api, SessionsRead,
         http(GET "/v1/sessions", Merged, Read, Timed)
         grpc(SessionService.ListSessions, Merged, Read, Timed);
     // The stream is not measured as a whole, but each start in it is.
-    StartSessions: Api, Tenant,
+    StartSessions: Api, SessionsStart,
         http(POST "/v1/sessions/batch", EachStart, WithKey, Counted)
         grpc(SessionService.StartSessions, EachStart, Streamed, Unmeasured);
-    GetSession: Api, Tenant,
+    GetSession: Api, SessionsRead,
         http(GET "/v1/sessions/{id}", Session, Read, Timed)
         grpc(SessionService.GetSession, Session, Read, Timed);
-    DeleteSession: Api, Tenant,
+    DeleteSession: Api, SessionsDelete,
         http(DELETE "/v1/sessions/{id}", Session, Idempotent, Timed)
         grpc(SessionService.DeleteSession, Session, Never, Timed);
-    GetSessionOutput: Api, Tenant,
+    GetSessionOutput: Api, SessionsRead,
         http(GET "/v1/sessions/{id}/output", Session, Read, Timed);
-    ListSessionEvents: Api, Tenant,
+    ListSessionEvents: Api, SessionsRead,
         http(GET "/v1/sessions/{id}/events", Session, Read, Counted)
         grpc(SessionService.StreamEvents, Session, Read, Unmeasured);
-    StreamSession: Api, Tenant,
+    StreamSession: Api, SessionsRead,
         http(GET "/v1/sessions/{id}/stream", Session, Read, Counted)
         grpc(SessionService.StreamSession, Session, Read, Unmeasured);
-    GetEventValue: Api, Tenant,
+    GetEventValue: Api, SessionsRead,
         http(GET "/v1/sessions/{id}/events/{seq}/value", Session, Read, Timed);
-    ReadValue: Api, Tenant,
+    ReadValue: Api, SessionsRead,
         grpc(SessionService.ReadValue, Session, Read, Timed);
-    DescribeSession: Api, Tenant,
+    DescribeSession: Api, SessionsRead,
         http(GET "/v1/sessions/{id}/describe", Session, Read, Timed)
         grpc(SessionService.DescribeSession, Session, Read, Timed);
-    AuditSession: Api, Tenant,
+    AuditSession: Api, SessionsRead,
         http(GET "/v1/sessions/{id}/audit", Session, Read, Timed)
         grpc(SessionService.AuditSession, Session, Read, Timed);
-    ListSessionCalls: Api, Tenant,
+    ListSessionCalls: Api, SessionsRead,
         http(GET "/v1/sessions/{id}/calls", Session, Read, Counted)
         grpc(SessionService.ListSessionCalls, Session, Read, Counted);
-    GetResultFile: Api, Tenant,
+    GetResultFile: Api, SessionsRead,
         http(GET "/v1/sessions/{id}/files/{*path}", Session, Read, Timed);
-    SignalSession: Api, Tenant,
+    SignalSession: Api, SessionsSignal,
         http(POST "/v1/sessions/{id}/signal", Session, WithKeyIfSupported, Timed)
         grpc(SessionService.SignalSession, Session, Never, Timed);
-    ApproveStep: Api, Tenant,
+    ApproveStep: Api, SessionsApprove,
         http(POST "/v1/sessions/{id}/approve", Session, WithKeyIfSupported, Timed)
         grpc(SessionService.ApproveStep, Session, Never, Timed);
-    GetApprovalValue: Api, Tenant,
+    GetApprovalValue: Api, SessionsRead,
         http(GET "/v1/sessions/{id}/approvals/{ref}", Session, Read, Timed);
-    ListInbox: Api, Tenant,
+    ListInbox: Api, SessionsRead,
         http(GET "/v1/inbox", Merged, Read, Counted)
         grpc(SessionService.ListInbox, Merged, Read, Timed);
-    CancelSession: Api, Tenant,
+    CancelSession: Api, SessionsCancel,
         http(POST "/v1/sessions/{id}/cancel", Session, WithKeyIfSupported, Timed)
         grpc(SessionService.CancelSession, Session, Never, Timed);
-    ResumeSession: Api, Tenant,
+    ResumeSession: Api, SessionsResume,
         http(POST "/v1/sessions/{id}/resume", Session, WithKeyIfSupported, Timed)
         grpc(SessionService.ResumeSession, Session, Never, Timed);
-    RetrySession: Api, Tenant,
+    RetrySession: Api, SessionsRetry,
         http(POST "/v1/sessions/{id}/retry", Session, WithKeyIfSupported, Timed)
         grpc(SessionService.RetrySession, Session, Never, Timed);
-    ForkSession: Api, Tenant,
+    ForkSession: Api, SessionsRetry,
         http(POST "/v1/sessions/{id}/fork", Session, WithKeyIfSupported, Timed);
-    ExportSession: Api, Tenant,
+    ExportSession: Api, SessionsExport,
         http(GET "/v1/sessions/{id}/history", Session, Read, Timed);
-    ImportSession: Api, Tenant,
+    ImportSession: Api, SessionsImport,
         http(POST "/v1/sessions/import", Home, Streamed, Timed);
-    ExportSessionParts: Api, Tenant,
+    ExportSessionParts: Api, SessionsExport,
         http(GET "/v1/sessions/{id}/history/parts", Session, Read, Counted);
-    BeginImport: Api, Tenant,
+    BeginImport: Api, SessionsImport,
         http(POST "/v1/imports", Home, Streamed, Timed);
-    ContinueImport: Api, Tenant,
+    ContinueImport: Api, SessionsImport,
         http(POST "/v1/imports/{id}", Home, Streamed, Counted);
-    FollowChanges: Api, Tenant,
+    FollowChanges: Api, ClusterRead,
         http(GET "/v1/changes", Local, Read, Counted);
 
     // Workflows and schedules.
-    ListWorkflows: Api, Tenant,
+    ListWorkflows: Api, WorkflowsRead,
         http(GET "/v1/workflows", Nearest, Read, Timed)
         grpc(SessionService.ListWorkflows, Nearest, Read, Timed);
-    ApplyWorkflow: Api, Tenant,
+    ApplyWorkflow: Api, WorkflowsApply,
         http(POST "/v1/workflows", Everywhere, Idempotent, Timed)
         grpc(SessionService.ApplyWorkflow, Everywhere, Idempotent, Timed);
-    GetWorkflow: Api, Tenant,
+    GetWorkflow: Api, WorkflowsRead,
         http(GET "/v1/workflows/{name}", Nearest, Read, Timed)
         grpc(SessionService.GetWorkflow, Nearest, Read, Timed);
-    ListSchedules: Api, Tenant,
+    ListSchedules: Api, SchedulesRead,
         http(GET "/v1/schedules", Merged, Read, Counted)
         grpc(ScheduleService.ListSchedules, Merged, Read, Unmeasured);
-    GetSchedule: Api, Tenant,
+    GetSchedule: Api, SchedulesRead,
         http(GET "/v1/schedules/{name}", Home, Read, Counted)
         grpc(ScheduleService.GetSchedule, Home, Read, Unmeasured);
-    SetSchedule: Api, Tenant,
+    SetSchedule: Api, SchedulesWrite,
         http(PUT "/v1/schedules/{name}", Home, Idempotent, Counted)
         grpc(ScheduleService.SetSchedule, Home, Never, Unmeasured);
-    DeleteSchedule: Api, Tenant,
+    DeleteSchedule: Api, SchedulesWrite,
         http(DELETE "/v1/schedules/{name}", Home, Idempotent, Counted)
         grpc(ScheduleService.DeleteSchedule, Home, Never, Unmeasured);
-    PauseSchedule: Api, Tenant,
+    PauseSchedule: Api, SchedulesWrite,
         http(POST "/v1/schedules/{name}/pause", Home, Idempotent, Counted)
         grpc(ScheduleService.PauseSchedule, Home, Never, Unmeasured);
-    ResumeSchedule: Api, Tenant,
+    ResumeSchedule: Api, SchedulesWrite,
         http(POST "/v1/schedules/{name}/resume", Home, Idempotent, Counted)
         grpc(ScheduleService.ResumeSchedule, Home, Never, Unmeasured);
 
     // Conversations.
-    ListConversations: Api, Tenant,
+    ListConversations: Api, ConversationsRead,
         http(GET "/v1/conversations", Home, Read, Counted);
-    GetConversation: Api, Tenant,
+    GetConversation: Api, ConversationsRead,
         http(GET "/v1/conversations/{name}", Home, Read, Counted);
-    ListExchanges: Api, Tenant,
+    ListExchanges: Api, ConversationsRead,
         http(GET "/v1/conversations/{name}/exchanges", Home, Read, Counted);
-    DeleteConversation: Api, Tenant,
+    DeleteConversation: Api, ConversationsDelete,
         http(DELETE "/v1/conversations/{name}", Home, Idempotent, Counted);
 
     // Memory.
-    ListMemory: Api, Tenant,
+    ListMemory: Api, MemoryRead,
         http(GET "/v1/memory", Merged, Read, Counted)
         grpc(MemoryService.ListNamespaces, Merged, Read, Counted);
-    GetNamespace: Api, Tenant,
+    GetNamespace: Api, MemoryRead,
         http(GET "/v1/memory/{namespace}", Home, Read, Counted)
         grpc(MemoryService.GetNamespace, Home, Read, Counted);
-    ConfigureNamespace: Api, Tenant,
+    ConfigureNamespace: Api, MemoryWrite,
         http(PUT "/v1/memory/{namespace}", Home, Idempotent, Counted)
         grpc(MemoryService.ConfigureNamespace, Home, Never, Counted);
-    DeleteNamespace: Api, Tenant,
+    DeleteNamespace: Api, MemoryWrite,
         http(DELETE "/v1/memory/{namespace}", Home, Idempotent, Counted)
         grpc(MemoryService.DeleteNamespace, Home, Never, Counted);
-    ListRecords: Api, Tenant,
+    ListRecords: Api, MemoryRead,
         http(GET "/v1/memory/{namespace}/records", Home, Read, Counted)
         grpc(MemoryService.ListRecords, Home, Read, Counted);
-    WriteRecords: Api, Tenant,
+    WriteRecords: Api, MemoryWrite,
         http(POST "/v1/memory/{namespace}/records", Home, Never, Counted)
         grpc(MemoryService.WriteRecords, Home, Never, Counted);
-    GetRecord: Api, Tenant,
+    GetRecord: Api, MemoryRead,
         http(GET "/v1/memory/{namespace}/record", Home, Read, Counted)
         grpc(MemoryService.GetRecord, Home, Read, Counted);
-    DeleteRecord: Api, Tenant,
+    DeleteRecord: Api, MemoryWrite,
         http(DELETE "/v1/memory/{namespace}/record", Home, Idempotent, Counted)
         grpc(MemoryService.DeleteRecord, Home, Never, Counted);
-    SearchRecords: Api, Tenant,
+    SearchRecords: Api, MemoryRead,
         http(POST "/v1/memory/{namespace}/search", Home, Read, Counted)
         grpc(MemoryService.SearchRecords, Home, Read, Counted);
-    CopyNamespace: Api, Tenant,
+    CopyNamespace: Api, MemoryWrite,
         http(POST "/v1/memory/{namespace}/copy", Home, Never, Counted)
         grpc(MemoryService.CopyNamespace, Home, Never, Counted);
-    VerifyNamespace: Api, Tenant,
+    VerifyNamespace: Api, MemoryWrite,
         http(POST "/v1/memory/{namespace}/verify", Home, Never, Counted)
         grpc(MemoryService.VerifyNamespace, Home, Never, Counted);
-    ReindexNamespace: Api, Tenant,
+    ReindexNamespace: Api, MemoryWrite,
         http(POST "/v1/memory/{namespace}/reindex", Home, Never, Counted)
         grpc(MemoryService.ReindexNamespace, Home, Never, Counted);
-    ListChanges: Api, Tenant,
+    ListChanges: Api, MemoryRead,
         http(GET "/v1/memory/{namespace}/changes", Home, Read, Counted)
         grpc(MemoryService.ListChanges, Home, Read, Counted);
-    GetMemoryUsage: Api, Tenant,
+    GetMemoryUsage: Api, MemoryRead,
         http(GET "/v1/memory/{namespace}/usage", Home, Read, Counted)
         grpc(MemoryService.GetUsage, Home, Read, Counted);
 
     // Workers, queues and the cache.
-    Work: Api, Tenant,
+    Work: Api, QueuesWork,
         grpc(WorkerService.Work, Local, Streamed, Unmeasured);
-    ListWorkers: Api, Tenant,
+    ListWorkers: Api, QueuesRead,
         http(GET "/v1/workers", Merged, Read, Counted);
-    ListQueues: Api, Tenant,
+    ListQueues: Api, QueuesRead,
         http(GET "/v1/queues", Merged, Read, Counted);
-    GetCache: Api, Admin,
+    GetCache: Api, ClusterInspect,
         http(GET "/v1/cache", Local, Read, Counted);
-    ClearCache: Api, Tenant,
+    ClearCache: Api, CacheClear,
         http(DELETE "/v1/cache", Everywhere, Idempotent, Counted);
-    SetQueue: Api, Tenant,
+    SetQueue: Api, QueuesWrite,
         http(PUT "/v1/queues/{name}", Everywhere, Idempotent, Counted);
 
     // The budgets of tenants.
-    ListBudgets: Api, Tenant,
+    ListBudgets: Api, QuotasRead,
         http(GET "/v1/budgets", Merged, Read, Counted);
-    SetBudget: Api, Admin,
+    SetBudget: Api, TenantsWrite,
         http(PUT "/v1/budgets/{tenant}", Everywhere, Idempotent, Counted);
-    RemoveBudget: Api, Admin,
+    RemoveBudget: Api, TenantsWrite,
         http(DELETE "/v1/budgets/{tenant}", Everywhere, Idempotent, Counted);
 
     // Service levels.
-    GetServiceLevelHistory: Api, Tenant,
+    GetServiceLevelHistory: Api, SlaRead,
         http(GET "/v1/sla/history", Merged, Read, Counted);
-    GetPrometheusRules: Api, Tenant,
+    GetPrometheusRules: Api, SlaRead,
         http(GET "/v1/sla/rules", Nearest, Read, Counted);
-    ListAlerts: Api, Admin,
+    ListAlerts: Api, ClusterInspect,
         http(GET "/v1/alerts", Merged, Read, Counted);
-    GetServiceLevels: Api, Tenant,
+    GetServiceLevels: Api, SlaRead,
         http(GET "/v1/sla", Merged, Read, Counted);
-    GetMeasurements: Api, Tenant,
+    GetMeasurements: Api, SlaRead,
         http(GET "/v1/sla/measurements", Local, Read, Counted);
 
     // Clusters, backups and standbys.
-    GetCluster: Api, Tenant,
+    GetCluster: Api, ClusterRead,
         http(GET "/v1/cluster", Local, Read, Counted);
-    FoundCluster: Api, Admin,
+    FoundCluster: Api, ClusterManage,
         http(POST "/v1/cluster/init", Local, Never, Counted);
-    RemoveNode: Api, Admin,
+    RemoveNode: Api, ClusterManage,
         http(POST "/v1/cluster/remove", Local, Never, Counted);
-    DrainNode: Api, Admin,
+    DrainNode: Api, ClusterManage,
         http(POST "/v1/cluster/drain", Node, Never, Counted);
-    GetStandby: Api, Tenant,
+    GetStandby: Api, ClusterRead,
         http(GET "/v1/standby", Local, Read, Counted);
-    ListOrphans: Api, Tenant,
+    ListOrphans: Api, SessionsExport,
         http(GET "/v1/standby/orphans", Node, Read, Counted);
-    PromoteStandby: Api, Admin,
+    PromoteStandby: Api, ClusterManage,
         http(POST "/v1/standby/promote", Local, Never, Counted);
-    FinalizeUpgrade: Api, Admin,
+    FinalizeUpgrade: Api, ClusterManage,
         http(POST "/v1/cluster/finalize", Local, Idempotent, Counted);
-    ListReplicas: Api, Tenant,
+    ListReplicas: Api, ClusterRead,
         http(GET "/v1/cluster/replicas", Local, Read, Counted);
-    VerifyReplicas: Api, Admin,
+    VerifyReplicas: Api, ClusterManage,
         http(POST "/v1/cluster/verify", Local, Never, Counted);
-    DiagnoseCluster: Api, Admin,
+    DiagnoseCluster: Api, ClusterManage,
         http(POST "/v1/cluster/doctor", Local, Never, Counted);
-    TransferLeader: Api, Admin,
+    TransferLeader: Api, ClusterManage,
         http(POST "/v1/cluster/transfer-leader", Local, Never, Counted);
     GetActivity: Probe, Public,
         http(GET "/health/active", Nearest, Read, Counted);
-    CreateCheckpoint: Api, Admin,
+    CreateCheckpoint: Api, BackupsCreate,
         http(POST "/v1/backups", Node, Never, Counted);
-    DeleteCheckpoint: Api, Admin,
+    DeleteCheckpoint: Api, BackupsCreate,
         http(DELETE "/v1/backups/{id}", Node, Idempotent, Counted);
-    GetCheckpointFile: Api, Admin,
+    GetCheckpointFile: Api, BackupsCreate,
         http(GET "/v1/backups/{id}/files/{name}", Node, Read, Counted);
-    DegradeDurability: Api, Admin,
+    DegradeDurability: Api, ClusterManage,
         http(POST "/v1/standby/degrade", Local, Idempotent, Counted);
 
     // The node itself.
@@ -328,7 +340,7 @@ operations! {
         http(GET "/", Nearest, Read, Counted);
     GetDashboardFile: Site, Public,
         http(GET "/ui/{file}", Nearest, Read, Counted);
-    GetMetrics: Site, Metrics,
+    GetMetrics: Site, MetricsRead,
         http(GET "/metrics", Receiver, Read, Counted);
     GetHealth: Probe, Public,
         http(GET "/health", Nearest, Read, Counted);
@@ -342,16 +354,16 @@ operations! {
         http(GET "/errors/{code}", Nearest, Read, Counted);
     GetRunbook: Site, Public,
         http(GET "/runbooks/{file}", Nearest, Read, Counted);
-    GetLogLevels: Api, Admin,
+    GetLogLevels: Api, ClusterInspect,
         http(GET "/v1/log", Node, Read, Counted);
-    SetLogLevels: Api, Admin,
+    SetLogLevels: Api, ClusterManage,
         http(PUT "/v1/log", Node, Idempotent, Counted);
 
-    // Routers. They have no tokens, so the node that carries out a move checks the permission.
+    // Routers. They have no tokens, so the node that carries out a move checks the right.
     ListRegions: Api, Public,
         http(GET "/v1/regions", Router, Read, Unmeasured);
-    FailOverRegion: Api, Admin,
+    FailOverRegion: Api, ClusterManage,
         http(POST "/v1/regions/{name}/failover", Router, Never, Unmeasured);
-    DrainRegion: Api, Admin,
+    DrainRegion: Api, ClusterManage,
         http(POST "/v1/regions/{name}/drain", Router, Never, Unmeasured);
 }

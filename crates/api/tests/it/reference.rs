@@ -1,7 +1,7 @@
 //! Generates the pages on the HTTP API and on errors in `docs/reference/`.
 
 use api::{
-    ApiError, CODES, Operation, Permission, openapi,
+    ApiError, CODES, Operation, openapi,
     operations::{Placement, Retry, ServiceLevel},
 };
 use serde_json::Value;
@@ -96,12 +96,8 @@ fn section(operation: Operation, document: &Value) -> Vec<String> {
 /// The row of an operation, in words.
 fn rules(operation: Operation) -> String {
     let policy = operation.http().unwrap().policy;
-    let token = match operation.permission() {
-        Permission::Public => "none",
-        Permission::Tenant => "any",
-        Permission::Metrics => "`metrics` or `admin`",
-        Permission::Admin => "`admin`",
-    };
+    let right =
+        operation.right().map_or_else(|| "none, and no token".to_owned(), |right| format!("`{right}`"));
     let retry = match policy.retry {
         Retry::Read | Retry::Idempotent | Retry::WithKey | Retry::WithKeyIfSupported => {
             "repeated after a failure"
@@ -123,7 +119,7 @@ fn rules(operation: Operation) -> String {
         Placement::Receiver => "answered by the router for itself".to_owned(),
         Placement::Router => "answered by the router; nodes do not have it".to_owned(),
     };
-    let mut rules = format!("- Token: {token}.\n- At a router: {routing}.");
+    let mut rules = format!("- Right: {right}.\n- At a router: {routing}.");
     if policy.service_level == ServiceLevel::Timed {
         rules += "\n- Counts towards the service levels of the API.";
     }

@@ -1,7 +1,7 @@
 //! A node enforces the table of operations.
 
 use api::{
-    Operation, Permission,
+    Operation, Right,
     operations::{Placement, Surface},
 };
 use reqwest::StatusCode;
@@ -22,13 +22,14 @@ async fn every_route_has_the_permission_and_the_rate_limit_of_its_row() {
         let request = || node.request(route.method.clone(), &path);
 
         let stranger = request().bearer_auth("wrong").send().await.unwrap();
-        let needs_token = operation.permission() != Permission::Public;
+        let needs_token = operation.right().is_some();
         assert_eq!(stranger.status() == StatusCode::UNAUTHORIZED, needs_token, "{operation:?}");
         let is_limited = stranger.headers().contains_key("ratelimit");
         assert_eq!(is_limited, operation.surface() == Surface::Api, "{operation:?}");
 
         let status = request().bearer_auth(TOKEN).send().await.unwrap().status();
-        let needs_more = matches!(operation.permission(), Permission::Admin | Permission::Metrics);
+        let needs_more =
+            operation.right().is_some_and(|right| right.is_cluster_wide() && right != Right::ClusterRead);
         assert_eq!(status == StatusCode::FORBIDDEN, needs_more, "{operation:?}: {status}");
         assert_ne!(status, StatusCode::UNAUTHORIZED, "{operation:?}");
     }

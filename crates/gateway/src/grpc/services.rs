@@ -2,7 +2,7 @@
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
-use api::{Operation, Permission, sizes};
+use api::{Operation, sizes};
 use axum::http::{Extensions, HeaderMap};
 use edge::upload::Messages;
 use proto::api::{
@@ -71,7 +71,7 @@ impl Services {
         let gateway = &self.gateway;
         let operation = Operation::from_grpc(request.uri().path());
         let rpc = operation.and_then(Operation::grpc);
-        let mut admission = Admission::new(gateway, &request, operation, Permission::Tenant);
+        let mut admission = Admission::new(gateway, &request, operation, true);
         let address = client_address(gateway, request.extensions(), request.headers());
         let admitted = admission.admit(gateway, &mut request, address);
         let tenant = admission.tenant().unwrap_or_default();

@@ -9,7 +9,7 @@ use std::{
 };
 
 use api::{
-    ApiError, Operation, error,
+    ApiError, Operation, Right, error,
     health::{Health, Readiness},
 };
 use auth::Tokens;
@@ -53,7 +53,7 @@ where
     let mut init_requested = founding.subscribe();
     let asked = Arc::clone(&waiting);
     let init = move |headers: HeaderMap| async move {
-        tokens.authorize(auth::authorization(&headers), Operation::FoundCluster.permission())?;
+        tokens.authorize(auth::authorization(&headers), Right::ClusterManage)?;
         if !asked.may_found.load(Ordering::SeqCst) {
             let detail =
                 "another cluster owns the sessions of this node, which is about to become its standby";

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use api::{
-    ApiError, Done, Permission,
+    ApiError, Done, Right,
     budgets::{BudgetList, BudgetQuery, SetBudgetRequest},
 };
 use axum::extract::{Path, Query, State, rejection::QueryRejection};
@@ -20,7 +20,7 @@ pub(super) async fn list(
 ) -> Result<Json<BudgetList>, ApiError> {
     let Query(BudgetQuery { all_tenants }) = query?;
     if all_tenants {
-        caller.require(Permission::Admin)?;
+        caller.require(Right::TenantsRead)?;
     }
     let tenants = if all_tenants { Tenants::All } else { Tenants::One(&caller.tenant) };
     Ok(Json(gateway.budgets.list(tenants).await?))

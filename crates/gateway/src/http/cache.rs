@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use api::{
-    ApiError, Done, Permission,
+    ApiError, Done, Right,
     cache::{CacheList, ClearQuery},
 };
 use axum::extract::{Query, State, rejection::QueryRejection};
@@ -24,7 +24,7 @@ pub(super) async fn clear(
 ) -> Result<Json<Done>, ApiError> {
     let Query(ClearQuery { all_tenants }) = query?;
     if all_tenants {
-        caller.require(Permission::Admin)?;
+        caller.require(Right::TenantsWrite)?;
     }
     gateway.cache.clear((!all_tenants).then(|| caller.tenant.clone())).await?;
     Ok(Json(Done {}))

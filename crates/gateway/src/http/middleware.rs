@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use api::{
-    Operation, Permission,
+    Operation,
     operations::{Placement, Route, ServiceLevel, path_parameter},
 };
 use axum::{
@@ -38,7 +38,7 @@ pub(super) async fn admit_and_measure(
     let (method, uri) = (method_name(request.method()), request.uri().clone());
 
     // A request without a row only learns that there is no such route.
-    let mut admission = Admission::new(&gateway, &request, operation, Permission::Public);
+    let mut admission = Admission::new(&gateway, &request, operation, false);
     let address = Some(gateway.edge.client(endpoints.client.ip(), request.headers()));
     let admitted =
         gateway.edge.check(&request).and_then(|()| admission.admit(&gateway, &mut request, address));

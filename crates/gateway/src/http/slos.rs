@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use api::{
-    ApiError,
+    ApiError, Right,
     slos::{
         AlertList, HistoryQuery, Measurements, MeasurementsQuery, ObjectiveHistory, ReportQuery,
         ServiceLevels, parse_window,
@@ -27,7 +27,7 @@ pub(super) async fn alerts(State(gateway): State<Arc<Gateway>>) -> Json<AlertLis
     Json(gateway.exporter.alerts.list().await)
 }
 
-/// How the objectives are met: for all sessions if the caller is an admin, else for the tenant's.
+/// How the objectives are met: for all sessions if the caller has `tenants.read`, else for the tenant's.
 pub(super) async fn report(
     State(gateway): State<Arc<Gateway>>,
     Caller(caller): Caller,
@@ -36,7 +36,7 @@ pub(super) async fn report(
     let Query(query) = query?;
     let window = parse_window(query.window.as_deref())?;
     let node = &gateway.node;
-    let tenant = (!caller.admin).then_some(caller.tenant.as_str());
+    let tenant = (!caller.has(Right::TenantsRead)).then_some(caller.tenant.as_str());
     Ok(Json(gateway.slos.report(&node.peers(), node.clock().wall(), window, tenant).await))
 }
 
@@ -49,7 +49,7 @@ pub(super) async fn history(
     let Query(query) = query?;
     let wanted = (query.objective.as_str(), parse_window(query.window.as_deref())?);
     let node = &gateway.node;
-    let tenant = (!caller.admin).then_some(caller.tenant.as_str());
+    let tenant = (!caller.has(Right::TenantsRead)).then_some(caller.tenant.as_str());
     let history = gateway.slos.history(&node.peers(), node.clock().wall(), wanted, tenant).await;
     history.map(Json).ok_or_else(|| ApiError::not_found(format!("objective {:?}", query.objective)))
 }
@@ -63,6 +63,6 @@ pub(super) async fn measurements(
     let Query(query) = query?;
     let wanted = (query.objective.as_deref(), parse_window(query.window.as_deref())?);
     let node = &gateway.node;
-    let tenant = (!caller.admin).then_some(caller.tenant.as_str());
+    let tenant = (!caller.has(Right::TenantsRead)).then_some(caller.tenant.as_str());
     Ok(Json(gateway.slos.export(&node.peers(), node.clock().wall(), wanted, tenant).await))
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use api::Permission;
+use api::Right;
 use auth::Tokens;
 use tonic::{Code, Request, Status, service::Interceptor};
 
@@ -42,7 +42,7 @@ pub(crate) fn is_silence(status: &Status) -> bool {
 pub(crate) fn admit(tokens: Tokens) -> impl Interceptor + Clone {
     move |request: Request<()>| {
         let header = request.metadata().get("authorization").and_then(|value| value.to_str().ok());
-        tokens.authorize(header, Permission::Admin)?;
+        tokens.authorize(header, Right::ClusterManage)?;
         Ok(request)
     }
 }

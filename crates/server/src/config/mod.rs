@@ -4,6 +4,7 @@
 //! An unknown key is an error that names its position; an unknown `ORCHESTRA_*` variable is a warning. Secrets are
 //! referenced, never written: `api_key_env = "X"` means the variable `X`, or the file that `X_FILE` names.
 
+mod access_roles;
 mod archive;
 mod backup;
 mod cache;
@@ -42,6 +43,7 @@ use providers::simulated;
 use serde::{Deserialize, Serialize};
 
 pub use self::tools::{AllowList, McpServer, ToolSecret, Tools};
+pub use access_roles::AccessRole;
 pub use archive::Archive;
 pub use backup::Backup;
 pub use cache::{Cache, RoleCache};
@@ -95,6 +97,9 @@ pub struct Config {
     pub tls: Option<Tls>,
     /// Access tokens and their tenants. Without any, every client is tenant `default`.
     pub tokens: Vec<Token>,
+    /// Roles for tokens beside the built-in ones, by name.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub access_roles: BTreeMap<String, AccessRole>,
     /// Settings of single tenants, by name.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub tenants: BTreeMap<String, Tenant>,
@@ -323,6 +328,7 @@ impl Config {
         Scrub::interval(self.scrub.as_ref()).map_err(Error::Invalid)?;
         self.alerts.check().map_err(Error::Invalid)?;
         self.evaluation.check().map_err(Error::Invalid)?;
+        self.access_roles().map_err(Error::Invalid)?;
         self.tools.check(&self.tokens).map_err(Error::Invalid)?;
         self.cache.check().map_err(Error::Invalid)?;
         self.memory.check(&self.providers).map_err(Error::Invalid)?;

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use auth::{Principal, Tokens};
+use auth::{Principal, Roles, Tokens};
 use edge::{accept::Gate, origin::Edge};
 use providers::{Redactor, Secret};
 use tls::Tls;
@@ -15,16 +15,19 @@ pub(super) struct Access {
     pub(super) http_gate: Arc<Gate>,
     pub(super) grpc_gate: Arc<Gate>,
     pub(super) tokens: Tokens,
+    pub(super) roles: Roles,
     pub(super) tls: Option<Tls>,
 }
 
 impl Access {
     pub(super) fn read(config: &Config, redactor: &Redactor) -> Result<Self, StartError> {
+        let roles = config.access_roles().map_err(StartError::Secret)?;
         Ok(Self {
             edge: Edge::new(&config.http.hosts, &config.node.advertise).behind(config.http.proxies()),
             http_gate: Gate::behind("http", config.http.limits(), config.http.proxies()),
             grpc_gate: Gate::behind("grpc", config.http.limits(), config.http.proxies()),
-            tokens: Tokens::new(read_tokens(config, redactor)?),
+            tokens: Tokens::new(read_tokens(config, &roles, redactor)?),
+            roles,
             tls: load_tls(config)?,
         })
     }
@@ -41,7 +44,11 @@ fn load_tls(config: &Config) -> Result<Option<Tls>, StartError> {
     Ok(Some(loaded))
 }
 
-fn read_tokens(config: &Config, redactor: &Redactor) -> Result<BTreeMap<String, Principal>, StartError> {
+fn read_tokens(
+    config: &Config,
+    roles: &Roles,
+    redactor: &Redactor,
+) -> Result<BTreeMap<String, Principal>, StartError> {
     let mut tokens = BTreeMap::new();
     for token in &config.tokens {
         let value = Secret::from_env(&token.token_env)
@@ -54,14 +61,14 @@ fn read_tokens(config: &Config, redactor: &Redactor) -> Result<BTreeMap<String, 
         redactor.learn(&value);
         let regions =
             config.tenants.get(&token.tenant).map(|tenant| tenant.regions.clone()).unwrap_or_default();
+        let names = auth::token_roles(&[], token.admin, token.metrics);
         let principal = Principal {
             tenant: token.tenant.clone(),
-            admin: token.admin,
-            metrics: token.metrics,
             regions,
             subject: token.token_env.as_str().into(),
             credential: token.token_env.as_str().into(),
-            roles: Arc::default(),
+            grant: roles.grant(&names),
+            roles: names.into(),
         };
         if let Some(other) = tokens.insert(value, principal) {
             let message = format!(

@@ -113,6 +113,7 @@ pub(super) fn gateway(
         traces,
         logs,
         tokens: access.tokens.clone(),
+        roles: access.roles.clone(),
         limits: RateLimits::new(&config.limits.rates()),
         wait_limit,
         edge: access.edge.clone(),

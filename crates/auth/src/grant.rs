@@ -1,0 +1,68 @@
+//! What a set of roles allows.
+
+use api::Right;
+
+const _: () = assert!(Right::ALL.len() <= u64::BITS as usize);
+
+/// Rights, and the queues to which `queues.work` applies. The default allows nothing.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Grant {
+    rights: u64,
+    /// Names of queues. A final `*` stands for any rest.
+    queues: Vec<String>,
+}
+
+impl Grant {
+    /// These rights. If `queues.work` is among them, it applies to all queues.
+    pub fn of(rights: impl IntoIterator<Item = Right>) -> Self {
+        let mut grant = Self::default();
+        for right in rights {
+            grant.rights |= bit(right);
+        }
+        if grant.has(Right::QueuesWork) {
+            grant.queues.push("*".to_owned());
+        }
+        grant
+    }
+
+    /// Confines `queues.work` to the queues that match a pattern.
+    pub(crate) fn on_queues(self, queues: Vec<String>) -> Self {
+        Self { queues, ..self }
+    }
+
+    /// Adds all that another one allows.
+    pub(crate) fn add(&mut self, other: &Self) {
+        self.rights |= other.rights;
+        self.queues.extend(other.queues.iter().cloned());
+    }
+
+    /// Whether it includes a right.
+    #[must_use]
+    pub fn has(&self, right: Right) -> bool {
+        self.rights & bit(right) != 0
+    }
+
+    /// Its rights, in the order of [`Right::ALL`].
+    pub fn rights(&self) -> impl Iterator<Item = Right> {
+        Right::ALL.iter().copied().filter(|right| self.has(*right))
+    }
+
+    /// The patterns of the queues that it may serve.
+    #[must_use]
+    pub fn queues(&self) -> &[String] {
+        &self.queues
+    }
+
+    /// Whether it may serve a queue.
+    #[must_use]
+    pub fn serves(&self, queue: &str) -> bool {
+        self.queues.iter().any(|pattern| match pattern.strip_suffix('*') {
+            Some(prefix) => queue.starts_with(prefix),
+            None => queue == pattern,
+        })
+    }
+}
+
+const fn bit(right: Right) -> u64 {
+    1 << right as u32
+}
