@@ -4,6 +4,7 @@
 
 pub mod accept;
 pub mod batch;
+mod cors;
 mod json;
 pub mod listeners;
 pub mod origin;
@@ -11,6 +12,8 @@ pub mod problem;
 mod proxies;
 pub mod upload;
 
-pub use accept::{ConnectionLimits, Endpoints};
+pub use accept::{ConnectionLimits, Endpoints, client_certificate};
+pub use cors::Cors;
 pub use json::{Body, Json, parse, parse_with_value};
 pub use proxies::Proxies;
+pub use tls::{ClientCertificate, Remote};

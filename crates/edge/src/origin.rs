@@ -12,6 +12,7 @@ use std::{
 
 use api::{ApiError, Operation, error, operations::Surface};
 use axum::{
+    Router,
     body::HttpBody as _,
     extract::{ConnectInfo, Request, State},
     http::{HeaderMap, HeaderValue, Method, header},
@@ -21,14 +22,16 @@ use axum::{
 
 use crate::{
     accept::Endpoints,
+    cors::Cors,
     proxies::{FORWARDED_FOR, Proxies},
 };
 
-/// Host names that this node accepts, and proxies that it trusts.
+/// Host names that this node accepts, and the proxies and pages that it trusts.
 #[derive(Debug, Clone)]
 pub struct Edge {
     hosts: Arc<BTreeSet<String>>,
     proxies: Proxies,
+    cors: Option<Arc<Cors>>,
 }
 
 impl Edge {
@@ -40,13 +43,27 @@ impl Edge {
             hosts.insert(host_of(own).to_ascii_lowercase());
         }
         hosts.insert("localhost".to_owned());
-        Self { hosts: Arc::new(hosts), proxies: Proxies::default() }
+        Self { hosts: Arc::new(hosts), proxies: Proxies::default(), cors: None }
     }
 
     /// Trusts these proxies.
     #[must_use]
     pub fn behind(self, proxies: Proxies) -> Self {
         Self { proxies, ..self }
+    }
+
+    /// Accepts requests from these pages of other sites.
+    #[must_use]
+    pub fn open_to(self, cors: Option<Cors>) -> Self {
+        Self { cors: cors.map(Arc::new), ..self }
+    }
+
+    /// Answers preflights before any other layer of `routes`, and lets the accepted pages read responses.
+    pub fn with_cors<S: Clone + Send + Sync + 'static>(&self, routes: Router<S>) -> Router<S> {
+        match &self.cors {
+            Some(cors) => routes.layer(cors.layer()),
+            None => routes,
+        }
     }
 
     /// The client of a request that has arrived from `peer`, which may be a trusted proxy.
@@ -117,6 +134,9 @@ impl Edge {
             Err(ApiError::new(error::FORBIDDEN, detail))
         };
         if let Some(origin) = text(headers, header::ORIGIN) {
+            if self.cors.as_ref().is_some_and(|cors| cors.allows(&origin, request.method())) {
+                return Ok(());
+            }
             let of = origin.split_once("://").map(|(_, authority)| authority);
             let is_same = of.is_some_and(|of| host.is_some_and(|host| same_authority(of, host)));
             if !is_same {

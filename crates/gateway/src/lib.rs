@@ -12,4 +12,5 @@ pub mod http;
 mod pipeline;
 mod state;
 
+pub use dashboard::Dashboard;
 pub use state::Gateway;

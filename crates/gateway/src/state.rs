@@ -54,6 +54,8 @@ pub struct Gateway {
     pub wait_limit: WaitLimit,
     /// Accepted host names.
     pub edge: Edge,
+    /// The files of the dashboard.
+    pub dashboard: dashboard::Dashboard,
     /// The port that gRPC listens on.
     pub grpc_port: u16,
     /// Becomes true when the node stops, which ends all streams.

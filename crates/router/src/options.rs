@@ -29,13 +29,15 @@ pub struct Options {
     /// The authority of the nodes' certificates. Without one, those of the system are trusted.
     pub ca: Option<PathBuf>,
     /// The router's own certificates.
-    pub tls: Option<tls::Files>,
+    pub tls: Option<(tls::Files, tls::Options)>,
     /// Further host names that requests may use.
     pub hosts: Vec<String>,
     /// Limits on client connections.
     pub limits: ConnectionLimits,
     /// Load balancers, which name their clients and have no limit of connections per address.
     pub proxies: edge::Proxies,
+    /// The pages of other sites that may call the API.
+    pub cors: Option<edge::Cors>,
     /// Reads the wall clock, which assigns response times to the windows of the service level.
     pub clock: fn() -> Timestamp,
 }

@@ -51,8 +51,8 @@ pub(crate) fn routes(shared: Arc<Shared>, edge: Edge) -> Router {
         // Any method matches, because the nodes may have more of them than this release knows.
         grpc = grpc.route(&format!("/{service}/{{method}}"), post(call));
     }
-    http.fallback(forward)
-        .layer(middleware::from_fn_with_state(edge.clone(), origin::check))
+    let http = http.fallback(forward).layer(middleware::from_fn_with_state(edge.clone(), origin::check));
+    edge.with_cors(http)
         .merge(grpc.layer(middleware::from_fn(refuse_pages)))
         .layer(MapRequestLayer::new(move |request: Request| edge.name_client(request)))
         .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))

@@ -66,7 +66,7 @@ impl RegionRouter {
         let authorities = options.ca.as_deref().map(Authorities::load).transpose();
         let authorities = authorities.map_err(|error| StartError::Authority(error.to_string()))?;
         let http = http_client(authorities.clone()).map_err(StartError::Authority)?;
-        let tls = options.tls.map(tls::Tls::load).transpose()?;
+        let tls = options.tls.map(|(files, options)| tls::Tls::load_with(files, options)).transpose()?;
 
         let regions = topology.regions.iter().chain(&witness);
         let nodes: Vec<_> =
@@ -93,7 +93,7 @@ impl RegionRouter {
             clock: options.clock,
             stopping: stopping.clone(),
         });
-        let edge = Edge::new(&options.hosts, "").behind(options.proxies.clone());
+        let edge = Edge::new(&options.hosts, "").behind(options.proxies.clone()).open_to(options.cors);
         let gate = Gate::behind("http", options.limits, options.proxies);
         let serving = serve_http(listener, tls, gate, routes(shared, edge), stopping)?;
         Ok(Self { address, stop, serving, watching })

@@ -1,19 +1,24 @@
 //! A CA for the certificates of test nodes.
 
 use std::{
+    collections::BTreeMap,
     path::{Path, PathBuf},
+    sync::{Mutex, PoisonError},
     time::Duration,
 };
 
 use rcgen::{
-    BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair,
-    KeyUsagePurpose,
+    BasicConstraints, CertificateParams, CertificateRevocationListParams, CertifiedIssuer, DnType,
+    ExtendedKeyUsagePurpose, IsCa, KeyIdMethod, KeyPair, KeyUsagePurpose, RevokedCertParams, SanType,
+    SerialNumber, date_time_ymd,
 };
 
 /// Issues certificates for nodes on loopback.
 pub struct Authority {
     issuer: CertifiedIssuer<'static, KeyPair>,
     directory: PathBuf,
+    /// The serial number of each certificate, by the stem of its file.
+    serials: Mutex<BTreeMap<String, u64>>,
 }
 
 impl Authority {
@@ -30,7 +35,7 @@ impl Authority {
         let issuer = CertifiedIssuer::self_signed(params, KeyPair::generate()?)?;
         std::fs::create_dir_all(directory)?;
         std::fs::write(directory.join("ca.pem"), issuer.pem())?;
-        Ok(Self { issuer, directory: directory.to_owned() })
+        Ok(Self { issuer, directory: directory.to_owned(), serials: Mutex::default() })
     }
 
     /// The CA certificate, as PEM.
@@ -53,12 +58,79 @@ impl Authority {
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         params.not_after = until.into();
+        self.write(&format!("node-{node}"), params).map(|_| ())
+    }
+
+    /// Issues a client's certificate for a host or a URI. Returns the paths of `NAME.pem` and `NAME.key`.
+    ///
+    /// # Errors
+    ///
+    /// The certificate cannot be written.
+    pub fn issue_client(&self, name: &str, san: &str) -> anyhow::Result<(PathBuf, PathBuf)> {
+        let mut params = CertificateParams::default();
+        let san = if san.contains("://") {
+            SanType::URI(san.try_into()?)
+        } else {
+            SanType::DnsName(san.try_into()?)
+        };
+        params.subject_alt_names = vec![san];
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+        self.write(name, params)
+    }
+
+    /// Signs a certificate. Returns the paths of `NAME.pem` and `NAME.key`.
+    ///
+    /// # Errors
+    ///
+    /// The certificate cannot be written.
+    pub fn write(&self, name: &str, mut params: CertificateParams) -> anyhow::Result<(PathBuf, PathBuf)> {
+        let mut serials = self.serials.lock().unwrap_or_else(PoisonError::into_inner);
+        let serial = serials.values().max().map_or(1, |last| last + 1);
+        serials.insert(name.to_owned(), serial);
+        params.serial_number = Some(SerialNumber::from(serial));
         let key = KeyPair::generate()?;
         let certificate = params.signed_by(&key, &self.issuer)?;
+        let [cert_path, key_path] = ["pem", "key"].map(|kind| self.directory.join(format!("{name}.{kind}")));
         // A node that reads a mismatched pair between these writes logs it and reads both files again.
-        std::fs::write(self.directory.join(format!("node-{node}.key")), key.serialize_pem())?;
-        std::fs::write(self.directory.join(format!("node-{node}.pem")), certificate.pem())?;
-        Ok(())
+        std::fs::write(&key_path, key.serialize_pem())?;
+        std::fs::write(&cert_path, certificate.pem())?;
+        Ok((cert_path, key_path))
+    }
+
+    /// Writes `crl.pem`, which revokes exactly the certificates with these names, such as `node-1`. Returns its path.
+    ///
+    /// # Errors
+    ///
+    /// No certificate has one of the names, or the list cannot be written.
+    pub fn revoke(&self, names: &[&str]) -> anyhow::Result<PathBuf> {
+        let serials = self.serials.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut revoked_certs = Vec::new();
+        for name in names {
+            let serial = serials.get(*name).ok_or_else(|| anyhow::anyhow!("no certificate {name}"))?;
+            revoked_certs.push(RevokedCertParams {
+                serial_number: SerialNumber::from(*serial),
+                revocation_time: date_time_ymd(2020, 1, 1),
+                reason_code: None,
+                invalidity_date: None,
+            });
+        }
+        let list = CertificateRevocationListParams {
+            this_update: date_time_ymd(2020, 1, 1),
+            next_update: date_time_ymd(2040, 1, 1),
+            crl_number: SerialNumber::from(1_u64),
+            issuing_distribution_point: None,
+            revoked_certs,
+            key_identifier_method: KeyIdMethod::Sha256,
+        };
+        let path = self.directory.join("crl.pem");
+        std::fs::write(&path, list.signed_by(&self.issuer)?.pem()?)?;
+        Ok(path)
+    }
+
+    /// The path of the CA certificate.
+    #[must_use]
+    pub fn ca_path(&self) -> PathBuf {
+        self.directory.join("ca.pem")
     }
 
     /// The configuration that makes a node use its certificate.

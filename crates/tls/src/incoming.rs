@@ -4,14 +4,14 @@ use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use axum::serve::Listener;
 use tokio::{
-    net::{TcpListener, TcpStream},
+    net::TcpListener,
     sync::{Semaphore, mpsc},
     task::AbortHandle,
     time::timeout,
 };
-use tokio_rustls::{TlsAcceptor, server::TlsStream};
+use tokio_rustls::TlsAcceptor;
 
-use crate::Tls;
+use crate::{Connection, Tls};
 
 /// Timeout of a handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -34,7 +34,7 @@ pub enum ListenerKind {
 #[derive(Debug)]
 pub struct Incoming {
     address: SocketAddr,
-    streams: mpsc::Receiver<(TlsStream<TcpStream>, SocketAddr)>,
+    streams: mpsc::Receiver<(Connection, SocketAddr)>,
     task: AbortHandle,
 }
 
@@ -52,9 +52,7 @@ impl Incoming {
     }
 
     /// Turns the listener into a stream of connections, for tonic.
-    pub fn into_stream(
-        self,
-    ) -> impl tokio_stream::Stream<Item = io::Result<TlsStream<TcpStream>>> + Send + 'static {
+    pub fn into_stream(self) -> impl tokio_stream::Stream<Item = io::Result<Connection>> + Send + 'static {
         let (sender, receiver) = mpsc::channel(1);
         tokio::spawn(async move {
             let mut incoming = self;
@@ -81,7 +79,7 @@ impl Drop for Incoming {
 }
 
 impl Listener for Incoming {
-    type Io = TlsStream<TcpStream>;
+    type Io = Connection;
     type Addr = SocketAddr;
 
     async fn accept(&mut self) -> (Self::Io, Self::Addr) {
@@ -101,7 +99,7 @@ async fn accept(
     listener: TcpListener,
     tls: Tls,
     kind: ListenerKind,
-    sender: mpsc::Sender<(TlsStream<TcpStream>, SocketAddr)>,
+    sender: mpsc::Sender<(Connection, SocketAddr)>,
 ) {
     let permits = Arc::new(Semaphore::new(HANDSHAKES_MAX));
     loop {
@@ -114,12 +112,14 @@ async fn accept(
                 continue;
             }
         };
+        // Subscribe first, so that a revocation during the handshake is not missed.
+        let changes = (kind == ListenerKind::Clients || tls.options.crl.is_some()).then(|| tls.changes());
         let material = tls.current();
         let config = match kind {
-            ListenerKind::Peers => &material.peers,
-            ListenerKind::Clients => &material.clients,
+            ListenerKind::Peers => Arc::clone(&material.peers),
+            ListenerKind::Clients => material.clients(),
         };
-        let (acceptor, sender) = (TlsAcceptor::from(Arc::clone(config)), sender.clone());
+        let (acceptor, sender) = (TlsAcceptor::from(config), sender.clone());
         tokio::spawn(async move {
             // Send small responses without delay. If the connection is already closed, the next read fails.
             let _ = stream.set_nodelay(true);
@@ -127,7 +127,7 @@ async fn accept(
                 Ok(Ok(stream)) => {
                     drop(permit);
                     // Fails only if the listener was dropped.
-                    let _ = sender.send((stream, from)).await;
+                    let _ = sender.send((Connection::new(stream, from, kind, changes), from)).await;
                 }
                 Ok(Err(error)) => tracing::info!(%from, %error, "TLS handshake failed"),
                 Err(_) => tracing::info!(%from, "TLS handshake timed out"),

@@ -2,8 +2,8 @@
 //!
 //! A node has a certificate, its private key, and the certificate of the authority that signs the nodes of its
 //! cluster. Nodes authenticate each other with certificates of that authority (mutual TLS); clients verify the
-//! node's certificate and authenticate with a token. Changed files are reloaded: existing connections continue,
-//! new ones use the new certificates.
+//! node's certificate and authenticate with a token or a certificate. Changed files are reloaded: new connections use
+//! the new certificates, and existing ones continue unless the certificate of their other end is revoked.
 //!
 //! - **Invariant:** certificates that fail to load never replace those in use.
 //! - **Invariant:** a peer must present a certificate that the authority signed for the name of a node
@@ -13,8 +13,10 @@
 
 mod authorities;
 mod client;
+mod connection;
 mod dev;
 mod incoming;
+mod material;
 mod names;
 
 use std::{
@@ -26,18 +28,13 @@ use std::{
 pub use authorities::Authorities;
 use bytes::Bytes;
 pub use client::{client_config, http_client_config};
+pub use connection::{ClientCertificate, Connection, Remote};
 pub use dev::{DevCertificates, dev_certificates};
 pub use incoming::{Incoming, ListenerKind};
-use names::PeerVerifier;
+pub use material::{Expiry, Material};
 pub use names::Peers;
 use tokio::sync::watch;
-use tokio_rustls::rustls::{
-    RootCertStore, ServerConfig,
-    crypto::{CryptoProvider, aws_lc_rs},
-    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _},
-    server::WebPkiClientVerifier,
-};
-use tonic::transport::{Certificate, ClientTlsConfig, Identity};
+use tokio_rustls::rustls::pki_types::{CertificateDer, pem::PemObject as _};
 
 /// Interval between checks for changed files.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
@@ -51,6 +48,21 @@ pub struct Files {
     pub key: PathBuf,
     /// The authority's certificate, or several while the authority is being replaced.
     pub ca: PathBuf,
+}
+
+/// What a node may have besides its [`Files`]. All files are in PEM.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Options {
+    /// Revocation lists for the certificates of peers.
+    pub crl: Option<PathBuf>,
+    /// Whether TLS 1.2 is refused.
+    pub needs_tls13: bool,
+    /// The certificate that clients see instead of the node's, and its key.
+    pub for_clients: Option<(PathBuf, PathBuf)>,
+    /// The authorities of clients. Without any, clients are not asked for a certificate.
+    pub client_ca: Option<PathBuf>,
+    /// Revocation lists for the certificates of clients.
+    pub client_crl: Option<PathBuf>,
 }
 
 /// An error of the certificate files.
@@ -77,111 +89,6 @@ pub enum Error {
     Refused(#[from] tokio_rustls::rustls::Error),
 }
 
-/// Certificates that were loaded together, and the TLS configurations built from them.
-pub struct Material {
-    cert: Bytes,
-    key: Bytes,
-    ca: Bytes,
-    /// Server configuration of connections from peers, which must present a certificate.
-    peers: Arc<ServerConfig>,
-    /// Server configuration of connections from clients.
-    clients: Arc<ServerConfig>,
-    expiries: Vec<Expiry>,
-}
-
-/// Expiry of a certificate.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Expiry {
-    /// `node` for the node's own certificate, `chain-1` and so on for intermediate ones, `ca-1` and so on for
-    /// authorities.
-    pub name: String,
-    /// Expiry time in seconds since 1970.
-    pub at: i64,
-}
-
-impl Material {
-    /// Client configuration of connections to peers.
-    #[must_use]
-    pub fn peer_client_config(&self) -> ClientTlsConfig {
-        ClientTlsConfig::new()
-            .ca_certificate(Certificate::from_pem(&self.ca))
-            .identity(Identity::from_pem(&self.cert, &self.key))
-    }
-
-    /// Server configuration of connections from clients.
-    #[must_use]
-    pub fn clients(&self) -> Arc<ServerConfig> {
-        Arc::clone(&self.clients)
-    }
-
-    /// Expiry of every certificate.
-    #[must_use]
-    pub fn expiries(&self) -> &[Expiry] {
-        &self.expiries
-    }
-
-    fn load(files: &Files, allowed: &Peers) -> Result<Self, Error> {
-        let (cert, key, ca) = (read(&files.cert)?, read(&files.key)?, read(&files.ca)?);
-        let invalid = |path: &Path, reason: &dyn std::fmt::Display| Error::Invalid {
-            path: path.to_owned(),
-            reason: reason.to_string(),
-        };
-        let chain = certificates(&files.cert, &cert)?;
-        let private = PrivateKeyDer::from_pem_slice(&key)
-            .map_err(|error| invalid(&files.key, &format!("not a private key in PEM format: {error}")))?;
-        let mut roots = RootCertStore::empty();
-        let authorities = certificates(&files.ca, &ca)?;
-        let mut expiries = Vec::new();
-        let own = (0..).zip(&chain).map(|(index, certificate)| {
-            let name = if index == 0 { "node".to_owned() } else { format!("chain-{index}") };
-            (name, certificate, &files.cert)
-        });
-        let signing = (1..).zip(&authorities);
-        let signing = signing.map(|(number, certificate)| (format!("ca-{number}"), certificate, &files.ca));
-        for (name, certificate, path) in own.chain(signing) {
-            let described = names::describe(certificate).map_err(|error| invalid(path, &error))?;
-            if name == "node" {
-                if described.names.is_empty() {
-                    let reason = "the certificate has no subjectAltName, so clients would reject it";
-                    return Err(invalid(path, &reason));
-                }
-                // Nodes may share a certificate, so accept its names from peers.
-                described.names.iter().for_each(|name| allowed.allow(name));
-            }
-            expiries.push(Expiry { name, at: described.expires });
-        }
-        for root in authorities {
-            roots.add(root).map_err(|error| invalid(&files.ca, &error))?;
-        }
-        let provider: Arc<CryptoProvider> = Arc::new(aws_lc_rs::default_provider());
-        let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider))
-            .build()
-            .map_err(|error| invalid(&files.ca, &error))?;
-        let verifier = Arc::new(PeerVerifier { chain: verifier, peers: allowed.clone() });
-        let versions = || {
-            let builder = ServerConfig::builder_with_provider(Arc::clone(&provider));
-            builder.with_safe_default_protocol_versions().map_err(|error| invalid(&files.cert, &error))
-        };
-        let mut peers = versions()?
-            .with_client_cert_verifier(verifier)
-            .with_single_cert(chain.clone(), private.clone_key())
-            .map_err(|error| invalid(&files.cert, &error))?;
-        let mut clients = versions()?
-            .with_no_client_auth()
-            .with_single_cert(chain, private)
-            .map_err(|error| invalid(&files.cert, &error))?;
-        peers.alpn_protocols = vec![b"h2".to_vec()];
-        clients.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-        Ok(Self { cert, key, ca, peers: Arc::new(peers), clients: Arc::new(clients), expiries })
-    }
-}
-
-impl std::fmt::Debug for Material {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Material").finish_non_exhaustive()
-    }
-}
-
 fn read(path: &Path) -> Result<Bytes, Error> {
     let read = std::fs::read(path);
     Ok(read.map_err(|source| Error::Read { path: path.to_owned(), source })?.into())
@@ -198,6 +105,7 @@ fn certificates(path: &Path, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>,
 #[derive(Debug, Clone)]
 pub struct Tls {
     files: Files,
+    options: Arc<Options>,
     peers: Peers,
     material: Arc<watch::Sender<Arc<Material>>>,
 }
@@ -209,9 +117,18 @@ impl Tls {
     ///
     /// A file cannot be read, or its content is invalid.
     pub fn load(files: Files) -> Result<Self, Error> {
+        Self::load_with(files, Options::default())
+    }
+
+    /// Loads the files, and those that the options name.
+    ///
+    /// # Errors
+    ///
+    /// A file cannot be read, or its content is invalid.
+    pub fn load_with(files: Files, options: Options) -> Result<Self, Error> {
         let peers = Peers::default();
-        let material = watch::Sender::new(Arc::new(Material::load(&files, &peers)?));
-        Ok(Self { files, peers, material: Arc::new(material) })
+        let material = watch::Sender::new(Arc::new(Material::load(&files, &options, &peers)?));
+        Ok(Self { files, options: Arc::new(options), peers, material: Arc::new(material) })
     }
 
     /// Names accepted from peers, including those in this node's own certificate.
@@ -242,7 +159,7 @@ impl Tls {
             if now == known {
                 continue;
             }
-            match Material::load(&self.files, &self.peers) {
+            match Material::load(&self.files, &self.options, &self.peers) {
                 Ok(material) => {
                     known = now;
                     self.material.send_replace(Arc::new(material));
@@ -256,11 +173,16 @@ impl Tls {
         }
     }
 
-    fn modified(&self) -> [Option<(SystemTime, u64)>; 3] {
-        [&self.files.cert, &self.files.key, &self.files.ca].map(|path| {
+    fn modified(&self) -> Vec<Option<(SystemTime, u64)>> {
+        let Options { crl, for_clients, client_ca, client_crl, .. } = &*self.options;
+        let paths = [&self.files.cert, &self.files.key, &self.files.ca].into_iter();
+        let paths = paths.chain(crl).chain(client_ca).chain(client_crl);
+        let paths = paths.chain(for_clients.iter().flat_map(|(cert, key)| [cert, key]));
+        let modified = |path: &PathBuf| {
             let metadata = std::fs::metadata(path).ok()?;
             Some((metadata.modified().ok()?, metadata.len()))
-        })
+        };
+        paths.map(modified).collect()
     }
 }
 

@@ -10,6 +10,7 @@ mod bootstrap;
 mod budgets;
 mod cache;
 mod calls;
+mod certificates;
 mod children;
 mod command_line;
 mod consistency_check;

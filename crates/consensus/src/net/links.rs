@@ -98,8 +98,9 @@ fn endpoint(address: &str, tls: Option<&Tls>) -> Result<Endpoint, tonic::Status>
     let mut endpoint = Endpoint::from_shared(format!("{scheme}://{address}")).map_err(invalid)?;
     if let Some(tls) = tls {
         // The endpoint's timeout does not cover the handshake.
-        let tls = tls.current().peer_client_config().timeout(CONNECT_TIMEOUT);
-        endpoint = endpoint.tls_config(tls).map_err(invalid)?;
+        let (config, verifier) = tls.current().peer_client_config();
+        endpoint =
+            endpoint.tls_config_with_verifier(config.timeout(CONNECT_TIMEOUT), verifier).map_err(invalid)?;
     }
     Ok(endpoint
         .connect_timeout(CONNECT_TIMEOUT)

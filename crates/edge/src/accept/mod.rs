@@ -7,6 +7,7 @@ mod body;
 mod coalesce;
 mod gate;
 mod grpc;
+mod headers;
 
 use std::{
     io,
@@ -25,7 +26,7 @@ use axum::{
     Router,
     body::{Body, Bytes, HttpBody},
     extract::ConnectInfo,
-    http::{HeaderValue, Version, header},
+    http::{Extensions, HeaderValue, Version, header},
     serve::Listener,
 };
 use http_body::{Frame, SizeHint};
@@ -34,6 +35,7 @@ use hyper_util::{
     rt::{TokioExecutor, TokioIo, TokioTimer},
     server::conn::auto,
 };
+use tls::{ClientCertificate, Remote};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     net::TcpStream,
@@ -67,12 +69,22 @@ pub struct Endpoints {
     pub local: Option<SocketAddr>,
 }
 
+/// The verified certificate of the client that has sent a request, over HTTP or gRPC.
+#[must_use]
+pub fn client_certificate(request: &Extensions) -> Option<&ClientCertificate> {
+    request.get::<Remote>()?.certificate.as_deref()
+}
+
 /// A connection that knows its endpoints.
 pub trait Socket {
     /// The local address.
     fn local(&self) -> Option<SocketAddr>;
     /// The client's address.
     fn peer(&self) -> Option<SocketAddr>;
+    /// The client, if it uses TLS over TCP.
+    fn tls(&self) -> Option<&Remote> {
+        None
+    }
 }
 
 impl Socket for TcpStream {
@@ -85,13 +97,17 @@ impl Socket for TcpStream {
     }
 }
 
-impl Socket for tokio_rustls::server::TlsStream<TcpStream> {
+impl Socket for tls::Connection {
     fn local(&self) -> Option<SocketAddr> {
-        self.get_ref().0.local()
+        self.socket().local()
     }
 
     fn peer(&self) -> Option<SocketAddr> {
-        self.get_ref().0.peer()
+        self.socket().peer()
+    }
+
+    fn tls(&self) -> Option<&Remote> {
+        Some(self.remote())
     }
 }
 
@@ -138,6 +154,7 @@ async fn serve_connection<Io>(
 {
     let (limits, is_proxy) = (permit.gate.limits, permit.gate.proxies.contains(from.ip()));
     let endpoints = Endpoints { client: from, local: io.local() };
+    let (is_tls, certified) = (io.tls().is_some(), io.tls().filter(|of| of.certificate.is_some()).cloned());
     let (activity, permit) = (Arc::new(Activity::new()), Arc::new(permit));
     let body_timeout = Duration::from_secs(limits.body_seconds);
     let service = {
@@ -146,10 +163,15 @@ async fn serve_connection<Io>(
             let (router, in_flight) = (router.clone(), activity.begin());
             let is_last = is_proxy && request.version() == Version::HTTP_11 && *stopping.borrow();
             let stream_permit = is_stream_of_tokens(&request).then(|| Arc::clone(&permit));
+            let (requires_tls, certified) = (is_tls && headers::may_require_tls(&request), certified.clone());
             async move {
                 let mut request = body::wrap(request, body_timeout);
                 request.extensions_mut().insert(ConnectInfo(endpoints));
+                if let Some(certified) = certified {
+                    request.extensions_mut().insert(certified);
+                }
                 let mut response = router.oneshot(request).await?;
+                headers::add(response.headers_mut(), requires_tls);
                 if let Some(permit) = stream_permit.filter(|_| response.status().is_success()) {
                     permit.set_aside();
                 }

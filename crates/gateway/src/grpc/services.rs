@@ -9,13 +9,7 @@ use proto::api::{
     DESCRIPTORS, memory_service_server::MemoryServiceServer, schedule_service_server::ScheduleServiceServer,
     session_service_server::SessionServiceServer, worker_service_server::WorkerServiceServer,
 };
-use tonic::{
-    Status,
-    body::Body,
-    server::NamedService,
-    service::Routes,
-    transport::server::{TcpConnectInfo, TlsConnectInfo},
-};
+use tonic::{Status, body::Body, server::NamedService, service::Routes, transport::server::TcpConnectInfo};
 use tonic_health::{ServingStatus, server::HealthReporter};
 use tower::ServiceExt as _;
 
@@ -108,9 +102,9 @@ pub(super) fn client_address(
     connection: &Extensions,
     headers: &HeaderMap,
 ) -> Option<IpAddr> {
-    let plain = connection.get::<TcpConnectInfo>();
-    let info = plain.or_else(|| connection.get::<TlsConnectInfo<TcpConnectInfo>>().map(|of| of.get_ref()));
-    info.and_then(TcpConnectInfo::remote_addr).map(|address| gateway.edge.client(address.ip(), headers))
+    let plain = connection.get::<TcpConnectInfo>().and_then(TcpConnectInfo::remote_addr);
+    let address = plain.or_else(|| connection.get::<edge::Remote>().map(|remote| remote.address));
+    address.map(|address| gateway.edge.client(address.ip(), headers))
 }
 
 /// Reports the status of `/health/ready` to the gRPC health service until the node stops.

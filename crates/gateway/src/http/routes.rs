@@ -25,13 +25,13 @@ pub fn routes(gateway: Arc<Gateway>) -> Router {
         let limit = DefaultBodyLimit::max(sizes::LARGE_BODY_BYTES_MAX);
         Some(if sizes::carries_value(operation) { handler.layer(limit) } else { handler })
     });
-    routes
+    let routes = routes
         .fallback(system::not_found)
         .method_not_allowed_fallback(system::method_not_allowed)
         .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
         .layer(map_response(edge::problem::from_framework))
-        .layer(from_fn_with_state(Arc::clone(&gateway), middleware::admit_and_measure))
-        .with_state(gateway)
+        .layer(from_fn_with_state(Arc::clone(&gateway), middleware::admit_and_measure));
+    gateway.edge.with_cors(routes).with_state(gateway)
 }
 
 /// Serves `/metrics` without a token and nothing else, for a separate listener.
@@ -142,8 +142,8 @@ fn handler(operation: Operation, method: MethodFilter) -> Option<MethodRouter<Ar
         Operation::DeleteCheckpoint => on(method, backups::remove),
         Operation::GetCheckpointFile => on(method, backups::file),
         Operation::DegradeDurability => on(method, standby::degrade),
-        Operation::GetDashboard => on(method, dashboard::page),
-        Operation::GetDashboardFile => on(method, dashboard::file),
+        Operation::GetDashboard => on(method, system::dashboard),
+        Operation::GetDashboardFile => on(method, system::dashboard_file),
         Operation::GetMetrics => on(method, system::metrics),
         Operation::GetHealth => on(method, health::health),
         Operation::GetLiveness => on(method, health::live),

@@ -27,6 +27,17 @@ pub(super) async fn metrics(State(gateway): State<Arc<Gateway>>, headers: Header
     ([(header::CONTENT_TYPE, kind)], to_text_format(&text)).into_response()
 }
 
+pub(super) async fn dashboard(State(gateway): State<Arc<Gateway>>) -> Response {
+    gateway.dashboard.page()
+}
+
+pub(super) async fn dashboard_file(
+    State(gateway): State<Arc<Gateway>>,
+    Path(name): Path<String>,
+) -> Result<Response, ApiError> {
+    gateway.dashboard.file(&name)
+}
+
 /// The log levels of this node.
 pub(super) async fn log(State(gateway): State<Arc<Gateway>>) -> Json<LogLevels> {
     Json(LogLevels { level: gateway.logs.levels() })

@@ -1,5 +1,7 @@
 //! `[http]`: accepted host names, connection limits and timeouts.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
 /// Limits on client connections.
@@ -29,6 +31,45 @@ pub struct Http {
     /// Concurrent long-running requests per tenant: streams of events, changes and starts, and starts that wait for
     /// their session to end. Default: 1,000.
     pub waiting_per_tenant: usize,
+    /// The pages of other sites that may call the API. By default none may.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cors: Option<Cors>,
+}
+
+/// The pages of other sites that may call the API.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+pub struct Cors {
+    /// Their exact origins, such as `https://app.example.com`. There are no wildcards.
+    pub origins: Vec<String>,
+    /// The methods that they may use, among `GET`, `POST`, `PUT` and `DELETE`.
+    #[serde(default = "default_methods")]
+    pub methods: Vec<String>,
+    /// Seconds for which a browser may remember the answer to a preflight, 0 to 86,400. Default: 600.
+    #[serde(default = "default_max_age_seconds")]
+    pub max_age_seconds: u64,
+}
+
+fn default_methods() -> Vec<String> {
+    ["GET", "POST", "PUT", "DELETE"].map(str::to_owned).into()
+}
+
+fn default_max_age_seconds() -> u64 {
+    600
+}
+
+impl Cors {
+    fn parse(&self) -> Result<edge::Cors, String> {
+        if self.max_age_seconds > 86_400 {
+            return Err(format!(
+                "http.cors.max_age_seconds: expected 0 to 86400, found {}",
+                self.max_age_seconds
+            ));
+        }
+        edge::Cors::parse(&self.origins, &self.methods, Duration::from_secs(self.max_age_seconds))
+            .map_err(|error| format!("http.cors.{error}"))
+    }
 }
 
 impl Default for Http {
@@ -42,6 +83,7 @@ impl Default for Http {
             body_seconds: 30,
             idle_seconds: 120,
             waiting_per_tenant: 1_000,
+            cors: None,
         }
     }
 }
@@ -64,7 +106,13 @@ impl Http {
         edge::Proxies::parse(&self.trusted_proxies).unwrap_or_default()
     }
 
+    /// The pages of other sites that may call the API; none if `check` refuses them.
+    pub(crate) fn allowed_pages(&self) -> Option<edge::Cors> {
+        self.cors.as_ref()?.parse().ok()
+    }
+
     pub(super) fn check(&self) -> Result<(), String> {
+        self.cors.as_ref().map(Cors::parse).transpose()?;
         edge::Proxies::parse(&self.trusted_proxies)
             .map_err(|error| format!("http.trusted_proxies: {error}"))?;
         let seconds = [self.head_seconds, self.body_seconds];

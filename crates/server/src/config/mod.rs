@@ -8,6 +8,8 @@ mod archive;
 mod backup;
 mod cache;
 mod capacity;
+mod certificates;
+mod dashboard;
 mod draft;
 mod evaluation;
 mod http;
@@ -46,9 +48,11 @@ pub use archive::Archive;
 pub use backup::Backup;
 pub use cache::{Cache, RoleCache};
 pub use capacity::Capacity;
+pub use certificates::{Tls, TlsClients, TlsVersion};
+pub use dashboard::Dashboard;
 pub use draft::Origins;
 pub use evaluation::Evaluation;
-pub use http::Http;
+pub use http::{Cors, Http};
 pub use kind::FileKind;
 pub use limits::Limits;
 pub use log::{Log, LogFormat};
@@ -134,6 +138,9 @@ pub struct Config {
     pub alerts: Alerts,
     /// Limits on client connections over HTTP and gRPC.
     pub http: Http,
+    /// Sign-in on the dashboard, at an OpenID Connect issuer. Without it, users enter a token.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub dashboard: Option<Dashboard>,
     /// Access to `/metrics`.
     pub metrics: Metrics,
     /// Request rate limits.
@@ -147,26 +154,6 @@ pub struct Config {
     pub traces: Option<Traces>,
     /// Logging.
     pub log: Log,
-}
-
-/// TLS certificates of the node, all in PEM. Changed files are reloaded.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
-#[serde(deny_unknown_fields)]
-pub struct Tls {
-    /// Certificate for the host names others reach the node at, followed by any intermediates up to the
-    /// authority's.
-    pub cert: PathBuf,
-    /// Private key of the certificate.
-    pub key: PathBuf,
-    /// Certificate authority that signs the nodes of the cluster.
-    pub ca: PathBuf,
-    /// Further names that peer certificates may carry, besides those of this node's own certificate, of the nodes
-    /// in `join`, and of members. Hosts, addresses or URIs; `*.nodes.example` matches any host directly below a
-    /// domain, and `spiffe://cluster/node/*` any URI with that prefix. A new node whose name matches none of these
-    /// is refused.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub peers: Vec<String>,
 }
 
 /// An access token.
@@ -327,6 +314,8 @@ impl Config {
         self.cache.check().map_err(Error::Invalid)?;
         self.memory.check(&self.providers).map_err(Error::Invalid)?;
         self.redis.as_ref().map_or(Ok(()), Redis::check).map_err(Error::Invalid)?;
+        self.tls.as_ref().map_or(Ok(()), Tls::check).map_err(Error::Invalid)?;
+        self.check_dashboard().map_err(Error::Invalid)?;
         self.http.check().map_err(Error::Invalid)?;
         self.sla.maintenance().map_err(|error| Error::Invalid(error.to_string()))?;
         self.trace_export().map_err(Error::Invalid)?;

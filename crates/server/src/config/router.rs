@@ -122,10 +122,11 @@ impl Router {
             world: self.world.clone(),
             allow_anonymous: self.allow_anonymous,
             ca: self.ca.clone(),
-            tls: self.tls.clone().map(|Tls { cert, key, ca, .. }| tls::Files { cert, key, ca }),
+            tls: self.tls.as_ref().map(|tls| (tls.files(), tls.options())),
             hosts: self.http.hosts.clone(),
             limits: self.http.limits(),
             proxies: self.http.proxies(),
+            cors: self.http.allowed_pages(),
             clock: || SystemClock.wall(),
         })
     }
@@ -152,6 +153,7 @@ impl Router {
         let is_closed = self.regions.iter().map(|(name, region)| (name.as_str(), region.closed)).collect();
         check_home_and_keys(&is_closed, self.home.as_deref(), self.keys.as_deref())?;
         base_urls(&self.witness).map_err(|error| format!("witness: {error}"))?;
+        self.tls.as_ref().map_or(Ok(()), Tls::check_for_router)?;
         self.http.check()?;
         self.log.check()
     }

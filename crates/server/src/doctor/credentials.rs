@@ -4,7 +4,7 @@ use std::{fs, os::unix::fs::PermissionsExt as _};
 
 use api::doctor::Finding;
 use providers::Secret;
-use tls::{Expiry, Files, Tls};
+use tls::{Expiry, Options, Tls};
 
 use crate::Config;
 
@@ -13,18 +13,21 @@ const DAY_SECONDS: i64 = 86_400;
 const RENEWAL_DAYS: i64 = 30;
 
 pub(super) fn check_certificates(config: &Config, in_use: Option<&Tls>, now_seconds: i64) -> Vec<Finding> {
-    let node = config.tls.clone().map(|tls| Files { cert: tls.cert, key: tls.key, ca: tls.ca });
-    let partner = config.partner.as_ref().and_then(|partner| partner.quic_files());
+    let node = config.tls.as_ref().map(|tls| (tls.files(), tls.options()));
+    let partner =
+        config.partner.as_ref().and_then(|partner| Some((partner.quic_files()?, Options::default())));
     let mut findings = Vec::new();
     for (table, files, in_use) in [("tls", node, in_use), ("partner", partner, None)] {
-        let Some(files) = files else { continue };
-        if fs::metadata(&files.key).is_ok_and(|key| key.permissions().mode() & 0o004 != 0) {
-            let key = files.key.display();
-            let (detail, remedy) =
-                (format!("other users may read {key}"), format!("run `chmod o-rwx {key}`"));
-            findings.push(Finding::warning("private key", detail, remedy).about(table));
+        let Some((files, options)) = files else { continue };
+        for key in [&files.key].into_iter().chain(options.for_clients.as_ref().map(|(_, key)| key)) {
+            if fs::metadata(key).is_ok_and(|key| key.permissions().mode() & 0o004 != 0) {
+                let key = key.display();
+                let (detail, remedy) =
+                    (format!("other users may read {key}"), format!("run `chmod o-rwx {key}`"));
+                findings.push(Finding::warning("private key", detail, remedy).about(table));
+            }
         }
-        let loaded = Tls::load(files);
+        let loaded = Tls::load_with(files, options);
         let remedy = "install a matching certificate and key; the node cannot start with these files";
         let finding = match &loaded {
             Ok(_) => Finding::ok("certificate files", "valid"),

@@ -21,7 +21,9 @@ pub(super) struct Access {
 impl Access {
     pub(super) fn read(config: &Config, redactor: &Redactor) -> Result<Self, StartError> {
         Ok(Self {
-            edge: Edge::new(&config.http.hosts, &config.node.advertise).behind(config.http.proxies()),
+            edge: Edge::new(&config.http.hosts, &config.node.advertise)
+                .behind(config.http.proxies())
+                .open_to(config.http.allowed_pages()),
             http_gate: Gate::behind("http", config.http.limits(), config.http.proxies()),
             grpc_gate: Gate::behind("grpc", config.http.limits(), config.http.proxies()),
             tokens: Tokens::new(read_tokens(config, redactor)?),
@@ -31,11 +33,10 @@ impl Access {
 }
 
 fn load_tls(config: &Config) -> Result<Option<Tls>, StartError> {
-    let Some(tls) = config.tls.clone() else { return Ok(None) };
-    let (files, allowed) = (tls::Files { cert: tls.cert, key: tls.key, ca: tls.ca }, tls.peers);
-    let loaded = Tls::load(files)?;
+    let Some(tls) = &config.tls else { return Ok(None) };
+    let loaded = Tls::load_with(tls.files(), tls.options())?;
     let seeds = config.node.join.iter().filter_map(|seed| Some(seed.rsplit_once(':')?.0));
-    for name in seeds.chain(allowed.iter().map(String::as_str)) {
+    for name in seeds.chain(tls.peers.iter().map(String::as_str)) {
         loaded.peers().allow(name);
     }
     Ok(Some(loaded))

@@ -116,6 +116,7 @@ pub(super) fn gateway(
         limits: RateLimits::new(&config.limits.rates()),
         wait_limit,
         edge: access.edge.clone(),
+        dashboard: config.served_dashboard(),
         grpc_port,
         stopping,
     }

@@ -130,7 +130,8 @@ pub(super) struct Residency {
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub(super) struct Replication {
-    /// Certificate authority of the nodes of other regions, in PEM. Routers trust it too. Default: `tls.ca`.
+    /// Certificate authority of the nodes of other regions, in PEM. Routers trust it too. Default: `tls.ca`, or
+    /// those that the system trusts if there is a `tls.clients.cert`.
     pub(super) ca: Option<PathBuf>,
     /// As for a node.
     pub(super) congestion: Option<Congestion>,

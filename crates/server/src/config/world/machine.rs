@@ -7,7 +7,7 @@ use std::{
 };
 
 use super::{GRPC, HTTP, PEER, QUIC, World, authority, file::Transport};
-use crate::config::{Alerts, Config, Log, Origins, Partner, Region, Router, Token};
+use crate::config::{Alerts, Config, Log, Origins, Partner, Region, Router, Tls, Token};
 
 /// The nodes of the witness are far apart. This suits round trips of up to 100 ms, and still elects in time.
 const WITNESS_HEARTBEAT_MS: u64 = 300;
@@ -189,7 +189,7 @@ impl Site<'_> {
             allow_anonymous: false,
             ca: world.ca().map(Path::to_owned),
             insecure: world.shared.node.insecure,
-            tls: world.shared.tls.clone(),
+            tls: world.shared.tls.clone().map(|tls| Tls { crl: None, ..tls }),
             http,
             log: self.log("router"),
             origins: Origins::default(),

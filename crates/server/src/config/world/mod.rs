@@ -128,7 +128,9 @@ impl World {
     /// The certificate authority of the nodes of all regions, if they have certificates.
     #[must_use]
     pub fn ca(&self) -> Option<&Path> {
-        self.topology.partner.ca.as_deref().or_else(|| self.shared.tls.as_ref().map(|tls| tls.ca.as_path()))
+        // A separate certificate for clients is not from the authority of the peers.
+        let tls = self.shared.tls.as_ref().filter(|tls| tls.options().for_clients.is_none());
+        self.topology.partner.ca.as_deref().or_else(|| tls.map(|tls| tls.ca.as_path()))
     }
 
     /// The environment variable with a token that may administer all clusters with sessions, if they have tokens.
