@@ -72,6 +72,8 @@ ui-test: setup ## Tests the dashboard in headless Chromium; SCREENSHOTS=docs/ima
 	BINARY="$(abspath $(TARGET))/debug/orchestra" node crates/dashboard/ui-test/test.js
 	BINARY="$(abspath $(TARGET))/debug/orchestra" node crates/dashboard/ui-test/breach.js
 	BINARY="$(abspath $(TARGET))/debug/orchestra" node crates/dashboard/ui-test/regions.js
+	BINARY="$(abspath $(TARGET))/debug/orchestra" node crates/dashboard/ui-test/sign-in.js
+	BINARY="$(abspath $(TARGET))/debug/orchestra" node crates/dashboard/ui-test/cors.js
 
 api-test: setup ## Sends valid and invalid requests generated from /openapi.json, with schemathesis: EXAMPLES=n SEED=n.
 	@deploy/dev/setup.sh testing

@@ -2,9 +2,10 @@
 
 import assert from 'node:assert/strict';
 import { spawn } from 'node:child_process';
-import { readFile } from 'node:fs/promises';
+import { readFile, writeFile } from 'node:fs/promises';
 import { createRequire } from 'node:module';
 import { createServer } from 'node:net';
+import { join } from 'node:path';
 import { chromium } from 'playwright-core';
 
 export const TIMEOUT_MS = 30_000;
@@ -42,6 +43,28 @@ export function orchestra(args) {
       await ended;
     },
   };
+}
+
+async function serve(file, config, command, running, port) {
+  await writeFile(file, config);
+  running.push(orchestra([...command, '--config', file]));
+  const base = `http://127.0.0.1:${port}`;
+  await until(`${base} to be ready`, () => fetch(`${base}/health/ready`).then(({ ok }) => ok, () => false));
+  return base;
+}
+
+// Starts a cluster of one node with further `tables` of configuration, adds it to `running`, and returns its URL.
+export async function startNode(directory, tables, running, port) {
+  const http = port ?? await freePort();
+  const config = `[node]\nhttp = "127.0.0.1:${http}"\ngrpc = "127.0.0.1:0"\npeer = "127.0.0.1:0"\nshards = 1\n${tables}`;
+  return serve(join(directory, 'node.toml'), config, ['node', '--found', '--data-dir', join(directory, 'data')], running, http);
+}
+
+// The same for a router in front of the node at `node`.
+export async function startRouter(directory, node, tables, running, port) {
+  const http = port ?? await freePort();
+  const config = `region = "eu"\nlisten = "127.0.0.1:${http}"\n[regions.eu]\nnumber = 0\nurls = ["${node}"]\n${tables}`;
+  return serve(join(directory, 'router.toml'), config, ['router'], running, http);
 }
 
 // Calls the API of the node at `base`. A body that is a string is the source of a workflow.

@@ -41,6 +41,12 @@ export function setToken(value) {
   sessionStorage.setItem('orchestra-token', value);
 }
 
+// Like `setToken`, but the token is forgotten with the page.
+export function holdToken(value) {
+  token = value;
+  sessionStorage.removeItem('orchestra-token');
+}
+
 export async function get(path, signal) {
   return (await checked(await fetch(relative(path), { headers: headers(), signal }))).json();
 }

@@ -2,12 +2,13 @@
 // change, and every few seconds in any case. A page with `live` refreshes itself. A page that reuses elements returns a
 // function instead, so that they stay where they are until it is drawn.
 
-import { setToken, whenChanged } from './api.js';
+import { whenChanged } from './api.js';
 import { h, whenReleased } from './dom.js';
 import { namespaces, records } from './memory.js';
 import { cluster, overview, sessions, sla, work } from './pages.js';
 import { regions } from './regions.js';
 import { session } from './session.js';
+import { finishSignIn, showSignIn } from './sign-in.js';
 
 const REFRESH_MS = 5000;
 // Minimum time between two refreshes.
@@ -41,18 +42,6 @@ async function listen() {
     await whenChanged(() => wake()).catch(() => {});
     await pause(REFRESH_MS);
   }
-}
-
-function signIn() {
-  const input = h('input', { type: 'password', id: 'token', autocomplete: 'current-password', required: true });
-  const submit = (event) => {
-    event.preventDefault();
-    setToken(input.value);
-    show();
-  };
-  main.replaceChildren(h('h1', {}, 'Sign in'), h('p', {}, 'This cluster requires a token.'),
-    h('form', { onsubmit: submit }, h('label', { for: 'token' }, 'Token', input), h('button', {}, 'Sign in')));
-  input.focus();
 }
 
 // Refreshing must not interrupt a user who is typing or has opened a section.
@@ -95,7 +84,7 @@ async function show() {
         status.textContent = '';
       } catch (error) {
         if (signal.aborted) return;
-        if (error.status === 401) { signIn(); return; }
+        if (error.status === 401) { showSignIn(main, show); return; }
         status.textContent = `Cannot refresh: ${error.message}`;
         if (first) main.replaceChildren(h('h1', {}, title), h('p', {}, error.message));
       }
@@ -110,4 +99,4 @@ async function show() {
 }
 
 window.addEventListener('hashchange', () => { show(); main.focus({ preventScroll: true }); });
-show();
+finishSignIn().then(show, (error) => showSignIn(main, show, error));
