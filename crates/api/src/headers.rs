@@ -20,6 +20,10 @@ pub const REVISION: &str = "orchestra-revision";
 /// In a workflow that a router copies from another region: its revision there.
 pub const COPIED_REVISION: &str = "orchestra-copied-revision";
 
+/// The scheme of `Authorization` with which a router passes on the certificate of a client. It is followed by the
+/// router's secret, the certificate's fingerprint and its names, separated by spaces.
+pub const CERTIFICATE_SCHEME: &str = "Certificate";
+
 const NEAREST_KEY_PREFIX: &str = "nearest/";
 
 /// An idempotency key that a client makes up for a start in the nearest region. It names the region, so a repetition

@@ -150,6 +150,8 @@ struct Remote {
     /// Bearer token.
     #[arg(long, env = "ORCHESTRA_TOKEN", hide_env_values = true, global = true)]
     token: Option<String>,
+    #[command(flatten)]
+    certificate: client::CertificateFiles,
     /// Name of the region that the command concerns, if --url is that of a router. Not needed for existing sessions:
     /// their ids contain the region.
     #[arg(long, env = "ORCHESTRA_REGION", global = true)]
@@ -165,7 +167,14 @@ struct Remote {
 impl Remote {
     fn client(&self) -> anyhow::Result<Client> {
         output::set_format(self.output, self.wide);
-        Client::new(&self.url, self.token.clone(), self.ca.as_deref(), self.region.as_deref())
+        let certificate = self.certificate.read()?;
+        Client::with_certificate(
+            &self.url,
+            self.token.clone(),
+            certificate.as_ref(),
+            self.ca.as_deref(),
+            self.region.as_deref(),
+        )
     }
 }
 

@@ -72,6 +72,12 @@ impl Edge {
         self.proxies.client(peer, headers)
     }
 
+    /// Whether an address is that of a trusted proxy.
+    #[must_use]
+    pub fn is_proxy(&self, address: IpAddr) -> bool {
+        self.proxies.contains(address)
+    }
+
     /// Names the client in a request that will be forwarded. A node that trusts this process believes the header, so
     /// what the client has written there must not reach it.
     #[must_use]

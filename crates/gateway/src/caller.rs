@@ -7,7 +7,6 @@ use std::{
     time::Duration,
 };
 
-use api::ApiError;
 use auth::{Authenticated, Certificate, Failure, Presented, Tokens};
 use axum::http::{Extensions, HeaderMap};
 use edge::origin::Edge;
@@ -34,24 +33,22 @@ pub(crate) async fn authenticate(
     tokens.authenticate(Presented { authorization, certificate, address, is_limited }).await
 }
 
-/// The body of a stream, which fails once its credential is expired, revoked or replaced.
+/// What a body yields last: an error, or the trailers of a gRPC call.
+pub(crate) type Ending<B> = fn() -> Result<Frame<<B as Body>::Data>, <B as Body>::Error>;
+
+/// The body of a stream, which ends once its credential is expired, revoked or replaced.
 pub(crate) struct WhileValid<B: Body> {
     body: B,
     tokens: Tokens,
     caller: Authenticated,
     next_check: Pin<Box<Sleep>>,
-    into_error: fn(ApiError) -> B::Error,
+    ending: Ending<B>,
 }
 
 impl<B: Body> WhileValid<B> {
-    pub(crate) fn new(
-        body: B,
-        tokens: &Tokens,
-        caller: &Authenticated,
-        into_error: fn(ApiError) -> B::Error,
-    ) -> Self {
+    pub(crate) fn new(body: B, tokens: &Tokens, caller: &Authenticated, ending: Ending<B>) -> Self {
         let next_check = Box::pin(sleep(CHECK_INTERVAL));
-        Self { body, tokens: tokens.clone(), caller: caller.clone(), next_check, into_error }
+        Self { body, tokens: tokens.clone(), caller: caller.clone(), next_check, ending }
     }
 }
 
@@ -66,7 +63,7 @@ impl<B: Body + Unpin> Body for WhileValid<B> {
         // Polled again after the reset, so that an idle stream is woken for the next check.
         while self.next_check.as_mut().poll(context).is_ready() {
             if !self.tokens.is_valid(&self.caller) {
-                return Poll::Ready(Some(Err((self.into_error)(ApiError::unauthenticated()))));
+                return Poll::Ready(Some((self.ending)()));
             }
             self.next_check.as_mut().reset(Instant::now() + CHECK_INTERVAL);
         }

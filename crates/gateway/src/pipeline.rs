@@ -3,7 +3,7 @@
 use std::{net::IpAddr, sync::Arc};
 
 use api::{ApiError, Operation, REGION_HEADER, Result, Right, error, operations::Surface};
-use auth::{BucketStates, Principal};
+use auth::{Authenticated, BucketStates, Failure, Principal};
 use axum::http::{Extensions, HeaderMap, HeaderName, HeaderValue, Request};
 use ids::{SessionId, TraceContext};
 use machine::Revision;
@@ -24,15 +24,15 @@ pub(crate) struct Admission {
     right: Option<Right>,
     needs_token: bool,
     /// An invalid token is refused only after the request has counted towards the limit of its address.
-    principal: Result<Arc<Principal>>,
+    caller: Result<Authenticated, Failure>,
     buckets: Option<BucketStates>,
 }
 
 impl Admission {
-    /// Authenticates a request. One below the paths of the API that has no row needs a token if
+    /// Finds the rules for a request. One below the paths of the API that has no row needs a token if
     /// `unlisted_needs_token`.
     pub(crate) fn new<B>(
-        gateway: &Gateway,
+        caller: Result<Authenticated, Failure>,
         request: &Request<B>,
         operation: Option<Operation>,
         unlisted_needs_token: bool,
@@ -42,13 +42,22 @@ impl Admission {
         let right = operation.and_then(Operation::right);
         let needs_token =
             right.is_some() || operation.is_none() && surface == Surface::Api && unlisted_needs_token;
-        let principal = gateway.tokens.authenticate(auth::authorization(request.headers()));
-        Self { surface, right, needs_token, principal, buckets: None }
+        Self { surface, right, needs_token, caller, buckets: None }
+    }
+
+    /// The sender, if its credential is valid.
+    fn sender(&self) -> Option<&Arc<Principal>> {
+        self.caller.as_ref().ok().map(|caller| &caller.principal)
+    }
+
+    /// The sender of a request that needs a credential, if that can lose its validity during a stream.
+    pub(crate) fn revocable(&self) -> Option<&Authenticated> {
+        self.caller.as_ref().ok().filter(|caller| self.needs_token && caller.may_end())
     }
 
     /// The tenant, if the token is valid.
     pub(crate) fn tenant(&self) -> Option<&str> {
-        self.principal.as_ref().ok().map(|principal| principal.tenant.as_str())
+        self.sender().map(|principal| principal.tenant.as_str())
     }
 
     /// Decides whether the request may reach its handler, and leaves the principal there for [`principal`].
@@ -66,7 +75,11 @@ impl Admission {
             }
         }
         if self.needs_token {
-            let principal = self.principal.clone()?;
+            let caller = self.caller.as_ref().map_err(|failure| {
+                gateway.metrics.count_auth_failure(failure.reason());
+                failure.refusal()
+            })?;
+            let principal = Arc::clone(&caller.principal);
             if let Some(right) = self.right {
                 principal.require(right)?;
             }
@@ -80,9 +93,7 @@ impl Admission {
 
     /// Reports the state of the rate limits in a response, and the regions that the tenant is kept within.
     pub(crate) fn add_headers(&self, headers: &mut HeaderMap) {
-        if let Some(principal) =
-            self.principal.as_ref().ok().filter(|principal| !principal.regions.is_empty())
-        {
+        if let Some(principal) = self.sender().filter(|principal| !principal.regions.is_empty()) {
             let numbers: Vec<String> = principal.regions.iter().map(u16::to_string).collect();
             headers.extend(numbers.join(",").parse().ok().map(|numbers: HeaderValue| {
                 (HeaderName::from_static(api::headers::TENANT_REGIONS), numbers)

@@ -15,6 +15,7 @@
 mod callers;
 mod calls;
 mod catalog;
+mod certificates;
 mod client;
 mod cutoff;
 mod dispatch;

@@ -4,7 +4,7 @@ use std::{net::SocketAddr, path::PathBuf};
 
 use edge::ConnectionLimits;
 use ids::{RegionId, Timestamp};
-use reqwest::Url;
+use reqwest::{Url, header::HeaderValue};
 
 /// The settings of a router.
 #[derive(Debug, Clone)]
@@ -30,6 +30,8 @@ pub struct Options {
     pub ca: Option<PathBuf>,
     /// The router's own certificates.
     pub tls: Option<(tls::Files, tls::Options)>,
+    /// The secret with which it vouches for the certificates of its clients.
+    pub secret: Option<HeaderValue>,
     /// Further host names that requests may use.
     pub hosts: Vec<String>,
     /// Limits on client connections.

@@ -12,7 +12,7 @@ use api::{
 use axum::{
     Router,
     extract::{DefaultBodyLimit, Request, State},
-    http::{StatusCode, Uri, header, request::Parts},
+    http::{HeaderValue, StatusCode, Uri, header, request::Parts},
     middleware::{self, Next},
     response::{IntoResponse as _, Response},
     routing::{MethodFilter, MethodRouter, on, post},
@@ -29,7 +29,7 @@ use tonic::Status;
 use tower::{ServiceExt as _, util::MapRequestLayer};
 
 use crate::{
-    catalog, dispatch,
+    catalog, certificates, dispatch,
     forward::{self, RETRY_TIMEOUT},
     grpc::{self, is_call},
     moves,
@@ -39,7 +39,7 @@ use crate::{
     status, uploads,
 };
 
-pub(crate) fn routes(shared: Arc<Shared>, edge: Edge) -> Router {
+pub(crate) fn routes(shared: Arc<Shared>, edge: Edge, secret: Option<HeaderValue>) -> Router {
     let (mut http, mut grpc) = (Router::new(), Router::new());
     for (operation, route) in Operation::routes() {
         if let Some(handler) = own_handler(operation, &route) {
@@ -54,7 +54,9 @@ pub(crate) fn routes(shared: Arc<Shared>, edge: Edge) -> Router {
     let http = http.fallback(forward).layer(middleware::from_fn_with_state(edge.clone(), origin::check));
     edge.with_cors(http)
         .merge(grpc.layer(middleware::from_fn(refuse_pages)))
-        .layer(MapRequestLayer::new(move |request: Request| edge.name_client(request)))
+        .layer(MapRequestLayer::new(move |request: Request| {
+            certificates::vouch(edge.name_client(request), secret.as_ref())
+        }))
         .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
         .with_state(shared)
 }

@@ -95,7 +95,7 @@ impl RegionRouter {
         });
         let edge = Edge::new(&options.hosts, "").behind(options.proxies.clone()).open_to(options.cors);
         let gate = Gate::behind("http", options.limits, options.proxies);
-        let serving = serve_http(listener, tls, gate, routes(shared, edge), stopping)?;
+        let serving = serve_http(listener, tls, gate, routes(shared, edge, options.secret), stopping)?;
         Ok(Self { address, stop, serving, watching })
     }
 

@@ -5,7 +5,9 @@ use aws_lc_rs::{
     hmac,
     rand::SystemRandom,
     rsa,
-    signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, Ed25519KeyPair, KeyPair as _, RSA_PKCS1_SHA256},
+    signature::{
+        ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, Ed25519KeyPair, KeyPair as _, RSA_PKCS1_SHA256,
+    },
 };
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use serde_json::{Value, json};
@@ -37,7 +39,11 @@ impl Signer {
             "RS256" => rsa::KeyPair::generate(rsa::KeySize::Rsa2048).map(Key::Rsa),
             _ => bail!("expected EdDSA, ES256 or RS256, found {algorithm}"),
         };
-        Ok(Self { algorithm, id: id.to_owned(), key: key.map_err(|error| anyhow!("generate a key: {error}"))? })
+        Ok(Self {
+            algorithm,
+            id: id.to_owned(),
+            key: key.map_err(|error| anyhow!("generate a key: {error}"))?,
+        })
     }
 
     /// Signs with `HS256`.
@@ -68,7 +74,8 @@ impl Signer {
                 json!({"kid": kid, "kty": "EC", "crv": "P-256", "x": encode(x), "y": encode(y)})
             }
             Key::Rsa(key) => {
-                let rsa::PublicKeyComponents { n, e } = rsa::PublicKeyComponents::<Vec<u8>>::from(key.public_key());
+                let rsa::PublicKeyComponents { n, e } =
+                    rsa::PublicKeyComponents::<Vec<u8>>::from(key.public_key());
                 json!({"kid": kid, "kty": "RSA", "n": encode(&n), "e": encode(&e)})
             }
             Key::Secret(_) => json!({"kid": kid, "kty": "oct", "k": encode(bytes)}),
@@ -94,7 +101,9 @@ impl Signer {
                 key.sign(&RSA_PKCS1_SHA256, &random, bytes, &mut signature).expect("a generated key signs");
                 encode(&signature)
             }
-            Key::Secret(secret) => encode(hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret), bytes).as_ref()),
+            Key::Secret(secret) => {
+                encode(hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret), bytes).as_ref())
+            }
         };
         format!("{message}.{signature}")
     }

@@ -126,11 +126,13 @@ impl Keys {
         if let Ok(key) = self.select(id, algorithm) {
             return Ok(key);
         }
-        let keys = Arc::clone(self);
+        let (keys, wanted) = (Arc::clone(self), id.map(str::to_owned));
         // A task, because others wait for the same fetch, which must not end when this client leaves.
         let fetch = tokio::spawn(async move {
             let mut demanded_at = keys.demanded_at.lock().await;
-            if demanded_at.is_none_or(|at| at.elapsed() >= DEMAND_INTERVAL) {
+            let is_due = demanded_at.is_none_or(|at| at.elapsed() >= DEMAND_INTERVAL);
+            // The fetch that this one has waited for may have brought the key.
+            if is_due && keys.select(wanted.as_deref(), algorithm).is_err() {
                 if let Err(error) = keys.load().await {
                     keys.warn(&error);
                 }
@@ -144,7 +146,7 @@ impl Keys {
 
     /// Loads the keys now and then, for ever.
     pub(super) async fn follow(&self) {
-        let mut last_error = None;
+        let mut last_error: Option<String> = None;
         loop {
             let fetching = self.demanded_at.lock().await;
             let error = self.load().await.err();
@@ -232,7 +234,8 @@ pub fn check_url(text: &str) -> Result<Url, String> {
 
 fn is_loopback(url: &Url) -> bool {
     let host = url.host_str().unwrap_or_default();
-    host == "localhost" || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok_and(|host| host.is_loopback())
+    host == "localhost"
+        || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok_and(|host| host.is_loopback())
 }
 
 fn client(url: Option<Url>, ca: Option<PathBuf>) -> Result<Client, String> {
@@ -268,8 +271,11 @@ async fn discover(client: &Client, issuer: &str) -> Result<Url, String> {
 
 async fn get(client: &Client, url: Url) -> Result<Value, String> {
     let failed = |error: reqwest::Error| {
-        let causes = std::iter::successors(Some(&error as &dyn std::error::Error), |error| error.source());
-        format!("{url}: {}", causes.last().map(ToString::to_string).unwrap_or_default())
+        let mut cause: &dyn std::error::Error = &error;
+        while let Some(source) = cause.source() {
+            cause = source;
+        }
+        format!("{url}: {cause}")
     };
     let mut response = client.get(url.clone()).send().await.map_err(failed)?;
     if !response.status().is_success() {
@@ -295,10 +301,17 @@ fn public_keys(set: &Value) -> Result<Vec<Key>, String> {
         let jwk: Jwk = serde_json::from_value(json.clone()).ok()?;
         let is_for_signatures = matches!(jwk.common.public_key_use, None | Some(PublicKeyUse::Signature));
         // With a published secret, anybody could sign.
-        let decoding = DecodingKey::from_jwk(&jwk).ok().filter(|key| key.family() != AlgorithmFamily::Hmac)?;
+        let decoding =
+            DecodingKey::from_jwk(&jwk).ok().filter(|key| key.family() != AlgorithmFamily::Hmac)?;
         let (id, algorithm) = (jwk.common.key_id, jwk.common.key_algorithm);
         let fingerprint = format!("{id:?} {algorithm:?} {:?}", jwk.algorithm);
-        is_for_signatures.then(|| Key { id, algorithm, fingerprint, decoding, trusted_until: AtomicU64::new(0) })
+        is_for_signatures.then(|| Key {
+            id,
+            algorithm,
+            fingerprint,
+            decoding,
+            trusted_until: AtomicU64::new(0),
+        })
     };
     let keys: Vec<Key> = set["keys"].as_array().into_iter().flatten().filter_map(key).collect();
     if keys.is_empty() {

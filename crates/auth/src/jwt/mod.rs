@@ -99,7 +99,8 @@ impl Issuers {
     pub(crate) fn new(options: Vec<IssuerOptions>, clock: fn() -> Timestamp) -> Result<Self, String> {
         let mut issuers = Vec::new();
         for IssuerOptions { name, issuer, keys, algorithms, rules } in options {
-            let keys = Keys::new(&issuer, keys, clock).map_err(|error| format!("auth.jwt.{name}: {error}"))?;
+            let keys =
+                Keys::new(&issuer, keys, clock).map_err(|error| format!("auth.jwt.{name}: {error}"))?;
             issuers.push(Issuer { name, issuer, keys: Arc::new(keys), algorithms, rules });
         }
         Ok(Self { issuers, verified: Cache::new(VERIFIED_MAX), clock })
@@ -116,6 +117,9 @@ impl Issuers {
 
     /// The verdict on a token that has been verified before, unless its key is no longer trusted.
     pub(crate) fn recall(&self, digest: &Digest) -> Option<Result<Verified, Failure>> {
+        if self.is_empty() {
+            return None;
+        }
         let (verified, now) = (self.verified.get(digest)?, (self.clock)());
         if now >= verified.expires {
             let detail = format!("the token of {} has expired", verified.principal.subject);

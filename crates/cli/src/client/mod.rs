@@ -1,6 +1,7 @@
 //! Client of the HTTP API.
 
 mod call;
+mod certificate;
 mod events;
 mod stream;
 
@@ -16,10 +17,12 @@ use std::{
 use anyhow::{Context as _, anyhow};
 use api::{REGION_HEADER, headers};
 use reqwest::{Method, RequestBuilder, Response, StatusCode, Url, header::HeaderValue};
+use sdk::worker::ClientCertificate;
 use server::Route;
 
 pub(crate) use self::{
     call::{Call, Reply},
+    certificate::CertificateFiles,
     events::Streamed,
 };
 
@@ -50,6 +53,17 @@ impl Client {
         ca: Option<&Path>,
         region: Option<&str>,
     ) -> anyhow::Result<Self> {
+        Self::with_certificate(urls, token, None, ca, region)
+    }
+
+    /// Like [`Client::new`], for a client that may have a certificate.
+    pub(crate) fn with_certificate(
+        urls: &str,
+        token: Option<String>,
+        certificate: Option<&ClientCertificate>,
+        ca: Option<&Path>,
+        region: Option<&str>,
+    ) -> anyhow::Result<Self> {
         let bases = urls.split(',').map(|url| base(url.trim())).collect::<anyhow::Result<Vec<_>>>()?;
         let mut clients = Vec::new();
         for route in bases.iter().map(Route::to) {
@@ -61,6 +75,10 @@ impl Client {
                 let pem = std::fs::read(path).with_context(|| path.display().to_string())?;
                 let authorities = reqwest::Certificate::from_pem_bundle(&pem);
                 http = http.tls_certs_only(authorities.with_context(|| path.display().to_string())?);
+            }
+            if let Some(ClientCertificate { cert, key }) = certificate {
+                let identity = reqwest::Identity::from_pem(&[cert.as_slice(), key.as_slice()].join(&b'\n'));
+                http = http.identity(identity.context("--client-cert and --client-key: expected PEM files")?);
             }
             clients.push((route, http.build()?));
         }

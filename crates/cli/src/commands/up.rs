@@ -162,8 +162,8 @@ fn command_line(process: &Process) -> String {
 fn check_tokens(machine: &Machine) -> anyhow::Result<()> {
     let mut variables_by_token = BTreeMap::new();
     for config in machine.nodes.values().chain(&machine.witness) {
-        let witness = config.partner.iter().filter_map(|partner| partner.witness_token_env.as_ref());
-        for variable in config.tokens.iter().map(|token| &token.token_env).chain(witness) {
+        let witness = config.partner.iter().filter_map(|partner| partner.witness_token_env.as_deref());
+        for variable in config.tokens.iter().filter_map(|token| token.variable()).chain(witness) {
             let token =
                 Secret::from_env(variable).read().map_err(|error| anyhow!("a token is missing: {error}"))?;
             if let Some(other) = variables_by_token.insert(token, variable).filter(|other| *other != variable)

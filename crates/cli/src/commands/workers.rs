@@ -23,6 +23,7 @@ use super::{
 };
 use crate::{
     Remote,
+    client::CertificateFiles,
     limits::{Limiter, Limits},
     output::{Format, json, line, table, text, warn},
     process::{Commands, Sink},
@@ -107,6 +108,8 @@ pub(crate) struct RunWorkerArgs {
     /// Bearer token.
     #[arg(long, env = "ORCHESTRA_TOKEN", hide_env_values = true)]
     token: Option<String>,
+    #[command(flatten)]
+    certificate: CertificateFiles,
     #[command(flatten)]
     limits: Limits,
     /// The command is an MCP server on standard input and output. Workflows call its tools with `mcp` and `queue`.
@@ -218,6 +221,7 @@ pub(crate) async fn run_worker(args: RunWorkerArgs) -> anyhow::Result<ExitCode> 
         Some(path) => Some(std::fs::read(path).with_context(|| path.display().to_string())?),
         None => None,
     };
+    let certificate = args.certificate.read()?;
     let options = Options {
         ca,
         endpoints: args.endpoints,
@@ -266,7 +270,7 @@ pub(crate) async fn run_worker(args: RunWorkerArgs) -> anyhow::Result<ExitCode> 
         }
     };
     let result = tokio::select! {
-        result = sdk::worker::run(options, handler, stop) => result,
+        result = sdk::worker::run_with_certificate(options, certificate, handler, stop) => result,
         () = abandon => {
             line("abandoning running tasks; other workers will run them again");
             Ok(())

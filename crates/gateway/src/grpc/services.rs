@@ -2,9 +2,13 @@
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
-use api::{Operation, sizes};
-use axum::http::{Extensions, HeaderMap};
+use api::{ApiError, Operation, sizes};
+use axum::{
+    body::Bytes,
+    http::{Extensions, HeaderMap},
+};
 use edge::upload::Messages;
+use http_body::Frame;
 use proto::api::{
     DESCRIPTORS, memory_service_server::MemoryServiceServer, schedule_service_server::ScheduleServiceServer,
     session_service_server::SessionServiceServer, worker_service_server::WorkerServiceServer,
@@ -18,6 +22,7 @@ use super::{
     measure::{MeasuredCall, SESSIONS},
 };
 use crate::{
+    caller::{Ending, WhileValid, authenticate},
     decoding::{self, Metered},
     pipeline::Admission,
     state::Gateway,
@@ -65,11 +70,19 @@ impl Services {
         let gateway = &self.gateway;
         let operation = Operation::from_grpc(request.uri().path());
         let rpc = operation.and_then(Operation::grpc);
-        let mut admission = Admission::new(gateway, &request, operation, true);
-        let address = client_address(gateway, request.extensions(), request.headers());
+        let (headers, connection) = (request.headers(), request.extensions());
+        let address = client_address(gateway, connection, headers);
+        let caller = authenticate((&gateway.tokens, &gateway.edge), headers, connection, address).await;
+        let mut admission = Admission::new(caller, &request, operation, true);
         let admitted = admission.admit(gateway, &mut request, address);
         let tenant = admission.tenant().unwrap_or_default();
         let measured = MeasuredCall::begin(gateway, tenant, rpc, &mut request);
+        let streaming = admission.revocable().filter(|_| operation.is_some_and(is_stream));
+        if let Some(caller) = streaming {
+            // Both directions: a client that does not read could otherwise go on sending.
+            let ending: Ending<Body> = || Err(ApiError::unauthenticated().into());
+            request = request.map(|body| Body::new(WhileValid::new(body, &gateway.tokens, caller, ending)));
+        }
         let carries_value = operation.is_some_and(sizes::carries_value);
         if operation == Some(Operation::StartSessions) {
             request = request.map(|body| Body::new(Messages::new(body, decoding::reserve)));
@@ -89,12 +102,28 @@ impl Services {
             }
             Ok(()) => Box::pin(decoding::scope(self.others.clone().oneshot(request))).await,
         };
+        if let Some(caller) = streaming {
+            response = response
+                .map(|body| Body::new(WhileValid::new(body, &gateway.tokens, caller, refusal_in_trailers)));
+        }
         admission.add_headers(response.headers_mut());
         if let Some(measured) = measured {
             measured.end(&response);
         }
         response
     }
+}
+
+/// Whether a call lasts for as long as its client likes.
+fn is_stream(operation: Operation) -> bool {
+    use Operation::{ListSessionEvents, StartSessions, StreamSession, Work};
+    matches!(operation, ListSessionEvents | StartSessions | StreamSession | Work)
+}
+
+fn refusal_in_trailers() -> Result<Frame<Bytes>, Status> {
+    let mut trailers = HeaderMap::new();
+    Status::from(ApiError::unauthenticated()).add_header(&mut trailers)?;
+    Ok(Frame::trailers(trailers))
 }
 
 pub(super) fn client_address(

@@ -14,20 +14,22 @@ use api::{
 };
 use auth::Tokens;
 use axum::{
-    http::{HeaderMap, StatusCode},
+    extract::ConnectInfo,
+    http::{StatusCode, request::Parts},
     middleware,
     response::{IntoResponse as _, Response},
     routing::on,
     serve::Listener,
 };
 use edge::{
-    Json,
+    Endpoints, Json,
     accept::{self, Gate, Socket},
     origin::{self, Edge},
 };
 use tokio::sync::watch;
 
 use super::{health, routes::from_table};
+use crate::caller::authenticate;
 
 /// What a node without a cluster waits for.
 #[derive(Debug)]
@@ -52,8 +54,11 @@ where
     let founding = Arc::new(watch::Sender::new(false));
     let mut init_requested = founding.subscribe();
     let asked = Arc::clone(&waiting);
-    let init = move |headers: HeaderMap| async move {
-        tokens.authorize(auth::authorization(&headers), Right::ClusterManage)?;
+    let proxies = edge.clone();
+    let init = move |ConnectInfo(endpoints): ConnectInfo<Endpoints>, request: Parts| async move {
+        let address = Some(proxies.client(endpoints.client.ip(), &request.headers));
+        let caller = authenticate((&tokens, &proxies), &request.headers, &request.extensions, address).await;
+        caller.map_err(|failure| failure.refusal())?.principal.require(Right::ClusterManage)?;
         if !asked.may_found.load(Ordering::SeqCst) {
             let detail =
                 "another cluster owns the sessions of this node, which is about to become its standby";

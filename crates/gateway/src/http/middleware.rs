@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use api::{
-    Operation,
+    ApiError, Operation,
     operations::{Placement, Route, ServiceLevel, path_parameter},
 };
 use axum::{
-    body::Body,
+    body::{Body, HttpBody as _},
     extract::{ConnectInfo, MatchedPath, Request, State},
     http::{Method, StatusCode},
     middleware::Next,
@@ -19,6 +19,7 @@ use tokio::time::Instant;
 
 use super::large;
 use crate::{
+    caller::{Ending, WhileValid, authenticate},
     decoding::{self, Metered},
     pipeline::{About, Admission, Waited},
     state::Gateway,
@@ -37,9 +38,11 @@ pub(super) async fn admit_and_measure(
     let policy = operation.and_then(Operation::http).map(|route| route.policy);
     let (method, uri) = (method_name(request.method()), request.uri().clone());
 
-    // A request without a row only learns that there is no such route.
-    let mut admission = Admission::new(&gateway, &request, operation, false);
     let address = Some(gateway.edge.client(endpoints.client.ip(), request.headers()));
+    let (headers, connection) = (request.headers(), request.extensions());
+    let caller = authenticate((&gateway.tokens, &gateway.edge), headers, connection, address).await;
+    // A request without a row only learns that there is no such route.
+    let mut admission = Admission::new(caller, &request, operation, false);
     let admitted =
         gateway.edge.check(&request).and_then(|()| admission.admit(&gateway, &mut request, address));
     let mut response = match admitted {
@@ -47,6 +50,11 @@ pub(super) async fn admit_and_measure(
         Err(refusal) => refusal.into_response(),
     };
     admission.add_headers(response.headers_mut());
+    if let Some(caller) = admission.revocable().filter(|_| response.body().size_hint().exact().is_none()) {
+        // With an error, so that the client does not take what it has for the whole.
+        let ending: Ending<Body> = || Err(axum::Error::new(ApiError::unauthenticated()));
+        response = response.map(|body| Body::new(WhileValid::new(body, &gateway.tokens, caller, ending)));
+    }
 
     let service_level = policy.map_or(ServiceLevel::Counted, |policy| policy.service_level);
     if service_level == ServiceLevel::Unmeasured {

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use api::Right;
 use auth::Tokens;
 use tonic::{Code, Request, Status, service::Interceptor};
 
@@ -42,7 +41,7 @@ pub(crate) fn is_silence(status: &Status) -> bool {
 pub(crate) fn admit(tokens: Tokens) -> impl Interceptor + Clone {
     move |request: Request<()>| {
         let header = request.metadata().get("authorization").and_then(|value| value.to_str().ok());
-        tokens.authorize(header, Right::ClusterManage)?;
+        tokens.authorize_cluster(header)?;
         Ok(request)
     }
 }

@@ -22,7 +22,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Streaming, metadata::AsciiMetadataValue, transport::Endpoint};
 
 use super::{
-    Error, Failure, HandlerMessage, Options, Task,
+    ClientCertificate, Error, Failure, HandlerMessage, Options, Task,
     cache::{self, Cache},
     driver::Parts,
     endpoint::endpoint,
@@ -44,6 +44,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(30);
 /// A running worker. It lives as long as its tasks, and has one connection at a time.
 pub(super) struct Worker<H> {
     options: Options,
+    certificate: Option<ClientCertificate>,
     instance: String,
     handler: Arc<H>,
     running: HashMap<String, AbortHandle>,
@@ -82,8 +83,12 @@ where
     H: Fn(Task) -> F + Send + Sync + 'static,
     F: Future<Output = Result<Value, Failure>> + Send + 'static,
 {
-    pub(super) fn new(options: Options, handler: H) -> Result<Self, Error> {
-        let configured = options.endpoints.iter().map(|url| endpoint(url, &options));
+    pub(super) fn new(
+        options: Options,
+        certificate: Option<ClientCertificate>,
+        handler: H,
+    ) -> Result<Self, Error> {
+        let configured = options.endpoints.iter().map(|url| endpoint(url, &options, certificate.as_ref()));
         let configured = configured.collect::<Result<Vec<_>, _>>()?;
         if configured.is_empty() {
             return Err(Error::Endpoint { endpoint: String::new() });
@@ -92,6 +97,7 @@ where
         let instance = format!("{:032x}", random::any::<u128>());
         Ok(Self {
             options,
+            certificate,
             instance,
             handler: Arc::new(handler),
             running: HashMap::new(),
@@ -271,7 +277,7 @@ where
         let scheme = connected.uri().scheme_str().unwrap_or("http");
         let urls = addresses.iter().map(|address| format!("{scheme}://{address}"));
         // Ignore invalid addresses.
-        let announced = urls.filter_map(|url| endpoint(&url, &self.options).ok());
+        let announced = urls.filter_map(|url| endpoint(&url, &self.options, self.certificate.as_ref()).ok());
         let mut all = self.configured.clone();
         for endpoint in announced {
             if !all.iter().any(|known| known.uri().authority() == endpoint.uri().authority()) {

@@ -56,6 +56,21 @@ pub struct Options {
     pub token: Option<String>,
 }
 
+/// The certificate with which a client authenticates, for https URLs.
+#[derive(Clone)]
+pub struct ClientCertificate {
+    /// The certificate, followed by any intermediate ones, in PEM.
+    pub cert: Vec<u8>,
+    /// Its private key, in PEM.
+    pub key: Vec<u8>,
+}
+
+impl std::fmt::Debug for ClientCertificate {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("ClientCertificate").finish_non_exhaustive()
+    }
+}
+
 /// Why a worker cannot run.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -65,8 +80,8 @@ pub enum Error {
         /// The given endpoint.
         endpoint: String,
     },
-    /// The CA certificate is invalid.
-    #[error("invalid CA certificate: {0}")]
+    /// The CA certificate or the client's certificate is invalid.
+    #[error("invalid CA certificate or client certificate: {0}")]
     Certificate(String),
     /// The cluster rejects the worker's token, name or queues.
     #[error("the cluster rejected the worker: {0}")]
@@ -187,5 +202,23 @@ where
     H: Fn(Task) -> F + Send + Sync + 'static,
     F: Future<Output = Result<Value, Failure>> + Send + 'static,
 {
-    Worker::new(options, handler)?.run(stop).await
+    run_with_certificate(options, None, handler, stop).await
+}
+
+/// Like [`run`], for a worker that authenticates with a certificate instead of a token.
+///
+/// # Errors
+///
+/// As for [`run`], or the certificate is invalid.
+pub async fn run_with_certificate<H, F>(
+    options: Options,
+    certificate: Option<ClientCertificate>,
+    handler: H,
+    stop: impl Future<Output = ()>,
+) -> Result<(), Error>
+where
+    H: Fn(Task) -> F + Send + Sync + 'static,
+    F: Future<Output = Result<Value, Failure>> + Send + 'static,
+{
+    Worker::new(options, certificate, handler)?.run(stop).await
 }

@@ -115,10 +115,10 @@ fn task(id: &str) -> to_worker::Message {
 fn endpoints_must_be_http_urls() {
     let options = options("");
     for url in ["127.0.0.1:7101", "localhost:7101", "grpc://127.0.0.1:7101", "", "http://"] {
-        let refused = endpoint(url, &options).map(|_| ()).map_err(|error| error.to_string());
+        let refused = endpoint(url, &options, None).map(|_| ()).map_err(|error| error.to_string());
         assert!(refused.is_err_and(|error| error.contains("http://127.0.0.1:7101")), "{url:?}");
     }
-    assert!(endpoint("http://127.0.0.1:7101", &options).is_ok());
+    assert!(endpoint("http://127.0.0.1:7101", &options, None).is_ok());
 }
 
 #[tokio::test]
@@ -289,7 +289,8 @@ async fn handler_of_a_revoked_task_is_dropped() {
 async fn worker_without_work_stops_though_no_node_is_reachable() {
     // Nothing listens on the port of a dropped listener.
     let address = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
-    let mut worker = Worker::new(options(&format!("http://{address}")), async |_| Ok(json!(null))).unwrap();
+    let mut worker =
+        Worker::new(options(&format!("http://{address}")), None, async |_| Ok(json!(null))).unwrap();
     worker.leaving = true;
     timeout(LIMIT, worker.run(pending())).await.expect("the worker stays").unwrap();
 }
@@ -312,7 +313,7 @@ async fn floats_reach_the_handler_exactly() {
 async fn connecting_to_a_node_that_never_answers_times_out() {
     let silent = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
     let url = format!("https://{}", silent.local_addr().unwrap());
-    let endpoint = endpoint(&url, &options(&url)).unwrap();
+    let endpoint = endpoint(&url, &options(&url), None).unwrap();
     let refused = timeout(LIMIT, endpoint.connect()).await.expect("a timeout of its own").unwrap_err();
     assert!(format!("{refused:?}").contains("HandshakeTimeout"), "{refused:?}");
 }

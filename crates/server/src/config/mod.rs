@@ -14,6 +14,7 @@ mod dashboard;
 mod draft;
 mod evaluation;
 mod http;
+mod identity;
 mod kind;
 mod limits;
 mod log;
@@ -33,6 +34,7 @@ mod slos;
 mod sources;
 mod tenant;
 mod tier;
+mod token;
 mod tools;
 mod traces;
 mod transcripts;
@@ -55,6 +57,8 @@ pub use dashboard::Dashboard;
 pub use draft::Origins;
 pub use evaluation::Evaluation;
 pub use http::{Cors, Http};
+pub(crate) use identity::read_router_secret;
+pub use identity::{Auth, CertificateHolder, Claims, Issuer};
 pub use kind::FileKind;
 pub use limits::Limits;
 pub use log::{Log, LogFormat};
@@ -72,6 +76,7 @@ pub use slos::{Alerts, Heartbeat, Sla, Webhook};
 pub use sources::is_secret_name;
 pub use tenant::Tenant;
 pub use tier::Tier;
+pub use token::Token;
 pub use traces::Traces;
 pub use transcripts::Transcripts;
 use variables::Environment;
@@ -99,8 +104,11 @@ pub struct Config {
     /// TLS certificates of the node.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tls: Option<Tls>,
-    /// Access tokens and their tenants. Without any, every client is tenant `default`.
+    /// Access tokens and their tenants. Without any credentials, every client is tenant `default`.
     pub tokens: Vec<Token>,
+    /// Issuers of JWTs, and clients with certificates.
+    #[serde(skip_serializing_if = "Auth::is_default")]
+    pub auth: Auth,
     /// Roles for tokens beside the built-in ones, by name.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub access_roles: BTreeMap<String, AccessRole>,
@@ -159,23 +167,6 @@ pub struct Config {
     pub traces: Option<Traces>,
     /// Logging.
     pub log: Log,
-}
-
-/// An access token.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
-#[serde(deny_unknown_fields)]
-pub struct Token {
-    /// The tenant it authenticates.
-    pub tenant: String,
-    /// Environment variable with the token.
-    pub token_env: String,
-    /// Whether it may change, drain and back up the cluster, which affects all tenants. Default: false.
-    #[serde(default)]
-    pub admin: bool,
-    /// Whether it may read `/metrics`, which covers all tenants. Default: false.
-    #[serde(default)]
-    pub metrics: bool,
 }
 
 /// The simulated provider that runs if no provider is configured.
@@ -299,24 +290,24 @@ impl Config {
     /// A value is invalid, or options contradict each other.
     pub fn check(&self) -> Result<(), Error> {
         let invalid = |message: String| Err(Error::Invalid(message));
-        self.node.check(self.tls.is_some(), self.tokens.is_empty()).map_err(Error::Invalid)?;
+        self.node.check(self.tls.is_some(), self.is_anonymous()).map_err(Error::Invalid)?;
         let partner =
-            self.partner.as_ref().map(|partner| partner.check(self.tls.is_some(), self.tokens.is_empty()));
+            self.partner.as_ref().map(|partner| partner.check(self.tls.is_some(), self.is_anonymous()));
         partner.unwrap_or(Ok(())).map_err(Error::Invalid)?;
         if self.node.standby && self.partner.is_none() {
             return invalid("node.standby (--standby) needs [partner], the cluster to copy".into());
         }
         self.tenants
             .iter()
-            .try_for_each(|(name, tenant)| tenant.check(name, &self.tokens))
+            .try_for_each(|(name, tenant)| tenant.check(name, self))
             .map_err(Error::Invalid)?;
         self.backup.as_ref().map_or(Ok(()), |backup| backup.check(self.sla.tier)).map_err(Error::Invalid)?;
         self.archive.as_ref().map_or(Ok(()), Archive::check).map_err(Error::Invalid)?;
         Scrub::interval(self.scrub.as_ref()).map_err(Error::Invalid)?;
         self.alerts.check().map_err(Error::Invalid)?;
         self.evaluation.check().map_err(Error::Invalid)?;
-        self.access_roles().map_err(Error::Invalid)?;
-        self.tools.check(&self.tokens).map_err(Error::Invalid)?;
+        self.check_credentials().map_err(Error::Invalid)?;
+        self.tools.check(self).map_err(Error::Invalid)?;
         self.cache.check().map_err(Error::Invalid)?;
         self.memory.check(&self.providers).map_err(Error::Invalid)?;
         self.redis.as_ref().map_or(Ok(()), Redis::check).map_err(Error::Invalid)?;

@@ -8,10 +8,10 @@ use std::{
 
 use consensus::{Clock as _, SystemClock};
 use ids::RegionId;
-use reqwest::Url;
+use reqwest::{Url, header::HeaderValue};
 use serde::{Deserialize, Serialize};
 
-use super::{Error, Http, Log, Origins, Tls, draft::Draft, variables::Environment};
+use super::{Error, Http, Log, Origins, Tls, draft::Draft, read_router_secret, variables::Environment};
 
 /// The configuration of a router, which has a file of its own: `orchestra router --config FILE`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -47,6 +47,10 @@ pub struct Router {
     pub insecure: bool,
     /// TLS certificates of the router.
     pub tls: Option<Tls>,
+    /// Environment variable with the secret by which the router vouches for the certificates of its clients: that of
+    /// the nodes' `auth.router_secret_env`. It goes together with `tls.clients.ca`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub secret_env: Option<String>,
     /// Limits on client connections.
     #[serde(default)]
     pub http: Http,
@@ -104,7 +108,7 @@ impl Router {
     ///
     /// # Errors
     ///
-    /// A region has no URL, or an invalid one.
+    /// A region has no URL or an invalid one, or the secret is unusable.
     pub fn options(&self) -> Result<router::Options, Error> {
         let mut regions = Vec::new();
         for (name, region) in &self.regions {
@@ -123,12 +127,21 @@ impl Router {
             allow_anonymous: self.allow_anonymous,
             ca: self.ca.clone(),
             tls: self.tls.as_ref().map(|tls| (tls.files(), tls.options())),
+            secret: self.secret().map_err(|error| Error::Invalid(format!("secret_env: {error}")))?,
             hosts: self.http.hosts.clone(),
             limits: self.http.limits(),
             proxies: self.http.proxies(),
             cors: self.http.allowed_pages(),
             clock: || SystemClock.wall(),
         })
+    }
+
+    fn secret(&self) -> Result<Option<HeaderValue>, String> {
+        let Some(variable) = &self.secret_env else { return Ok(None) };
+        let mut secret =
+            HeaderValue::try_from(read_router_secret(variable)?).map_err(|error| error.to_string())?;
+        secret.set_sensitive(true);
+        Ok(Some(secret))
     }
 
     pub(super) fn check(&self) -> Result<(), String> {
@@ -154,6 +167,11 @@ impl Router {
         check_home_and_keys(&is_closed, self.home.as_deref(), self.keys.as_deref())?;
         base_urls(&self.witness).map_err(|error| format!("witness: {error}"))?;
         self.tls.as_ref().map_or(Ok(()), Tls::check_for_router)?;
+        if self.tls.as_ref().is_some_and(Tls::verifies_clients) != self.secret_env.is_some() {
+            return Err(
+                "to pass client certificates on, a router needs both tls.clients.ca and secret_env".into()
+            );
+        }
         self.http.check()?;
         self.log.check()
     }

@@ -13,7 +13,7 @@ use super::{
 };
 
 /// Our own environment variables, each with the setting or flag that it stands for.
-pub(super) const VARIABLES: [(&str, &str); 19] = [
+pub(super) const VARIABLES: [(&str, &str); 21] = [
     ("ORCHESTRA_DATA_DIR", "`node.data_dir`"),
     ("ORCHESTRA_HTTP", "`node.http`"),
     ("ORCHESTRA_GRPC", "`node.grpc`"),
@@ -28,6 +28,8 @@ pub(super) const VARIABLES: [(&str, &str); 19] = [
     ("ORCHESTRA_URL", "`--url` on the command line"),
     ("ORCHESTRA_TOKEN", "`--token` on the command line"),
     ("ORCHESTRA_CA", "`--ca` on the command line"),
+    ("ORCHESTRA_CLIENT_CERT", "`--client-cert` on the command line"),
+    ("ORCHESTRA_CLIENT_KEY", "`--client-key` on the command line"),
     ("ORCHESTRA_REGION", "`--region` on the command line"),
     ("ORCHESTRA_PARTNER_TOKEN", "the token of the clusters of a world; see `world.token_env`"),
     ("ORCHESTRA_PARTNER_TOKEN_FILE", "the path of a file with that token"),

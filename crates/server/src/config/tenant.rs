@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::Token;
+use super::Config;
 
 /// Settings of a tenant. The same in all clusters.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -14,10 +14,10 @@ pub struct Tenant {
 }
 
 impl Tenant {
-    pub(super) fn check(&self, name: &str, tokens: &[Token]) -> Result<(), String> {
+    pub(super) fn check(&self, name: &str, config: &Config) -> Result<(), String> {
         // A misspelt name would let the real tenant store its data anywhere.
-        if tokens.iter().all(|token| token.tenant != name) {
-            return Err(format!("tenants.{name}: no entry of [[tokens]] has this tenant"));
+        if !config.may_have_tenant(name) {
+            return Err(format!("tenants.{name}: no entry of [[tokens]] or [auth] has this tenant"));
         }
         if self.regions.is_empty() {
             return Err(format!("tenants.{name}.regions: expected at least one region"));

@@ -7,7 +7,7 @@ use reqwest::Url;
 use serde::{Deserialize, Serialize};
 use tools::{Credential, Guard, HostPattern, Policy};
 
-use super::Token;
+use super::Config;
 
 /// What workflows may reach: hosts, MCP servers, queues and other workflows. Give all nodes the same settings.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -87,16 +87,18 @@ impl Tools {
         *self == Self::default()
     }
 
-    pub(super) fn check(&self, tokens: &[Token]) -> Result<(), String> {
+    pub(super) fn check(&self, config: &Config) -> Result<(), String> {
         // A misspelt name would leave the real tenant without its restrictions.
         let listed = self.tenants.keys().map(|tenant| (format!("tenants.{tenant}"), tenant));
         let owners = self.secrets.iter().flat_map(|(name, secret)| {
             secret.tenants.iter().map(move |tenant| (format!("secrets.{name}.tenants"), tenant))
         });
         for (path, tenant) in listed.chain(owners) {
-            let is_anonymous = tokens.is_empty() && tenant == "default";
-            if !is_anonymous && tokens.iter().all(|token| token.tenant != *tenant) {
-                return Err(format!("tools.{path}: no entry of [[tokens]] has the tenant {tenant:?}"));
+            let is_anonymous = config.is_anonymous() && tenant == "default";
+            if !is_anonymous && !config.may_have_tenant(tenant) {
+                return Err(format!(
+                    "tools.{path}: no entry of [[tokens]] or [auth] has the tenant {tenant:?}"
+                ));
             }
         }
         self.guard().and_then(|_| self.policy()).map(drop)

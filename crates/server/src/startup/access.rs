@@ -1,12 +1,14 @@
 //! Reads what decides who may reach a node: host names, connection limits, tokens and certificates.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::sync::Arc;
 
-use auth::{Principal, Roles, Tokens};
+use auth::{Roles, Tokens};
 use edge::{accept::Gate, origin::Edge};
-use providers::{Redactor, Secret};
+use providers::Redactor;
 use tls::Tls;
+use tokio_util::task::AbortOnDropHandle;
 
+use super::credentials;
 use crate::{Config, error::StartError};
 
 /// The checks on clients, which apply even before the node belongs to a cluster.
@@ -15,6 +17,8 @@ pub(super) struct Access {
     pub(super) http_gate: Arc<Gate>,
     pub(super) grpc_gate: Arc<Gate>,
     pub(super) tokens: Tokens,
+    /// Keeps `tokens` up to date.
+    pub(super) reloading: AbortOnDropHandle<()>,
     pub(super) roles: Roles,
     pub(super) tls: Option<Tls>,
 }
@@ -22,13 +26,15 @@ pub(super) struct Access {
 impl Access {
     pub(super) fn read(config: &Config, redactor: &Redactor) -> Result<Self, StartError> {
         let roles = config.access_roles().map_err(StartError::Secret)?;
+        let (tokens, reloading) = credentials::start(config, &roles, redactor).map_err(StartError::Secret)?;
         Ok(Self {
             edge: Edge::new(&config.http.hosts, &config.node.advertise)
                 .behind(config.http.proxies())
                 .open_to(config.http.allowed_pages()),
             http_gate: Gate::behind("http", config.http.limits(), config.http.proxies()),
             grpc_gate: Gate::behind("grpc", config.http.limits(), config.http.proxies()),
-            tokens: Tokens::new(read_tokens(config, &roles, redactor)?),
+            tokens,
+            reloading,
             roles,
             tls: load_tls(config)?,
         })
@@ -43,41 +49,4 @@ fn load_tls(config: &Config) -> Result<Option<Tls>, StartError> {
         loaded.peers().allow(name);
     }
     Ok(Some(loaded))
-}
-
-fn read_tokens(
-    config: &Config,
-    roles: &Roles,
-    redactor: &Redactor,
-) -> Result<BTreeMap<String, Principal>, StartError> {
-    let mut tokens = BTreeMap::new();
-    for token in &config.tokens {
-        let value = Secret::from_env(&token.token_env)
-            .read()
-            .map_err(|error| StartError::Secret(format!("token of tenant {}: {error}", token.tenant)))?;
-        if value.len() < 16 {
-            let message = format!("token of tenant {}: expected at least 16 characters", token.tenant);
-            return Err(StartError::Secret(message));
-        }
-        redactor.learn(&value);
-        let regions =
-            config.tenants.get(&token.tenant).map(|tenant| tenant.regions.clone()).unwrap_or_default();
-        let names = auth::token_roles(&[], token.admin, token.metrics);
-        let principal = Principal {
-            tenant: token.tenant.clone(),
-            regions,
-            subject: token.token_env.as_str().into(),
-            credential: token.token_env.as_str().into(),
-            grant: roles.grant(&names),
-            roles: names.into(),
-        };
-        if let Some(other) = tokens.insert(value, principal) {
-            let message = format!(
-                "{}: the token of tenant {} equals one of tenant {}; every token must be unique",
-                token.token_env, token.tenant, other.tenant
-            );
-            return Err(StartError::Secret(message));
-        }
-    }
-    Ok(tokens)
 }

@@ -1,6 +1,7 @@
 //! Builds a running node from a configuration, and stops it.
 
 mod access;
+mod credentials;
 mod identity;
 mod listeners;
 mod parts;
@@ -136,7 +137,7 @@ impl Server {
         let gateway = Arc::new(parts::gateway(&config, node, &services, foundation));
         requests::serve(&gateway, Arc::new(Doctor::new(&config)));
 
-        let Access { tls, http_gate, grpc_gate, .. } = access;
+        let Access { tls, http_gate, grpc_gate, reloading, .. } = access;
         let routes = http::routes(Arc::clone(&gateway));
         let serving = serve_http(http_listener, tls.clone(), http_gate, routes, stop.subscribe());
         let mut tasks = vec![serving.map_err(consensus::Error::from)?];
@@ -150,7 +151,7 @@ impl Server {
         let serve_partner = |streams| gateway.regions.clone().serve_quic(streams, config.http.limits());
         tasks.extend(quic.map(serve_partner).map(tokio::spawn));
         let mut listeners = gateway.sessions.watch_ended(&gateway.metrics.sessions_ended);
-        listeners.push(guard_task);
+        listeners.extend([guard_task, reloading.detach()]);
         listeners.push(gateway.slos.attend(&gateway.node));
         let slos = Arc::clone(&gateway.slos);
         listeners.extend(gateway.regions.start(move |at, age| slos.record_recovery_point(at, age)));

@@ -104,6 +104,7 @@ pub struct Metrics {
     pub(crate) model_calls: ModelCalls,
     pub(crate) cache_lookups: CacheLookups,
     pub(crate) dropped_spans: DroppedSpans,
+    auth_failures: Family<ReasonLabels, Counter>,
     pub(crate) work_running: Gauge,
     pub(crate) shards_led: Gauge,
     pub(crate) log_syncs: Gauge<u64, AtomicU64>,
@@ -123,6 +124,11 @@ impl Default for Metrics {
 }
 
 impl Metrics {
+    /// Counts a request that is refused for its credential.
+    pub fn count_auth_failure(&self, reason: &'static str) {
+        self.auth_failures.get_or_create(&ReasonLabels { reason }).inc();
+    }
+
     /// Creates and registers all metrics.
     #[must_use]
     pub fn new() -> Self {
@@ -137,6 +143,7 @@ impl Metrics {
             model_calls: ModelCalls::new(),
             cache_lookups: CacheLookups::default(),
             dropped_spans: DroppedSpans::default(),
+            auth_failures: Family::default(),
             work_running: Gauge::default(),
             shards_led: Gauge::default(),
             log_syncs: Gauge::default(),
@@ -194,6 +201,11 @@ impl Metrics {
             "spans_dropped",
             "Spans that were not exported; only with traces",
             m.dropped_spans.0.clone(),
+        );
+        registry.register(
+            "auth_failures",
+            "Requests refused for their credential, by reason",
+            m.auth_failures.clone(),
         );
         registry.register("work_running", "Work running or queued on this node", m.work_running.clone());
         registry.register("shards_led", "Shards led by this node", m.shards_led.clone());

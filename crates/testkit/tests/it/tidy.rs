@@ -45,7 +45,7 @@ const MAY_USE: [(&str, &[&str]); 36] = [
         ],
     ),
     ("api", &["ids", "machine", "sla", "workflow"]),
-    ("auth", &["api"]),
+    ("auth", &["api", "ids"]),
     ("edge", &["api", "offload", "quic", "tls", "workflow"]),
     ("dashboard", &["api"]),
     ("router", &["api", "edge", "ids", "machine", "offload", "proto", "random", "sla", "tls"]),

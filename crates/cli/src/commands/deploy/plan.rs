@@ -144,7 +144,7 @@ impl Plan {
         self.config
             .tokens
             .iter()
-            .map(|token| token.token_env.as_str())
+            .filter_map(|token| token.variable())
             .chain(witness)
             .map(str::to_owned)
             .collect()
@@ -169,7 +169,8 @@ impl Plan {
 
     /// The variable with a token that may administer the cluster.
     pub(super) fn admin_variable(&self) -> &str {
-        self.config.tokens.iter().find(|token| token.admin).map_or("", |token| token.token_env.as_str())
+        let mut admins = self.config.tokens.iter().filter(|token| token.is_admin());
+        admins.find_map(|token| token.variable()).unwrap_or_default()
     }
 
     /// The variable with the token of the workers.

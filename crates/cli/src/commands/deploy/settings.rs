@@ -97,14 +97,14 @@ pub(super) fn add_tokens(settings: &mut Table, has_workers: bool) -> anyhow::Res
     let written = settings.get("tokens").cloned().map(Value::try_into::<Vec<Token>>);
     let mut tokens = written.transpose().context("[[tokens]]")?.unwrap_or_default();
     let tenant = tokens.first().map_or_else(|| "default".to_owned(), |token| token.tenant.clone());
-    let lacks_admin = !tokens.iter().any(|token| token.admin);
+    let lacks_admin = !tokens.iter().any(|token| token.is_admin() && token.variable().is_some());
     let lacks_worker = has_workers && !tokens.iter().any(|token| suits_workers(token, &tenant));
     for (is_missing, name, admin) in [(lacks_admin, "API_TOKEN", true), (lacks_worker, "WORKER_TOKEN", false)]
     {
         if is_missing {
             let is_taken = tokens.iter().any(|token| token.token_env == name);
             let token_env = if is_taken { format!("CLUSTER_{name}") } else { name.to_owned() };
-            tokens.push(Token { tenant: tenant.clone(), token_env, admin, metrics: false });
+            tokens.push(Token { tenant: tenant.clone(), token_env, admin, ..Token::default() });
         }
     }
     settings.insert("tokens".into(), Value::try_from(tokens)?);
@@ -118,5 +118,6 @@ pub(super) fn worker_variable(config: &Config) -> Option<&str> {
 }
 
 fn suits_workers(token: &Token, tenant: &str) -> bool {
-    token.tenant == tenant && !token.admin && !token.metrics
+    let may_work = token.roles.is_empty() || token.roles == ["worker"];
+    token.tenant == tenant && token.variable().is_some() && may_work && !token.admin && !token.metrics
 }

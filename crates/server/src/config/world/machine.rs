@@ -151,7 +151,7 @@ impl Site<'_> {
             tenant: "default".into(),
             token_env: variable.to_owned(),
             admin: true,
-            metrics: false,
+            ..Token::default()
         });
         let mut config = Config {
             tls: shared.tls.clone(),
@@ -178,6 +178,14 @@ impl Site<'_> {
         if self.host.parse::<IpAddr>().is_err() {
             http.hosts.push(self.host.to_owned());
         }
+        let secret_env = world.shared.auth.router_secret_env.clone();
+        let mut tls = world.shared.tls.clone().map(|tls| Tls { crl: None, ..tls });
+        // Without the secret, the nodes would not believe what the router says of a certificate.
+        if let Some(clients) =
+            tls.as_mut().and_then(|tls| tls.clients.as_mut()).filter(|_| secret_env.is_none())
+        {
+            (clients.ca, clients.crl) = (None, None);
+        }
         Router {
             listen: self.listen(topology.world.port),
             region: location.to_owned(),
@@ -189,7 +197,8 @@ impl Site<'_> {
             allow_anonymous: false,
             ca: world.ca().map(Path::to_owned),
             insecure: world.shared.node.insecure,
-            tls: world.shared.tls.clone().map(|tls| Tls { crl: None, ..tls }),
+            tls,
+            secret_env,
             http,
             log: self.log("router"),
             origins: Origins::default(),

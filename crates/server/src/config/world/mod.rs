@@ -136,20 +136,22 @@ impl World {
     /// The environment variable with a token that may administer all clusters with sessions, if they have tokens.
     #[must_use]
     pub fn token_variable(&self) -> Option<&str> {
-        (!self.shared.tokens.is_empty()).then_some(self.topology.world.token_env.as_str())
+        (!self.shared.is_anonymous()).then_some(self.topology.world.token_env.as_str())
     }
 
     /// The environment variable with the token of the witness, if there is a witness and it has a token.
     #[must_use]
     pub fn witness_token_variable(&self) -> Option<&str> {
-        let is_used = !self.shared.tokens.is_empty() && !self.topology.witness_hosts().is_empty();
+        let is_used = !self.shared.is_anonymous() && !self.topology.witness_hosts().is_empty();
         is_used.then_some(self.topology.world.witness_token_env.as_str())
     }
 
     /// The environment variables with secrets that only the nodes with sessions need.
     #[must_use]
     pub fn session_secrets(&self) -> Vec<String> {
-        let tokens = self.shared.tokens.iter().map(|token| token.token_env.as_str());
+        let tokens = self.shared.tokens.iter().filter_map(Token::variable);
+        let tokens =
+            tokens.chain(self.shared.auth.jwt.values().filter_map(|issuer| issuer.secret_env.as_deref()));
         let keys = self.shared.providers.values().flat_map(super::Provider::secret_variables);
         let redis = self.shared.redis.iter().filter_map(|redis| redis.url_env.as_deref());
         // The token of the command line, and the credentials for backups.
@@ -207,12 +209,12 @@ fn authority(host: &str, port: u16) -> String {
 
 /// Lets the clusters accept one another, and makes sure that they do not accept the witness.
 fn add_partner_token(topology: &Topology, shared: &mut Config) -> Result<(), String> {
-    if shared.tokens.is_empty() {
+    if shared.is_anonymous() {
         return Ok(());
     }
     let (variable, witness) = (&topology.world.token_env, &topology.world.witness_token_env);
     match shared.tokens.iter().find(|token| token.token_env == *variable) {
-        Some(token) if !token.admin || shared.tenants.contains_key(&token.tenant) => {
+        Some(token) if !token.is_admin() || shared.tenants.contains_key(&token.tenant) => {
             return Err(format!(
                 "world.token_env: the entry of [[tokens]] for {variable} needs admin = true, and a tenant that may \
                  use all regions; or choose a variable that is in no entry"
@@ -223,7 +225,7 @@ fn add_partner_token(topology: &Topology, shared: &mut Config) -> Result<(), Str
             tenant: PARTNER_TENANT.into(),
             token_env: variable.clone(),
             admin: true,
-            metrics: false,
+            ..Token::default()
         }),
     }
     if shared.tokens.iter().any(|token| token.token_env == *witness) {
