@@ -439,8 +439,10 @@ pub struct Pause {
 pub struct Approval {
     /// What was decided.
     pub decision: Decision,
-    /// Who decided, as identified at the edge.
+    /// The tenant that decided.
     pub by: String,
+    /// The person, unless the node authenticates nobody. Since feature level 4.
+    pub approver: Option<Box<crate::Approver>>,
 }
 
 /// What was decided.

@@ -3,11 +3,11 @@
 //! A definition is a tree of blocks; within a block, nodes depend on one another (`after`). Prompts and conditions
 //! are text in `spec` that only the leader reads.
 
-use alloc::{string::String, vec, vec::Vec};
+use alloc::{boxed::Box, string::String, vec, vec::Vec};
 
 use ids::Digest;
 
-use crate::{Feature, OnExceeded, limits};
+use crate::{ApprovalRule, Feature, OnExceeded, limits};
 
 /// A compiled workflow, addressed by the digest of its source.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -149,6 +149,8 @@ pub enum Wait {
     Approval {
         /// Node of the same block whose output is up for approval. If approved, it becomes this step's output.
         subject: Option<u16>,
+        /// Who may decide; `None` for anybody. Since feature level 4.
+        by: Option<Box<ApprovalRule>>,
         /// Milliseconds until the step fails; 0 for never.
         timeout_ms: u64,
     },
@@ -266,6 +268,7 @@ impl Definition {
             NodeKind::Memory => Some(Feature::Memory.level()),
             NodeKind::Child => Some(Feature::Children.level()),
             NodeKind::Call => Some(Feature::Calls.level()),
+            NodeKind::Wait(Wait::Approval { by: Some(_), .. }) => Some(Feature::Approvers.level()),
             _ => None,
         };
         self.nodes.iter().filter_map(level).fold(crate::MACHINE_VERSION_FIRST.max(self.level_min), u32::max)

@@ -4,7 +4,7 @@ use alloc::{boxed::Box, string::String, vec::Vec};
 
 use ids::{Attempt, Digest, Dispatch, ScopeId, Seq, SessionId, StepId, Timestamp};
 
-use crate::{PauseReason, Report, SavedResult, SessionLimits, UncleanEnd, Usage, Value};
+use crate::{Approver, PauseReason, Report, SavedResult, SessionLimits, UncleanEnd, Usage, Value};
 
 /// A stored fact. Its digest also covers the previous event's digest (see `chain`).
 #[derive(Debug, Clone, PartialEq)]
@@ -185,8 +185,17 @@ pub enum EventData {
         value: Option<Value>,
         /// Reason, for a rejection.
         reason: String,
-        /// Who decided.
+        /// The tenant that decided.
         by: String,
+        /// The person, if known. Since feature level 4.
+        approver: Option<Box<Approver>>,
+    },
+    /// A person approved a step that still waits for others. Since feature level 4.
+    ApprovalGiven {
+        /// The person.
+        approver: Box<Approver>,
+        /// The step's previous event of this kind.
+        previous: Option<Seq>,
     },
     /// A new leader re-sent the step's work.
     StepRedispatched {
@@ -317,6 +326,7 @@ impl EventData {
             Self::WaitStarted { .. } => "wait_started",
             Self::SignalReceived { .. } => "signal_received",
             Self::ApprovalDecided { .. } => "approval_decided",
+            Self::ApprovalGiven { .. } => "approval_given",
             Self::StepRedispatched { .. } => "step_redispatched",
             Self::StepSuspected { .. } => "step_suspected",
             Self::ChildStarted { .. } => "child_started",

@@ -38,6 +38,9 @@ impl History {
                 report.as_ref().and_then(|report| report.feature()).or(Some(Feature::Tools))
             }
             EventData::SessionCorrected { .. } => Some(Feature::Corrections),
+            EventData::ApprovalGiven { .. } | EventData::ApprovalDecided { approver: Some(_), .. } => {
+                Some(Feature::Approvers)
+            }
             EventData::StepSuspected { .. } => Some(Feature::Suspects),
             EventData::SessionQueued { .. } | EventData::SessionAdmitted => Some(Feature::Admission),
             EventData::ResultSaved { .. }

@@ -21,6 +21,7 @@ extern crate alloc;
 mod alert;
 mod alignment;
 mod apply;
+mod approval;
 mod cache;
 mod catalog;
 mod chunk;
@@ -50,6 +51,7 @@ mod tables;
 
 pub use alert::{AlertRow, AlertState};
 pub use apply::{apply, pending_effects};
+pub use approval::{ApprovalRule, Approver, approvers};
 pub use cache::cache_cleared;
 pub use catalog::DefinitionSearch;
 pub use chunk::{

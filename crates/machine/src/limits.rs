@@ -60,6 +60,11 @@ pub const NAME_BYTES_MAX: usize = 128;
 /// Labels per session.
 pub const LABELS_MAX: usize = 32;
 
+/// People that one approval can ask for.
+pub const APPROVERS_MAX: u16 = 10;
+/// Bytes of the subject, the role and the credential of an approver together.
+pub const APPROVER_BYTES_MAX: usize = 2 << 10;
+
 /// Buffered signals per session, not yet consumed by a step.
 pub const BUFFERED_SIGNALS_MAX: u32 = 1_000;
 

@@ -39,6 +39,8 @@ pub struct Schedule {
     pub skip_missed: bool,
     /// Number of sessions after which the schedule ends; 0 for no end.
     pub max_runs: u64,
+    /// Who set it, and so counts as the starter of its sessions. Since feature level 4.
+    pub starter: Option<String>,
 }
 
 /// A schedule and its state.

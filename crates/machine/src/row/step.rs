@@ -229,6 +229,11 @@ pub enum StepDetail {
         /// The child.
         child: SessionId,
     },
+    /// An approval that some have given, and that waits for others. Since feature level 4.
+    Approved {
+        /// The latest `ApprovalGiven`. Each leads to the one before it.
+        last: Seq,
+    },
 }
 
 impl StepDetail {
@@ -241,7 +246,7 @@ impl StepDetail {
     /// The numbers of the latest scopes that the step has started.
     pub(crate) fn started_scopes(self) -> core::ops::Range<u32> {
         let (first, started) = match self {
-            Self::None | Self::Saved { .. } | Self::Child { .. } => return 0..0,
+            Self::None | Self::Saved { .. } | Self::Child { .. } | Self::Approved { .. } => return 0..0,
             Self::Scopes { first, started, .. } => (first, started),
             Self::Turn { first, started, .. } => (first, started.into()),
             Self::Iteration { scope, .. } | Self::Recovery { scope, .. } => (scope, 1),

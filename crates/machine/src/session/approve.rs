@@ -1,13 +1,14 @@
 //! `Approve`: records a person's decision on a waiting step.
 
-use alloc::{string::String, vec::Vec};
+use alloc::{boxed::Box, string::String, vec::Vec};
 
 use ids::{SessionId, StepId, Timestamp};
 
 use crate::{
-    Approval, Decision, Effect, EventData, Failure, FailureClass, Key, NodeKind, Outcome, OutputRef, Pause,
-    Refusal, StepStatus, Tables, Wait,
-    apply::{Result, check_value},
+    Approval, ApprovalRule, Approver, Decision, Effect, EventData, Failure, FailureClass, Key, NodeKind,
+    Outcome, OutputRef, Pause, Refusal, StepDetail, StepStatus, Tables, Wait,
+    apply::{Result, check_len, check_value},
+    approvers, limits,
     session::update::Update,
 };
 
@@ -22,6 +23,10 @@ pub(crate) fn approve<T: Tables>(
     if let Decision::Edit(value) = &approval.decision {
         check_value("value", value)?;
     }
+    if let Some(Approver { subject, role, credential }) = approval.approver.as_deref() {
+        check_len("approver", subject.len() + role.len() + credential.len(), limits::APPROVER_BYTES_MAX)?;
+    }
+    let is_named = step.is_some();
     let mut update = Update::load(tables, now, session, effects)?;
     let waiting = waiting_steps(&update);
     let step = match step {
@@ -35,14 +40,36 @@ pub(crate) fn approve<T: Tables>(
     let NodeKind::Wait(Wait::Approval { subject, .. }) = update.node(step).kind else {
         return Err(Refusal::NotAwaitingApproval { waiting: 0 });
     };
-    let Some(row) = update.step(step) else { return Err(Refusal::NotAwaitingApproval { waiting: 0 }) };
+    let Some(mut row) = update.step(step) else { return Err(Refusal::NotAwaitingApproval { waiting: 0 }) };
 
-    let by = approval.by.clone();
+    if let Some(rule) = update.definition.approval_rule(step).cloned() {
+        // A proposer that names no step has not checked its rule.
+        let approver = fitting(&rule, approval).filter(|_| is_named).ok_or(Refusal::WrongResolution)?;
+        if approval.decision == Decision::Approve {
+            let earlier = approvers(&*update.tables, session, &row);
+            // Nobody counts twice, even if two requests have passed the proposer's check at once.
+            if earlier.iter().any(|earlier| earlier.subject == approver.subject) {
+                return Ok(Outcome::Done);
+            }
+            if earlier.len() + 1 < usize::from(rule.count) {
+                let previous = if let StepDetail::Approved { last } = row.detail { Some(last) } else { None };
+                let given = EventData::ApprovalGiven { approver: Box::new(approver.clone()), previous };
+                row.detail = StepDetail::Approved { last: update.event(Some(step), given) };
+                update.put_step(step, row);
+                update.finish();
+                return Ok(Outcome::Done);
+            }
+        }
+        row.detail = StepDetail::None;
+    }
+
+    let (by, approver) = (approval.by.clone(), approval.approver.clone());
     let decided = |decision: &str, value, reason: &str| EventData::ApprovalDecided {
         decision: decision.into(),
         value,
         reason: reason.into(),
         by,
+        approver,
     };
     match &approval.decision {
         Decision::Approve => {
@@ -71,6 +98,13 @@ pub(crate) fn approve<T: Tables>(
     }
     update.finish();
     Ok(Outcome::Done)
+}
+
+/// The approver of a decision, if it fits a rule. Several people cannot agree on a value that one of them edits.
+fn fitting<'a>(rule: &ApprovalRule, approval: &'a Approval) -> Option<&'a Approver> {
+    let approver = approval.approver.as_deref()?;
+    let has_role = rule.role.as_ref().is_none_or(|role| *role == approver.role);
+    (has_role && (rule.count == 1 || !matches!(approval.decision, Decision::Edit(_)))).then_some(approver)
 }
 
 fn waiting_steps<T: Tables>(update: &Update<'_, T>) -> Vec<StepId> {

@@ -10,7 +10,9 @@ use alloc::vec::Vec;
 use aws_lc_rs::digest::{SHA256, digest};
 use ids::{Digest, StepId, Timestamp};
 
-use crate::{CachedAnswer, Call, Event, EventData, Failure, FailureClass, Report, TokenDetails, Usage};
+use crate::{
+    Approver, CachedAnswer, Call, Event, EventData, Failure, FailureClass, Report, TokenDetails, Usage,
+};
 
 /// Room for the encoding of a typical event without its value, in bytes.
 const FIELDS_BYTES: usize = 256;
@@ -218,12 +220,7 @@ impl Hash {
                 self.bytes(payload);
                 self.raw(&id.to_be_bytes());
             }
-            EventData::ApprovalDecided { decision, value, reason, by } => {
-                self.text(decision);
-                self.option(value.as_ref(), |hash, value| hash.bytes(value));
-                self.text(reason);
-                self.text(by);
-            }
+            EventData::ApprovalDecided { .. } | EventData::ApprovalGiven { .. } => self.approval_data(data),
             EventData::StepRedispatched { dispatch } => self.number(u64::from(dispatch.0)),
             EventData::StepSuspected { end } => {
                 self.number(end.node.0);
@@ -247,6 +244,32 @@ impl Hash {
             | EventData::Forked
             | EventData::SessionRetried
             | EventData::SessionAdmitted => {}
+        }
+    }
+
+    fn approver(&mut self, approver: &Approver) {
+        self.text(&approver.subject);
+        self.text(&approver.role);
+        self.text(&approver.credential);
+    }
+
+    fn approval_data(&mut self, data: &EventData) {
+        match data {
+            EventData::ApprovalDecided { decision, value, reason, by, approver } => {
+                self.text(decision);
+                self.option(value.as_ref(), |hash, value| hash.bytes(value));
+                self.text(reason);
+                self.text(by);
+                // Decisions from before feature level 4 end here.
+                if let Some(approver) = approver {
+                    self.approver(approver);
+                }
+            }
+            EventData::ApprovalGiven { approver, previous } => {
+                self.approver(approver);
+                self.option(*previous, |hash, previous| hash.number(previous.0));
+            }
+            _ => {}
         }
     }
 

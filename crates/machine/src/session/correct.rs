@@ -199,7 +199,7 @@ impl<R: Read> Planner<'_, R> {
     /// Whether work would be lost if an unfinished step started over.
     fn has_results(&self, row: &StepRow) -> bool {
         match row.detail {
-            StepDetail::None | StepDetail::Recovery { .. } => false,
+            StepDetail::None | StepDetail::Recovery { .. } | StepDetail::Approved { .. } => false,
             StepDetail::Scopes { .. } | StepDetail::Iteration { iteration: 1, .. } => {
                 row.detail.started_scopes().any(|scope| {
                     let steps = self.steps(ScopeId(scope));
@@ -340,6 +340,7 @@ pub(super) fn has_open_scopes(tables: &impl Read, id: SessionId, row: &StepRow) 
         StepDetail::None
         | StepDetail::Recovery { .. }
         | StepDetail::Saved { .. }
+        | StepDetail::Approved { .. }
         | StepDetail::Child { .. } => false,
         StepDetail::Scopes { open, .. } => open > 0,
         StepDetail::Turn { open, .. } => open > 0,

@@ -4,7 +4,7 @@
 //! order produce the same events. Each replayed event is compared with the original, so a session is either
 //! rebuilt exactly or refused.
 
-use alloc::{boxed::Box, collections::BTreeMap, sync::Arc, vec, vec::Vec};
+use alloc::{boxed::Box, collections::BTreeMap, string::String, sync::Arc, vec, vec::Vec};
 
 use ids::{Seq, SessionId, StepId, Timestamp};
 
@@ -182,7 +182,7 @@ impl<T: Tables> Replay<'_, T> {
             EventData::SignalReceived { name, payload, id } => {
                 Command::Signal { session, name: name.clone(), payload: payload.clone(), id: *id }
             }
-            EventData::ApprovalDecided { decision, value, reason, by } => {
+            EventData::ApprovalDecided { decision, value, reason, by, approver } => {
                 let decision = match (decision.as_str(), value) {
                     ("approve", None) => Decision::Approve,
                     ("edit", Some(value)) => Decision::Edit(value.clone()),
@@ -192,8 +192,13 @@ impl<T: Tables> Replay<'_, T> {
                 Command::Approve {
                     session,
                     step: event.step,
-                    approval: Approval { decision, by: by.clone() },
+                    approval: Approval { decision, by: by.clone(), approver: approver.clone() },
                 }
+            }
+            EventData::ApprovalGiven { approver, .. } => {
+                let (by, approver) = (String::new(), Some(approver.clone()));
+                let approval = Approval { decision: Decision::Approve, by, approver };
+                Command::Approve { session, step: event.step, approval }
             }
             EventData::SessionCanceled { reason } => Command::Cancel { session, reason: reason.clone() },
             EventData::SessionRetried => Command::Retry { session },

@@ -140,7 +140,7 @@ impl World {
                 Command::Approve {
                     session: session(*id),
                     step: None,
-                    approval: Approval { decision, by: "p".into() },
+                    approval: Approval { decision, by: "p".into(), approver: None },
                 }
             }
             Op::Cancel(id) => Command::Cancel { session: session(*id), reason: "enough".into() },

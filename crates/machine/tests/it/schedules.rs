@@ -91,6 +91,7 @@ pub(crate) fn schedule(cron: &str) -> Schedule {
         overlap: false,
         skip_missed: false,
         max_runs: 0,
+        starter: None,
     }
 }
 

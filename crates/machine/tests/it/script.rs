@@ -313,7 +313,11 @@ fn admission(now: Timestamp, rest: &[&str]) -> Admission {
 }
 
 fn approve(session: SessionId, decision: Decision) -> Command {
-    Command::Approve { session, step: None, approval: Approval { decision, by: "ann".into() } }
+    Command::Approve {
+        session,
+        step: None,
+        approval: Approval { decision, by: "ann".into(), approver: None },
+    }
 }
 
 fn session(number: &str) -> SessionId {

@@ -8,7 +8,9 @@ use machine::{
 };
 
 use super::{
-    admission, alert, chunk,
+    admission, alert,
+    approval::{decode_approver, encode_approver},
+    chunk,
     common::{
         self, digest, durability, failure, idempotency, labels, limits, report, saved_result, session, step,
         to_digest, to_durability, to_failure, to_idempotency, to_labels, to_limits, to_ownership, to_report,
@@ -56,6 +58,7 @@ pub(super) fn encode(command: &Command) -> storage::Command {
             session: session(*id),
             step: of.map(step),
             by: approval.by.clone(),
+            approver: approval.approver.as_deref().map(encode_approver),
             decision: Some(match &approval.decision {
                 Decision::Approve => approve::Decision::Approve(Empty {}),
                 Decision::Edit(value) => approve::Decision::Edit(value.clone()),
@@ -274,6 +277,7 @@ pub(super) fn decode(command: storage::Command) -> Result<Command, Error> {
             step: to_step_option(approve.step)?,
             approval: Approval {
                 by: approve.by,
+                approver: approve.approver.map(|of| decode_approver(*of)),
                 decision: match approve.decision.ok_or_else(|| missing("a decision"))? {
                     approve::Decision::Approve(_) => Decision::Approve,
                     approve::Decision::Edit(value) => Decision::Edit(value),

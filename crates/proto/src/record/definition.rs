@@ -3,6 +3,7 @@
 use machine::{Backoff, Block, Case, Definition, Node, NodeKind, OnFailure, Recover, Retry, Wait};
 
 use super::{
+    approval::{decode_rule, encode_rule},
     common::{digest, limits, to_digest, to_limits, to_u16},
     missing,
 };
@@ -118,8 +119,9 @@ fn encode_kind(kind: &NodeKind) -> Kind {
                 Wait::Signal { name, timeout_ms } => {
                     wait::Kind::Signal(wait::Signal { name: name.clone(), timeout_ms: *timeout_ms })
                 }
-                Wait::Approval { subject, timeout_ms } => wait::Kind::Approval(wait::Approval {
+                Wait::Approval { subject, by, timeout_ms } => wait::Kind::Approval(wait::Approval {
                     subject: subject.map(u32::from),
+                    by: by.as_deref().map(encode_rule),
                     timeout_ms: *timeout_ms,
                 }),
             }),
@@ -189,6 +191,7 @@ fn decode_kind(kind: Kind) -> Result<NodeKind, Error> {
             wait::Kind::Signal(signal) => Wait::Signal { name: signal.name, timeout_ms: signal.timeout_ms },
             wait::Kind::Approval(approval) => Wait::Approval {
                 subject: approval.subject.map(to_u16).transpose()?,
+                by: approval.by.map(decode_rule).transpose()?,
                 timeout_ms: approval.timeout_ms,
             },
         }),

@@ -4,6 +4,7 @@ use ids::{Attempt, Digest, Dispatch, ScopeId, Seq, Timestamp};
 use machine::{Event, EventData};
 
 use super::{
+    approval::{decode_approver, encode_approver},
     common::{
         digest, failure, limits, report, saved_result, session, step, to_digest, to_failure, to_limits,
         to_report, to_saved_result, to_session, to_step_option, to_u16, to_u128, to_unclean_end, to_usage,
@@ -122,14 +123,19 @@ fn encode_data(data: &EventData) -> Data {
             payload: payload.clone(),
             id: id.to_be_bytes().to_vec().into(),
         }),
-        EventData::ApprovalDecided { decision, value, reason, by } => {
+        EventData::ApprovalDecided { decision, value, reason, by, approver } => {
             Data::ApprovalDecided(storage::ApprovalDecided {
                 decision: decision.clone(),
                 value: value.clone(),
                 reason: reason.clone(),
                 by: by.clone(),
+                approver: approver.as_deref().map(encode_approver),
             })
         }
+        EventData::ApprovalGiven { approver, previous } => Data::ApprovalGiven(storage::ApprovalGiven {
+            approver: Some(encode_approver(approver)),
+            previous: previous.map(|seq| seq.0),
+        }),
         EventData::StepRedispatched { dispatch } => Data::StepRedispatched(dispatch.0),
         EventData::StepSuspected { end } => Data::StepSuspected(unclean_end(*end)),
         EventData::SessionCompleted { usage: used } => Data::SessionCompleted(usage(*used)),
@@ -235,6 +241,11 @@ fn decode_data(data: Data) -> Result<EventData, Error> {
             value: decided.value,
             reason: decided.reason,
             by: decided.by,
+            approver: decided.approver.map(|of| decode_approver(*of)),
+        },
+        Data::ApprovalGiven(given) => EventData::ApprovalGiven {
+            approver: decode_approver(*given.approver.ok_or_else(|| missing("an approver"))?),
+            previous: given.previous.map(Seq),
         },
         Data::StepRedispatched(dispatch) => EventData::StepRedispatched { dispatch: Dispatch(dispatch) },
         Data::StepSuspected(end) => EventData::StepSuspected { end: to_unclean_end(end) },

@@ -2,6 +2,7 @@
 
 mod admission;
 mod alert;
+mod approval;
 mod chunk;
 mod command;
 mod common;

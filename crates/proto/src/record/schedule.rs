@@ -71,6 +71,7 @@ fn encode(schedule: &Schedule) -> storage::Schedule {
         overlap: schedule.overlap,
         skip_missed: schedule.skip_missed,
         max_runs: schedule.max_runs,
+        starter: schedule.starter.clone(),
     }
 }
 
@@ -87,6 +88,7 @@ fn decode(schedule: Option<storage::Schedule>) -> Result<Schedule, Error> {
         overlap: schedule.overlap,
         skip_missed: schedule.skip_missed,
         max_runs: schedule.max_runs,
+        starter: schedule.starter,
     })
 }
 

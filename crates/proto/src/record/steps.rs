@@ -119,6 +119,7 @@ fn encode_detail(detail: StepDetail) -> Option<storage::StepDetail> {
             })
         }
         StepDetail::Child { child } => step_detail::Kind::Child(session(child)),
+        StepDetail::Approved { last } => step_detail::Kind::Approved(last.0),
         StepDetail::Saved { results, bytes, last } => {
             step_detail::Kind::Saved(step_detail::Saved { results, bytes, last: last.0 })
         }
@@ -183,6 +184,7 @@ pub(super) fn decode_step(row: &storage::StepRow) -> Result<StepRow, Error> {
                 open: to_u16(of.open)?,
             },
             Some(step_detail::Kind::Child(child)) => StepDetail::Child { child: to_session(child)? },
+            Some(step_detail::Kind::Approved(last)) => StepDetail::Approved { last: Seq(*last) },
             Some(step_detail::Kind::Saved(of)) => {
                 StepDetail::Saved { results: of.results, bytes: of.bytes, last: Seq(of.last) }
             }

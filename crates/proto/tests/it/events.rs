@@ -51,6 +51,7 @@ pub(crate) fn events() -> Vec<Event> {
             value: Some("6".into()),
             reason: "why".into(),
             by: "t".into(),
+            approver: None,
         },
         EventData::StepRedispatched { dispatch: Dispatch(46) },
         EventData::SessionCompleted { usage: usage() },

@@ -6,6 +6,7 @@
 #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 mod admission;
+mod approvals;
 mod chunks;
 mod conversations;
 mod events;
@@ -58,6 +59,9 @@ fn stored_encodings_match_the_golden_file() {
     }
     for event in events::events().into_iter().chain(events::newer_events()).chain(trees::events()) {
         line(&format!("digest of event {}", event.data.kind()), &event_digest(Digest([9; 32]), &event).0);
+    }
+    for (name, bytes) in approvals::encodings() {
+        line(name, &bytes);
     }
     let history = values::history();
     let bytes = record::encode_history(&history);

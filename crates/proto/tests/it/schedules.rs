@@ -19,6 +19,7 @@ fn schedule() -> Schedule {
         overlap: true,
         skip_missed: true,
         max_runs: 0,
+        starter: None,
     }
 }
 

@@ -78,7 +78,7 @@ pub(crate) fn definition() -> Definition {
         (NodeKind::Loop { block: 1, iterations_max: 19, fail_when_exhausted: true }, Backoff::Constant),
         (NodeKind::Wait(Wait::Timer { for_ms: 20 }), Backoff::Constant),
         (NodeKind::Wait(Wait::Signal { name: "s".into(), timeout_ms: 21 }), Backoff::Constant),
-        (NodeKind::Wait(Wait::Approval { subject: Some(1), timeout_ms: 22 }), Backoff::Constant),
+        (NodeKind::Wait(Wait::Approval { subject: Some(1), by: None, timeout_ms: 22 }), Backoff::Constant),
     ];
     let node = |(kind, backoff)| Node {
         name: "n".into(),
@@ -184,7 +184,7 @@ pub(crate) fn commands() -> Vec<(String, Command)> {
     all.extend(decisions.into_iter().map(|decision| Command::Approve {
         session: session(),
         step: Some(step()),
-        approval: Approval { decision, by: "t".into() },
+        approval: Approval { decision, by: "t".into(), approver: None },
     }));
     all.extend(changes.into_iter().map(|change| Command::Alert { name: "a".into(), change }));
     all.push(Command::Suspect { end: end(), steps: vec![(session(), step())] });

@@ -2,6 +2,7 @@
 //! file.
 
 mod agent;
+mod approvers;
 mod branch;
 mod child;
 mod fork;

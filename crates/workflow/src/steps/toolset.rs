@@ -62,6 +62,7 @@ pub(crate) struct McpTool {
 /// How the calls of a tool are run.
 struct CallOptions {
     approve: Option<Text>,
+    approve_by: Option<Box<machine::ApprovalRule>>,
     retry: Option<Box<Retry>>,
     timeout: Option<Box<Text>>,
     reuse: bool,
@@ -77,7 +78,12 @@ impl CallOptions {
             let message = "reuse cannot be combined with `approve`, where a person may edit the arguments";
             reader.diagnostics.add(fields.position("reuse"), message);
         }
-        Self { approve, retry, timeout, reuse, at }
+        let approve_by = fields.optional("approve_by");
+        if fields.has("approve_by") && !fields.has("approve") {
+            let message = "approve_by has no effect without `approve`, such as `approve: always`";
+            reader.diagnostics.add(fields.position("approve_by"), message);
+        }
+        Self { approve, approve_by, retry, timeout, reuse, at }
     }
 
     /// The steps of a call: its approval, if it may need one, and then the action.
@@ -86,7 +92,7 @@ impl CallOptions {
         if let Some(approve) = &self.approve {
             let subject = text("call_arguments", self.at);
             steps.push(step(subject.clone(), Action::Value(text("arguments", self.at))));
-            let wait = Wait { until: WaitFor::Approval(subject), timeout: None };
+            let wait = Wait { until: WaitFor::Approval(subject), timeout: None, by: self.approve_by.clone() };
             let when = (approve.value != "always").then(|| Box::new(approve.clone()));
             steps.push(Step { when, ..step(text("call_approval", self.at), Action::Wait(Box::new(wait))) });
         }

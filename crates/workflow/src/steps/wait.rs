@@ -1,6 +1,6 @@
 //! Wait: for a span of time, a signal or an approval.
 
-use machine::NodeKind;
+use machine::{ApprovalRule, NodeKind};
 
 use crate::{
     compile::{Compiler, scope::Scope},
@@ -12,6 +12,7 @@ use crate::{
 pub(crate) struct Wait {
     pub(crate) until: WaitFor,
     pub(crate) timeout: Option<Text>,
+    pub(crate) by: Option<Box<ApprovalRule>>,
 }
 
 #[derive(Debug)]
@@ -39,8 +40,12 @@ impl Read for Wait {
         if let (Some(WaitFor::Time(_)), Some(timeout)) = (&until, &timeout) {
             reader.diagnostics.add(timeout.at, "a timer cannot have a timeout");
         }
+        let by = fields.optional("by");
+        if fields.has("by") && matches!(until, Some(WaitFor::Time(_) | WaitFor::Signal(_))) {
+            reader.diagnostics.add(fields.position("by"), "only an approval can have `by`");
+        }
         fields.deny_unknown();
-        Some(Self { until: until?, timeout })
+        Some(Self { until: until?, timeout, by })
     }
 }
 
@@ -60,7 +65,7 @@ impl Wait {
                 let node = scope.sibling(&subject.value);
                 let node =
                     node.map_err(|error| compiler.diagnostics.add(subject.at, format!("approval: {error}")));
-                machine::Wait::Approval { subject: node.ok(), timeout_ms }
+                machine::Wait::Approval { subject: node.ok(), by: self.by.clone(), timeout_ms }
             }
         };
         (NodeKind::Wait(wait), spec::Task::Nothing)

@@ -109,6 +109,38 @@ steps:
 }
 
 #[test]
+fn approvals_say_who_may_decide() {
+    let wait = |wait: &str| {
+        compile("w", &format!("name: w\nsteps: [{{id: a, value: '1'}}, {{id: b, wait: {{{wait}}}}}]"))
+    };
+    let rule = machine::ApprovalRule { role: Some("finance".into()), excludes_starter: true, count: 2 };
+    let definition = wait("approval: a, by: {role: finance, not: starter, count: 2}").unwrap();
+    assert_eq!(definition.approval_rules().collect::<Vec<_>>(), [&rule]);
+    assert_eq!(definition.machine_version(), 4);
+    for (text, expected) in [
+        ("approval: a, by: {count: 0}", "count: expected 1 to 10"),
+        ("approval: a, by: {count: 11}", "count: expected 1 to 10"),
+        ("approval: a, by: {not: ann}", "not: expected `starter`"),
+        ("approval: a, by: {role: ''}", "role: expected a name"),
+        ("approval: a, by: {rolle: a}", "did you mean `role`"),
+        ("approval: a, by: {}", "at least one of role, not, count"),
+        ("approval: a, by: finance", "a mapping"),
+        ("signal: go, by: {count: 2}", "only an approval"),
+    ] {
+        let errors = wait(text).unwrap_err().to_string();
+        assert!(errors.contains(expected), "{text}: {errors}");
+    }
+
+    let tool = |options: &str| {
+        let tool =
+            format!("{{name: pay, description: Pays., http: {{url: 'https://pay.example/'}}, {options}}}");
+        compile("w", &format!("name: w\nsteps: [{{id: a, agent: {{role: r, prompt: x, tools: [{tool}]}}}}]"))
+    };
+    assert_eq!(tool("approve: always, approve_by: {count: 2}").unwrap().approval_rules().count(), 1);
+    assert!(tool("approve_by: {count: 2}").unwrap_err().to_string().contains("no effect without `approve`"));
+}
+
+#[test]
 fn tool_steps_can_use_the_arguments() {
     let source = r#"name: w
 inputs: {order: {type: string}}
