@@ -11,7 +11,7 @@ use crate::{
     endpoint::{Describe, Done, Endpoint},
     error::{ApiError, Result},
     operations::Operation,
-    sessions::{Pause, SessionUsage, Shown, default_limit},
+    sessions::{Approvers, Pause, SessionUsage, Shown, default_limit},
     text::{Text, TextForm as _},
 };
 
@@ -38,6 +38,7 @@ pub const APPROVE: Endpoint<(), ApproveRequest, Done> = Endpoint::new(Operation:
     doc.summary("Approve, edit or reject a step that is waiting for approval")
         .idempotency_key()
         .response::<Done>(200, "Success")
+        .problem(403, "The `by` of the step excludes the caller")
         .problem(409, conflict);
 });
 
@@ -91,6 +92,9 @@ pub struct WaitingApproval {
     pub since: Text<Timestamp>,
     /// When the wait times out.
     pub until: Option<Text<Timestamp>>,
+    /// Who may decide. Absent if anybody with the right `sessions.approve` may.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub by: Option<Approvers>,
     /// What is to be approved.
     #[serde(flatten)]
     pub shown: Shown,

@@ -35,6 +35,7 @@ pub mod sessions;
 pub mod sizes;
 pub mod slos;
 pub mod standby;
+pub mod status;
 pub mod stream;
 pub mod system;
 mod text;

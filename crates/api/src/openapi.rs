@@ -38,6 +38,7 @@ const RESOURCES: &[(&str, &[&dyn Describe])] = &[
     ("Doctor", doctor::ENDPOINTS),
     ("Backups", backups::ENDPOINTS),
     ("Standbys", standby::ENDPOINTS),
+    ("The caller", crate::status::ENDPOINTS),
     ("Health checks", health::ENDPOINTS),
     ("Metrics, logs and pages", system::ENDPOINTS),
     ("Routers", router::ENDPOINTS),

@@ -129,6 +129,7 @@ impl TryFrom<SetBody> for Schedule {
             overlap: body.overlap,
             skip_missed: body.skip_missed,
             max_runs,
+            starter: None,
         })
     }
 }

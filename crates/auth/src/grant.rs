@@ -53,6 +53,12 @@ impl Grant {
         &self.queues
     }
 
+    /// Whether it may serve every queue.
+    #[must_use]
+    pub fn serves_all(&self) -> bool {
+        self.queues.iter().any(|pattern| pattern == "*")
+    }
+
     /// Whether it may serve a queue.
     #[must_use]
     pub fn serves(&self, queue: &str) -> bool {

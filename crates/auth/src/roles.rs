@@ -30,6 +30,7 @@ const DEVELOPER: &[Right] = &[
     Right::SessionsSignal,
     Right::SessionsCancel,
     Right::SessionsRetry,
+    Right::SessionsFork,
     Right::WorkflowsApply,
     Right::SchedulesWrite,
     Right::MemoryWrite,

@@ -105,8 +105,22 @@ async function* messages(path, signal, stream = {}) {
   }
 }
 
+let rights = {};
+
+// Whether the caller has a right, so that a page need not ask for what would be refused and audited. If the node does
+// not say, the request itself will.
+export async function may(right) {
+  const { authorization } = headers();
+  if (!rights.names || rights.authorization !== authorization) {
+    const status = await get('/v1/status').catch(() => ({}));
+    rights = { authorization, names: status.rights };
+  }
+  return rights.names?.includes(right) ?? true;
+}
+
 // Calls `changed` whenever the node has applied something. Ends with the stream.
 export async function whenChanged(changed) {
+  if (!(await may('cluster.read'))) return;
   for await (const _ of messages('/v1/changes')) changed();
 }
 

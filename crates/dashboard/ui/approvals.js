@@ -8,6 +8,13 @@ import { offerValue, showValue } from './values.js';
 
 const PAGE_SIZE = 20;
 
+// Who may decide, and who has approved so far.
+function needed({ role, not_starter: notStarter, count, approved }) {
+  const people = `${count} ${count === 1 ? 'person' : 'people'}${role ? ` with the role ${role}` : ''}`;
+  const given = approved.length ? ` Approved by ${approved.join(', ')}.` : '';
+  return `Needs ${people}${notStarter ? ', not the starter' : ''}.${given}`;
+}
+
 class ApprovalCard extends Card {
   constructor(approval, about) {
     const { session, step, digest, value, value_url: url } = approval;
@@ -15,6 +22,7 @@ class ApprovalCard extends Card {
     const button = (text, body) => this.button(text, () => this.decide('approve', { ...body, step, digest }));
     const approve = button('Approve', { decision: 'approve' });
     this.buttons.append(button('Reject', { decision: 'reject', reason: 'rejected on the dashboard' }));
+    if (approval.by) this.body.append(h('p', { class: 'about' }, needed(approval.by)));
     // Only what was shown or downloaded in full can be approved.
     const options = { attributes: {}, onWhole: () => this.buttons.prepend(approve) };
     if (!digest)
@@ -28,7 +36,7 @@ class ApprovalCard extends Card {
 // The section of `cardSections` for these approvals. `about` returns what a new card says about its session.
 export function approvalSection(approvals, about = () => null) {
   const entries = approvals.map((approval) => ({
-    key: `${approval.session} ${approval.step} ${approval.digest} ${approval.since}`,
+    key: `${approval.session} ${approval.step} ${approval.digest} ${approval.since} ${approval.by?.approved.length}`,
     make: () => new ApprovalCard(approval, about(approval)),
   }));
   return { heading: 'Waiting for approval', label: 'Approvals', entries };

@@ -1,6 +1,6 @@
 // The pages that list things: overview, service levels, sessions, queues and workers, the cluster.
 
-import { get, getLocal } from './api.js';
+import { get, getLocal, may } from './api.js';
 import { inbox } from './approvals.js';
 import {
   card, h, labels, missingNote, missingRegions, ms, percent, regionColumn, relatives, sessionLink, sessionState, state,
@@ -38,19 +38,20 @@ function silentNodes(regions) {
 }
 
 export async function overview({ query, signal, refresh }) {
+  const seesCluster = await may('cluster.read');
   const [status, levels, promised, listed, alertList, approvals] = await Promise.all([
-    getLocal('/v1/cluster', signal), get('/v1/sla?window=5m', signal), get('/v1/sla', signal), get('/v1/sessions?limit=20', signal), alertsOf(signal), inbox({ query, signal, refresh })]);
+    getLocal(seesCluster ? '/v1/cluster' : '/v1/status', signal), get('/v1/sla?window=5m', signal), get('/v1/sla', signal), get('/v1/sessions?limit=20', signal), alertsOf(signal), inbox({ query, signal, refresh })]);
   const ended = levels.objectives.find((of) => of.indicator === 'session_completion');
   const throughput = ended && await get(`/v1/sla/history?${new URLSearchParams({ objective: ended.name, window: '30m' })}`, signal);
   const lowest = promised.objectives.filter((of) => of.budget_left !== null).toSorted((a, b) => a.budget_left - b.budget_left)[0];
   const { alerts } = alertList;
   const firing = alerts.filter((of) => of.state === 'firing');
   const missing = missingRegions(levels, listed, alertList);
-  const silent = levels.regions ? silentNodes(levels.regions) : levels.nodes_missing.map(named(status));
+  const silent = levels.regions ? silentNodes(levels.regions) : levels.nodes_missing.map(named(seesCluster ? status : null));
   const problems = [
     missing.length > 0 && `regions not responding, and left out of this page: ${missing.join(', ')}`,
     silent.length > 0 && `nodes not responding: ${silent.join(', ')}`,
-    ...clusterProblems(status),
+    ...(seesCluster || !status ? clusterProblems(status) : [!status.ready && 'the node is not ready']),
   ].filter(Boolean);
   const sum = (indicator, field) => levels.series.filter((of) => of.indicator === indicator)
     .reduce((total, of) => total + of[field], 0);
@@ -61,7 +62,7 @@ export async function overview({ query, signal, refresh }) {
     ...approvals(),
     h('div', { class: 'cards' },
       card('Health', h('p', { class: `big ${problems.length ? 'bad' : 'good'}` }, problems.length ? '✗ problems' : '✓ healthy'),
-        problems.length ? h('ul', {}, problems.map((text) => h('li', {}, text))) : h('p', { class: 'quiet' }, `${status.nodes.length} ${status.nodes.length === 1 ? 'node' : 'nodes'}, ${Object.keys(status.shards).length} shards`)),
+        problems.length ? h('ul', {}, problems.map((text) => h('li', {}, text))) : h('p', { class: 'quiet' }, seesCluster ? `${status.nodes.length} ${status.nodes.length === 1 ? 'node' : 'nodes'}, ${Object.keys(status.shards).length} shards` : `tenant ${status.tenant}`)),
       card('Sessions ended, last 5 minutes', h('p', { class: 'big' }, String(sum('session_completion', 'n') + sum('session_completion', 'failed'))),
         h('p', { class: 'quiet' }, `${sum('session_completion', 'failed')} failed`), throughput ? rate(throughput) : null),
       card('Agent responses, last 5 minutes', h('p', { class: 'big' }, String(sum('agent_response', 'n'))),
@@ -88,6 +89,7 @@ function rate({ points }) {
 
 // Alerts concern all tenants. Without the permission to see them, the list is empty.
 async function alertsOf(signal) {
+  if (!(await may('cluster.inspect'))) return { alerts: [] };
   try {
     return await get('/v1/alerts', signal);
   } catch (error) {

@@ -174,6 +174,8 @@ const DETAILS = {
   child_started: ({ child, workflow, again }) => [sessionLink(child), ` · ${workflow}${again ? ' · goes on' : ''}`],
   session_paused: describePause,
   session_resumed: ({ by, raise }) => [by && `by ${by}`, ...describeRaise(raise)].filter(Boolean).join(', '),
+  approval_given: ({ subject }) => `by ${subject}`,
+  approval_decided: ({ decision, subject, by, reason }) => `${decision}, by ${subject ?? by}${reason && `: ${reason}`}`,
   session_corrected: ({ definition }) => `workflow ${definition.slice(0, 12)}`,
 };
 

@@ -3,13 +3,14 @@
 //! Each protocol has a folder. Its handlers parse a request, call a service, and write the response. Before them, every
 //! request passes `pipeline.rs`, which applies its row of the table of operations.
 //!
-//! - **Invariant:** a handler runs only if the request's token has the permission of its row.
+//! - **Invariant:** a handler runs only if the request's token has the right of its row.
 //! - **Invariant:** no protocol imports another one.
 
 mod decoding;
 pub mod grpc;
 pub mod http;
 mod pipeline;
+mod rights;
 mod state;
 
 pub use state::Gateway;

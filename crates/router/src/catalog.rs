@@ -118,7 +118,9 @@ fn catch_up_later(router: &Arc<Shared>, caller: &Arc<Caller>) {
                 continue;
             }
             match compare(&router, &caller).await {
-                Err(error) if error.code != error::UNAUTHENTICATED => sleep(COMPARE_INTERVAL).await,
+                Err(error) if ![error::UNAUTHENTICATED, error::FORBIDDEN].contains(&error.code) => {
+                    sleep(COMPARE_INTERVAL).await;
+                }
                 _ => return caller.is_catching_up.store(false, Ordering::Relaxed),
             }
         }
@@ -148,7 +150,9 @@ pub(crate) async fn bring_up_to_date(router: &Arc<Shared>, caller: &Arc<Caller>)
         if let Err(error) = &result {
             tracing::debug!(%error, "cannot compare the workflows of the regions");
         }
-        let next_at = Instant::now() + if result.is_ok() { COMPARE_INTERVAL } else { RETRY_PAUSE };
+        // A caller that may not read or apply workflows will not be allowed a second later either.
+        let is_over = result.as_ref().err().is_none_or(|error| error.code == error::FORBIDDEN);
+        let next_at = Instant::now() + if is_over { COMPARE_INTERVAL } else { RETRY_PAUSE };
         *caller.compared.lock() = Some(Compared { returns, next_at });
     });
     if is_urgent {

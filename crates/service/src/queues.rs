@@ -1,19 +1,36 @@
 //! The workers and queues of a tenant, from all nodes, and the limits of queues.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use api::{
     ApiError, Result,
     queues::{Queue, QueueList, SetQueueRequest, Worker, WorkerList},
 };
+use consensus::Group;
 use ids::ShardId;
-use machine::{Command, Feature, QueueLimit, limits::NAME_BYTES_MAX};
-use workers::{QueueKey, WorkerEntry, Workers};
+use machine::{Command, Feature, NodeKind, QueueLimit, Read as _, limits::NAME_BYTES_MAX};
+use workers::{QueueKey, TaskId, WorkerEntry, Workers};
 
 use crate::{demand, errors, shards::Shards};
 
 /// How long a scrape waits for the queues of other nodes. A silent node must not cost the others their metrics.
 const DEMAND_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// The queue of a tenant's task as of this replica, and whether its step has been dispatched again since.
+fn queue_of(group: &Group, tenant: &str, task: &TaskId) -> Option<(String, bool)> {
+    let view = group.latest();
+    let session = view.session(task.session).filter(|session| session.tenant == tenant)?;
+    let definition = view.definition(session.definition)?;
+    let NodeKind::Task { queue } = &definition.nodes.get(usize::from(task.step.node))?.kind else {
+        return None;
+    };
+    let is_over = view.step(task.session, task.step).is_some_and(|row| row.dispatch.0 > task.dispatch.0);
+    Some((queue.clone(), is_over))
+}
 
 /// Lists workers and queues, and limits queues.
 #[derive(Debug)]
@@ -33,6 +50,36 @@ impl Queues {
     #[must_use]
     pub fn workers(&self) -> &Workers {
         &self.workers
+    }
+
+    /// Checks the queues of the tasks that a connecting worker says it holds. Otherwise it could take over a task of
+    /// any queue of its tenant by naming it.
+    ///
+    /// # Errors
+    ///
+    /// `check` refuses the queue of a task that is not over, or a shard cannot be read.
+    pub async fn check_held(
+        &self,
+        tenant: &str,
+        tasks: &[TaskId],
+        check: impl Fn(&str) -> Result<()>,
+    ) -> Result<()> {
+        let mut caught_up = BTreeSet::new();
+        for task in tasks {
+            let group = self.shards.group_of(task.session)?;
+            // A worker that reconnects during an election must not have to wait for it.
+            if queue_of(group, tenant, task).is_some_and(|(queue, _)| check(&queue).is_ok()) {
+                continue;
+            }
+            if caught_up.insert(group.shard()) {
+                self.shards.read(group).await?;
+            }
+            // The leader revokes a task that is over. A correction may have moved its step to another queue.
+            if let Some((queue, false)) = queue_of(group, tenant, task) {
+                check(&queue)?;
+            }
+        }
+        Ok(())
     }
 
     /// Lists the tenant's workers at every node that responds.

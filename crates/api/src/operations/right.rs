@@ -44,14 +44,15 @@ rights! {
     SessionsStart = "sessions.start", Tenant, "Start sessions, and wait for their output.";
     SessionsSignal = "sessions.signal", Tenant, "Send signals.";
     SessionsCancel = "sessions.cancel", Tenant, "Cancel sessions.";
-    SessionsRetry = "sessions.retry", Tenant, "Retry and fork sessions.";
+    SessionsRetry = "sessions.retry", Tenant, "Retry failed sessions.";
+    SessionsFork = "sessions.fork", Tenant, "Fork sessions, with the approvals that they have had.";
     SessionsApprove = "sessions.approve", Tenant, "Approve and reject steps.";
     SessionsResume = "sessions.resume", Tenant, "Raise the budget of a session.";
     SessionsDelete = "sessions.delete", Tenant, "Delete sessions.";
     SessionsExport = "sessions.export", Tenant, "Export histories, also those that a takeover has orphaned.";
     SessionsImport = "sessions.import", Tenant, "Import histories.";
     WorkflowsRead = "workflows.read", Tenant, "Read workflows.";
-    WorkflowsApply = "workflows.apply", Tenant, "Apply workflows, and send one with a start, retry, fork or schedule.";
+    WorkflowsApply = "workflows.apply", Tenant, "Apply workflows, and send one with a start or a retry.";
     SchedulesRead = "schedules.read", Tenant, "Read schedules.";
     SchedulesWrite = "schedules.write", Tenant, "Set, pause, resume and delete schedules.";
     ConversationsRead = "conversations.read", Tenant, "Read conversations.";

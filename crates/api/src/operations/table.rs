@@ -167,7 +167,7 @@ operations! {
     RetrySession: Api, SessionsRetry,
         http(POST "/v1/sessions/{id}/retry", Session, WithKeyIfSupported, Timed)
         grpc(SessionService.RetrySession, Session, Never, Timed);
-    ForkSession: Api, SessionsRetry,
+    ForkSession: Api, SessionsFork,
         http(POST "/v1/sessions/{id}/fork", Session, WithKeyIfSupported, Timed);
     ExportSession: Api, SessionsExport,
         http(GET "/v1/sessions/{id}/history", Session, Read, Timed);
@@ -336,6 +336,8 @@ operations! {
         http(POST "/v1/standby/degrade", Local, Idempotent, Counted);
 
     // The node itself.
+    GetStatus: Api, StatusRead,
+        http(GET "/v1/status", Nearest, Read, Counted);
     GetDashboard: Site, Public,
         http(GET "/", Nearest, Read, Counted);
     GetDashboardFile: Site, Public,

@@ -17,8 +17,8 @@ pub use self::{
         is_stale, parse_id,
     },
     responses::{
-        Audit, Circuit, Description, Failure, ModelUse, PendingStep, Progress, Session, SessionPage,
-        SessionUsage, Shown, Step, Summary, Tokens,
+        Approvers, Audit, Circuit, Description, Failure, ModelUse, PendingStep, Progress, Session,
+        SessionPage, SessionUsage, Shown, Step, Summary, Tokens,
     },
     start::{
         BATCH_STARTS_MAX, BatchRequest, BatchResult, BatchResults, StartQuery, StartRequest, StartResponse,

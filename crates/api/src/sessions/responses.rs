@@ -229,7 +229,7 @@ pub struct Description {
     /// The steps that run or wait.
     #[serde(rename = "coming")]
     pub pending: Vec<PendingStep>,
-    /// The model providers, as this node sees them.
+    /// The model providers, as this node sees them. Empty without the right `cluster.read`.
     pub providers: Vec<Circuit>,
     /// Why this node accepts no writes, if so.
     pub writes_stopped: Option<String>,
@@ -243,6 +243,9 @@ pub struct PendingStep {
     pub signal: Option<String>,
     /// Whether the step waits for approval.
     pub approval: bool,
+    /// Who may decide the approval. Absent if anybody with the right `sessions.approve` may.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub by: Option<Approvers>,
     /// What is to be approved. Nodes of release 0.3 do not send it.
     #[serde(flatten)]
     pub shown: Option<Shown>,
@@ -260,6 +263,35 @@ pub struct PendingStep {
     pub waits_for: String,
     /// Its latest failure.
     pub last_error: Option<Failure>,
+}
+
+/// Who may decide an approval, and who has approved it so far.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+pub struct Approvers {
+    /// The role that they must have.
+    pub role: Option<String>,
+    /// Whether whoever started the session is excluded.
+    pub not_starter: bool,
+    /// How many different people must approve.
+    pub count: u16,
+    /// The subjects of those who have approved.
+    pub approved: Vec<String>,
+}
+
+impl std::fmt::Display for Approvers {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} {}", self.count, if self.count == 1 { "person" } else { "people" })?;
+        if let Some(role) = &self.role {
+            write!(f, " with the role {role}")?;
+        }
+        if self.not_starter {
+            f.write_str(", not the starter")?;
+        }
+        if !self.approved.is_empty() {
+            write!(f, "; so far {}", self.approved.join(", "))?;
+        }
+        Ok(())
+    }
 }
 
 /// What a person is to approve.

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 mod api;
+mod approvers;
 mod archive;
 mod backup;
 mod bad_input;
@@ -56,6 +57,7 @@ mod recovery_warnings;
 mod regions;
 mod rejoin;
 mod resources;
+mod roles;
 mod router;
 mod s3;
 mod schedules;

@@ -85,6 +85,7 @@ pub(super) fn parse_start(
         durability: durability(optional(request.durability).as_deref())?,
         trace,
         is_away: false,
+        starter: None,
     })
 }
 

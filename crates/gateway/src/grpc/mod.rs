@@ -18,6 +18,7 @@ use std::{
 };
 
 use api::{ApiError, sessions::parse_id};
+use auth::Principal;
 use edge::accept;
 use futures_util::Stream;
 use ids::SessionId;
@@ -65,11 +66,15 @@ pub(crate) struct Service {
 type Reply<T> = Result<Response<T>, Status>;
 
 impl Service {
-    fn tenant<T>(&self, request: &Request<T>) -> Result<String, Status> {
+    fn caller<'a, T>(&self, request: &'a Request<T>) -> Result<&'a Arc<Principal>, Status> {
         if let Some(call) = request.extensions().get::<Arc<Call>>() {
             call.reached.store(true, Ordering::Relaxed);
         }
-        Ok(pipeline::principal(request.extensions())?.tenant.clone())
+        Ok(pipeline::principal(request.extensions())?)
+    }
+
+    fn tenant<T>(&self, request: &Request<T>) -> Result<String, Status> {
+        Ok(self.caller(request)?.tenant.clone())
     }
 
     /// Parses the session id of a call. If the tenant owns the session, the call becomes part of its trace.

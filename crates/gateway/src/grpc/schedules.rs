@@ -14,6 +14,7 @@ use super::{
     Reply, Service,
     convert::{optional, page_size, parse_json, to_limits},
 };
+use crate::rights;
 
 fn to_schedule(of: ScheduleInfo) -> api::Schedule {
     let settings = api::ScheduleSettings {
@@ -81,6 +82,7 @@ impl ScheduleService for Service {
 
     async fn set_schedule(&self, request: Request<api::SetScheduleRequest>) -> Reply<api::Schedule> {
         let tenant = self.tenant(&request)?;
+        let starter = rights::starter(&self.gateway, self.caller(&request)?);
         let api::SetScheduleRequest { name, settings } = request.into_inner();
         let of = settings.unwrap_or_default();
         let schedule = Schedule {
@@ -95,6 +97,7 @@ impl ScheduleService for Service {
             overlap: of.overlap,
             skip_missed: of.skip_missed,
             max_runs: of.max_runs,
+            starter: starter.as_deref().map(str::to_owned),
         };
         let set = self.gateway.schedules.set_schedule(&tenant, &name, schedule).await?;
         Ok(Response::new(to_schedule(set)))

@@ -21,7 +21,7 @@ use super::{
     measure::Call,
     starts, workflows,
 };
-use crate::pipeline::Waited;
+use crate::{pipeline::Waited, rights};
 
 #[tonic::async_trait]
 impl SessionService for Service {
@@ -29,12 +29,12 @@ impl SessionService for Service {
         &self,
         request: Request<api::StartSessionRequest>,
     ) -> Reply<api::StartSessionResponse> {
-        let tenant = self.tenant(&request)?;
+        let caller = Arc::clone(self.caller(&request)?);
         let trace = request.metadata().get(TRACE_LABEL).and_then(|value| value.to_str().ok()?.parse().ok());
         let call: Arc<Call> = request.extensions().get().cloned().unwrap_or_default();
         let is_away = request.metadata().contains_key(::api::headers::AWAY);
         let (started, permit) =
-            starts::start(&self.gateway, &tenant, request.into_inner(), (trace, is_away), &call).await?;
+            starts::start(&self.gateway, &caller, request.into_inner(), (trace, is_away), &call).await?;
         let mut response = Response::new(started);
         if permit.is_some() {
             response.extensions_mut().insert(Waited);
@@ -48,8 +48,8 @@ impl SessionService for Service {
         &self,
         request: Request<Streaming<api::StartSessionsRequest>>,
     ) -> Reply<Self::StartSessionsStream> {
-        let tenant = self.tenant(&request)?;
-        Ok(Response::new(Box::pin(starts::stream(Arc::clone(&self.gateway), tenant, request)?)))
+        let caller = Arc::clone(self.caller(&request)?);
+        Ok(Response::new(Box::pin(starts::stream(Arc::clone(&self.gateway), caller, request)?)))
     }
 
     async fn get_session(&self, request: Request<api::GetSessionRequest>) -> Reply<api::Session> {
@@ -80,9 +80,10 @@ impl SessionService for Service {
         &self,
         request: Request<api::DescribeSessionRequest>,
     ) -> Reply<api::DescribeSessionResponse> {
-        let tenant = self.tenant(&request)?;
+        let caller = Arc::clone(self.caller(&request)?);
         let description =
-            self.gateway.sessions.describe(&tenant, parse_id(&request.into_inner().id)?).await?;
+            self.gateway.sessions.describe(&caller.tenant, parse_id(&request.into_inner().id)?).await?;
+        let description = rights::visible(&caller, description);
         Ok(Response::new(api::DescribeSessionResponse { json: to_json(&description)? }))
     }
 
@@ -192,8 +193,8 @@ impl SessionService for Service {
         &self,
         request: Request<api::ApproveStepRequest>,
     ) -> Reply<api::ApproveStepResponse> {
-        let tenant = self.tenant(&request)?;
-        let id = self.session(&request, &tenant, &request.get_ref().id)?;
+        let caller = Arc::clone(self.caller(&request)?);
+        let id = self.session(&request, &caller.tenant, &request.get_ref().id)?;
         let request = request.into_inner();
         check_rest(&request, "value_json", &request.value_json)?;
         let value = optional(request.value_json).map(|text| parse_value("value_json", text)).transpose()?;
@@ -201,7 +202,8 @@ impl SessionService for Service {
         let (step, key) = (optional(request.step), optional(request.idempotency_key));
         let digest = optional(request.digest);
         let target = ApprovalRef { step: step.as_deref(), digest: digest.as_deref() };
-        self.gateway.sessions.approve(&tenant, id, target, decision, key.as_deref()).await?;
+        let decision = (rights::decider(&self.gateway, &caller), decision);
+        self.gateway.sessions.approve(&caller.tenant, id, target, decision, key.as_deref()).await?;
         Ok(Response::new(api::ApproveStepResponse {}))
     }
 
@@ -242,6 +244,9 @@ impl SessionService for Service {
     ) -> Reply<api::RetrySessionResponse> {
         let tenant = self.tenant(&request)?;
         let id = self.session(&request, &tenant, &request.get_ref().id)?;
+        if !request.get_ref().workflow_source.is_empty() {
+            rights::check_source(self.caller(&request)?)?;
+        }
         let api::RetrySessionRequest { idempotency_key, workflow_source, latest, .. } = request.into_inner();
         let retry = ::api::sessions::RetryRequest { workflow_source, latest };
         self.gateway.sessions.retry(&tenant, id, retry, optional(idempotency_key).as_deref()).await?;

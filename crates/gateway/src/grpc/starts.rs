@@ -3,6 +3,7 @@
 use std::{net::IpAddr, sync::Arc};
 
 use api::{ApiError, error, grpc_code};
+use auth::Principal;
 use edge::accept;
 use futures_util::{
     Stream, StreamExt as _,
@@ -27,7 +28,7 @@ use super::{
     measure::{Call, Measurement, Outcome},
     services::client_address,
 };
-use crate::{decoding, state::Gateway};
+use crate::{decoding, rights, state::Gateway};
 
 /// The streaming method, which names its starts in metrics and traces.
 pub(super) const METHOD: &str = "StartSessions";
@@ -42,7 +43,7 @@ type Started = (StartSessionResponse, Option<WaitPermit>);
 /// Starts a session, and waits for its end if the request asks for that.
 pub(super) async fn start(
     gateway: &Gateway,
-    tenant: &str,
+    caller: &Principal,
     request: StartSessionRequest,
     (trace, is_away): (Option<TraceContext>, bool),
     call: &Call,
@@ -50,12 +51,15 @@ pub(super) async fn start(
     // The message of a streamed start was not charged when it arrived.
     decoding::charge(request.workflow_source.len())?;
     let wait_ms = request.wait_ms.into();
-    let start = Start { is_away, ..parse_start(request, trace)? };
+    if !request.workflow_source.is_empty() {
+        rights::check_source(caller)?;
+    }
+    let start = Start { is_away, starter: rights::starter(gateway, caller), ..parse_start(request, trace)? };
     let on_commit = |id| {
         decoding::release();
         call.set_session(id, trace);
     };
-    let started = gateway.sessions.start_and_wait(tenant, start, wait_ms, on_commit).await?;
+    let started = gateway.sessions.start_and_wait(&caller.tenant, start, wait_ms, on_commit).await?;
     let (output_json, output_url) = match started.output {
         Some(Output::Inline(json)) => (json, String::new()),
         Some(Output::Url(url)) => (String::new(), url),
@@ -69,13 +73,13 @@ pub(super) async fn start(
 /// Serves a stream of starts. Returns its responses.
 pub(super) fn stream(
     gateway: Arc<Gateway>,
-    tenant: String,
+    principal: Arc<Principal>,
     request: Request<Streaming<StartSessionsRequest>>,
 ) -> Result<impl Stream<Item = Result<StartSessionsResponse, Status>>, ApiError> {
     let address = client_address(&gateway, request.extensions(), request.metadata().as_ref());
     let starts = Starts {
-        _permit: gateway.wait_limit.acquire(&tenant)?,
-        caller: Arc::new(Caller { gateway, tenant, address }),
+        _permit: gateway.wait_limit.acquire(&principal.tenant)?,
+        caller: Arc::new(Caller { gateway, principal, address }),
         requests: request.into_inner().fuse(),
         running: JoinSet::new(),
         aborts: HashMap::new(),
@@ -139,7 +143,7 @@ impl Starts {
             return None;
         }
         if let Some(refusal) = self.refusal() {
-            let measurement = Measurement::begin(&self.caller.gateway, &self.caller.tenant);
+            let measurement = Measurement::begin(&self.caller.gateway, &self.caller.principal.tenant);
             return Some(finish(tag, Err(refusal), measurement, &Call::default()).0);
         }
         let (abort, registration) = AbortHandle::new_pair();
@@ -149,7 +153,7 @@ impl Starts {
     }
 
     fn refusal(&self) -> Option<ApiError> {
-        let Caller { gateway, tenant, address } = &*self.caller;
+        let Caller { gateway, principal, address } = &*self.caller;
         if *gateway.stopping.borrow() {
             return Some(ApiError::stopping());
         }
@@ -157,14 +161,14 @@ impl Starts {
             let detail = format!("the stream already has {IN_FLIGHT_MAX} unanswered starts");
             return Some(ApiError { retry_after_ms: Some(100), ..ApiError::new(error::OVERLOADED, detail) });
         }
-        gateway.limits.take(*address, Some(tenant)).refusal()
+        gateway.limits.take(*address, Some(principal.tenant.as_str())).refusal()
     }
 }
 
 /// The client of a stream.
 struct Caller {
     gateway: Arc<Gateway>,
-    tenant: String,
+    principal: Arc<Principal>,
     address: Option<IpAddr>,
 }
 
@@ -172,9 +176,11 @@ impl Caller {
     async fn run(self: Arc<Self>, request: StartSessionsRequest, abort: AbortRegistration) -> Finished {
         let StartSessionsRequest { tag, start: request, traceparent, .. } = request;
         let trace = optional(traceparent).and_then(|text| text.parse().ok());
-        let (measurement, call) = (Measurement::begin(&self.gateway, &self.tenant), Call::default());
+        let (measurement, call) =
+            (Measurement::begin(&self.gateway, &self.principal.tenant), Call::default());
         // Boxed, because spawning a task copies its future several times.
-        let started = start(&self.gateway, &self.tenant, request.unwrap_or_default(), (trace, false), &call);
+        let started =
+            start(&self.gateway, &self.principal, request.unwrap_or_default(), (trace, false), &call);
         let started = Box::pin(decoding::scope(started));
         let Ok(started) = Abortable::new(started, abort).await else {
             let message = "the client abandoned the start".to_owned();

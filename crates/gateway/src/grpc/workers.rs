@@ -49,7 +49,7 @@ impl WorkerService for Service {
         &self,
         request: Request<Streaming<FromWorker>>,
     ) -> Result<Response<Self::WorkStream>, Status> {
-        let tenant = self.tenant(&request)?;
+        let caller = Arc::clone(self.caller(&request)?);
         let mut incoming = request.into_inner();
         let Some(FromWorker { message: Some(from_worker::Message::Hello(hello)) }) =
             incoming.message().await?
@@ -57,7 +57,12 @@ impl WorkerService for Service {
             return Err(ApiError::invalid("the first message of a worker must be its hello").into());
         };
         let takes_large = hello.large_values;
-        let hello = check(tenant, hello, &self.gateway.node)?;
+        let hello = check(caller.tenant.clone(), hello, &self.gateway.node)?;
+        hello.queues.iter().try_for_each(|queue| caller.require_queue(queue))?;
+        if !caller.grant.serves_all() {
+            let check = |queue: &str| caller.require_queue(queue);
+            self.gateway.queues.check_held(&caller.tenant, &hello.tasks, check).await?;
+        }
         let pool = self.gateway.queues.workers().pool();
         let capacity = hello.capacity;
         let Some((connection, orders)) = pool.connect(hello) else {

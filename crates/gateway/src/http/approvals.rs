@@ -15,8 +15,8 @@ use axum::{
 use edge::parse_with_value;
 use service::sessions::ApprovalRef;
 
-use super::{Body, Json, Tenant, large::streamed, parse, sessions::idempotency_key};
-use crate::state::Gateway;
+use super::{Body, Caller, Json, Tenant, large::streamed, parse, sessions::idempotency_key};
+use crate::{rights, state::Gateway};
 
 pub(super) async fn inbox(
     State(gateway): State<Arc<Gateway>>,
@@ -40,7 +40,7 @@ pub(super) async fn value(
 
 pub(super) async fn approve(
     State(gateway): State<Arc<Gateway>>,
-    Tenant(tenant): Tenant,
+    Caller(caller): Caller,
     Path(id): Path<String>,
     headers: HeaderMap,
     body: Body,
@@ -49,7 +49,8 @@ pub(super) async fn approve(
     let (body, large) = parse_with_value::<ApproveRequest>(body, "value")?;
     let decision = decision(&body.decision, large.or_else(|| body.value.map(Into::into)), body.reason)?;
     let target = ApprovalRef { step: body.step.as_deref(), digest: body.digest.as_deref() };
-    gateway.sessions.approve(&tenant, parse_id(&id)?, target, decision, key.as_deref()).await?;
+    let decision = (rights::decider(&gateway, &caller), decision);
+    gateway.sessions.approve(&caller.tenant, parse_id(&id)?, target, decision, key.as_deref()).await?;
     Ok(Json(Done {}))
 }
 

@@ -21,6 +21,7 @@ mod schedules;
 mod sessions;
 mod slos;
 mod standby;
+mod status;
 mod stream;
 mod system;
 mod workers;

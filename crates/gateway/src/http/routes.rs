@@ -12,7 +12,7 @@ use axum::{
 
 use super::{
     approvals, backups, budgets, cache, calls, changes, cluster, conversations, doctor, events, health,
-    history, large, memory, middleware, schedules, sessions, slos, standby, stream, system, workers,
+    history, large, memory, middleware, schedules, sessions, slos, standby, status, stream, system, workers,
     workflows,
 };
 use crate::state::Gateway;
@@ -142,6 +142,7 @@ fn handler(operation: Operation, method: MethodFilter) -> Option<MethodRouter<Ar
         Operation::DeleteCheckpoint => on(method, backups::remove),
         Operation::GetCheckpointFile => on(method, backups::file),
         Operation::DegradeDurability => on(method, standby::degrade),
+        Operation::GetStatus => on(method, status::get),
         Operation::GetDashboard => on(method, dashboard::page),
         Operation::GetDashboardFile => on(method, dashboard::file),
         Operation::GetMetrics => on(method, system::metrics),

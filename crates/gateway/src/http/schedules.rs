@@ -7,9 +7,10 @@ use api::{
     schedules::{ListQuery, ScheduleInfo, SchedulePage, SetBody},
 };
 use axum::extract::{Path, Query, State, rejection::QueryRejection};
+use machine::Schedule;
 
-use super::{Body, Json, Tenant, parse};
-use crate::state::Gateway;
+use super::{Body, Caller, Json, Tenant, parse};
+use crate::{rights, state::Gateway};
 
 type Reply<T> = Result<Json<T>, ApiError>;
 
@@ -33,12 +34,13 @@ pub(super) async fn schedule(
 /// Creates or replaces a schedule.
 pub(super) async fn set(
     State(gateway): State<Arc<Gateway>>,
-    Tenant(tenant): Tenant,
+    Caller(caller): Caller,
     Path(name): Path<String>,
     body: Body,
 ) -> Reply<ScheduleInfo> {
-    let schedule = parse::<SetBody>(body)?.try_into()?;
-    gateway.schedules.set_schedule(&tenant, &name, schedule).await.map(Json)
+    let mut schedule = Schedule::try_from(parse::<SetBody>(body)?)?;
+    schedule.starter = rights::starter(&gateway, &caller).as_deref().map(str::to_owned);
+    gateway.schedules.set_schedule(&caller.tenant, &name, schedule).await.map(Json)
 }
 
 pub(super) async fn pause(

@@ -8,10 +8,11 @@ use std::sync::{
 use api::{
     ApiError, Done, WholeNumber,
     sessions::{
-        Audit, BatchResults, CancelRequest, Description, ListQuery, SessionPage, SessionQuery, SignalRequest,
-        StartQuery, StartRequest, Started, durability, is_stale, parse_id,
+        Audit, BatchResults, CancelRequest, Description, ListQuery, RetryRequest, SessionPage, SessionQuery,
+        SignalRequest, StartQuery, StartRequest, Started, durability, is_stale, parse_id,
     },
 };
+use auth::Principal;
 use axum::{
     Extension,
     extract::{ConnectInfo, Path, Query, State, rejection::QueryRejection},
@@ -28,13 +29,14 @@ use service::{
 };
 
 use super::{
-    Body, Json, Tenant,
+    Body, Caller, Json, Tenant,
     large::{streamed, whole},
     parse,
 };
 use crate::{
     decoding,
     pipeline::{About, Waited},
+    rights,
     state::Gateway,
 };
 
@@ -53,13 +55,14 @@ pub(super) fn idempotency_key(headers: &HeaderMap) -> Result<Option<String>, Api
 
 pub(super) async fn start(
     State(gateway): State<Arc<Gateway>>,
-    Tenant(tenant): Tenant,
+    Caller(caller): Caller,
     query: Result<Query<StartQuery>, QueryRejection>,
     headers: HeaderMap,
     body: Body,
 ) -> Reply {
     let Query(query) = query?;
-    let start = parse_start(&headers, body)?;
+    let mut start = parse_start(&caller, &headers, body)?;
+    start.starter = rights::starter(&gateway, &caller);
     let trace = start.trace;
     // A start of a batch never waits, and must not release the memory of the others.
     let waits = query.wait_ms > 0;
@@ -68,7 +71,7 @@ pub(super) async fn start(
             decoding::release();
         }
     };
-    let started = gateway.sessions.start_and_wait(&tenant, start, query.wait_ms, on_commit).await?;
+    let started = gateway.sessions.start_and_wait(&caller.tenant, start, query.wait_ms, on_commit).await?;
     let (output, output_url) = match started.output {
         Some(Output::Inline(text)) if text.len() <= INLINE_BYTES_MAX => {
             match Output::Inline(text).parse(started.id) {
@@ -100,7 +103,7 @@ pub(super) async fn start(
     Ok(response)
 }
 
-fn parse_start(headers: &HeaderMap, body: Body) -> Result<Start, ApiError> {
+fn parse_start(caller: &Principal, headers: &HeaderMap, body: Body) -> Result<Start, ApiError> {
     let (body, large_input) = parse_with_value::<StartRequest>(body, "input")?;
     if body.deadline.is_some() {
         return Err(ApiError::not_supported("deadline (use budget.duration_ms)"));
@@ -108,7 +111,10 @@ fn parse_start(headers: &HeaderMap, body: Body) -> Result<Start, ApiError> {
     let workflow = match (body.workflow, body.queue) {
         (Some(Value::String(name)), None) => WorkflowRef::Name(name),
         // JSON is YAML, so an inline workflow is also valid source.
-        (Some(inline @ Value::Object(_)), None) => WorkflowRef::Source(inline.to_string()),
+        (Some(inline @ Value::Object(_)), None) => {
+            rights::check_source(caller)?;
+            WorkflowRef::Source(inline.to_string())
+        }
         (Some(_), None) => return Err(ApiError::invalid("workflow: expected a name or an inline workflow")),
         (None, Some(queue)) => WorkflowRef::Source(workflow::task(&queue)),
         _ => return Err(ApiError::invalid("body: expected exactly one of `workflow` and `queue`")),
@@ -137,27 +143,28 @@ fn parse_start(headers: &HeaderMap, body: Body) -> Result<Start, ApiError> {
         durability: durability(body.durability.as_deref())?,
         trace: headers.get(TRACE_LABEL).and_then(|value| value.to_str().ok()?.parse().ok()),
         is_away: headers.contains_key(api::headers::AWAY),
+        starter: None,
     })
 }
 
 pub(super) async fn start_batch(
     State(gateway): State<Arc<Gateway>>,
-    Tenant(tenant): Tenant,
+    Caller(caller): Caller,
     ConnectInfo(endpoints): ConnectInfo<Endpoints>,
     request: Parts,
     body: Body,
 ) -> Reply<Json<BatchResults<Value>>> {
     let address = Some(gateway.edge.client(endpoints.client.ip(), &request.headers));
-    let (gateway, tenant, is_first) = (&gateway, &tenant, &AtomicBool::new(true));
+    let (gateway, caller, is_first) = (&gateway, &caller, &AtomicBool::new(true));
     let start_one = |headers, body| async move {
         // Each start counts towards the rate limits. The request has paid for the first one.
         if !is_first.swap(false, Ordering::Relaxed)
-            && let Some(refusal) = gateway.limits.take(address, Some(tenant)).refusal()
+            && let Some(refusal) = gateway.limits.take(address, Some(caller.tenant.as_str())).refusal()
         {
             return Err(refusal);
         }
         let query = Ok(Query(StartQuery { wait_ms: 0 }));
-        start(State(Arc::clone(gateway)), Tenant(tenant.clone()), query, headers, Ok(body)).await
+        start(State(Arc::clone(gateway)), Caller(Arc::clone(caller)), query, headers, Ok(body)).await
     };
     batch::start_all(&request, body, start_one).await
 }
@@ -198,10 +205,11 @@ pub(super) async fn get(
 
 pub(super) async fn describe(
     State(gateway): State<Arc<Gateway>>,
-    Tenant(tenant): Tenant,
+    Caller(caller): Caller,
     Path(id): Path<String>,
 ) -> Reply<Json<Description>> {
-    Ok(Json(gateway.sessions.describe(&tenant, parse_id(&id)?).await?))
+    let description = gateway.sessions.describe(&caller.tenant, parse_id(&id)?).await?;
+    Ok(Json(rights::visible(&caller, description)))
 }
 
 pub(super) async fn audit(
@@ -259,13 +267,17 @@ pub(super) async fn cancel(
 
 pub(super) async fn retry(
     State(gateway): State<Arc<Gateway>>,
-    Tenant(tenant): Tenant,
+    Caller(caller): Caller,
     Path(id): Path<String>,
     headers: HeaderMap,
     body: Body,
 ) -> Reply<Json<Done>> {
     let key = idempotency_key(&headers)?;
-    gateway.sessions.retry(&tenant, parse_id(&id)?, parse(body)?, key.as_deref()).await?;
+    let (id, retry) = (parse_id(&id)?, parse::<RetryRequest>(body)?);
+    if !retry.workflow_source.is_empty() {
+        rights::check_source(&caller)?;
+    }
+    gateway.sessions.retry(&caller.tenant, id, retry, key.as_deref()).await?;
     Ok(Json(Done {}))
 }
 

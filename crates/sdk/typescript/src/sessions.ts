@@ -129,6 +129,8 @@ export interface Approval {
   /** RFC 3339. */
   since: string;
   until: string | null;
+  /** Who may decide, and who has approved so far. Absent if anybody may. */
+  by?: { role: string | null; not_starter: boolean; count: number; approved: string[] };
   /** What is to be approved. With `largeValues: false`, one above 2 MiB has only its `value_url`. */
   value?: unknown;
   value_url?: string;

@@ -22,7 +22,7 @@ use machine::{
 use self::cron::Cron;
 use crate::{
     errors,
-    sessions::{Begin, Sessions, Start},
+    sessions::{Begin, Sessions, Start, approvers},
     shards::Shards,
     workflows::WorkflowRef,
 };
@@ -84,6 +84,7 @@ impl Schedules {
         if let Some((label, _)) = schedule.labels.iter().find(|(label, _)| LABELS.contains(&label.as_str())) {
             return Err(ApiError::invalid(format!("labels: the schedule sets the label {label:?} itself")));
         }
+        approvers::check_labels(schedule.labels.iter().map(|(key, _)| key))?;
         let next = self.next_slot(group, &schedule)?;
         if next.is_none() {
             return Err(invalid(format!("cron: {:?} matches no time", schedule.cron)));
@@ -101,6 +102,12 @@ impl Schedules {
         self.sessions.capacity.bounded(schedule.limits)?;
         if schedule.limits.has_policy() {
             self.sessions.check_policy(group, schedule.limits, &definition).await?;
+        }
+        if schedule.starter.is_some() {
+            let is_stored = self.shards.node().reaches_level(group, Feature::Approvers.level()).await;
+            if !is_stored.map_err(errors::request)? {
+                schedule.starter = None;
+            }
         }
         schedule.cron = self.storable_pattern(group, schedule.cron).await?;
         self.update_schedule(tenant, name, ScheduleUpdate::Set { schedule: Box::new(schedule), next })
@@ -258,6 +265,7 @@ impl Schedules {
             durability: schedule.durability,
             trace: None,
             is_away: false,
+            starter: schedule.starter.as_deref().map(Arc::from),
         };
         Ok((definition, start))
     }

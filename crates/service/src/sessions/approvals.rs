@@ -12,13 +12,19 @@ use api::{
 use engine::values::Values;
 use ids::{Digest, Seq, SessionId, StepId, Timestamp};
 use machine::{
-    Approval, Command, Decision, Durability, Event, EventData, InboxEntry, Key, Read, Refusal, Row,
-    StepStatus,
+    Approval, Approver, Command, Decision, Durability, Event, EventData, Feature, InboxEntry, Key, Read,
+    Refusal, Row, StepStatus,
 };
 use offload::offload;
 use tokio::task::block_in_place;
 
-use super::{Sessions, fingerprint, pending, show, shown::read_shown, steer::Request};
+use super::{
+    Sessions,
+    approvers::{self, Decider},
+    fingerprint, pending, show,
+    shown::read_shown,
+    steer::Request,
+};
 use crate::errors;
 
 /// Maximum events searched for an earlier decision.
@@ -93,6 +99,7 @@ impl Sessions {
                 number: Text(step),
                 since: Text(since),
                 until: view.step(session, step).and_then(|row| row.timer).map(Text),
+                by: approvers::show(view, (session, &definition), step),
                 shown,
             });
             (bytes, last) = (bytes + SHOWN_BYTES_MAX - room, Some(entry));
@@ -110,7 +117,7 @@ impl Sessions {
         tenant: &str,
         id: SessionId,
         target: ApprovalRef<'_>,
-        decision: Decision,
+        (decider, decision): (Option<Decider<'_>>, Decision),
         key: Option<&str>,
     ) -> Result<()> {
         let digest = target.digest.map(parse_digest).transpose()?;
@@ -118,25 +125,38 @@ impl Sessions {
         let len = if let Decision::Edit(value) = &decision { value.len() } else { 0 };
         self.check_size(group, "the value", len).await?;
         let text = offload(len, || fingerprint::decision(&decision));
-        let parts = ["approve", target.step.unwrap_or_default(), &text].into_iter().chain(target.digest);
+        let has_rules = self.owned(&group.latest(), tenant, id)?.1.approval_rules().next().is_some();
+        // The request of a second person must not pass for a repetition of the first one's.
+        let person = decider.as_ref().filter(|_| has_rules).map(|decider| decider.approver.subject.as_str());
+        let parts = ["approve", target.step.unwrap_or_default(), &text];
+        let parts = parts.into_iter().chain(target.digest).chain(person);
         let request = Request { tenant, key, parts: &parts.collect::<Vec<_>>() };
-        let mut step = None;
-        if target.step.is_some() || digest.is_some() {
+        let (mut step, mut role) = (None, None);
+        if target.step.is_some() || digest.is_some() || has_rules {
             self.shards.read(group).await?;
             let view = group.view();
             let found = block_in_place(|| self.find_approval(&view, (tenant, id), target.step, digest));
+            let found = found.and_then(|step| {
+                let (row, definition) = self.owned(&view, tenant, id)?;
+                let (session, wanted) = ((id, &*row, &*definition), (decider.as_ref(), &decision));
+                approvers::check_rule(&view, session, step, wanted).map(|role| (step, role))
+            });
             let is_repeated = request.was_applied(&view, id);
             view.check().map_err(errors::storage)?;
             drop(view);
             match found {
-                Ok(found) if !is_repeated => step = Some(found),
+                Ok((found, asked)) if !is_repeated => (step, role) = (Some(found), asked),
                 found => {
                     self.until_durable(id).await?;
                     return if is_repeated { Ok(()) } else { found.map(drop) };
                 }
             }
         }
-        let approval = Approval { decision, by: tenant.into() };
+        let is_recorded = has_rules || group.latest().shard().has(Feature::Approvers);
+        let approver = decider.as_ref().filter(|_| is_recorded).map(|Decider { approver, .. }| {
+            Box::new(Approver { role: role.unwrap_or_else(|| approver.role.clone()), ..approver.clone() })
+        });
+        let approval = Approval { decision, by: tenant.into(), approver };
         let command = Command::Approve { session: id, step, approval };
         let Err(refused) = self.propose_once(group, id, &request, command).await else { return Ok(()) };
         let may_be_late = [error::NOT_FOUND, error::NOT_AWAITING_APPROVAL, error::ALREADY_ENDED];
@@ -213,12 +233,16 @@ impl Sessions {
         let values = Values::new(view, id, &definition);
         // One at a time: together, their values could take gigabytes.
         (0..row.next_seq.0).rev().take(EVENTS_SEARCHED_MAX).find_map(|seq| {
-            let Event { at, step: Some(step), data: EventData::ApprovalDecided { decision, by, .. }, .. } =
-                view.event(id, Seq(seq))?
+            let Event {
+                at,
+                step: Some(step),
+                data: EventData::ApprovalDecided { decision, by, approver, .. },
+                ..
+            } = view.event(id, Seq(seq))?
             else {
                 return None;
             };
-            let path = values.path(step);
+            let (path, by) = (values.path(step), approver.map_or(by, |approver| approver.subject));
             let detail = format!("step {path} has already been decided: {decision:?}, by {by}, at {at}");
             is_meant(step, &path).then(|| (step, ApiError::new(error::ALREADY_DECIDED, detail)))
         })

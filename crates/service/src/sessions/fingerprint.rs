@@ -23,6 +23,7 @@ pub(super) fn start(definition: &Digest, input: &[u8], start: &Start) -> Digest 
         idempotency_key: _,
         trace: _,
         is_away: _,
+        starter: _,
         id,
         begin,
         labels,
@@ -181,6 +182,7 @@ mod tests {
             durability: None,
             trace: None,
             is_away: false,
+            starter: None,
         };
         let full = Start {
             id: Some(SessionId::new(RegionId(0), ShardId(1), 2)),

@@ -2,6 +2,7 @@
 
 mod admission;
 mod approvals;
+pub(crate) mod approvers;
 mod calls;
 mod conversations;
 mod declared;
@@ -43,6 +44,7 @@ use workflow::SpecCache;
 pub use self::{
     admission::{Begin, BeginFields},
     approvals::ApprovalRef,
+    approvers::Decider,
     export_check::{ExportCheck, check_export},
     exporter::Exporter,
     filter::Filter,

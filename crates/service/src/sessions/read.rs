@@ -22,7 +22,7 @@ use workflow::SpecCache;
 use super::{
     Filter, Sessions, admission,
     approvals::SHOWN_BYTES_MAX,
-    large, outline, output, pending, progress,
+    approvers, large, outline, output, pending, progress,
     show::{self, failure_of, kind, needs, unusable_answer, waits_for},
     shown::read_shown,
 };
@@ -294,6 +294,11 @@ impl Sessions {
                     None => waits_for((signal.as_deref(), approval), step_row.timer),
                 },
             };
+            let by = approvers::show(&view, (id, &definition), step).filter(|_| approval);
+            let waits_for = match &by {
+                Some(by) => format!("{waits_for} ({by})"),
+                None => waits_for,
+            };
             let shown = approval
                 .then(|| block_in_place(|| read_shown(&view, (id, &definition), step, &mut room)))
                 .transpose()?;
@@ -301,6 +306,7 @@ impl Sessions {
                 shown,
                 signal,
                 approval,
+                by,
                 path: values.path(step),
                 number: Text(step),
                 status: Text(step_row.status),

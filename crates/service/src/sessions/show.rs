@@ -10,8 +10,8 @@ use api::{
 use bytes::Bytes;
 use ids::{Digest, Seq, SessionId, StepId, Timestamp};
 use machine::{
-    Definition, EventData, FailureClass, NodeKind, Read, Report, SessionRow, StepDetail, StepRow, StepStatus,
-    TokenDetails, Wait,
+    Approver, Definition, EventData, FailureClass, NodeKind, Read, Report, SessionRow, StepDetail, StepRow,
+    StepStatus, TokenDetails, Wait,
 };
 use serde_json::{Value, json};
 use workflow::{Spec, SpecCache, Task};
@@ -169,6 +169,15 @@ pub(super) fn event(event: &machine::Event, hash: Digest, path: Option<String>) 
     Event { seq, at, kind, step: path, data: data_json(&event.data, event.seq), hash: Text(hash) }
 }
 
+fn with_approver(mut data: Value, approver: Option<&Approver>) -> Value {
+    if let Some(Approver { subject, role, credential }) = approver {
+        for (name, text) in [("subject", subject), ("role", role), ("credential", credential)] {
+            data[name] = text.as_str().into();
+        }
+    }
+    data
+}
+
 fn data_json(data: &EventData, seq: Seq) -> Value {
     let parsed = |value: &Bytes| match machine::is_chunked(value) {
         true => large::placeholder(seq),
@@ -218,9 +227,11 @@ fn data_json(data: &EventData, seq: Seq) -> Value {
         EventData::ItemFailed { index } => json!({"index": index}),
         EventData::WaitStarted { until } => json!({"until": until.map(|at| at.to_string())}),
         EventData::SignalReceived { name, payload, .. } => json!({"name": name, "payload": parsed(payload)}),
-        EventData::ApprovalDecided { decision, value, reason, by } => {
-            json!({"decision": decision, "value": value.as_ref().map(parsed), "reason": reason, "by": by})
+        EventData::ApprovalDecided { decision, value, reason, by, approver } => {
+            let data = json!({"decision": decision, "value": value.as_ref().map(parsed), "reason": reason, "by": by});
+            with_approver(data, approver.as_deref())
         }
+        EventData::ApprovalGiven { approver, .. } => with_approver(json!({}), Some(&**approver)),
         EventData::StepRedispatched { dispatch } => json!({"dispatch": dispatch.0}),
         EventData::StepSuspected { end } => json!({"node": end.node.to_string(), "start": end.start.0}),
         EventData::ChildStarted { child, workflow, again } => {

@@ -15,7 +15,7 @@ use machine::{
 use offload::offload;
 
 use super::{
-    Sessions, fingerprint,
+    Sessions, approvers, fingerprint,
     types::{Committed, Start, Started},
 };
 use crate::{errors, workflows::WorkflowRef};
@@ -199,8 +199,9 @@ impl Sessions {
         let input = input.map_err(|error| ApiError::invalid(error.to_string()))?;
         self.capacity.check_files(&input)?;
         let input = input.into_text();
-        // In a copy: the trace label is not part of the request's fingerprint.
+        // In a copy: the labels of the starter and the trace are not part of the request's fingerprint.
         let mut labels: Vec<(String, String)> = start.labels.clone().into_iter().collect();
+        labels.extend(approvers::starter_label(definition, start)?);
         if let Some(trace) = start.trace
             && labels.len() < limits::LABELS_MAX
             && !labels.iter().any(|(key, _)| key == TRACE_LABEL)

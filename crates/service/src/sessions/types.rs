@@ -33,6 +33,8 @@ pub struct Start {
     pub trace: Option<TraceContext>,
     /// Whether a router has said that agent memory is at home in another region.
     pub is_away: bool,
+    /// Who starts it, if the node authenticates its clients.
+    pub starter: Option<Arc<str>>,
 }
 
 /// The response to a start, a fork or an import.
