@@ -13,4 +13,5 @@ mod pipeline;
 mod rights;
 mod state;
 
+pub use dashboard::Dashboard;
 pub use state::Gateway;
