@@ -133,7 +133,7 @@ fn approvals_say_who_may_decide() {
 
     let tool = |options: &str| {
         let tool =
-            format!("{{name: pay, description: Pays., http: {{url: 'https://pay.example/'}}, {options}}}");
+            format!("{{name: pay, description: Pays., http: {{post: 'https://pay.example/'}}, {options}}}");
         compile("w", &format!("name: w\nsteps: [{{id: a, agent: {{role: r, prompt: x, tools: [{tool}]}}}}]"))
     };
     assert_eq!(tool("approve: always, approve_by: {count: 2}").unwrap().approval_rules().count(), 1);
