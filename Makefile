@@ -75,6 +75,12 @@ ui-test: setup ## Tests the dashboard in headless Chromium; SCREENSHOTS=docs/ima
 	BINARY="$(abspath $(TARGET))/debug/orchestra" node crates/dashboard/ui-test/sign-in.js
 	BINARY="$(abspath $(TARGET))/debug/orchestra" node crates/dashboard/ui-test/cors.js
 
+oidc-test: setup ## Tests JWTs against a real OpenID Connect issuer, which rotates its keys under load.
+	@deploy/dev/setup.sh testing
+	$(BUILD)
+	npm ci --silent --prefix crates/auth/oidc-test
+	BINARY="$(abspath $(TARGET))/debug/orchestra" node crates/auth/oidc-test/test.js
+
 api-test: setup ## Sends valid and invalid requests generated from /openapi.json, with schemathesis: EXAMPLES=n SEED=n.
 	@deploy/dev/setup.sh testing
 	$(BUILD)
@@ -190,6 +196,9 @@ mutants: setup ## Checks that builds with a deliberate bug are caught: SEED=firs
 
 vendor-chaos: build ## Runs a map of 100 items against failing vendors: SEED=n.
 	$(TARGET)/debug/chaos vendor --seed $(SEED)
+
+jwt-bench: setup ## Measures what a JWT costs a node, at its first use and once it is known, against the target of 5 µs.
+	cargo run --locked --release -p auth --example jwt_cost
 
 bench: setup ## Runs the benchmarks of docs/benchmarks.md against their targets, in a release build: ONLY=part-of-a-name.
 	@deploy/dev/setup.sh bench

@@ -34,6 +34,7 @@ mod hardening;
 mod history;
 mod http_semantics;
 mod http_steps;
+mod identity;
 mod json_lines;
 mod language;
 mod large_evaluation;

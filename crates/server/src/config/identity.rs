@@ -371,7 +371,7 @@ mod tests {
 
     #[test]
     fn an_issuer_counts_as_credentials_and_has_tenants() {
-        let exposed = "[node]\nhttp = '0.0.0.0:7100'\ninsecure = true\n";
+        let exposed = "[node]\nhttp = '192.0.2.1:7100'\ninsecure = true\n";
         let kept = "[tenants.shop]\nregions = [1]\n";
         assert_eq!(check(&format!("{exposed}{kept}{ISSUER}")), Ok(()));
         assert!(check(&format!("{kept}{ISSUER}tenants = ['lab']")).unwrap_err().starts_with("tenants.shop"));
