@@ -158,7 +158,12 @@ impl World {
         let fixed = ["ORCHESTRA_TOKEN", "AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"];
         // Without `[redis]`, each node looks for these itself.
         let found = ["REDIS_URL", "AGENTEXEC_REDIS_URL", "REDIS_CLUSTER_ENABLED", "REDIS_CLUSTER_NODES"];
-        let all = tokens.chain(keys).chain(redis).chain(fixed).chain(found);
+        let all = tokens
+            .chain(self.shared.auth.router_secret_env.as_deref())
+            .chain(keys)
+            .chain(redis)
+            .chain(fixed)
+            .chain(found);
         all.filter(|variable| Some(*variable) != self.witness_token_variable()).map(str::to_owned).collect()
     }
 
