@@ -17,8 +17,9 @@ const API: [&str; 5] = [
     "orchestra/v1/schedules.proto",
 ];
 /// Large fields of stored records, which would make every command and event as large.
-const BOXED: [&str; 9] = [
+const BOXED: &[&str] = &[
     "report",
+    "UpdateToken.update.create",
     "ResolveStep.resolution.replied",
     "SessionRow.tree",
     "ResolveStep.resolution.child",

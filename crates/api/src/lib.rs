@@ -38,6 +38,7 @@ pub mod standby;
 pub mod stream;
 pub mod system;
 mod text;
+pub mod tokens;
 #[cfg(feature = "transport")]
 mod transport;
 pub mod upkeep;

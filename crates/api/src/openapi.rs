@@ -32,6 +32,7 @@ const RESOURCES: &[(&str, &[&dyn Describe])] = &[
     ("Memory", memory::ENDPOINTS),
     ("Workers and queues", queues::ENDPOINTS),
     ("Budgets of tenants", budgets::ENDPOINTS),
+    ("Tokens", crate::tokens::ENDPOINTS),
     ("Cache", cache::ENDPOINTS),
     ("Service levels", slos::ENDPOINTS),
     ("Clusters", cluster::ENDPOINTS),

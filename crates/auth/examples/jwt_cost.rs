@@ -6,8 +6,8 @@ use std::{collections::BTreeMap, hint::black_box, time::Duration};
 
 use anyhow::{Context as _, anyhow, ensure};
 use auth::{
-    Certificates, ClaimRules, Directory, IssuerOptions, KeySource, Options, Presented, SignatureAlgorithm, Tenancy,
-    Tokens,
+    Certificates, ClaimRules, Directory, IssuerOptions, KeySource, Options, Presented, SignatureAlgorithm,
+    Tenancy, Tokens,
 };
 use ids::Timestamp;
 use serde_json::json;

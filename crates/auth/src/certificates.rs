@@ -31,7 +31,9 @@ impl Certificates {
         let Certificate { names, fingerprint } = certificate;
         let Some((name, (tenant, roles))) = names.iter().find_map(|name| self.holders.get_key_value(name))
         else {
-            return Err(Reason::UnknownCertificate.because(format!("auth.certificates has none of {names:?}")));
+            return Err(
+                Reason::UnknownCertificate.because(format!("auth.certificates has none of {names:?}"))
+            );
         };
         Ok(Identity {
             tenant: tenant.clone(),

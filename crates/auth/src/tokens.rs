@@ -197,7 +197,12 @@ impl Tokens {
     }
 
     /// Checks a JWT for the first time. Only this is costly, so only this is limited: known tokens always pass.
-    async fn verify(&self, token: &str, digest: &Digest, limited: Option<IpAddr>) -> Result<Verified, Failure> {
+    async fn verify(
+        &self,
+        token: &str,
+        digest: &Digest,
+        limited: Option<IpAddr>,
+    ) -> Result<Verified, Failure> {
         let Shared { directory, issuers, failures, .. } = &*self.0;
         limited.map_or(Ok(()), |address| failures.check(address))?;
         let verified = issuers.verify(token, digest, directory).await;
@@ -299,8 +304,14 @@ mod tests {
         assert!(tokens.is_valid(&stream) && !tokens.replace(entry("old", Some(START + 5))));
         assert!(tokens.replace(entry("new", Some(START + 5))));
         assert!(!tokens.is_valid(&stream));
-        assert_eq!((verdict(&tokens, "old").await, verdict(&tokens, "new").await), ("unknown_token", "accepted"));
-        let of_clusters = || ["Bearer old", "bearer new", "Bearer other"].map(|header| tokens.authorize_cluster(Some(header)).is_ok());
+        assert_eq!(
+            (verdict(&tokens, "old").await, verdict(&tokens, "new").await),
+            ("unknown_token", "accepted")
+        );
+        let of_clusters = || {
+            ["Bearer old", "bearer new", "Bearer other"]
+                .map(|header| tokens.authorize_cluster(Some(header)).is_ok())
+        };
         assert_eq!(of_clusters(), [true, true, false]);
         set_clock(START + 5);
         assert_eq!(verdict(&tokens, "new").await, "expired");
@@ -330,7 +341,8 @@ mod tests {
 
     #[tokio::test]
     async fn only_a_handshake_or_a_router_with_the_secret_proves_a_certificate() {
-        let holders = BTreeMap::from([("worker.example".to_owned(), ("shop".to_owned(), vec!["worker".to_owned()]))]);
+        let holders =
+            BTreeMap::from([("worker.example".to_owned(), ("shop".to_owned(), vec!["worker".to_owned()]))]);
         let certificates = Certificates { holders, router_secret: Some(digest("secret")) };
         let tokens = Tokens::new(Options { certificates, ..options() }).unwrap();
         let names = ["other.example".to_owned(), "worker.example".to_owned()];
@@ -344,7 +356,8 @@ mod tests {
             (Some("Certificate guess ab12 worker.example"), 0, Err("router_secret")),
             (Some("Certificate "), 0, Err("router_secret")),
         ] {
-            let certificate = (count > 0).then(|| Certificate { names: &names[..count], fingerprint: "ab12" });
+            let certificate =
+                (count > 0).then(|| Certificate { names: &names[..count], fingerprint: "ab12" });
             let found = tokens.authenticate(Presented { certificate, ..presented(authorization) }).await;
             let found = found.as_ref().map(|found| &*found.principal.subject).map_err(Failure::reason);
             assert_eq!(found, expected, "{authorization:?}");

@@ -91,6 +91,9 @@ enum Command {
     /// Show what tenants spend on models in a month, and limit it.
     #[command(subcommand)]
     Budgets(commands::tenant_budgets::Command),
+    /// Create, list and revoke tokens.
+    #[command(subcommand, visible_alias = "tokens")]
+    Token(commands::token::Command),
     /// Show and clear the cache of model answers.
     #[command(subcommand)]
     Cache(commands::cache::Command),
@@ -224,6 +227,7 @@ async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Regions(command) => commands::regions::run(command).await,
         Command::Sla(command) => commands::sla::run(command).await,
         Command::Budgets(command) => commands::tenant_budgets::run(command).await,
+        Command::Token(command) => commands::token::run(command).await,
         Command::Cache(command) => commands::cache::run(command).await,
         Command::Memory(command) => commands::memory::run(command).await,
         Command::Conversations(command) => commands::conversations::run(command).await,

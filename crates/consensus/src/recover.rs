@@ -263,6 +263,7 @@ fn sessions_of(command: &Command) -> Vec<SessionId> {
         | Command::FireTimers
         | Command::CheckDigest { .. }
         | Command::LimitQueue { .. }
+        | Command::Token(_)
         | Command::LimitTenant { .. }
         | Command::ResumeTenant { .. }
         | Command::ClearCache { .. }

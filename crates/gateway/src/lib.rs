@@ -11,6 +11,8 @@ pub mod grpc;
 pub mod http;
 mod pipeline;
 mod state;
+mod token_store;
 
 pub use dashboard::Dashboard;
 pub use state::Gateway;
+pub use token_store::TokenStore;

@@ -28,6 +28,8 @@ pub struct Gateway {
     pub queues: Arc<Queues>,
     /// The spend and the budgets of tenants.
     pub budgets: Arc<Budgets>,
+    /// The tokens that were created through the API.
+    pub token_store: Arc<crate::token_store::TokenStore>,
     /// The cache of model answers.
     pub cache: Arc<Cache>,
     /// Members, replicas and health.

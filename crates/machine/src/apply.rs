@@ -14,7 +14,7 @@ use crate::{
         approve, budget, cancel, expiry, import, once, redispatch, resolve, retry, signal, stages, start,
         suspect, timers, tree,
     },
-    spend, value_len,
+    spend, token, value_len,
 };
 
 /// Applies a command. Total: every input has an outcome, identical on every replica.
@@ -70,6 +70,7 @@ pub(crate) fn apply_one<T: Tables>(
         Command::ImportSession { session, tenant, history, durability } => {
             import::import(tables, now, *session, (tenant, *durability), history, effects)
         }
+        Command::Token(update) => token::update(tables, now, update),
         Command::PutChunk(put) => chunk::lifetime::put(tables, now, put),
         Command::FireTimers => timers::fire(tables, now, effects),
         // The replica's apply loop compares the digests; no row changes here.

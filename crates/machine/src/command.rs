@@ -231,6 +231,8 @@ pub enum Command {
         /// The record.
         ownership: OwnershipRow,
     },
+    /// Changes the tokens; since feature level 4. They live in shard 0.
+    Token(crate::TokenUpdate),
     /// Stores a chunk for the commands that will refer to it; since feature level 4. Unless a session comes to hold it,
     /// it is removed [`crate::limits::CHUNK_GRACE_MS`] after the last such command.
     PutChunk(Chunk),

@@ -86,6 +86,8 @@ pub enum Feature {
     /// A workflow declares the lock, priority and fairness of its sessions. So a schedule may start a session in
     /// another shard.
     DeclaredAdmission,
+    /// Tokens that are created through the API.
+    Tokens,
     /// Named conversations.
     Conversations,
     /// Sessions that a step of another one starts.
@@ -138,6 +140,7 @@ impl Feature {
             | Self::LargeValues
             | Self::RecoveryErrors
             | Self::DeclaredAdmission
+            | Self::Tokens
             | Self::Conversations
             | Self::Children
             | Self::Pauses

@@ -47,6 +47,7 @@ mod spend;
 mod staging;
 mod steps;
 mod tables;
+mod token;
 
 pub use alert::{AlertRow, AlertState};
 pub use apply::{apply, pending_effects};
@@ -106,6 +107,7 @@ pub use steps::child_of;
 pub use tables::{
     Key, MemoryTables, MemoryTimerKind, Observation, ObservedSession, Read, Row, Tables, TimerKind,
 };
+pub use token::{TOKENS_PER_TENANT_MAX, Token, TokenId, TokenRow, TokenUpdate, read_token, read_tokens};
 
 /// JSON text, stored but never parsed by the machine, or the manifest of a large one: see [`is_chunked`].
 pub type Value = bytes::Bytes;

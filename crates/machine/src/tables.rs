@@ -110,6 +110,10 @@ pub enum Key {
     Exchange(u64, u64),
     /// When a conversation is removed: its id, the first exchange that is left, its tenant and its name.
     ConversationTimer(Timestamp, u64, u64, String, String),
+    /// A token. Scans rely on the order of this and the next.
+    Token(crate::TokenId),
+    /// Index of a tenant's tokens.
+    TenantToken(String, crate::TokenId),
 }
 
 impl Key {
@@ -228,6 +232,8 @@ pub enum Row {
     Conversation(Box<crate::ConversationRow>),
     /// Of [`Key::Exchange`].
     Exchange(Box<crate::ExchangeRow>),
+    /// Of [`Key::Token`].
+    Token(Box<crate::TokenRow>),
     /// Of [`Key::Holding`]: the bytes of the chunk that count against the session's limit.
     Holding(u32),
     /// Of [`Key::Chunk`].

@@ -25,6 +25,7 @@ use crate::{
     regions::Region,
     starts,
     state::Shared,
+    tokens,
 };
 
 /// Answers a request according to its plan.
@@ -93,9 +94,11 @@ async fn route(
         (Subject::Start(keys), None) => starts::send(router, caller, keys, request).await,
         (Subject::Name(path), None) => Box::pin(names::send(router, caller, path, request)).await,
         (Subject::Other(Placement::Home), None) => send(router.scope(caller).home()).await,
-        (Subject::Other(Placement::Everywhere), None) => {
-            Box::pin(catalog::change(router, caller, request)).await
-        }
+        (Subject::Other(Placement::Everywhere), None) => match request.plan().operation {
+            Some(Operation::CreateToken) => Box::pin(tokens::create(router, caller, request)).await,
+            Some(Operation::RevokeToken) => Box::pin(tokens::in_all_regions(router, caller, request)).await,
+            _ => Box::pin(catalog::change(router, caller, request)).await,
+        },
         (Subject::Other(Placement::Merged), None) => match request.plan().operation {
             Some(Operation::GetServiceLevels) => Box::pin(levels::report(router, caller, request)).await,
             Some(Operation::GetServiceLevelHistory) => {

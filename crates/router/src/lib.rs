@@ -39,6 +39,7 @@ mod start_stream;
 mod starts;
 mod state;
 mod status;
+mod tokens;
 mod topology;
 mod unlisted;
 mod uploads;

@@ -158,7 +158,7 @@ pub(crate) fn session_of(key: &Key) -> Option<SessionId> {
 
 /// Whether a row belongs to the catalog, which rarely changes.
 pub(crate) fn is_catalog_key(key: &Key) -> bool {
-    matches!(key, Key::Definition(_) | Key::Workflow(..) | Key::TenantBudget(_))
+    matches!(key, Key::Definition(_) | Key::Workflow(..) | Key::Token(_) | Key::TenantBudget(_))
 }
 
 fn is_small(row: &Row) -> bool {

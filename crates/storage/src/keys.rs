@@ -60,6 +60,8 @@ enum Tag {
     Conversation = 45,
     Exchange = 46,
     ConversationTimer = 47,
+    Token = 210,
+    TenantToken = 211,
 }
 
 /// Key prefix of one incarnation of a shard.
@@ -182,6 +184,8 @@ pub(crate) fn append_key(out: &mut Vec<u8>, key: &Key) {
         Key::ConversationTimer(at, id, next, tenant, name) => {
             out.tag(Tag::ConversationTimer).number(at.0).number(*id).number(*next).text(tenant).text(name)
         }
+        Key::Token(id) => out.tag(Tag::Token).number(id.0),
+        Key::TenantToken(tenant, id) => out.tag(Tag::TenantToken).text(tenant).number(id.0),
         Key::InboxCursor(id, step) => out.tag(Tag::InboxCursor).session(*id).step(*step),
         Key::Inbox(tenant, since, id, step) => {
             out.tag(Tag::Inbox).text(tenant).number(since.0).session(*id).step(*step)
@@ -266,6 +270,8 @@ pub fn decode_key(bytes: &[u8]) -> Option<Key> {
             let at = Timestamp(read.number()?);
             Key::ConversationTimer(at, read.number()?, read.number()?, read.text()?, read.text()?)
         }
+        210 => Key::Token(machine::TokenId(read.number()?)),
+        211 => Key::TenantToken(read.text()?, machine::TokenId(read.number()?)),
         _ => return None,
     };
     read.0.is_empty().then_some(key)

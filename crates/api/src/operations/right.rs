@@ -86,10 +86,10 @@ impl Right {
     }
 
     /// Whether only the regions that may store the caller's data accept it. A router learns from their refusal to ask
-    /// another one, which also holds for the status of a cluster.
+    /// another one, which also holds for the status of a cluster. All regions know all tokens.
     #[must_use]
     pub const fn is_regional(self) -> bool {
-        !self.is_cluster_wide() || matches!(self, Self::ClusterRead)
+        (!self.is_cluster_wide() && !matches!(self, Self::TokensWrite)) || matches!(self, Self::ClusterRead)
     }
 }
 

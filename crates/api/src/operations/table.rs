@@ -287,6 +287,14 @@ operations! {
     RemoveBudget: Api, TenantsWrite,
         http(DELETE "/v1/budgets/{tenant}", Everywhere, Idempotent, Counted);
 
+    // Tokens.
+    CreateToken: Api, TokensWrite,
+        http(POST "/v1/tokens", Everywhere, Never, Counted);
+    ListTokens: Api, TokensRead,
+        http(GET "/v1/tokens", Merged, Read, Counted);
+    RevokeToken: Api, TokensWrite,
+        http(DELETE "/v1/tokens/{id}", Everywhere, Idempotent, Counted);
+
     // Service levels.
     GetServiceLevelHistory: Api, SlaRead,
         http(GET "/v1/sla/history", Merged, Read, Counted);

@@ -76,8 +76,9 @@ impl ClaimRules {
     fn check_audience(&self, found: &Value) -> Result<(), Failure> {
         let audiences = found.as_array().map_or(std::slice::from_ref(found), Vec::as_slice);
         let is_own = |audience: &Value| audience.as_str() == Some(self.audience.as_str());
-        let is_other =
-            |audience: &Value| self.other_audiences.iter().any(|other| audience.as_str() == Some(other.as_str()));
+        let is_other = |audience: &Value| {
+            self.other_audiences.iter().any(|other| audience.as_str() == Some(other.as_str()))
+        };
         if audiences.iter().any(is_own) && audiences.iter().all(|one| is_own(one) || is_other(one)) {
             return Ok(());
         }
@@ -126,7 +127,9 @@ impl ClaimRules {
             Value::Null => Vec::new(),
             // The form of `scope` (RFC 8693, 4.2).
             Value::String(words) => words.split_whitespace().collect(),
-            Value::Array(values) => values.iter().map(Value::as_str).collect::<Option<_>>().ok_or_else(invalid)?,
+            Value::Array(values) => {
+                values.iter().map(Value::as_str).collect::<Option<_>>().ok_or_else(invalid)?
+            }
             _ => return Err(invalid()),
         };
         let mut roles: Vec<String> = if self.roles.is_empty() {

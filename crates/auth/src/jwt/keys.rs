@@ -232,7 +232,8 @@ pub fn check_url(text: &str) -> Result<Url, String> {
 
 fn is_loopback(url: &Url) -> bool {
     let host = url.host_str().unwrap_or_default();
-    host == "localhost" || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok_and(|host| host.is_loopback())
+    host == "localhost"
+        || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok_and(|host| host.is_loopback())
 }
 
 fn client(url: Option<Url>, ca: Option<PathBuf>) -> Result<Client, String> {
@@ -295,10 +296,17 @@ fn public_keys(set: &Value) -> Result<Vec<Key>, String> {
         let jwk: Jwk = serde_json::from_value(json.clone()).ok()?;
         let is_for_signatures = matches!(jwk.common.public_key_use, None | Some(PublicKeyUse::Signature));
         // With a published secret, anybody could sign.
-        let decoding = DecodingKey::from_jwk(&jwk).ok().filter(|key| key.family() != AlgorithmFamily::Hmac)?;
+        let decoding =
+            DecodingKey::from_jwk(&jwk).ok().filter(|key| key.family() != AlgorithmFamily::Hmac)?;
         let (id, algorithm) = (jwk.common.key_id, jwk.common.key_algorithm);
         let fingerprint = format!("{id:?} {algorithm:?} {:?}", jwk.algorithm);
-        is_for_signatures.then(|| Key { id, algorithm, fingerprint, decoding, trusted_until: AtomicU64::new(0) })
+        is_for_signatures.then(|| Key {
+            id,
+            algorithm,
+            fingerprint,
+            decoding,
+            trusted_until: AtomicU64::new(0),
+        })
     };
     let keys: Vec<Key> = set["keys"].as_array().into_iter().flatten().filter_map(key).collect();
     if keys.is_empty() {

@@ -99,7 +99,8 @@ impl Issuers {
     pub(crate) fn new(options: Vec<IssuerOptions>, clock: fn() -> Timestamp) -> Result<Self, String> {
         let mut issuers = Vec::new();
         for IssuerOptions { name, issuer, keys, algorithms, rules } in options {
-            let keys = Keys::new(&issuer, keys, clock).map_err(|error| format!("auth.jwt.{name}: {error}"))?;
+            let keys =
+                Keys::new(&issuer, keys, clock).map_err(|error| format!("auth.jwt.{name}: {error}"))?;
             issuers.push(Issuer { name, issuer, keys: Arc::new(keys), algorithms, rules });
         }
         Ok(Self { issuers, verified: Cache::new(VERIFIED_MAX), clock })

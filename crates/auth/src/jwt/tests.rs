@@ -36,10 +36,12 @@ struct Published {
 impl Published {
     async fn start(keys: &[&Signer]) -> (Self, Tokens) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let published = Self { url: format!("http://{}", listener.local_addr().unwrap()), state: Arc::default() };
+        let published =
+            Self { url: format!("http://{}", listener.local_addr().unwrap()), state: Arc::default() };
         published.publish(keys);
         let served = published.clone();
-        let routes = axum::Router::new().fallback(move |uri: http::Uri| std::future::ready(served.answer(uri.path())));
+        let routes =
+            axum::Router::new().fallback(move |uri: http::Uri| std::future::ready(served.answer(uri.path())));
         tokio::spawn(async move { axum::serve(listener, routes).await });
         let issuer = issuer(&published.url, KeySource::Published { url: None, ca: None }, "EdDSA");
         (published, Tokens::new(Options { issuers: vec![issuer], ..options() }).unwrap())
@@ -138,7 +140,8 @@ async fn an_issuer_gives_roles_of_the_cluster_only_through_the_configuration() {
 async fn an_issuer_can_be_confined_to_tenants() {
     let fixed = with_secret(|issuer| issuer.rules.tenancy = Tenancy::Fixed("lab".to_owned()));
     assert_eq!(bearer(&fixed, &token(&json!({}))).await.unwrap().principal.tenant, "lab");
-    let tenancy = Tenancy::Claimed { claim: "https://id.example/org".to_owned(), allowed: vec!["lab".to_owned()] };
+    let tenancy =
+        Tenancy::Claimed { claim: "https://id.example/org".to_owned(), allowed: vec!["lab".to_owned()] };
     let listed = with_secret(|issuer| issuer.rules.tenancy = tenancy);
     for (tenant, expected) in [("lab", "accepted"), ("shop", "claims")] {
         assert_eq!(verdict(&listed, &token(&json!({"https://id.example/org": tenant}))).await, expected);
@@ -205,7 +208,8 @@ async fn discovery_has_to_name_the_configured_issuer() {
 #[test]
 fn unusable_keys_are_refused_at_the_start() {
     let temp = tempfile::tempdir().unwrap();
-    let refusal = |keys| Tokens::new(Options { issuers: vec![issuer(URL, keys, "HS256")], ..options() }).unwrap_err();
+    let refusal =
+        |keys| Tokens::new(Options { issuers: vec![issuer(URL, keys, "HS256")], ..options() }).unwrap_err();
     let file = temp.path().join("keys.json");
     assert!(refusal(KeySource::File(file.clone())).contains("keys.json"));
     let published_secret = json!({"keys": [Signer::with_secret(SECRET.as_bytes(), "k").jwk()]});
@@ -219,7 +223,9 @@ fn keys_travel_in_the_clear_only_on_loopback() {
     for url in ["https://id.example/keys", "http://127.0.0.1:1/", "http://[::1]/", "http://localhost/"] {
         assert!(check_url(url).is_ok(), "{url}");
     }
-    for url in ["http://id.example/", "http://localhost.example/", "https://a:b@id.example/", "file:///k", "id"] {
+    for url in
+        ["http://id.example/", "http://localhost.example/", "https://a:b@id.example/", "file:///k", "id"]
+    {
         assert!(check_url(url).is_err(), "{url}");
     }
 }

@@ -68,6 +68,7 @@ mod sla;
 mod snapshot;
 mod standby;
 mod starter;
+mod stored_tokens;
 mod streams;
 mod supervision;
 mod tasks;

@@ -23,6 +23,7 @@ mod slos;
 mod standby;
 mod stream;
 mod system;
+mod tokens;
 mod workers;
 mod workflows;
 

@@ -12,7 +12,7 @@ use axum::{
 
 use super::{
     approvals, backups, budgets, cache, calls, changes, cluster, conversations, doctor, events, health,
-    history, large, memory, middleware, schedules, sessions, slos, standby, stream, system, workers,
+    history, large, memory, middleware, schedules, sessions, slos, standby, stream, system, tokens, workers,
     workflows,
 };
 use crate::state::Gateway;
@@ -120,6 +120,9 @@ fn handler(operation: Operation, method: MethodFilter) -> Option<MethodRouter<Ar
         Operation::SetBudget => on(method, budgets::set),
         Operation::RemoveBudget => on(method, budgets::remove),
         Operation::SetQueue => on(method, workers::set_queue),
+        Operation::CreateToken => on(method, tokens::create),
+        Operation::ListTokens => on(method, tokens::list),
+        Operation::RevokeToken => on(method, tokens::revoke),
         Operation::GetServiceLevelHistory => on(method, slos::history),
         Operation::GetPrometheusRules => on(method, slos::rules),
         Operation::ListAlerts => on(method, slos::alerts),

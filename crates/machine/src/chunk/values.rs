@@ -119,6 +119,7 @@ impl Command {
             | Self::DeleteConversation { .. }
             | Self::Schedule { .. }
             | Self::LimitQueue { .. }
+            | Self::Token(_)
             | Self::LimitTenant { .. }
             | Self::ResumeTenant { .. }
             | Self::Finalize { .. }

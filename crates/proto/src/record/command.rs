@@ -14,7 +14,7 @@ use super::{
         to_digest, to_durability, to_failure, to_idempotency, to_labels, to_limits, to_ownership, to_report,
         to_saved_result, to_session, to_step, to_step_option, to_u16, to_u128, to_unclean_end, unclean_end,
     },
-    conversation, definition, history, import, memory, missing, schedule, spend, tree,
+    conversation, definition, history, import, memory, missing, schedule, spend, token, tree,
 };
 use crate::{
     envelope::Error,
@@ -135,6 +135,7 @@ pub(super) fn encode(command: &Command) -> storage::Command {
             owner: owner.to_be_bytes().to_vec().into(),
             epoch: epoch.0,
         }),
+        Command::Token(update) => Kind::UpdateToken(token::encode_update(update)),
         Command::SetDegraded(degraded) => Kind::SetDegraded(*degraded),
         Command::RecordOwnership { of, ownership } => Kind::RecordOwnership(storage::RecordOwnership {
             of: of.clone(),
@@ -322,6 +323,7 @@ pub(super) fn decode(command: storage::Command) -> Result<Command, Error> {
             queue: of.queue,
             limit: of.limit.map(|tasks| QueueLimit { tasks, per_ms: of.per_ms }),
         },
+        Kind::UpdateToken(update) => Command::Token(token::decode_update(update)?),
         Kind::LimitTenant(limit) => {
             Command::LimitTenant { tenant: limit.tenant, budget: limit.budget.map(spend::decode_budget) }
         }

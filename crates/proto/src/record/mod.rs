@@ -16,6 +16,7 @@ mod row;
 mod schedule;
 mod spend;
 mod steps;
+mod token;
 mod tree;
 
 use bytes::Bytes;
@@ -198,6 +199,7 @@ pub fn command_len(command: &Command) -> usize {
         | Command::FireTimers
         | Command::CheckDigest { .. }
         | Command::LimitQueue { .. }
+        | Command::Token(_)
         | Command::LimitTenant { .. }
         | Command::ResumeTenant { .. }
         | Command::ClearCache { .. }

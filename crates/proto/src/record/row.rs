@@ -16,7 +16,7 @@ use super::{
         to_digest, to_durability, to_failure, to_idempotency, to_labels, to_limits, to_optional_u128,
         to_ownership, to_session, to_step_option, to_usage, usage,
     },
-    conversation, definition, event, import, memory, missing, schedule, spend, steps, tree,
+    conversation, definition, event, import, memory, missing, schedule, spend, steps, token, tree,
 };
 use crate::{
     envelope::{self, Error, Kind},
@@ -95,6 +95,7 @@ pub(super) fn encode(row: &Row, out: &mut Vec<u8>) {
         Row::Lock(row) => seal(out, &admission::encode_lock(**row)),
         Row::Conversation(row) => seal(out, &conversation::encode_row(row)),
         Row::Exchange(row) => seal(out, &conversation::encode_exchange_row(row)),
+        Row::Token(row) => seal(out, &token::encode_row(row)),
         Row::Holding(bytes) => seal(out, &storage::HoldingRow { bytes: *bytes }),
         Row::Chunk(row) => seal(out, &chunk::encode(row)),
         Row::ChunkHolders(row) => seal(out, &chunk::encode_holders(row)),
@@ -175,6 +176,7 @@ pub(super) fn decode(key: &Key, bytes: &[u8]) -> Result<Row, Error> {
         Key::Lock(..) => Row::Lock(Box::new(admission::decode_lock(&unseal(bytes)?)?)),
         Key::Conversation(..) => Row::Conversation(Box::new(conversation::decode_row(&unseal(bytes)?)?)),
         Key::Exchange(..) => Row::Exchange(Box::new(conversation::decode_exchange_row(unseal(bytes)?)?)),
+        Key::Token(_) => Row::Token(Box::new(token::decode_row(unseal(bytes)?)?)),
         Key::Holding(..) => Row::Holding(unseal::<storage::HoldingRow>(bytes)?.bytes),
         Key::Chunk(_) => Row::Chunk(chunk::decode(unseal(bytes)?)?),
         Key::ChunkHolders(_) => Row::ChunkHolders(chunk::decode_holders(unseal(bytes)?)),
@@ -193,6 +195,7 @@ pub(super) fn decode(key: &Key, bytes: &[u8]) -> Result<Row, Error> {
         | Key::MemoryTimer(..)
         | Key::ScheduleSlot(..)
         | Key::LockPlace(..)
+        | Key::TenantToken(..)
         | Key::Expired(..)
         | Key::TenantPause(..)
         | Key::InboxCursor(..)

@@ -16,6 +16,7 @@ mod rows;
 mod schedules;
 mod sdks;
 mod spend;
+mod tokens;
 mod trees;
 mod values;
 

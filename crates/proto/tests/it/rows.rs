@@ -199,6 +199,7 @@ pub(crate) fn rows() -> Vec<(String, Key, Row)> {
         &step_row(StepStatus::Waiting, OutputRef::None, StepDetail::None),
     ));
     all.extend(imports::rows(&session_row));
+    all.extend(crate::tokens::rows());
     all.extend(crate::spend::rows());
     all.extend(crate::conversations::rows(session()));
     let named = |(key, row): (Key, Row)| {
@@ -228,6 +229,7 @@ pub(crate) fn rows() -> Vec<(String, Key, Row)> {
             Row::QueueLimit(_) => "QueueLimit".to_owned(),
             Row::Conversation(_) => "Conversation".to_owned(),
             Row::Exchange(_) => "Exchange".to_owned(),
+            Row::Token(_) => "Token".to_owned(),
             Row::Holding(_) => "Holding".to_owned(),
             Row::Chunk(_) => "Chunk".to_owned(),
             Row::ChunkHolders(_) => "ChunkHolders".to_owned(),

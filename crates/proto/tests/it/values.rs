@@ -234,6 +234,7 @@ pub(crate) fn commands() -> Vec<(String, Command)> {
     let call = Node { kind: NodeKind::Call, ..agent() };
     all.push(Command::PutDefinition(Arc::new(Definition { nodes: vec![call], ..definition() })));
     all.extend(imports::commands());
+    all.extend(crate::tokens::commands());
     all.extend(crate::spend::commands());
     all.extend(crate::conversations::commands(session()));
     all.into_iter().map(|command| (command_name(&command).to_owned(), command)).collect()
@@ -278,6 +279,7 @@ fn command_name(command: &Command) -> &'static str {
         Command::SetDegraded(_) => "SetDegraded",
         Command::RecordOwnership { .. } => "RecordOwnership",
         Command::LimitQueue { .. } => "LimitQueue",
+        Command::Token(_) => "Token",
         Command::LimitTenant { .. } => "LimitTenant",
         Command::ResumeTenant { .. } => "ResumeTenant",
         Command::ClearCache { .. } => "ClearCache",

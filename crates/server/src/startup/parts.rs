@@ -71,6 +71,7 @@ pub(super) fn gateway(
     let queues = Arc::new(Queues::new(shards.clone(), Arc::clone(&services.workers)));
     let budgets = Arc::new(service::Budgets::new(shards.clone()));
     let cache = Arc::new(Cache::new(shards.clone(), Arc::clone(&services.router), redis.clone()));
+    let token_store = gateway::TokenStore::attach(service::StoredTokens::new(shards.clone()), &access.tokens);
     let backups =
         Arc::new(Backups::new(shards.clone(), serde_json::to_value(config.redacted()).unwrap_or_default()));
     let cluster = Arc::new(Cluster::new(shards, engines.collect(), services, capacity, Arc::clone(&backups)));
@@ -104,6 +105,7 @@ pub(super) fn gateway(
         queues,
         budgets,
         cache,
+        token_store,
         cluster,
         backups,
         regions,

@@ -101,6 +101,8 @@ fn session_key() -> impl Strategy<Value = Key> {
             tenant,
             name
         )),
+        (0u64..3).prop_map(|id| Key::Token(machine::TokenId(id))),
+        (text(), 0u64..3).prop_map(|(tenant, id)| Key::TenantToken(tenant, machine::TokenId(id))),
         session().prop_map(Key::Queued),
         session().prop_map(Key::Import),
         text().prop_map(Key::TenantBudget),

@@ -117,6 +117,8 @@ impl World {
                 | Key::Exchange(..)
                 | Key::ConversationTimer(..)
                 | Key::Ownership(_)
+                | Key::Token(_)
+                | Key::TenantToken(..)
                 | Key::Schedule(..)
                 | Key::ScheduleSlot(..)
                 | Key::Lock(..) => continue,

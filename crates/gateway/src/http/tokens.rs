@@ -1,0 +1,124 @@
+//! Routes of stored tokens, and the rules by which nobody gives more than they have.
+
+use std::sync::Arc;
+
+use api::{
+    ApiError, Done, Right, Text, error,
+    tokens::{CreateTokenRequest, CreatedToken, TokenList, TokenQuery},
+};
+use auth::{Principal, Roles};
+use axum::{
+    extract::{Path, Query, State, rejection::QueryRejection},
+    http::{StatusCode, header},
+    response::{IntoResponse as _, Response},
+};
+use machine::{Token, TokenId};
+
+use super::{Body, Caller, Json, parse};
+use crate::state::Gateway;
+
+pub(super) async fn create(
+    State(gateway): State<Arc<Gateway>>,
+    Caller(caller): Caller,
+    body: Body,
+) -> Result<Response, ApiError> {
+    let mut request: CreateTokenRequest = parse(body)?;
+    request.check()?;
+    if gateway.tokens.is_anonymous() {
+        // Whoever could reach the node now would keep their access once it asks for tokens.
+        let detail =
+            "this node accepts every client, so tokens have no effect: configure [[tokens]] or [auth] first";
+        return Err(ApiError::new(error::CONFLICT, detail));
+    }
+    let (digest, secret) = request.mint()?;
+    let token = Token {
+        digest,
+        name: request.name,
+        tenant: request.tenant.unwrap_or_else(|| caller.tenant.clone()),
+        subject: request.subject.unwrap_or_else(|| caller.subject.to_string()),
+        roles: request.roles,
+        expires_at: request.expires_at.map(|Text(at)| at),
+    };
+    check_rights(&gateway.roles, &caller, &token)?;
+    check_expiry(&gateway, &caller, &token).await?;
+    let row = gateway.token_store.rows.create(token, caller.credential.to_string()).await?;
+    let created = CreatedToken { token: row.into(), secret };
+    Ok((StatusCode::CREATED, [(header::CACHE_CONTROL, "no-store")], Json(created)).into_response())
+}
+
+fn check_rights(roles: &Roles, caller: &Principal, token: &Token) -> Result<(), ApiError> {
+    for role in &token.roles {
+        roles.check(role).map_err(|error| ApiError::invalid(format!("roles: {error}")))?;
+    }
+    let about =
+        |field: &str, error: ApiError| ApiError { detail: format!("{field}: {}", error.detail), ..error };
+    caller.require_grant(&roles.grant(&token.roles)).map_err(|error| about("roles", error))?;
+    // Approvals ask for subjects and for the names of roles, so these give more than their rights show.
+    let built_in = Roles::default();
+    let has_foreign_role =
+        token.roles.iter().any(|role| built_in.check(role).is_err() && !caller.roles.contains(role));
+    let reserved = [
+        ("tenant", token.tenant != caller.tenant),
+        ("subject", *token.subject != *caller.subject),
+        ("roles (one of [access_roles] that you do not have)", has_foreign_role),
+    ];
+    match reserved.into_iter().find(|(_, applies)| *applies) {
+        Some((field, _)) => caller.require(Right::TenantsWrite).map_err(|error| about(field, error)),
+        None => Ok(()),
+    }
+}
+
+/// A stored token must not prolong itself through another one.
+async fn check_expiry(gateway: &Gateway, caller: &Principal, token: &Token) -> Result<(), ApiError> {
+    if let Some(at) = token.expires_at.filter(|at| *at <= gateway.node.clock().wall()) {
+        return Err(ApiError::invalid(format!("expires_at: expected a time in the future, found {at}")));
+    }
+    let Ok(id) = caller.credential.parse::<TokenId>() else { return Ok(()) };
+    // This node may not have applied a revocation yet, and the new token would outlast that moment.
+    let own = gateway.token_store.rows.get(id).await?.filter(|own| own.revoked_at.is_none());
+    match own.ok_or_else(ApiError::unauthenticated)?.token.expires_at {
+        Some(limit) if token.expires_at.is_none_or(|at| at > limit) => {
+            let detail = format!("expires_at: your token expires at {limit}, so the new one has to by then");
+            Err(ApiError::new(error::FORBIDDEN, detail))
+        }
+        _ => Ok(()),
+    }
+}
+
+pub(super) async fn list(
+    State(gateway): State<Arc<Gateway>>,
+    Caller(caller): Caller,
+    query: Result<Query<TokenQuery>, QueryRejection>,
+) -> Result<Json<TokenList>, ApiError> {
+    let Query(TokenQuery { all_tenants }) = query?;
+    if all_tenants {
+        caller.require(Right::TenantsRead)?;
+    }
+    let rows = gateway.token_store.rows.list((!all_tenants).then_some(caller.tenant.as_str())).await?;
+    Ok(Json(TokenList { tokens: rows.into_iter().map(Into::into).collect(), missing_regions: Vec::new() }))
+}
+
+pub(super) async fn revoke(
+    State(gateway): State<Arc<Gateway>>,
+    Caller(caller): Caller,
+    Path(id): Path<String>,
+) -> Result<Json<Done>, ApiError> {
+    // The error does not repeat the text, which may be a secret that was mistaken for its id.
+    let invalid =
+        |()| ApiError::invalid("id: expected `tok_` and 16 hexadecimal digits, as in the list of tokens");
+    let id: TokenId = id.parse().map_err(invalid)?;
+    let manages_all = caller.has(Right::TenantsWrite);
+    let row = gateway
+        .token_store
+        .rows
+        .get(id)
+        .await?
+        .filter(|row| manages_all || row.token.tenant == caller.tenant);
+    let row = row.ok_or_else(|| ApiError::not_found(format!("token {id}")))?;
+    if !manages_all {
+        // The administrator of a tenant must not lock out one of the cluster who uses the same tenant.
+        caller.require_grant(&gateway.roles.grant(&row.token.roles))?;
+    }
+    gateway.token_store.rows.revoke(id).await?;
+    Ok(Json(Done {}))
+}

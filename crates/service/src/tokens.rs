@@ -1,0 +1,137 @@
+//! The tokens in shard 0. Who may create or revoke which one is decided before they get here.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use api::{ApiError, Result, error};
+use consensus::Group;
+use ids::{Digest, ShardId};
+use machine::{
+    Command, Feature, Outcome, Refusal, TOKENS_PER_TENANT_MAX, Token, TokenId, TokenRow, TokenUpdate,
+    read_token, read_tokens,
+};
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use crate::{errors, shards::Shards};
+
+/// Interval at which the first uses of the day are recorded.
+const USES_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Creates, finds, lists and revokes tokens.
+#[derive(Debug)]
+pub struct StoredTokens {
+    shards: Shards,
+    /// The tokens whose rows do not say yet that they were used today.
+    used: Mutex<BTreeSet<TokenId>>,
+}
+
+impl StoredTokens {
+    /// Creates the service.
+    #[must_use]
+    pub fn new(shards: Shards) -> Self {
+        Self { shards, used: Mutex::default() }
+    }
+
+    fn catalog(&self) -> Result<&Group> {
+        self.shards.group(ShardId(0))
+    }
+
+    /// The token that a client has presented, unless it is revoked, as far as this node knows. It may have expired.
+    pub fn find(&self, digest: &Digest) -> Option<Token> {
+        let id = TokenId::of(digest);
+        // A row that cannot be read is absent, so its token is refused.
+        let row = read_token(&self.catalog().ok()?.latest(), id)?;
+        if row.token.digest != *digest || row.revoked_at.is_some() {
+            return None;
+        }
+        let now = self.shards.node().clock().wall();
+        if row.is_first_use_of_day(now) && row.ended_at(now).is_none() {
+            self.used.lock().insert(id);
+        }
+        Some(row.token)
+    }
+
+    /// A token, with everything that was acknowledged before.
+    ///
+    /// # Errors
+    ///
+    /// Shard 0 cannot be read.
+    pub async fn get(&self, id: TokenId) -> Result<Option<TokenRow>> {
+        let catalog = self.catalog()?;
+        self.shards.read(catalog).await?;
+        let view = catalog.view();
+        let row = read_token(&view, id);
+        view.check().map_err(errors::storage)?;
+        Ok(row)
+    }
+
+    /// The tokens of a tenant, or of all: by tenant, oldest first.
+    ///
+    /// # Errors
+    ///
+    /// Shard 0 cannot be read.
+    pub async fn list(&self, tenant: Option<&str>) -> Result<Vec<TokenRow>> {
+        let catalog = self.catalog()?;
+        self.shards.read(catalog).await?;
+        let view = catalog.view();
+        let mut rows = read_tokens(&view, tenant);
+        view.check().map_err(errors::storage)?;
+        rows.sort_by(|a, b| a.token.tenant.cmp(&b.token.tenant).then(a.created_at.cmp(&b.created_at)));
+        Ok(rows)
+    }
+
+    /// Creates a token, unless exactly this one exists. `by` is the id of the credential that asks for it.
+    ///
+    /// # Errors
+    ///
+    /// The tenant has too many, the secret is that of another token or of a revoked one, or nothing can be committed.
+    pub async fn create(&self, token: Token, by: String) -> Result<TokenRow> {
+        let catalog = self.catalog()?;
+        self.shards.check_level(catalog, Feature::Tokens.level(), "creating tokens needs").await?;
+        let command = Command::Token(TokenUpdate::Create { token: Box::new(token.clone()), by });
+        if let Outcome::Refused(Refusal::TooLarge { .. }) = self.shards.propose_any(catalog, command).await? {
+            let detail = format!("the tenant has {TOKENS_PER_TENANT_MAX} valid tokens; revoke one first");
+            return Err(ApiError::new(error::CONFLICT, detail));
+        }
+        let stored = self.get(TokenId::of(&token.digest)).await?;
+        stored.filter(|row| row.token == token && row.revoked_at.is_none()).ok_or_else(|| {
+            ApiError::new(error::CONFLICT, "sha256: this secret was used for another token; make a new one")
+        })
+    }
+
+    /// Revokes a token that [`Self::get`] has found.
+    ///
+    /// # Errors
+    ///
+    /// The change cannot be committed.
+    pub async fn revoke(&self, id: TokenId) -> Result<()> {
+        self.update(TokenUpdate::Revoke(id)).await
+    }
+
+    /// Needs no check of the feature level, because only a shard that has a token's row gets here.
+    async fn update(&self, update: TokenUpdate) -> Result<()> {
+        self.shards.propose(self.catalog()?, Command::Token(update)).await.map(drop)
+    }
+
+    /// Records the days on which tokens are used, until the node stops.
+    pub async fn record_uses(self: Arc<Self>, mut stopping: watch::Receiver<bool>) {
+        let recording = async {
+            loop {
+                tokio::time::sleep(USES_INTERVAL).await;
+                let used = std::mem::take(&mut *self.used.lock());
+                for id in used {
+                    // A standby cannot record anything. Elsewhere, the next use of the token tries again.
+                    if let Err(error) = self.update(TokenUpdate::Use(id)).await {
+                        tracing::debug!(%error, token = %id, "cannot record the use of a token");
+                        break;
+                    }
+                }
+            }
+        };
+        tokio::select! {
+            () = recording => {}
+            // An error means that the sender was dropped: the node has stopped.
+            _ = stopping.wait_for(|stopping| *stopping) => {}
+        }
+    }
+}
