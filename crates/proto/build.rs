@@ -19,6 +19,7 @@ const API: [&str; 5] = [
 /// Large fields of stored records, which would make every command and event as large.
 const BOXED: &[&str] = &[
     "report",
+    "approver",
     "UpdateToken.update.create",
     "ResolveStep.resolution.replied",
     "SessionRow.tree",

@@ -182,7 +182,7 @@ impl Tokens {
             return Ok(lasting(self.principal(certificates.identify_forwarded(words)?)));
         };
         let digest = digest(token);
-        if let Some(verdict) = (!issuers.is_empty()).then(|| issuers.recall(&digest)).flatten() {
+        if let Some(verdict) = issuers.recall(&digest) {
             return verdict.map(Authenticated::from);
         }
         if let Some(credential) = self.find(&digest) {

@@ -88,6 +88,8 @@ pub enum Feature {
     DeclaredAdmission,
     /// Tokens that are created through the API.
     Tokens,
+    /// Approvals say who may decide them and record who has, and a schedule records who set it.
+    Approvers,
     /// Named conversations.
     Conversations,
     /// Sessions that a step of another one starts.
@@ -141,6 +143,7 @@ impl Feature {
             | Self::RecoveryErrors
             | Self::DeclaredAdmission
             | Self::Tokens
+            | Self::Approvers
             | Self::Conversations
             | Self::Children
             | Self::Pauses

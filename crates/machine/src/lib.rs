@@ -21,6 +21,7 @@ extern crate alloc;
 mod alert;
 mod alignment;
 mod apply;
+mod approval;
 mod cache;
 mod catalog;
 mod chunk;
@@ -51,6 +52,7 @@ mod token;
 
 pub use alert::{AlertRow, AlertState};
 pub use apply::{apply, pending_effects};
+pub use approval::{ApprovalRule, Approver, approvers};
 pub use cache::cache_cleared;
 pub use catalog::DefinitionSearch;
 pub use chunk::{

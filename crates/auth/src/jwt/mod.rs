@@ -117,6 +117,9 @@ impl Issuers {
 
     /// The verdict on a token that has been verified before, unless its key is no longer trusted.
     pub(crate) fn recall(&self, digest: &Digest) -> Option<Result<Verified, Failure>> {
+        if self.is_empty() {
+            return None;
+        }
         let (verified, now) = (self.verified.get(digest)?, (self.clock)());
         if now >= verified.expires {
             let detail = format!("the token of {} has expired", verified.principal.subject);

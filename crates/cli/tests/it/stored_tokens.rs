@@ -80,7 +80,7 @@ async fn a_token_is_valid_at_every_node_and_standby_until_it_is_revoked() {
     }
     let following = wait_until("the standby to follow", TIMEOUT, async || {
         let (_, status) = send(&nodes[2], ADMIN, "GET /v1/standby", Value::Null).await;
-        (status["role"] == "standby" && status["behind_ms"].is_number()).then_some(())
+        (status["role"] == "standby" && status["shards"][0]["behind"] == 0).then_some(())
     });
     following.await.unwrap();
 

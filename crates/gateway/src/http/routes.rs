@@ -12,8 +12,8 @@ use axum::{
 
 use super::{
     approvals, backups, budgets, cache, calls, changes, cluster, conversations, doctor, events, health,
-    history, large, memory, middleware, schedules, sessions, slos, standby, stream, system, tokens, workers,
-    workflows,
+    history, large, memory, middleware, schedules, sessions, slos, standby, status, stream, system, tokens,
+    workers, workflows,
 };
 use crate::state::Gateway;
 
@@ -145,6 +145,7 @@ fn handler(operation: Operation, method: MethodFilter) -> Option<MethodRouter<Ar
         Operation::DeleteCheckpoint => on(method, backups::remove),
         Operation::GetCheckpointFile => on(method, backups::file),
         Operation::DegradeDurability => on(method, standby::degrade),
+        Operation::GetStatus => on(method, status::get),
         Operation::GetDashboard => on(method, system::dashboard),
         Operation::GetDashboardFile => on(method, system::dashboard_file),
         Operation::GetMetrics => on(method, system::metrics),
