@@ -25,20 +25,33 @@ const browser = await chrome();
 
 // What a script of the page gets to see of a response.
 function call(page, url, init = {}) {
-  return page.evaluate(async ([target, options]) => {
-    const response = await fetch(target, options).catch(() => null);
-    return response ? { status: response.status, code: response.headers.get('orchestra-code'), body: await response.json() } : 'blocked';
-  }, [url, init]);
+  return page.evaluate(
+    async ([target, options]) => {
+      const response = await fetch(target, options).catch(() => null);
+      return response
+        ? { status: response.status, code: response.headers.get('orchestra-code'), body: await response.json() }
+        : 'blocked';
+    },
+    [url, init],
+  );
 }
 
 async function check(page, base) {
   const url = `${base}/v1/sessions`;
   const count = async () => (await caller(base)('GET', '/v1/sessions', undefined, SIGNED)).sessions.length;
   await page.goto(allowed);
-  const started = await call(page, `${url}?wait_ms=20000`, { method: 'POST', headers: { ...WRITING, 'idempotency-key': base }, body: START });
+  const started = await call(page, `${url}?wait_ms=20000`, {
+    method: 'POST',
+    headers: { ...WRITING, 'idempotency-key': base },
+    body: START,
+  });
   assert.equal(started.body?.status, 'completed', JSON.stringify(started));
   const refused = await call(page, url);
-  assert.deepEqual([refused.status, refused.code], [401, 'unauthenticated'], 'a page can read errors and their headers');
+  assert.deepEqual(
+    [refused.status, refused.code],
+    [401, 'unauthenticated'],
+    'a page can read errors and their headers',
+  );
   const before = await count();
   assert.equal(await call(page, `${url}/${started.body.id}`, { method: 'DELETE', headers: SIGNED }), 'blocked');
   assert.equal(await call(page, url, { headers: SIGNED, credentials: 'include' }), 'blocked');
@@ -49,7 +62,10 @@ async function check(page, base) {
   assert.equal(await count(), before);
 
   // The server does not rely on the browser's preflight.
-  for (const [origin, method] of [[foreign, 'GET'], [allowed, 'DELETE']]) {
+  for (const [origin, method] of [
+    [foreign, 'GET'],
+    [allowed, 'DELETE'],
+  ]) {
     const answer = await fetch(`${url}/${started.body.id}`, { method, headers: { ...SIGNED, origin } });
     assert.equal(answer.status, 403, `${method} from ${origin}`);
     assert.match(answer.headers.get('vary'), /origin/);
@@ -59,7 +75,11 @@ async function check(page, base) {
 }
 
 try {
-  const node = await startNode(directory, `${cors}[[tokens]]\ntenant = "shop"\ntoken_env = "CORS_TEST_TOKEN"\n`, running);
+  const node = await startNode(
+    directory,
+    `${cors}[[tokens]]\ntenant = "shop"\ntoken_env = "CORS_TEST_TOKEN"\n`,
+    running,
+  );
   const router = await startRouter(directory, node, cors, running);
   const page = await browser.newPage();
   for (const base of [node, router]) await check(page, base);

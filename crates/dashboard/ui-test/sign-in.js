@@ -40,19 +40,28 @@ const browser = await chrome();
 function serveIssuer(dashboards) {
   const key = generateKeyPairSync('rsa', { modulusLength: 2048 }).privateKey.export({ format: 'jwk' });
   const provider = new Provider(issuer, {
-    clients: [{
-      client_id: 'dashboard',
-      // For such a client, the issuer insists on PKCE.
-      token_endpoint_auth_method: 'none',
-      grant_types: ['authorization_code', 'refresh_token'],
-      redirect_uris: dashboards.map((base) => `${base}/`),
-    }],
+    clients: [
+      {
+        client_id: 'dashboard',
+        // For such a client, the issuer insists on PKCE.
+        token_endpoint_auth_method: 'none',
+        grant_types: ['authorization_code', 'refresh_token'],
+        redirect_uris: dashboards.map((base) => `${base}/`),
+      },
+    ],
     jwks: { keys: [{ ...key, kid: 'first' }] },
     clientBasedCORS: (_, origin) => dashboards.includes(origin),
     issueRefreshToken: () => true,
     findAccount: (_, accountId) => ({ accountId, claims: () => ({ sub: accountId }) }),
     extraTokenClaims: () => ({ tenant: 'shop', roles: ['developer'] }),
-    ttl: { AccessToken: () => next.seconds, Grant: 600, IdToken: 600, Interaction: 600, RefreshToken: 600, Session: 600 },
+    ttl: {
+      AccessToken: () => next.seconds,
+      Grant: 600,
+      IdToken: 600,
+      Interaction: 600,
+      RefreshToken: 600,
+      Session: 600,
+    },
     features: {
       devInteractions: { enabled: false },
       resourceIndicators: {
@@ -98,7 +107,9 @@ async function checkSignIn(page, base, session) {
   const wanted = `${base}/#/sessions`;
   await page.goto(wanted);
   next.seconds = 2;
-  const renewed = page.waitForResponse((response) => response.request().postData()?.includes('grant_type=refresh_token') ?? false);
+  const renewed = page.waitForResponse(
+    (response) => response.request().postData()?.includes('grant_type=refresh_token') ?? false,
+  );
   await signIn(page);
   await page.locator(`a[href$="${session}"]`).first().waitFor();
   assert.equal(page.url(), wanted, 'the code is gone from the address');

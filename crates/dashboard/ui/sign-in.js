@@ -14,11 +14,17 @@ const signOutButton = document.getElementById('sign-out');
 let renewal;
 
 const redirectUri = () => location.origin + location.pathname;
-const base64Url = (bytes) => btoa(String.fromCharCode(...bytes)).replaceAll('+', '-').replaceAll('/', '_').replaceAll('=', '');
+const base64Url = (bytes) =>
+  btoa(String.fromCharCode(...bytes))
+    .replaceAll('+', '-')
+    .replaceAll('/', '_')
+    .replaceAll('=', '');
 const randomText = () => base64Url(crypto.getRandomValues(new Uint8Array(32)));
 
 async function ask(url, init) {
-  const response = await fetch(url, init).catch(() => { throw new Error(`cannot reach ${url}`); });
+  const response = await fetch(url, init).catch(() => {
+    throw new Error(`cannot reach ${url}`);
+  });
   const body = await response.json().catch(() => null);
   if (response.ok && body) return body;
   throw new Error(body?.error_description ?? body?.error ?? `${url} returned ${response.status}`);
@@ -28,7 +34,12 @@ async function leaveForIssuer() {
   if (!window.isSecureContext) throw new Error('the dashboard must be served over HTTPS');
   const metadata = await ask(`${settings.issuer.replace(/\/$/, '')}/.well-known/openid-configuration`);
   if (metadata.issuer !== settings.issuer) throw new Error(`${settings.issuer} calls itself ${metadata.issuer}`);
-  const attempt = { state: randomText(), verifier: randomText(), tokenUrl: metadata.token_endpoint, page: location.hash };
+  const attempt = {
+    state: randomText(),
+    verifier: randomText(),
+    tokenUrl: metadata.token_endpoint,
+    page: location.hash,
+  };
   const challenge = await crypto.subtle.digest('SHA-256', new TextEncoder().encode(attempt.verifier));
   const url = new URL(metadata.authorization_endpoint);
   const parameters = {
@@ -82,7 +93,9 @@ export function showSignIn(place, entered, failure) {
   clearTimeout(renewal);
   signOutButton.hidden = true;
   const alert = h('p', { role: 'alert', class: 'bad' }, wasRefused && 'The token has expired or was not accepted.');
-  const report = (error) => { alert.textContent = `Cannot sign in: ${error.message}`; };
+  const report = (error) => {
+    alert.textContent = `Cannot sign in: ${error.message}`;
+  };
   if (failure) report(failure);
   const input = h('input', { type: 'password', id: 'token', autocomplete: 'current-password', required: true });
   const submit = (event) => {
@@ -91,9 +104,15 @@ export function showSignIn(place, entered, failure) {
     signOutButton.hidden = false;
     entered();
   };
-  const issuer = settings && h('button', { onclick: () => leaveForIssuer().catch(report) }, `Sign in with ${new URL(settings.issuer).host}`);
-  place.replaceChildren(h('h1', {}, 'Sign in'), h('p', {}, issuer ?? 'This cluster requires a token.'),
-    h('form', { onsubmit: submit }, h('label', { for: 'token' }, 'Token', input), h('button', {}, 'Sign in')), alert);
+  const issuer =
+    settings &&
+    h('button', { onclick: () => leaveForIssuer().catch(report) }, `Sign in with ${new URL(settings.issuer).host}`);
+  place.replaceChildren(
+    h('h1', {}, 'Sign in'),
+    h('p', {}, issuer ?? 'This cluster requires a token.'),
+    h('form', { onsubmit: submit }, h('label', { for: 'token' }, 'Token', input), h('button', {}, 'Sign in')),
+    alert,
+  );
   (issuer ?? input).focus();
 }
 
