@@ -39,6 +39,7 @@ pub mod status;
 pub mod stream;
 pub mod system;
 mod text;
+pub mod tokens;
 #[cfg(feature = "transport")]
 mod transport;
 pub mod upkeep;

@@ -13,6 +13,8 @@ pub mod http;
 mod pipeline;
 mod rights;
 mod state;
+mod token_store;
 
 pub use dashboard::Dashboard;
 pub use state::Gateway;
+pub use token_store::TokenStore;

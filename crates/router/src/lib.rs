@@ -40,6 +40,7 @@ mod start_stream;
 mod starts;
 mod state;
 mod status;
+mod tokens;
 mod topology;
 mod unlisted;
 mod uploads;

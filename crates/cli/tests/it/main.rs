@@ -71,6 +71,7 @@ mod sla;
 mod snapshot;
 mod standby;
 mod starter;
+mod stored_tokens;
 mod streams;
 mod supervision;
 mod tasks;

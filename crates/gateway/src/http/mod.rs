@@ -24,6 +24,7 @@ mod standby;
 mod status;
 mod stream;
 mod system;
+mod tokens;
 mod workers;
 mod workflows;
 

@@ -12,8 +12,8 @@ use axum::{
 
 use super::{
     approvals, backups, budgets, cache, calls, changes, cluster, conversations, doctor, events, health,
-    history, large, memory, middleware, schedules, sessions, slos, standby, status, stream, system, workers,
-    workflows,
+    history, large, memory, middleware, schedules, sessions, slos, standby, status, stream, system, tokens,
+    workers, workflows,
 };
 use crate::state::Gateway;
 
@@ -56,6 +56,7 @@ pub(super) fn from_table<S: Clone + Send + Sync + 'static>(
     })
 }
 
+#[expect(clippy::too_many_lines, reason = "an arm for every operation")]
 fn handler(operation: Operation, method: MethodFilter) -> Option<MethodRouter<Arc<Gateway>>> {
     Some(match operation {
         Operation::StartSession => on(method, sessions::start),
@@ -120,6 +121,9 @@ fn handler(operation: Operation, method: MethodFilter) -> Option<MethodRouter<Ar
         Operation::SetBudget => on(method, budgets::set),
         Operation::RemoveBudget => on(method, budgets::remove),
         Operation::SetQueue => on(method, workers::set_queue),
+        Operation::CreateToken => on(method, tokens::create),
+        Operation::ListTokens => on(method, tokens::list),
+        Operation::RevokeToken => on(method, tokens::revoke),
         Operation::GetServiceLevelHistory => on(method, slos::history),
         Operation::GetPrometheusRules => on(method, slos::rules),
         Operation::ListAlerts => on(method, slos::alerts),

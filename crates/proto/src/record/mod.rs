@@ -17,6 +17,7 @@ mod row;
 mod schedule;
 mod spend;
 mod steps;
+mod token;
 mod tree;
 
 use bytes::Bytes;
@@ -199,6 +200,7 @@ pub fn command_len(command: &Command) -> usize {
         | Command::FireTimers
         | Command::CheckDigest { .. }
         | Command::LimitQueue { .. }
+        | Command::Token(_)
         | Command::LimitTenant { .. }
         | Command::ResumeTenant { .. }
         | Command::ClearCache { .. }
