@@ -35,9 +35,11 @@ pub mod sessions;
 pub mod sizes;
 pub mod slos;
 pub mod standby;
+pub mod status;
 pub mod stream;
 pub mod system;
 mod text;
+pub mod tokens;
 #[cfg(feature = "transport")]
 mod transport;
 pub mod upkeep;
@@ -47,7 +49,7 @@ pub use endpoint::{BODY_BYTES_MAX, Done, Endpoint, REGION_HEADER};
 pub use error::{ApiError, CODES, Code, Problem, Result};
 pub use number::WholeNumber;
 pub use openapi::OPENAPI;
-pub use operations::{Operation, Permission};
+pub use operations::{Operation, Right};
 pub use text::{Text, TextForm};
 #[cfg(feature = "transport")]
 pub use transport::grpc_code;

@@ -91,6 +91,9 @@ enum Command {
     /// Show what tenants spend on models in a month, and limit it.
     #[command(subcommand)]
     Budgets(commands::tenant_budgets::Command),
+    /// Create, list and revoke tokens.
+    #[command(subcommand, visible_alias = "tokens")]
+    Token(commands::token::Command),
     /// Show and clear the cache of model answers.
     #[command(subcommand)]
     Cache(commands::cache::Command),
@@ -150,6 +153,8 @@ struct Remote {
     /// Bearer token.
     #[arg(long, env = "ORCHESTRA_TOKEN", hide_env_values = true, global = true)]
     token: Option<String>,
+    #[command(flatten)]
+    certificate: client::CertificateFiles,
     /// Name of the region that the command concerns, if --url is that of a router. Not needed for existing sessions:
     /// their ids contain the region.
     #[arg(long, env = "ORCHESTRA_REGION", global = true)]
@@ -165,7 +170,14 @@ struct Remote {
 impl Remote {
     fn client(&self) -> anyhow::Result<Client> {
         output::set_format(self.output, self.wide);
-        Client::new(&self.url, self.token.clone(), self.ca.as_deref(), self.region.as_deref())
+        let certificate = self.certificate.read()?;
+        Client::with_certificate(
+            &self.url,
+            self.token.clone(),
+            certificate.as_ref(),
+            self.ca.as_deref(),
+            self.region.as_deref(),
+        )
     }
 }
 
@@ -224,6 +236,7 @@ async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Regions(command) => commands::regions::run(command).await,
         Command::Sla(command) => commands::sla::run(command).await,
         Command::Budgets(command) => commands::tenant_budgets::run(command).await,
+        Command::Token(command) => commands::token::run(command).await,
         Command::Cache(command) => commands::cache::run(command).await,
         Command::Memory(command) => commands::memory::run(command).await,
         Command::Conversations(command) => commands::conversations::run(command).await,

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use auth::{RateLimits, Tokens};
+use auth::{RateLimits, Roles, Tokens};
 use consensus::Node;
 use edge::origin::Edge;
 use regions::Regions;
@@ -28,6 +28,8 @@ pub struct Gateway {
     pub queues: Arc<Queues>,
     /// The spend and the budgets of tenants.
     pub budgets: Arc<Budgets>,
+    /// The tokens that were created through the API.
+    pub token_store: Arc<crate::token_store::TokenStore>,
     /// The cache of model answers.
     pub cache: Arc<Cache>,
     /// Members, replicas and health.
@@ -48,12 +50,16 @@ pub struct Gateway {
     pub logs: Logs,
     /// Principals by token.
     pub tokens: Tokens,
+    /// What each role allows.
+    pub roles: Roles,
     /// Request rate limits.
     pub limits: RateLimits,
     /// The limit on requests that wait for events.
     pub wait_limit: WaitLimit,
     /// Accepted host names.
     pub edge: Edge,
+    /// The files of the dashboard.
+    pub dashboard: dashboard::Dashboard,
     /// The port that gRPC listens on.
     pub grpc_port: u16,
     /// Becomes true when the node stops, which ends all streams.

@@ -231,6 +231,8 @@ pub enum Command {
         /// The record.
         ownership: OwnershipRow,
     },
+    /// Changes the tokens; since feature level 4. They live in shard 0.
+    Token(crate::TokenUpdate),
     /// Stores a chunk for the commands that will refer to it; since feature level 4. Unless a session comes to hold it,
     /// it is removed [`crate::limits::CHUNK_GRACE_MS`] after the last such command.
     PutChunk(Chunk),
@@ -439,8 +441,10 @@ pub struct Pause {
 pub struct Approval {
     /// What was decided.
     pub decision: Decision,
-    /// Who decided, as identified at the edge.
+    /// The tenant that decided.
     pub by: String,
+    /// The person, unless the node authenticates nobody. Since feature level 4.
+    pub approver: Option<Box<crate::Approver>>,
 }
 
 /// What was decided.

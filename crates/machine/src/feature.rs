@@ -86,6 +86,10 @@ pub enum Feature {
     /// A workflow declares the lock, priority and fairness of its sessions. So a schedule may start a session in
     /// another shard.
     DeclaredAdmission,
+    /// Tokens that are created through the API.
+    Tokens,
+    /// Approvals say who may decide them and record who has, and a schedule records who set it.
+    Approvers,
     /// Named conversations.
     Conversations,
     /// Sessions that a step of another one starts.
@@ -138,6 +142,8 @@ impl Feature {
             | Self::LargeValues
             | Self::RecoveryErrors
             | Self::DeclaredAdmission
+            | Self::Tokens
+            | Self::Approvers
             | Self::Conversations
             | Self::Children
             | Self::Pauses

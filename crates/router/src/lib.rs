@@ -15,6 +15,7 @@
 mod callers;
 mod calls;
 mod catalog;
+mod certificates;
 mod client;
 mod cutoff;
 mod dispatch;
@@ -39,6 +40,7 @@ mod start_stream;
 mod starts;
 mod state;
 mod status;
+mod tokens;
 mod topology;
 mod unlisted;
 mod uploads;

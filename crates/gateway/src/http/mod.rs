@@ -21,8 +21,10 @@ mod schedules;
 mod sessions;
 mod slos;
 mod standby;
+mod status;
 mod stream;
 mod system;
+mod tokens;
 mod workers;
 mod workflows;
 

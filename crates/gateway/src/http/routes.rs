@@ -12,8 +12,8 @@ use axum::{
 
 use super::{
     approvals, backups, budgets, cache, calls, changes, cluster, conversations, doctor, events, health,
-    history, large, memory, middleware, schedules, sessions, slos, standby, stream, system, workers,
-    workflows,
+    history, large, memory, middleware, schedules, sessions, slos, standby, status, stream, system, tokens,
+    workers, workflows,
 };
 use crate::state::Gateway;
 
@@ -25,13 +25,13 @@ pub fn routes(gateway: Arc<Gateway>) -> Router {
         let limit = DefaultBodyLimit::max(sizes::LARGE_BODY_BYTES_MAX);
         Some(if sizes::carries_value(operation) { handler.layer(limit) } else { handler })
     });
-    routes
+    let routes = routes
         .fallback(system::not_found)
         .method_not_allowed_fallback(system::method_not_allowed)
         .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
         .layer(map_response(edge::problem::from_framework))
-        .layer(from_fn_with_state(Arc::clone(&gateway), middleware::admit_and_measure))
-        .with_state(gateway)
+        .layer(from_fn_with_state(Arc::clone(&gateway), middleware::admit_and_measure));
+    gateway.edge.with_cors(routes).with_state(gateway)
 }
 
 /// Serves `/metrics` without a token and nothing else, for a separate listener.
@@ -56,6 +56,7 @@ pub(super) fn from_table<S: Clone + Send + Sync + 'static>(
     })
 }
 
+#[expect(clippy::too_many_lines, reason = "an arm for every operation")]
 fn handler(operation: Operation, method: MethodFilter) -> Option<MethodRouter<Arc<Gateway>>> {
     Some(match operation {
         Operation::StartSession => on(method, sessions::start),
@@ -120,6 +121,9 @@ fn handler(operation: Operation, method: MethodFilter) -> Option<MethodRouter<Ar
         Operation::SetBudget => on(method, budgets::set),
         Operation::RemoveBudget => on(method, budgets::remove),
         Operation::SetQueue => on(method, workers::set_queue),
+        Operation::CreateToken => on(method, tokens::create),
+        Operation::ListTokens => on(method, tokens::list),
+        Operation::RevokeToken => on(method, tokens::revoke),
         Operation::GetServiceLevelHistory => on(method, slos::history),
         Operation::GetPrometheusRules => on(method, slos::rules),
         Operation::ListAlerts => on(method, slos::alerts),
@@ -142,8 +146,9 @@ fn handler(operation: Operation, method: MethodFilter) -> Option<MethodRouter<Ar
         Operation::DeleteCheckpoint => on(method, backups::remove),
         Operation::GetCheckpointFile => on(method, backups::file),
         Operation::DegradeDurability => on(method, standby::degrade),
-        Operation::GetDashboard => on(method, dashboard::page),
-        Operation::GetDashboardFile => on(method, dashboard::file),
+        Operation::GetStatus => on(method, status::get),
+        Operation::GetDashboard => on(method, system::dashboard),
+        Operation::GetDashboardFile => on(method, system::dashboard_file),
         Operation::GetMetrics => on(method, system::metrics),
         Operation::GetHealth => on(method, health::health),
         Operation::GetLiveness => on(method, health::live),

@@ -8,13 +8,15 @@ use machine::{
 };
 
 use super::{
-    admission, alert, chunk,
+    admission, alert,
+    approval::{decode_approver, encode_approver},
+    chunk,
     common::{
         self, digest, durability, failure, idempotency, labels, limits, report, saved_result, session, step,
         to_digest, to_durability, to_failure, to_idempotency, to_labels, to_limits, to_ownership, to_report,
         to_saved_result, to_session, to_step, to_step_option, to_u16, to_u128, to_unclean_end, unclean_end,
     },
-    conversation, definition, history, import, memory, missing, schedule, spend, tree,
+    conversation, definition, history, import, memory, missing, schedule, spend, token, tree,
 };
 use crate::{
     envelope::Error,
@@ -56,6 +58,7 @@ pub(super) fn encode(command: &Command) -> storage::Command {
             session: session(*id),
             step: of.map(step),
             by: approval.by.clone(),
+            approver: approval.approver.as_deref().map(encode_approver),
             decision: Some(match &approval.decision {
                 Decision::Approve => approve::Decision::Approve(Empty {}),
                 Decision::Edit(value) => approve::Decision::Edit(value.clone()),
@@ -135,6 +138,7 @@ pub(super) fn encode(command: &Command) -> storage::Command {
             owner: owner.to_be_bytes().to_vec().into(),
             epoch: epoch.0,
         }),
+        Command::Token(update) => Kind::UpdateToken(token::encode_update(update)),
         Command::SetDegraded(degraded) => Kind::SetDegraded(*degraded),
         Command::RecordOwnership { of, ownership } => Kind::RecordOwnership(storage::RecordOwnership {
             of: of.clone(),
@@ -274,6 +278,7 @@ pub(super) fn decode(command: storage::Command) -> Result<Command, Error> {
             step: to_step_option(approve.step)?,
             approval: Approval {
                 by: approve.by,
+                approver: approve.approver.map(|of| decode_approver(*of)),
                 decision: match approve.decision.ok_or_else(|| missing("a decision"))? {
                     approve::Decision::Approve(_) => Decision::Approve,
                     approve::Decision::Edit(value) => Decision::Edit(value),
@@ -322,6 +327,7 @@ pub(super) fn decode(command: storage::Command) -> Result<Command, Error> {
             queue: of.queue,
             limit: of.limit.map(|tasks| QueueLimit { tasks, per_ms: of.per_ms }),
         },
+        Kind::UpdateToken(update) => Command::Token(token::decode_update(update)?),
         Kind::LimitTenant(limit) => {
             Command::LimitTenant { tenant: limit.tenant, budget: limit.budget.map(spend::decode_budget) }
         }

@@ -2,6 +2,7 @@
 
 mod admission;
 mod alert;
+mod approval;
 mod chunk;
 mod command;
 mod common;
@@ -16,6 +17,7 @@ mod row;
 mod schedule;
 mod spend;
 mod steps;
+mod token;
 mod tree;
 
 use bytes::Bytes;
@@ -198,6 +200,7 @@ pub fn command_len(command: &Command) -> usize {
         | Command::FireTimers
         | Command::CheckDigest { .. }
         | Command::LimitQueue { .. }
+        | Command::Token(_)
         | Command::LimitTenant { .. }
         | Command::ResumeTenant { .. }
         | Command::ClearCache { .. }

@@ -78,7 +78,7 @@ pub(crate) fn definition() -> Definition {
         (NodeKind::Loop { block: 1, iterations_max: 19, fail_when_exhausted: true }, Backoff::Constant),
         (NodeKind::Wait(Wait::Timer { for_ms: 20 }), Backoff::Constant),
         (NodeKind::Wait(Wait::Signal { name: "s".into(), timeout_ms: 21 }), Backoff::Constant),
-        (NodeKind::Wait(Wait::Approval { subject: Some(1), timeout_ms: 22 }), Backoff::Constant),
+        (NodeKind::Wait(Wait::Approval { subject: Some(1), by: None, timeout_ms: 22 }), Backoff::Constant),
     ];
     let node = |(kind, backoff)| Node {
         name: "n".into(),
@@ -184,7 +184,7 @@ pub(crate) fn commands() -> Vec<(String, Command)> {
     all.extend(decisions.into_iter().map(|decision| Command::Approve {
         session: session(),
         step: Some(step()),
-        approval: Approval { decision, by: "t".into() },
+        approval: Approval { decision, by: "t".into(), approver: None },
     }));
     all.extend(changes.into_iter().map(|change| Command::Alert { name: "a".into(), change }));
     all.push(Command::Suspect { end: end(), steps: vec![(session(), step())] });
@@ -234,6 +234,7 @@ pub(crate) fn commands() -> Vec<(String, Command)> {
     let call = Node { kind: NodeKind::Call, ..agent() };
     all.push(Command::PutDefinition(Arc::new(Definition { nodes: vec![call], ..definition() })));
     all.extend(imports::commands());
+    all.extend(crate::tokens::commands());
     all.extend(crate::spend::commands());
     all.extend(crate::conversations::commands(session()));
     all.into_iter().map(|command| (command_name(&command).to_owned(), command)).collect()
@@ -278,6 +279,7 @@ fn command_name(command: &Command) -> &'static str {
         Command::SetDegraded(_) => "SetDegraded",
         Command::RecordOwnership { .. } => "RecordOwnership",
         Command::LimitQueue { .. } => "LimitQueue",
+        Command::Token(_) => "Token",
         Command::LimitTenant { .. } => "LimitTenant",
         Command::ResumeTenant { .. } => "ResumeTenant",
         Command::ClearCache { .. } => "ClearCache",

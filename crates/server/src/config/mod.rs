@@ -4,13 +4,17 @@
 //! An unknown key is an error that names its position; an unknown `ORCHESTRA_*` variable is a warning. Secrets are
 //! referenced, never written: `api_key_env = "X"` means the variable `X`, or the file that `X_FILE` names.
 
+mod access_roles;
 mod archive;
 mod backup;
 mod cache;
 mod capacity;
+mod certificates;
+mod dashboard;
 mod draft;
 mod evaluation;
 mod http;
+mod identity;
 mod kind;
 mod limits;
 mod log;
@@ -30,6 +34,7 @@ mod slos;
 mod sources;
 mod tenant;
 mod tier;
+mod token;
 mod tools;
 mod traces;
 mod transcripts;
@@ -42,13 +47,18 @@ use providers::simulated;
 use serde::{Deserialize, Serialize};
 
 pub use self::tools::{AllowList, McpServer, ToolSecret, Tools};
+pub use access_roles::AccessRole;
 pub use archive::Archive;
 pub use backup::Backup;
 pub use cache::{Cache, RoleCache};
 pub use capacity::Capacity;
+pub use certificates::{Tls, TlsClients, TlsVersion};
+pub use dashboard::Dashboard;
 pub use draft::Origins;
 pub use evaluation::Evaluation;
-pub use http::Http;
+pub use http::{Cors, Http};
+pub(crate) use identity::read_router_secret;
+pub use identity::{Auth, CertificateHolder, Claims, Issuer};
 pub use kind::FileKind;
 pub use limits::Limits;
 pub use log::{Log, LogFormat};
@@ -66,6 +76,7 @@ pub use slos::{Alerts, Heartbeat, Sla, Webhook};
 pub use sources::is_secret_name;
 pub use tenant::Tenant;
 pub use tier::Tier;
+pub use token::Token;
 pub use traces::Traces;
 pub use transcripts::Transcripts;
 use variables::Environment;
@@ -93,8 +104,14 @@ pub struct Config {
     /// TLS certificates of the node.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tls: Option<Tls>,
-    /// Access tokens and their tenants. Without any, every client is tenant `default`.
+    /// Access tokens and their tenants. Without any credentials, every client is tenant `default`.
     pub tokens: Vec<Token>,
+    /// Issuers of JWTs, and clients with certificates.
+    #[serde(skip_serializing_if = "Auth::is_default")]
+    pub auth: Auth,
+    /// Roles for tokens beside the built-in ones, by name.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub access_roles: BTreeMap<String, AccessRole>,
     /// Settings of single tenants, by name.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub tenants: BTreeMap<String, Tenant>,
@@ -134,6 +151,9 @@ pub struct Config {
     pub alerts: Alerts,
     /// Limits on client connections over HTTP and gRPC.
     pub http: Http,
+    /// Sign-in on the dashboard, at an OpenID Connect issuer. Without it, users enter a token.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub dashboard: Option<Dashboard>,
     /// Access to `/metrics`.
     pub metrics: Metrics,
     /// Request rate limits.
@@ -147,43 +167,6 @@ pub struct Config {
     pub traces: Option<Traces>,
     /// Logging.
     pub log: Log,
-}
-
-/// TLS certificates of the node, all in PEM. Changed files are reloaded.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
-#[serde(deny_unknown_fields)]
-pub struct Tls {
-    /// Certificate for the host names others reach the node at, followed by any intermediates up to the
-    /// authority's.
-    pub cert: PathBuf,
-    /// Private key of the certificate.
-    pub key: PathBuf,
-    /// Certificate authority that signs the nodes of the cluster.
-    pub ca: PathBuf,
-    /// Further names that peer certificates may carry, besides those of this node's own certificate, of the nodes
-    /// in `join`, and of members. Hosts, addresses or URIs; `*.nodes.example` matches any host directly below a
-    /// domain, and `spiffe://cluster/node/*` any URI with that prefix. A new node whose name matches none of these
-    /// is refused.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub peers: Vec<String>,
-}
-
-/// An access token.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
-#[serde(deny_unknown_fields)]
-pub struct Token {
-    /// The tenant it authenticates.
-    pub tenant: String,
-    /// Environment variable with the token.
-    pub token_env: String,
-    /// Whether it may change, drain and back up the cluster, which affects all tenants. Default: false.
-    #[serde(default)]
-    pub admin: bool,
-    /// Whether it may read `/metrics`, which covers all tenants. Default: false.
-    #[serde(default)]
-    pub metrics: bool,
 }
 
 /// The simulated provider that runs if no provider is configured.
@@ -307,26 +290,29 @@ impl Config {
     /// A value is invalid, or options contradict each other.
     pub fn check(&self) -> Result<(), Error> {
         let invalid = |message: String| Err(Error::Invalid(message));
-        self.node.check(self.tls.is_some(), self.tokens.is_empty()).map_err(Error::Invalid)?;
+        self.node.check(self.tls.is_some(), self.is_anonymous()).map_err(Error::Invalid)?;
         let partner =
-            self.partner.as_ref().map(|partner| partner.check(self.tls.is_some(), self.tokens.is_empty()));
+            self.partner.as_ref().map(|partner| partner.check(self.tls.is_some(), self.is_anonymous()));
         partner.unwrap_or(Ok(())).map_err(Error::Invalid)?;
         if self.node.standby && self.partner.is_none() {
             return invalid("node.standby (--standby) needs [partner], the cluster to copy".into());
         }
         self.tenants
             .iter()
-            .try_for_each(|(name, tenant)| tenant.check(name, &self.tokens))
+            .try_for_each(|(name, tenant)| tenant.check(name, self))
             .map_err(Error::Invalid)?;
         self.backup.as_ref().map_or(Ok(()), |backup| backup.check(self.sla.tier)).map_err(Error::Invalid)?;
         self.archive.as_ref().map_or(Ok(()), Archive::check).map_err(Error::Invalid)?;
         Scrub::interval(self.scrub.as_ref()).map_err(Error::Invalid)?;
         self.alerts.check().map_err(Error::Invalid)?;
         self.evaluation.check().map_err(Error::Invalid)?;
-        self.tools.check(&self.tokens).map_err(Error::Invalid)?;
+        self.check_credentials().map_err(Error::Invalid)?;
+        self.tools.check(self).map_err(Error::Invalid)?;
         self.cache.check().map_err(Error::Invalid)?;
         self.memory.check(&self.providers).map_err(Error::Invalid)?;
         self.redis.as_ref().map_or(Ok(()), Redis::check).map_err(Error::Invalid)?;
+        self.tls.as_ref().map_or(Ok(()), Tls::check).map_err(Error::Invalid)?;
+        self.check_dashboard().map_err(Error::Invalid)?;
         self.http.check().map_err(Error::Invalid)?;
         self.sla.maintenance().map_err(|error| Error::Invalid(error.to_string()))?;
         self.trace_export().map_err(Error::Invalid)?;

@@ -71,6 +71,7 @@ pub(super) fn gateway(
     let queues = Arc::new(Queues::new(shards.clone(), Arc::clone(&services.workers)));
     let budgets = Arc::new(service::Budgets::new(shards.clone()));
     let cache = Arc::new(Cache::new(shards.clone(), Arc::clone(&services.router), redis.clone()));
+    let token_store = gateway::TokenStore::attach(service::StoredTokens::new(shards.clone()), &access.tokens);
     let backups =
         Arc::new(Backups::new(shards.clone(), serde_json::to_value(config.redacted()).unwrap_or_default()));
     let cluster = Arc::new(Cluster::new(shards, engines.collect(), services, capacity, Arc::clone(&backups)));
@@ -104,6 +105,7 @@ pub(super) fn gateway(
         queues,
         budgets,
         cache,
+        token_store,
         cluster,
         backups,
         regions,
@@ -113,9 +115,11 @@ pub(super) fn gateway(
         traces,
         logs,
         tokens: access.tokens.clone(),
+        roles: access.roles.clone(),
         limits: RateLimits::new(&config.limits.rates()),
         wait_limit,
         edge: access.edge.clone(),
+        dashboard: config.served_dashboard(),
         grpc_port,
         stopping,
     }
