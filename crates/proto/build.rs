@@ -26,6 +26,7 @@ const BOXED: [&str; 9] = [
     "Command.kind.start_session",
     "Command.kind.import_session",
     "Command.kind.import_stage",
+    "Command.kind.update_audit",
     "Command.kind.update_schedule",
 ];
 

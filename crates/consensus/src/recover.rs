@@ -271,6 +271,7 @@ fn sessions_of(command: &Command) -> Vec<SessionId> {
         | Command::Schedule { .. }
         | Command::Finalize { .. }
         | Command::BeginEpoch { .. }
+        | Command::Audit(_)
         | Command::SetDegraded(_)
         | Command::SetArchiving(_)
         | Command::Archived(_)

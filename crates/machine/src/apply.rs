@@ -75,6 +75,10 @@ pub(crate) fn apply_one<T: Tables>(
         // The replica's apply loop compares the digests; no row changes here.
         Command::CheckDigest { .. } => Ok(Outcome::Done),
         Command::Alert { name, change } => alert::alert(tables, now, name, change),
+        Command::Audit(update) => {
+            crate::audit::update(tables, update);
+            Ok(Outcome::Done)
+        }
         Command::ClearCache { tenant } => cache::clear(tables, tenant.as_deref()),
         Command::Memory { tenant, namespace, update } => {
             memory::update(tables, now, (tenant, namespace), update, effects)

@@ -234,6 +234,8 @@ pub enum Command {
     /// Stores a chunk for the commands that will refer to it; since feature level 4. Unless a session comes to hold it,
     /// it is removed [`crate::limits::CHUNK_GRACE_MS`] after the last such command.
     PutChunk(Chunk),
+    /// Changes the audit log; since feature level 4. It lives in shard 0.
+    Audit(Box<crate::AuditUpdate>),
     /// Updates an alert. Alerts live in shard 0.
     Alert {
         /// The rule's name.

@@ -96,6 +96,8 @@ pub enum Feature {
     Calls,
     /// A failed session can go on with a corrected workflow.
     Corrections,
+    /// The audit log.
+    Audit,
     /// Imports and forks of any size, in stages.
     StagedImports,
     /// A shard counts what each tenant spends in a month, and tenants have budgets.
@@ -143,6 +145,7 @@ impl Feature {
             | Self::Pauses
             | Self::Calls
             | Self::Corrections
+            | Self::Audit
             | Self::StagedImports
             | Self::TenantBudgets
             | Self::Archive => 4,

@@ -21,6 +21,7 @@ extern crate alloc;
 mod alert;
 mod alignment;
 mod apply;
+mod audit;
 mod cache;
 mod catalog;
 mod chunk;
@@ -50,6 +51,9 @@ mod tables;
 
 pub use alert::{AlertRow, AlertState};
 pub use apply::{apply, pending_effects};
+pub use audit::{
+    AuditCursor, AuditHead, AuditLink, AuditRow, AuditUpdate, audit_head, audit_row, audit_rows, audit_sent,
+};
 pub use cache::cache_cleared;
 pub use catalog::DefinitionSearch;
 pub use chunk::{

@@ -110,6 +110,14 @@ pub enum Key {
     Exchange(u64, u64),
     /// When a conversation is removed: its id, the first exchange that is left, its tenant and its name.
     ConversationTimer(Timestamp, u64, u64, String, String),
+    /// The ends of the audit log.
+    AuditHead,
+    /// How far the HTTPS sink of the audit log has got.
+    AuditSent,
+    /// A row of the audit log, by its number. Scans rely on the order of this and the next.
+    Audit(u64),
+    /// The id of an entry of the audit log, for deduplication.
+    AuditId(u128),
 }
 
 impl Key {
@@ -228,6 +236,12 @@ pub enum Row {
     Conversation(Box<crate::ConversationRow>),
     /// Of [`Key::Exchange`].
     Exchange(Box<crate::ExchangeRow>),
+    /// Of [`Key::AuditHead`].
+    AuditHead(Box<crate::AuditHead>),
+    /// Of [`Key::AuditSent`].
+    AuditSent(Box<crate::AuditCursor>),
+    /// Of [`Key::Audit`].
+    Audit(Box<crate::AuditRow>),
     /// Of [`Key::Holding`]: the bytes of the chunk that count against the session's limit.
     Holding(u32),
     /// Of [`Key::Chunk`].

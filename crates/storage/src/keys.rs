@@ -60,6 +60,10 @@ enum Tag {
     Conversation = 45,
     Exchange = 46,
     ConversationTimer = 47,
+    AuditHead = 235,
+    AuditSent = 236,
+    Audit = 237,
+    AuditId = 238,
 }
 
 /// Key prefix of one incarnation of a shard.
@@ -182,6 +186,10 @@ pub(crate) fn append_key(out: &mut Vec<u8>, key: &Key) {
         Key::ConversationTimer(at, id, next, tenant, name) => {
             out.tag(Tag::ConversationTimer).number(at.0).number(*id).number(*next).text(tenant).text(name)
         }
+        Key::AuditHead => out.tag(Tag::AuditHead),
+        Key::AuditSent => out.tag(Tag::AuditSent),
+        Key::Audit(seq) => out.tag(Tag::Audit).number(*seq),
+        Key::AuditId(id) => out.tag(Tag::AuditId).raw(&id.to_be_bytes()),
         Key::InboxCursor(id, step) => out.tag(Tag::InboxCursor).session(*id).step(*step),
         Key::Inbox(tenant, since, id, step) => {
             out.tag(Tag::Inbox).text(tenant).number(since.0).session(*id).step(*step)
@@ -266,6 +274,10 @@ pub fn decode_key(bytes: &[u8]) -> Option<Key> {
             let at = Timestamp(read.number()?);
             Key::ConversationTimer(at, read.number()?, read.number()?, read.text()?, read.text()?)
         }
+        235 => Key::AuditHead,
+        236 => Key::AuditSent,
+        237 => Key::Audit(read.number()?),
+        238 => Key::AuditId(u128::from_be_bytes(read.take()?)),
         _ => return None,
     };
     read.0.is_empty().then_some(key)

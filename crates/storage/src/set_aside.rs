@@ -186,6 +186,16 @@ impl SetAside {
         let all = entries(&self.root)?.into_iter().map(|path| path.join(ORPHANS));
         Ok(all.filter(|path| path.is_dir()).collect())
     }
+
+    /// The files of this name in the former data directories, oldest first.
+    ///
+    /// # Errors
+    ///
+    /// They cannot be listed.
+    pub fn former_files(&self, name: &str) -> Result<Vec<PathBuf>, Error> {
+        let all = entries(&self.root)?.into_iter().map(|path| path.join(DATA).join(name));
+        Ok(all.filter(|path| path.is_file()).collect())
+    }
 }
 
 /// The file with a tenant's orphans in one of their directories. The hash tells apart names that look alike there.

@@ -125,6 +125,7 @@ impl Command {
             | Self::BeginEpoch { .. }
             | Self::SetDegraded(_)
             | Self::RecordOwnership { .. }
+            | Self::Audit(_)
             | Self::PutChunk(_)
             | Self::Alert { .. } => None,
         }

@@ -8,7 +8,7 @@ use machine::{
 };
 
 use super::{
-    admission, alert, chunk,
+    admission, alert, audit, chunk,
     common::{
         self, digest, durability, failure, idempotency, labels, limits, report, saved_result, session, step,
         to_digest, to_durability, to_failure, to_idempotency, to_labels, to_limits, to_ownership, to_report,
@@ -117,6 +117,7 @@ pub(super) fn encode(command: &Command) -> storage::Command {
             budget: budget.map(spend::encode_budget),
         }),
         Command::ResumeTenant { tenant } => Kind::ResumeTenant(tenant.clone()),
+        Command::Audit(update) => Kind::UpdateAudit(Box::new(audit::encode_update(update))),
         Command::ClearCache { tenant } => Kind::ClearCache(storage::ClearCache { tenant: tenant.clone() }),
         Command::Memory { tenant, namespace, update } => Kind::UpdateMemory(storage::UpdateMemory {
             tenant: tenant.clone(),
@@ -326,6 +327,7 @@ pub(super) fn decode(command: storage::Command) -> Result<Command, Error> {
             Command::LimitTenant { tenant: limit.tenant, budget: limit.budget.map(spend::decode_budget) }
         }
         Kind::ResumeTenant(tenant) => Command::ResumeTenant { tenant },
+        Kind::UpdateAudit(update) => Command::Audit(Box::new(audit::decode_update(*update)?)),
         Kind::ClearCache(clear) => Command::ClearCache { tenant: clear.tenant },
         Kind::UpdateMemory(of) => Command::Memory {
             tenant: of.tenant,

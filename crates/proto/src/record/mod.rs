@@ -2,6 +2,7 @@
 
 mod admission;
 mod alert;
+mod audit;
 mod chunk;
 mod command;
 mod common;
@@ -158,6 +159,7 @@ pub fn command_len(command: &Command) -> usize {
         Command::Redispatch(steps) | Command::Suspect { steps, .. } => steps.len() * 32,
         Command::Archived(sessions) => sessions.len() * 36,
         Command::Unreferenced { definitions, .. } => definitions.len() * 34,
+        Command::Audit(update) => audit::update_len(update),
         Command::PutChunk(chunk) => chunk.stored().len(),
         Command::Signal { payload, .. } => payload.len(),
         Command::Approve { approval, .. } => match &approval.decision {

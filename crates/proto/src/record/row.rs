@@ -10,7 +10,7 @@ use machine::{
 use prost::Message;
 
 use super::{
-    admission, alert, chunk,
+    admission, alert, audit, chunk,
     common::{
         self, digest, durability, failure, idempotency, labels, limits, optional_u128, session, step,
         to_digest, to_durability, to_failure, to_idempotency, to_labels, to_limits, to_optional_u128,
@@ -95,6 +95,9 @@ pub(super) fn encode(row: &Row, out: &mut Vec<u8>) {
         Row::Lock(row) => seal(out, &admission::encode_lock(**row)),
         Row::Conversation(row) => seal(out, &conversation::encode_row(row)),
         Row::Exchange(row) => seal(out, &conversation::encode_exchange_row(row)),
+        Row::AuditHead(head) => seal(out, &audit::encode_head(head)),
+        Row::AuditSent(cursor) => seal(out, &audit::encode_cursor(cursor)),
+        Row::Audit(row) => seal(out, &audit::encode_row(row)),
         Row::Holding(bytes) => seal(out, &storage::HoldingRow { bytes: *bytes }),
         Row::Chunk(row) => seal(out, &chunk::encode(row)),
         Row::ChunkHolders(row) => seal(out, &chunk::encode_holders(row)),
@@ -175,6 +178,9 @@ pub(super) fn decode(key: &Key, bytes: &[u8]) -> Result<Row, Error> {
         Key::Lock(..) => Row::Lock(Box::new(admission::decode_lock(&unseal(bytes)?)?)),
         Key::Conversation(..) => Row::Conversation(Box::new(conversation::decode_row(&unseal(bytes)?)?)),
         Key::Exchange(..) => Row::Exchange(Box::new(conversation::decode_exchange_row(unseal(bytes)?)?)),
+        Key::AuditHead => Row::AuditHead(Box::new(audit::decode_head(unseal(bytes)?)?)),
+        Key::AuditSent => Row::AuditSent(Box::new(audit::decode_cursor(unseal(bytes)?)?)),
+        Key::Audit(_) => Row::Audit(Box::new(audit::decode_row(unseal(bytes)?)?)),
         Key::Holding(..) => Row::Holding(unseal::<storage::HoldingRow>(bytes)?.bytes),
         Key::Chunk(_) => Row::Chunk(chunk::decode(unseal(bytes)?)?),
         Key::ChunkHolders(_) => Row::ChunkHolders(chunk::decode_holders(unseal(bytes)?)),
@@ -183,6 +189,7 @@ pub(super) fn decode(key: &Key, bytes: &[u8]) -> Result<Row, Error> {
         Key::Spend(..) => Row::Spend(to_usage(Some(unseal(bytes)?))),
         Key::Staged(_, inner) => decode(inner, bytes)?,
         Key::Listener(..)
+        | Key::AuditId(_)
         | Key::ChunkTimer(..)
         | Key::ConversationTimer(..)
         | Key::Signal(..)

@@ -6,6 +6,7 @@
 #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 mod admission;
+mod audit;
 mod chunks;
 mod conversations;
 mod events;

@@ -200,6 +200,7 @@ pub(crate) fn rows() -> Vec<(String, Key, Row)> {
     ));
     all.extend(imports::rows(&session_row));
     all.extend(crate::spend::rows());
+    all.extend(crate::audit::rows());
     all.extend(crate::conversations::rows(session()));
     let named = |(key, row): (Key, Row)| {
         let name = match &row {
@@ -228,6 +229,9 @@ pub(crate) fn rows() -> Vec<(String, Key, Row)> {
             Row::QueueLimit(_) => "QueueLimit".to_owned(),
             Row::Conversation(_) => "Conversation".to_owned(),
             Row::Exchange(_) => "Exchange".to_owned(),
+            Row::AuditHead(_) => "AuditHead".to_owned(),
+            Row::AuditSent(_) => "AuditSent".to_owned(),
+            Row::Audit(_) => "Audit".to_owned(),
             Row::Holding(_) => "Holding".to_owned(),
             Row::Chunk(_) => "Chunk".to_owned(),
             Row::ChunkHolders(_) => "ChunkHolders".to_owned(),

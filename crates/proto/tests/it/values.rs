@@ -235,6 +235,7 @@ pub(crate) fn commands() -> Vec<(String, Command)> {
     all.push(Command::PutDefinition(Arc::new(Definition { nodes: vec![call], ..definition() })));
     all.extend(imports::commands());
     all.extend(crate::spend::commands());
+    all.extend(crate::audit::commands());
     all.extend(crate::conversations::commands(session()));
     all.into_iter().map(|command| (command_name(&command).to_owned(), command)).collect()
 }
@@ -280,6 +281,7 @@ fn command_name(command: &Command) -> &'static str {
         Command::LimitQueue { .. } => "LimitQueue",
         Command::LimitTenant { .. } => "LimitTenant",
         Command::ResumeTenant { .. } => "ResumeTenant",
+        Command::Audit(_) => "Audit",
         Command::ClearCache { .. } => "ClearCache",
         Command::Memory { .. } => "Memory",
         Command::DeleteConversation { .. } => "DeleteConversation",

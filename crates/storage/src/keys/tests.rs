@@ -64,8 +64,18 @@ fn conversation_key() -> impl Strategy<Value = Key> {
     ]
 }
 
+fn audit_key() -> impl Strategy<Value = Key> {
+    prop_oneof![
+        Just(Key::AuditHead),
+        Just(Key::AuditSent),
+        any::<u64>().prop_map(Key::Audit),
+        any::<u128>().prop_map(Key::AuditId),
+    ]
+}
+
 fn key() -> impl Strategy<Value = Key> {
     prop_oneof![
+        3 => audit_key(),
         3 => conversation_key(),
         4 => chunk_key(),
         7 => memory_key(),

@@ -102,6 +102,10 @@ impl World {
                 | Key::QueueLimit(..)
                 | Key::TenantBudget(_)
                 | Key::Spend(..)
+                | Key::AuditHead
+                | Key::AuditSent
+                | Key::Audit(_)
+                | Key::AuditId(_)
                 | Key::InboxCursor(..)
                 | Key::NamespaceName(..)
                 | Key::Namespace(_)
