@@ -9,6 +9,7 @@
 //! - **Not here:** Raft, RocksDB, or any I/O.
 
 pub mod approvals;
+pub mod audit;
 pub mod backups;
 pub mod budgets;
 pub mod cache;

@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 use serde_json::{Value, json};
 
 use crate::{
-    approvals, backups, budgets, cache, calls, cluster, conversations, doctor,
+    approvals, audit, backups, budgets, cache, calls, cluster, conversations, doctor,
     endpoint::{Describe, Schemas},
     events, health, history, memory,
     operations::{Operation, Placement},
@@ -36,6 +36,7 @@ const RESOURCES: &[(&str, &[&dyn Describe])] = &[
     ("Service levels", slos::ENDPOINTS),
     ("Clusters", cluster::ENDPOINTS),
     ("Doctor", doctor::ENDPOINTS),
+    ("Audit log", audit::ENDPOINTS),
     ("Backups", backups::ENDPOINTS),
     ("Standbys", standby::ENDPOINTS),
     ("Health checks", health::ENDPOINTS),

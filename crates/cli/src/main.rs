@@ -65,7 +65,7 @@ enum Command {
     /// Apply and show workflows.
     #[command(subcommand)]
     Workflows(commands::workflows::Command),
-    /// Verify the event logs of sessions.
+    /// Read and verify the audit log, and verify the event logs of sessions.
     #[command(subcommand)]
     Audit(commands::audit::Command),
     /// Write sessions with all their events to standard output, as JSON Lines, CSV or Markdown.

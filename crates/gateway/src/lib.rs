@@ -6,6 +6,7 @@
 //! - **Invariant:** a handler runs only if the request's token has the permission of its row.
 //! - **Invariant:** no protocol imports another one.
 
+mod audit;
 mod decoding;
 pub mod grpc;
 pub mod http;

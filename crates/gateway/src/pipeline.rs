@@ -51,6 +51,11 @@ impl Admission {
         self.principal.as_ref().ok().map(|principal| principal.tenant.as_str())
     }
 
+    /// The principal, if the token is valid.
+    pub(crate) fn caller(&self) -> Option<&Arc<Principal>> {
+        self.principal.as_ref().ok()
+    }
+
     /// Decides whether the request may reach its handler, and leaves the principal there for [`principal`].
     pub(crate) fn admit<B>(
         &mut self,

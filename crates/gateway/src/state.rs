@@ -34,6 +34,8 @@ pub struct Gateway {
     pub cluster: Arc<Cluster>,
     /// Checkpoints and scheduled backups.
     pub backups: Arc<Backups>,
+    /// The audit log, if it is configured.
+    pub audit: Option<Arc<service::audit::Audit>>,
     /// Replication to other clusters, and takeovers.
     pub regions: Regions,
     /// Measurements, and the objectives that they are compared with.

@@ -40,6 +40,9 @@ pub enum StartError {
     /// The other cluster could not be copied.
     #[error(transparent)]
     Standby(#[from] regions::CopyError),
+    /// The entries that wait for the audit log cannot be read.
+    #[error("audit-spool in the data directory: {0}")]
+    Audit(std::io::Error),
     /// The evaluator of workflow texts does not work.
     #[error("evaluation: {0}")]
     Evaluation(evaluator::Error),

@@ -7,6 +7,7 @@
 //! - **Not here:** HTTP, gRPC, tokens and the configuration file.
 
 mod archive;
+pub mod audit;
 mod backups;
 mod budgets;
 mod cache;

@@ -10,6 +10,7 @@
 pub mod alerts;
 mod attendance;
 mod attribute;
+pub mod audit;
 pub mod doctor;
 mod exporter;
 mod gen_ai;

@@ -3,6 +3,7 @@
 //! Nodes build their routes from the table, so a route without a row does not exist, and a row without a handler does
 //! not compile.
 
+mod audited;
 mod policy;
 mod table;
 
@@ -11,6 +12,7 @@ use std::{collections::BTreeMap, sync::LazyLock};
 use http::Method;
 
 pub use self::{
+    audited::Audited,
     policy::{Permission, Placement, Policy, Retry, Route, Rpc, ServiceLevel, Surface},
     table::Operation,
 };

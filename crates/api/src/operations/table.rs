@@ -323,6 +323,12 @@ operations! {
     DegradeDurability: Api, Admin,
         http(POST "/v1/standby/degrade", Local, Idempotent, Counted);
 
+    // The audit log.
+    ListAuditLog: Api, Admin,
+        http(GET "/v1/audit", Local, Read, Counted);
+    VerifyAuditLog: Api, Admin,
+        http(GET "/v1/audit/verify", Local, Read, Counted);
+
     // The node itself.
     GetDashboard: Site, Public,
         http(GET "/", Nearest, Read, Counted);

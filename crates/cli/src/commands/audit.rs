@@ -2,10 +2,13 @@
 
 use std::process::ExitCode;
 
-use api::sessions::{AUDIT, ListQuery};
+use api::{
+    audit::Anchor,
+    sessions::{AUDIT, ListQuery},
+};
 use clap::Subcommand;
 
-use super::selection::matching;
+use super::{audit_log, selection::matching};
 use crate::{
     Remote,
     output::{Format, json, line, text},
@@ -13,17 +16,32 @@ use crate::{
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Verify the hash chain over the events of sessions. Exit code 4 if one is broken.
+    /// Show administrative actions and denials, oldest first. With --output json, each is a line.
+    Log(audit_log::Log),
+    /// Verify the hash chain over the events of sessions, or the audit log. Exit code 4 if one is broken.
     Verify {
         /// Session ids; by default all sessions.
         ids: Vec<String>,
+        /// Verify the audit log instead, and name the rows that were changed, removed or added.
+        #[arg(long, conflicts_with = "ids")]
+        cluster: bool,
+        /// A row that the audit log must have: the head that an earlier verification has printed, or one from a sink.
+        #[arg(long, value_name = "SEQ:MAC", requires = "cluster", conflicts_with = "ids")]
+        head: Option<Anchor>,
         #[command(flatten)]
         remote: Remote,
     },
 }
 
 pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
-    let Command::Verify { ids, remote } = command;
+    match command {
+        Command::Log(args) => audit_log::log(args).await,
+        Command::Verify { cluster: true, head, remote, .. } => audit_log::verify(&remote, head).await,
+        Command::Verify { ids, remote, .. } => verify_sessions(ids, &remote).await,
+    }
+}
+
+async fn verify_sessions(ids: Vec<String>, remote: &Remote) -> anyhow::Result<ExitCode> {
     let client = remote.client()?;
     let mut broken = 0;
     let ids = if ids.is_empty() { matching(&client, ListQuery::default(), &[]).await? } else { ids };

@@ -3,6 +3,7 @@
 mod affected;
 pub(crate) mod archive;
 pub(crate) mod audit;
+mod audit_log;
 pub(crate) mod backup;
 mod budget;
 pub(crate) mod cache;

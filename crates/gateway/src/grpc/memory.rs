@@ -19,6 +19,7 @@ use super::{
     Reply, Service,
     convert::{optional, page_size, parse_json},
 };
+use crate::audit;
 
 /// Maximum length of an unknown name that an error quotes, in characters.
 const QUOTED_CHARS_MAX: usize = 60;
@@ -125,6 +126,7 @@ impl MemoryService for Service {
         request: Request<api::ConfigureNamespaceRequest>,
     ) -> Reply<api::Namespace> {
         let tenant = self.tenant(&request)?;
+        audit::name(request.extensions(), &request.get_ref().name);
         let api::ConfigureNamespaceRequest { name: namespace, settings } = request.into_inner();
         let of = settings.unwrap_or_default();
         let settings = Settings {
@@ -145,6 +147,7 @@ impl MemoryService for Service {
         request: Request<api::CopyNamespaceRequest>,
     ) -> Reply<api::CopyNamespaceResponse> {
         let tenant = self.tenant(&request)?;
+        audit::name(request.extensions(), &request.get_ref().name);
         let api::CopyNamespaceRequest { name, to } = request.into_inner();
         let copied = self.gateway.memory.copy_memory(&tenant, &name, &to).await?;
         Ok(Response::new(api::CopyNamespaceResponse { records: copied.records, change: copied.change }))
@@ -155,6 +158,7 @@ impl MemoryService for Service {
         request: Request<api::VerifyNamespaceRequest>,
     ) -> Reply<api::VerifyNamespaceResponse> {
         let tenant = self.tenant(&request)?;
+        audit::name(request.extensions(), &request.get_ref().name);
         let found = self.gateway.memory.verify_memory(&tenant, &request.into_inner().name).await?;
         let VerifiedMemory { records, in_redis, wrong, wrong_keys, .. } = found;
         Ok(Response::new(api::VerifyNamespaceResponse { records, in_redis, wrong, wrong_keys }))
@@ -165,6 +169,7 @@ impl MemoryService for Service {
         request: Request<api::ReindexNamespaceRequest>,
     ) -> Reply<api::ReindexNamespaceResponse> {
         let tenant = self.tenant(&request)?;
+        audit::name(request.extensions(), &request.get_ref().name);
         self.gateway.memory.reindex_memory(&tenant, &request.into_inner().name).await?;
         Ok(Response::new(api::ReindexNamespaceResponse {}))
     }
@@ -174,6 +179,7 @@ impl MemoryService for Service {
         request: Request<api::DeleteNamespaceRequest>,
     ) -> Reply<api::DeleteNamespaceResponse> {
         let tenant = self.tenant(&request)?;
+        audit::name(request.extensions(), &request.get_ref().name);
         self.gateway.memory.delete_namespace(&tenant, &request.into_inner().name).await?;
         Ok(Response::new(api::DeleteNamespaceResponse {}))
     }

@@ -74,6 +74,7 @@ impl Service {
 
     /// Parses the session id of a call. If the tenant owns the session, the call becomes part of its trace.
     fn session<T>(&self, request: &Request<T>, tenant: &str, id: &str) -> Result<SessionId, ApiError> {
+        crate::audit::name(request.extensions(), id);
         let session = parse_id(id)?;
         // A client that may not see a session must leave no span in its trace.
         if let Some(row) = self.gateway.sessions.row_of(session).filter(|row| row.tenant == tenant)

@@ -14,6 +14,7 @@ use super::{
     Reply, Service,
     convert::{optional, page_size, parse_json, to_limits},
 };
+use crate::audit;
 
 fn to_schedule(of: ScheduleInfo) -> api::Schedule {
     let settings = api::ScheduleSettings {
@@ -81,6 +82,7 @@ impl ScheduleService for Service {
 
     async fn set_schedule(&self, request: Request<api::SetScheduleRequest>) -> Reply<api::Schedule> {
         let tenant = self.tenant(&request)?;
+        audit::name(request.extensions(), &request.get_ref().name);
         let api::SetScheduleRequest { name, settings } = request.into_inner();
         let of = settings.unwrap_or_default();
         let schedule = Schedule {
@@ -102,12 +104,14 @@ impl ScheduleService for Service {
 
     async fn pause_schedule(&self, request: Request<api::PauseScheduleRequest>) -> Reply<api::Schedule> {
         let tenant = self.tenant(&request)?;
+        audit::name(request.extensions(), &request.get_ref().name);
         let paused = self.gateway.schedules.pause_schedule(&tenant, &request.into_inner().name).await?;
         Ok(Response::new(to_schedule(paused)))
     }
 
     async fn resume_schedule(&self, request: Request<api::ResumeScheduleRequest>) -> Reply<api::Schedule> {
         let tenant = self.tenant(&request)?;
+        audit::name(request.extensions(), &request.get_ref().name);
         let resumed = self.gateway.schedules.resume_schedule(&tenant, &request.into_inner().name).await?;
         Ok(Response::new(to_schedule(resumed)))
     }
@@ -117,6 +121,7 @@ impl ScheduleService for Service {
         request: Request<api::DeleteScheduleRequest>,
     ) -> Reply<api::DeleteScheduleResponse> {
         let tenant = self.tenant(&request)?;
+        audit::name(request.extensions(), &request.get_ref().name);
         self.gateway.schedules.delete_schedule(&tenant, &request.into_inner().name).await?;
         Ok(Response::new(api::DeleteScheduleResponse {}))
     }

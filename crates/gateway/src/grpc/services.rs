@@ -24,6 +24,7 @@ use super::{
     measure::{MeasuredCall, SESSIONS},
 };
 use crate::{
+    audit::{Protocol, Trail},
     decoding::{self, Metered},
     pipeline::Admission,
     state::Gateway,
@@ -74,6 +75,12 @@ impl Services {
         let mut admission = Admission::new(gateway, &request, operation, Permission::Tenant);
         let address = client_address(gateway, request.extensions(), request.headers());
         let admitted = admission.admit(gateway, &mut request, address);
+        let mut trail =
+            Trail::new(gateway, &request, (Protocol::Grpc, operation), (admission.caller(), address));
+        let admitted = match &mut trail {
+            Some(trail) if admitted.is_ok() => trail.begin(request.extensions_mut(), None).await,
+            _ => admitted,
+        };
         let tenant = admission.tenant().unwrap_or_default();
         let measured = MeasuredCall::begin(gateway, tenant, rpc, &mut request);
         let carries_value = operation.is_some_and(sizes::carries_value);
@@ -96,6 +103,9 @@ impl Services {
             Ok(()) => Box::pin(decoding::scope(self.others.clone().oneshot(request))).await,
         };
         admission.add_headers(response.headers_mut());
+        if let Some(trail) = &mut trail {
+            trail.end(response.status().as_u16(), response.headers()).await;
+        }
         if let Some(measured) = measured {
             measured.end(&response);
         }

@@ -5,7 +5,7 @@ use proto::api;
 use tonic::{Request, Response};
 
 use super::Reply;
-use crate::{pipeline::revision, state::Gateway};
+use crate::{audit, pipeline::revision, state::Gateway};
 
 pub(super) async fn apply(
     gateway: &Gateway,
@@ -15,6 +15,7 @@ pub(super) async fn apply(
     let revision = revision(request.metadata().as_ref())?;
     let AppliedWorkflow { name, definition, version, warnings } =
         gateway.workflows.apply_workflow(tenant, &request.get_ref().source, revision).await?;
+    audit::name(request.extensions(), &format!("{name}@{version}"));
     let definition = definition.to_string();
     Ok(Response::new(api::ApplyWorkflowResponse { name, definition, version, warnings }))
 }

@@ -19,6 +19,7 @@ use tokio::time::Instant;
 
 use super::large;
 use crate::{
+    audit::{Protocol, Trail},
     decoding::{self, Metered},
     pipeline::{About, Admission, Waited},
     state::Gateway,
@@ -42,11 +43,20 @@ pub(super) async fn admit_and_measure(
     let address = Some(gateway.edge.client(endpoints.client.ip(), request.headers()));
     let admitted =
         gateway.edge.check(&request).and_then(|()| admission.admit(&gateway, &mut request, address));
+    let mut trail =
+        Trail::new(&gateway, &request, (Protocol::Http, operation), (admission.caller(), address));
+    let admitted = match &mut trail {
+        Some(trail) if admitted.is_ok() => trail.begin_with_body(&mut request).await,
+        _ => admitted,
+    };
     let mut response = match admitted {
         Ok(()) => decoding::scope(run_metered(&gateway, next, request, operation)).await,
         Err(refusal) => refusal.into_response(),
     };
     admission.add_headers(response.headers_mut());
+    if let Some(trail) = &mut trail {
+        trail.end(response.status().as_u16(), response.headers()).await;
+    }
 
     let service_level = policy.map_or(ServiceLevel::Counted, |policy| policy.service_level);
     if service_level == ServiceLevel::Unmeasured {

@@ -1,6 +1,7 @@
 //! The HTTP API.
 
 mod approvals;
+mod audit;
 mod backups;
 pub mod bootstrap;
 mod budgets;

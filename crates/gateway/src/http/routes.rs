@@ -11,8 +11,8 @@ use axum::{
 };
 
 use super::{
-    approvals, backups, budgets, cache, calls, changes, cluster, conversations, doctor, events, health,
-    history, large, memory, middleware, schedules, sessions, slos, standby, stream, system, workers,
+    approvals, audit, backups, budgets, cache, calls, changes, cluster, conversations, doctor, events,
+    health, history, large, memory, middleware, schedules, sessions, slos, standby, stream, system, workers,
     workflows,
 };
 use crate::state::Gateway;
@@ -142,6 +142,8 @@ fn handler(operation: Operation, method: MethodFilter) -> Option<MethodRouter<Ar
         Operation::DeleteCheckpoint => on(method, backups::remove),
         Operation::GetCheckpointFile => on(method, backups::file),
         Operation::DegradeDurability => on(method, standby::degrade),
+        Operation::ListAuditLog => on(method, audit::list),
+        Operation::VerifyAuditLog => on(method, audit::verify),
         Operation::GetDashboard => on(method, dashboard::page),
         Operation::GetDashboardFile => on(method, dashboard::file),
         Operation::GetMetrics => on(method, system::metrics),

@@ -8,11 +8,11 @@ use api::{
 };
 use axum::{
     extract::{Path, State},
-    http::HeaderMap,
+    http::{Extensions, HeaderMap},
 };
 
 use super::{Body, Json, Tenant};
-use crate::{pipeline::revision, state::Gateway};
+use crate::{audit, pipeline::revision, state::Gateway};
 
 type Reply<T> = Result<Json<T>, ApiError>;
 
@@ -33,11 +33,14 @@ pub(super) async fn apply(
     State(gateway): State<Arc<Gateway>>,
     Tenant(tenant): Tenant,
     headers: HeaderMap,
+    request: Extensions,
     body: Body,
 ) -> Reply<AppliedWorkflow> {
     let body = body?;
     let source = std::str::from_utf8(&body).map_err(|error| {
         ApiError::invalid(format!("the body is not UTF-8 at byte {}", error.valid_up_to()))
     })?;
-    gateway.workflows.apply_workflow(&tenant, source, revision(&headers)?).await.map(Json)
+    let applied = gateway.workflows.apply_workflow(&tenant, source, revision(&headers)?).await?;
+    audit::name(&request, &format!("{}@{}", applied.name, applied.version));
+    Ok(Json(applied))
 }

@@ -5,6 +5,7 @@
 //! referenced, never written: `api_key_env = "X"` means the variable `X`, or the file that `X_FILE` names.
 
 mod archive;
+mod audit;
 mod backup;
 mod cache;
 mod capacity;
@@ -43,6 +44,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::tools::{AllowList, McpServer, ToolSecret, Tools};
 pub use archive::Archive;
+pub use audit::{Audit, AuditFile, AuditHttps};
 pub use backup::Backup;
 pub use cache::{Cache, RoleCache};
 pub use capacity::Capacity;
@@ -125,6 +127,9 @@ pub struct Config {
     /// The archive of ended sessions. Without one, they are removed when their retention is over.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub archive: Option<Archive>,
+    /// The log of administrative actions and denials. By default there is none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub audit: Option<Audit>,
     /// Scheduled scrubs. By default, a node reads all its rows once a week.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub scrub: Option<Scrub>,
@@ -320,6 +325,7 @@ impl Config {
             .map_err(Error::Invalid)?;
         self.backup.as_ref().map_or(Ok(()), |backup| backup.check(self.sla.tier)).map_err(Error::Invalid)?;
         self.archive.as_ref().map_or(Ok(()), Archive::check).map_err(Error::Invalid)?;
+        self.audit.as_ref().map_or(Ok(()), Audit::check).map_err(Error::Invalid)?;
         Scrub::interval(self.scrub.as_ref()).map_err(Error::Invalid)?;
         self.alerts.check().map_err(Error::Invalid)?;
         self.evaluation.check().map_err(Error::Invalid)?;
@@ -379,6 +385,8 @@ impl Config {
         let traces = redacted.traces.iter_mut().map(|traces| &mut traces.otlp);
         let backup = redacted.backup.iter_mut().map(|backup| &mut backup.to);
         let backup = backup.chain(redacted.archive.iter_mut().map(|archive| &mut archive.to));
+        let audit = redacted.audit.iter_mut().filter_map(|audit| audit.https.as_mut());
+        let backup = backup.chain(audit.map(|https| &mut https.url));
         let redis = redacted.redis.iter_mut().filter_map(|redis| redis.url.as_mut());
         let log =
             redacted.log.url.iter_mut().chain(redacted.tools.mcp.values_mut().map(|server| &mut server.url));

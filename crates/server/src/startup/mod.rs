@@ -1,6 +1,7 @@
 //! Builds a running node from a configuration, and stops it.
 
 mod access;
+mod audit;
 mod identity;
 mod listeners;
 mod parts;
@@ -99,6 +100,7 @@ impl Server {
         let rejoin = rejoin::resume(&mut config)?;
         let access = Access::read(&config, &redactor)?;
         let tools = Arc::new(config.tools.build(&redactor).map_err(StartError::Secret)?);
+        let (audit_options, audit_sinks) = audit::read(&config, &redactor)?;
         let (quic, losses) = listen_quic(&config, access.tls.as_ref())?;
         let vendor = vendors::start_simulated(&config).await?;
         let notifier = config.alerts.notifier(&redactor).map_err(StartError::Secret)?;
@@ -126,14 +128,16 @@ impl Server {
         let traces = parts::start_traces(&config, &options.member.name, &metrics)?;
         options.observer = Arc::new(NodeObserver::new(&metrics, Arc::clone(&slos), traces.clone()));
 
+        let name = options.member.name.clone();
         let node = Arc::new(Node::start(options, peer_listener, Arc::new(SystemClock)).await?);
+        let audit = audit::open(&config, &node, name, audit_options)?;
         traces.iter().for_each(|traces| traces.start(&node));
         let services = parts::services(&config, &node, router, tools, redis.as_ref()).await?;
         let guard_task = tokio::spawn(Arc::clone(&services.guard).report_suspects(node.groups().clone()));
         let ((stop, stopping), grpc_port) = (watch::channel(false), grpc.port());
         let foundation =
             Foundation { access: &access, partner, redis, metrics, slos, traces, logs, grpc_port, stopping };
-        let gateway = Arc::new(parts::gateway(&config, node, &services, foundation));
+        let gateway = Arc::new(parts::gateway(&config, node, &services, foundation, audit));
         requests::serve(&gateway, Arc::new(Doctor::new(&config)));
 
         let Access { tls, http_gate, grpc_gate, .. } = access;
@@ -146,6 +150,7 @@ impl Server {
             tasks.push(tokio::spawn(accept::serve(into_tokio(listener)?, gate, routes, stop.subscribe())));
         }
         tasks.extend(spawn_periodic_tasks(&config, &gateway, alerting, tls.clone()));
+        tasks.extend(audit::spawn(&gateway, audit_sinks));
         tasks.push(serve_grpc(grpc_listener, tls.clone(), grpc_gate, Arc::clone(&gateway))?);
         let serve_partner = |streams| gateway.regions.clone().serve_quic(streams, config.http.limits());
         tasks.extend(quic.map(serve_partner).map(tokio::spawn));

@@ -42,6 +42,7 @@ pub(super) fn gateway(
     node: Arc<Node>,
     services: &Services,
     foundation: Foundation<'_>,
+    audit: Option<Arc<service::audit::Audit>>,
 ) -> Gateway {
     let Foundation { access, partner, redis, metrics, slos, traces, logs, grpc_port, stopping } = foundation;
     let engines = node.groups().iter().map(|(shard, group)| (*shard, Engine::start(group.clone(), services)));
@@ -87,6 +88,7 @@ pub(super) fn gateway(
         queues: Arc::clone(&queues),
         budgets: Arc::clone(&budgets),
         backups: Arc::clone(&backups),
+        audit: audit.clone(),
         regions: regions.clone(),
         providers: Arc::clone(&services.router),
         tools: Arc::clone(&services.tools),
@@ -106,6 +108,7 @@ pub(super) fn gateway(
         cache,
         cluster,
         backups,
+        audit,
         regions,
         slos,
         metrics,

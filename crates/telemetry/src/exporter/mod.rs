@@ -3,6 +3,7 @@
 //! The functions that add to a [`Snapshot`] take their source as an option. Without one they only describe their
 //! metrics, which is how the reference lists them without a running node.
 
+mod audit;
 mod budgets;
 mod calls;
 mod certificates;
@@ -51,6 +52,8 @@ pub struct Exporter {
     pub queues: Arc<Queues>,
     /// The spend and the budgets of tenants.
     pub budgets: Arc<Budgets>,
+    /// The audit log, if it is configured.
+    pub audit: Option<Arc<service::audit::Audit>>,
     /// Scheduled backups.
     pub backups: Arc<Backups>,
     /// The lag of standbys.
@@ -138,6 +141,7 @@ fn snapshot(slos: &Slos, exporter: Option<&Exporter>, desired_workers: Vec<([Str
     load::desired_workers(&mut snapshot, desired_workers);
     certificates::collect(&mut snapshot, exporter);
     upkeep::collect(&mut snapshot, exporter);
+    audit::collect(&mut snapshot, exporter);
     calls::collect(&mut snapshot, exporter);
     budgets::collect(&mut snapshot, exporter);
     load::evaluations(&mut snapshot, exporter);
