@@ -21,6 +21,7 @@ extern crate alloc;
 mod alert;
 mod alignment;
 mod apply;
+mod approval;
 mod audit;
 mod cache;
 mod catalog;
@@ -51,6 +52,7 @@ mod tables;
 
 pub use alert::{AlertRow, AlertState};
 pub use apply::{apply, pending_effects};
+pub use approval::{ApprovalRule, Approver, approvers};
 pub use audit::{
     AuditCursor, AuditHead, AuditLink, AuditRow, AuditUpdate, audit_head, audit_row, audit_rows, audit_sent,
 };

@@ -5,6 +5,7 @@
 
 mod audited;
 mod policy;
+mod right;
 mod table;
 
 use std::{collections::BTreeMap, sync::LazyLock};
@@ -13,7 +14,8 @@ use http::Method;
 
 pub use self::{
     audited::Audited,
-    policy::{Permission, Placement, Policy, Retry, Route, Rpc, ServiceLevel, Surface},
+    policy::{Placement, Policy, Retry, Route, Rpc, ServiceLevel, Surface},
+    right::Right,
     table::Operation,
 };
 

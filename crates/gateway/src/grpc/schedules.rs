@@ -14,7 +14,7 @@ use super::{
     Reply, Service,
     convert::{optional, page_size, parse_json, to_limits},
 };
-use crate::audit;
+use crate::{audit, rights};
 
 fn to_schedule(of: ScheduleInfo) -> api::Schedule {
     let settings = api::ScheduleSettings {
@@ -82,6 +82,7 @@ impl ScheduleService for Service {
 
     async fn set_schedule(&self, request: Request<api::SetScheduleRequest>) -> Reply<api::Schedule> {
         let tenant = self.tenant(&request)?;
+        let starter = rights::starter(&self.gateway, self.caller(&request)?);
         audit::name(request.extensions(), &request.get_ref().name);
         let api::SetScheduleRequest { name, settings } = request.into_inner();
         let of = settings.unwrap_or_default();
@@ -97,6 +98,7 @@ impl ScheduleService for Service {
             overlap: of.overlap,
             skip_missed: of.skip_missed,
             max_runs: of.max_runs,
+            starter: starter.as_deref().map(str::to_owned),
         };
         let set = self.gateway.schedules.set_schedule(&tenant, &name, schedule).await?;
         Ok(Response::new(to_schedule(set)))

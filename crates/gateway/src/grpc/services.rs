@@ -2,20 +2,14 @@
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
-use api::{Operation, Permission, sizes};
+use api::{Operation, sizes};
 use axum::http::{Extensions, HeaderMap};
 use edge::upload::Messages;
 use proto::api::{
     DESCRIPTORS, memory_service_server::MemoryServiceServer, schedule_service_server::ScheduleServiceServer,
     session_service_server::SessionServiceServer, worker_service_server::WorkerServiceServer,
 };
-use tonic::{
-    Status,
-    body::Body,
-    server::NamedService,
-    service::Routes,
-    transport::server::{TcpConnectInfo, TlsConnectInfo},
-};
+use tonic::{Status, body::Body, server::NamedService, service::Routes, transport::server::TcpConnectInfo};
 use tonic_health::{ServingStatus, server::HealthReporter};
 use tower::ServiceExt as _;
 
@@ -72,7 +66,7 @@ impl Services {
         let gateway = &self.gateway;
         let operation = Operation::from_grpc(request.uri().path());
         let rpc = operation.and_then(Operation::grpc);
-        let mut admission = Admission::new(gateway, &request, operation, Permission::Tenant);
+        let mut admission = Admission::new(gateway, &request, operation, true);
         let address = client_address(gateway, request.extensions(), request.headers());
         let admitted = admission.admit(gateway, &mut request, address);
         let mut trail =
@@ -118,9 +112,9 @@ pub(super) fn client_address(
     connection: &Extensions,
     headers: &HeaderMap,
 ) -> Option<IpAddr> {
-    let plain = connection.get::<TcpConnectInfo>();
-    let info = plain.or_else(|| connection.get::<TlsConnectInfo<TcpConnectInfo>>().map(|of| of.get_ref()));
-    info.and_then(TcpConnectInfo::remote_addr).map(|address| gateway.edge.client(address.ip(), headers))
+    let plain = connection.get::<TcpConnectInfo>().and_then(TcpConnectInfo::remote_addr);
+    let address = plain.or_else(|| connection.get::<edge::Remote>().map(|remote| remote.address));
+    address.map(|address| gateway.edge.client(address.ip(), headers))
 }
 
 /// Reports the status of `/health/ready` to the gRPC health service until the node stops.

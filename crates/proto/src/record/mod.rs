@@ -2,6 +2,7 @@
 
 mod admission;
 mod alert;
+mod approval;
 mod audit;
 mod chunk;
 mod command;

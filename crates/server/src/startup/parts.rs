@@ -116,9 +116,11 @@ pub(super) fn gateway(
         traces,
         logs,
         tokens: access.tokens.clone(),
+        roles: access.roles.clone(),
         limits: RateLimits::new(&config.limits.rates()),
         wait_limit,
         edge: access.edge.clone(),
+        dashboard: config.served_dashboard(),
         grpc_port,
         stopping,
     }
