@@ -5,6 +5,7 @@
 mod api;
 mod approvers;
 mod archive;
+mod audit;
 mod backup;
 mod bad_input;
 mod bootstrap;
