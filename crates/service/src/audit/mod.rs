@@ -155,7 +155,7 @@ impl Audit {
         self.shards.node().clock().wall()
     }
 
-    /// Stores that an action is about to begin. Pass the entry to [`Audit::finish`] or [`Audit::finish_or_count`] later.
+    /// Stores that an action is about to begin. [`Audit::finish`] or [`Audit::finish_or_count`] must follow.
     ///
     /// # Errors
     ///
