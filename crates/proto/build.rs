@@ -28,6 +28,7 @@ const BOXED: &[&str] = &[
     "Command.kind.start_session",
     "Command.kind.import_session",
     "Command.kind.import_stage",
+    "Command.kind.update_audit",
     "Command.kind.update_schedule",
 ];
 

@@ -22,6 +22,7 @@ mod alert;
 mod alignment;
 mod apply;
 mod approval;
+mod audit;
 mod cache;
 mod catalog;
 mod chunk;
@@ -53,6 +54,9 @@ mod token;
 pub use alert::{AlertRow, AlertState};
 pub use apply::{apply, pending_effects};
 pub use approval::{ApprovalRule, Approver, approvers};
+pub use audit::{
+    AuditCursor, AuditHead, AuditLink, AuditRow, AuditUpdate, audit_head, audit_row, audit_rows, audit_sent,
+};
 pub use cache::cache_cleared;
 pub use catalog::DefinitionSearch;
 pub use chunk::{

@@ -114,6 +114,14 @@ pub enum Key {
     Token(crate::TokenId),
     /// Index of a tenant's tokens.
     TenantToken(String, crate::TokenId),
+    /// The ends of the audit log.
+    AuditHead,
+    /// How far the HTTPS sink of the audit log has got.
+    AuditSent,
+    /// A row of the audit log, by its number. Scans rely on the order of this and the next.
+    Audit(u64),
+    /// The id of an entry of the audit log, for deduplication.
+    AuditId(u128),
 }
 
 impl Key {
@@ -234,6 +242,12 @@ pub enum Row {
     Exchange(Box<crate::ExchangeRow>),
     /// Of [`Key::Token`].
     Token(Box<crate::TokenRow>),
+    /// Of [`Key::AuditHead`].
+    AuditHead(Box<crate::AuditHead>),
+    /// Of [`Key::AuditSent`].
+    AuditSent(Box<crate::AuditCursor>),
+    /// Of [`Key::Audit`].
+    Audit(Box<crate::AuditRow>),
     /// Of [`Key::Holding`]: the bytes of the chunk that count against the session's limit.
     Holding(u32),
     /// Of [`Key::Chunk`].

@@ -62,6 +62,10 @@ enum Tag {
     ConversationTimer = 47,
     Token = 210,
     TenantToken = 211,
+    AuditHead = 235,
+    AuditSent = 236,
+    Audit = 237,
+    AuditId = 238,
 }
 
 /// Key prefix of one incarnation of a shard.
@@ -186,6 +190,10 @@ pub(crate) fn append_key(out: &mut Vec<u8>, key: &Key) {
         }
         Key::Token(id) => out.tag(Tag::Token).number(id.0),
         Key::TenantToken(tenant, id) => out.tag(Tag::TenantToken).text(tenant).number(id.0),
+        Key::AuditHead => out.tag(Tag::AuditHead),
+        Key::AuditSent => out.tag(Tag::AuditSent),
+        Key::Audit(seq) => out.tag(Tag::Audit).number(*seq),
+        Key::AuditId(id) => out.tag(Tag::AuditId).raw(&id.to_be_bytes()),
         Key::InboxCursor(id, step) => out.tag(Tag::InboxCursor).session(*id).step(*step),
         Key::Inbox(tenant, since, id, step) => {
             out.tag(Tag::Inbox).text(tenant).number(since.0).session(*id).step(*step)
@@ -272,6 +280,10 @@ pub fn decode_key(bytes: &[u8]) -> Option<Key> {
         }
         210 => Key::Token(machine::TokenId(read.number()?)),
         211 => Key::TenantToken(read.text()?, machine::TokenId(read.number()?)),
+        235 => Key::AuditHead,
+        236 => Key::AuditSent,
+        237 => Key::Audit(read.number()?),
+        238 => Key::AuditId(u128::from_be_bytes(read.take()?)),
         _ => return None,
     };
     read.0.is_empty().then_some(key)

@@ -3,6 +3,7 @@
 //! Nodes build their routes from the table, so a route without a row does not exist, and a row without a handler does
 //! not compile.
 
+mod audited;
 mod policy;
 mod right;
 mod table;
@@ -12,6 +13,7 @@ use std::{collections::BTreeMap, sync::LazyLock};
 use http::Method;
 
 pub use self::{
+    audited::Audited,
     policy::{Placement, Policy, Retry, Route, Rpc, ServiceLevel, Surface},
     right::Right,
     table::Operation,

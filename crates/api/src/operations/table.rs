@@ -343,6 +343,12 @@ operations! {
     DegradeDurability: Api, ClusterManage,
         http(POST "/v1/standby/degrade", Local, Idempotent, Counted);
 
+    // The audit log.
+    ListAuditLog: Api, AuditRead,
+        http(GET "/v1/audit", Local, Read, Counted);
+    VerifyAuditLog: Api, AuditRead,
+        http(GET "/v1/audit/verify", Local, Read, Counted);
+
     // The node itself.
     GetStatus: Api, StatusRead,
         http(GET "/v1/status", Nearest, Read, Counted);

@@ -22,6 +22,7 @@ use super::{
     measure::{MeasuredCall, SESSIONS},
 };
 use crate::{
+    audit::{Protocol, Trail},
     caller::{Ending, WhileValid, authenticate},
     decoding::{self, Metered},
     pipeline::Admission,
@@ -75,6 +76,12 @@ impl Services {
         let caller = authenticate((&gateway.tokens, &gateway.edge), headers, connection, address).await;
         let mut admission = Admission::new(caller, &request, operation, true);
         let admitted = admission.admit(gateway, &mut request, address);
+        let mut trail =
+            Trail::new(gateway, &request, (Protocol::Grpc, operation), (admission.caller(), address));
+        let admitted = match &mut trail {
+            Some(trail) if admitted.is_ok() => trail.begin(request.extensions_mut(), None).await,
+            _ => admitted,
+        };
         let tenant = admission.tenant().unwrap_or_default();
         let measured = MeasuredCall::begin(gateway, tenant, rpc, &mut request);
         let streaming = admission.revocable().filter(|_| operation.is_some_and(is_stream));
@@ -107,6 +114,9 @@ impl Services {
                 .map(|body| Body::new(WhileValid::new(body, &gateway.tokens, caller, refusal_in_trailers)));
         }
         admission.add_headers(response.headers_mut());
+        if let Some(trail) = &mut trail {
+            trail.end(response.status().as_u16(), response.headers()).await;
+        }
         if let Some(measured) = measured {
             measured.end(&response);
         }

@@ -19,6 +19,7 @@ use tokio::time::Instant;
 
 use super::large;
 use crate::{
+    audit::{Protocol, Trail},
     caller::{Ending, WhileValid, authenticate},
     decoding::{self, Metered},
     pipeline::{About, Admission, Waited},
@@ -45,11 +46,20 @@ pub(super) async fn admit_and_measure(
     let mut admission = Admission::new(caller, &request, operation, false);
     let admitted =
         gateway.edge.check(&request).and_then(|()| admission.admit(&gateway, &mut request, address));
+    let mut trail =
+        Trail::new(&gateway, &request, (Protocol::Http, operation), (admission.caller(), address));
+    let admitted = match &mut trail {
+        Some(trail) if admitted.is_ok() => trail.begin_with_body(&mut request).await,
+        _ => admitted,
+    };
     let mut response = match admitted {
         Ok(()) => decoding::scope(run_metered(&gateway, next, request, operation)).await,
         Err(refusal) => refusal.into_response(),
     };
     admission.add_headers(response.headers_mut());
+    if let Some(trail) = &mut trail {
+        trail.end(response.status().as_u16(), response.headers()).await;
+    }
     if let Some(caller) = admission.revocable().filter(|_| response.body().size_hint().exact().is_none()) {
         // With an error, so that the client does not take what it has for the whole.
         let ending: Ending<Body> = || Err(axum::Error::new(ApiError::unauthenticated()));

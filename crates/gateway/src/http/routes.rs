@@ -11,9 +11,9 @@ use axum::{
 };
 
 use super::{
-    approvals, backups, budgets, cache, calls, changes, cluster, conversations, doctor, events, health,
-    history, large, memory, middleware, schedules, sessions, slos, standby, status, stream, system, tokens,
-    workers, workflows,
+    approvals, audit, backups, budgets, cache, calls, changes, cluster, conversations, doctor, events,
+    health, history, large, memory, middleware, schedules, sessions, slos, standby, status, stream, system,
+    tokens, workers, workflows,
 };
 use crate::state::Gateway;
 
@@ -146,6 +146,8 @@ fn handler(operation: Operation, method: MethodFilter) -> Option<MethodRouter<Ar
         Operation::DeleteCheckpoint => on(method, backups::remove),
         Operation::GetCheckpointFile => on(method, backups::file),
         Operation::DegradeDurability => on(method, standby::degrade),
+        Operation::ListAuditLog => on(method, audit::list),
+        Operation::VerifyAuditLog => on(method, audit::verify),
         Operation::GetStatus => on(method, status::get),
         Operation::GetDashboard => on(method, system::dashboard),
         Operation::GetDashboardFile => on(method, system::dashboard_file),

@@ -3,6 +3,7 @@
 mod admission;
 mod alert;
 mod approval;
+mod audit;
 mod chunk;
 mod command;
 mod common;
@@ -160,6 +161,7 @@ pub fn command_len(command: &Command) -> usize {
         Command::Redispatch(steps) | Command::Suspect { steps, .. } => steps.len() * 32,
         Command::Archived(sessions) => sessions.len() * 36,
         Command::Unreferenced { definitions, .. } => definitions.len() * 34,
+        Command::Audit(update) => audit::update_len(update),
         Command::PutChunk(chunk) => chunk.stored().len(),
         Command::Signal { payload, .. } => payload.len(),
         Command::Approve { approval, .. } => match &approval.decision {

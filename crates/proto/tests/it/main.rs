@@ -7,6 +7,7 @@
 
 mod admission;
 mod approvals;
+mod audit;
 mod chunks;
 mod conversations;
 mod events;

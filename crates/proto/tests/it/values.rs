@@ -236,6 +236,7 @@ pub(crate) fn commands() -> Vec<(String, Command)> {
     all.extend(imports::commands());
     all.extend(crate::tokens::commands());
     all.extend(crate::spend::commands());
+    all.extend(crate::audit::commands());
     all.extend(crate::conversations::commands(session()));
     all.into_iter().map(|command| (command_name(&command).to_owned(), command)).collect()
 }
@@ -282,6 +283,7 @@ fn command_name(command: &Command) -> &'static str {
         Command::Token(_) => "Token",
         Command::LimitTenant { .. } => "LimitTenant",
         Command::ResumeTenant { .. } => "ResumeTenant",
+        Command::Audit(_) => "Audit",
         Command::ClearCache { .. } => "ClearCache",
         Command::Memory { .. } => "Memory",
         Command::DeleteConversation { .. } => "DeleteConversation",
