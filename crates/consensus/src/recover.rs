@@ -265,6 +265,8 @@ fn sessions_of(command: &Command) -> Vec<SessionId> {
         | Command::LimitQueue { .. }
         | Command::LimitTenant { .. }
         | Command::ResumeTenant { .. }
+        | Command::Tenant { .. }
+        | Command::Tally
         | Command::ClearCache { .. }
         | Command::Memory { .. }
         | Command::DeleteConversation { .. }

@@ -14,7 +14,7 @@ use crate::{
         approve, budget, cancel, expiry, import, once, redispatch, resolve, retry, signal, stages, start,
         suspect, timers, tree,
     },
-    spend, value_len,
+    spend, tally, tenant, value_len,
 };
 
 /// Applies a command. Total: every input has an outcome, identical on every replica.
@@ -89,6 +89,11 @@ pub(crate) fn apply_one<T: Tables>(
         Command::LimitTenant { tenant, budget } => spend::set_budget(tables, tenant, *budget),
         Command::ResumeTenant { tenant } => {
             spend::resume(tables, now, tenant, effects);
+            Ok(Outcome::Done)
+        }
+        Command::Tenant { tenant: name, update } => tenant::update(tables, now, name, update),
+        Command::Tally => {
+            tally::advance(tables);
             Ok(Outcome::Done)
         }
         Command::Finalize { machine_version } => finalize(tables, now, *machine_version),

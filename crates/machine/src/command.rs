@@ -209,6 +209,15 @@ pub enum Command {
         /// The tenant.
         tenant: String,
     },
+    /// Updates a tenant; since feature level 4. Tenants live in shard 0.
+    Tenant {
+        /// The tenant.
+        tenant: String,
+        /// The update.
+        update: crate::TenantUpdate,
+    },
+    /// Makes the shard keep tallies; since feature level 4. The leader repeats it until they are complete.
+    Tally,
     /// Raises the feature level in effect; never lowers it. Repeating it continues to build the inbox.
     Finalize {
         /// Feature level that every node of the cluster supports.

@@ -16,7 +16,7 @@ use crate::{
     chunk::lifetime::{add_holder, remove_holder},
     chunk_digests, limits,
     session::update::Update,
-    value_len,
+    tally, value_len,
 };
 
 /// How the key of a conversation's lock begins.
@@ -173,7 +173,7 @@ impl<T: Tables> Update<'_, T> {
         tables.expect_none(&key);
         tables.put(key, Row::Exchange(Box::new(added)));
         tables.put(timer(row.expires_at, row.id, (tenant, name)), Row::Present);
-        tables.put(Key::Conversation(tenant.into(), name.into()), Row::Conversation(Box::new(row)));
+        tally::put(tables, Key::Conversation(tenant.into(), name.into()), Row::Conversation(Box::new(row)));
         self.effects.push(Effect::Timer { at: row.expires_at });
     }
 }
@@ -189,7 +189,7 @@ pub(crate) fn delete(
         return Err(Refusal::WrongResolution);
     }
     if let Some(row) = read_conversation(&*tables, tenant, name).filter(|row| row.id == id) {
-        tables.delete(&Key::Conversation(tenant.into(), name.into()));
+        tally::delete(tables, &Key::Conversation(tenant.into(), name.into()));
         tables.delete(&timer(row.expires_at, id, (tenant, name)));
         tables.put(timer(now, id, (tenant, name)), Row::Present);
         effects.push(Effect::Timer { at: now });
@@ -211,7 +211,7 @@ pub(crate) fn fire_timers(tables: &mut impl Tables, now: Timestamp) -> bool {
         tables.delete(&key);
         let Key::ConversationTimer(at, id, mut number, tenant, name) = key else { continue };
         if read_conversation(&*tables, &tenant, &name).is_some_and(|row| row.id == id) {
-            tables.delete(&Key::Conversation(tenant.clone(), name.clone()));
+            tally::delete(tables, &Key::Conversation(tenant.clone(), name.clone()));
         }
         while let Some(row) = read_exchange(&*tables, id, number) {
             if removals >= REMOVALS_PER_COMMAND {

@@ -100,6 +100,8 @@ pub enum Feature {
     StagedImports,
     /// A shard counts what each tenant spends in a month, and tenants have budgets.
     TenantBudgets,
+    /// Tenants have quotas and a status, and a shard can keep tallies of what they have.
+    Quotas,
 }
 
 impl Feature {
@@ -145,6 +147,7 @@ impl Feature {
             | Self::Corrections
             | Self::StagedImports
             | Self::TenantBudgets
+            | Self::Quotas
             | Self::Archive => 4,
         }
     }

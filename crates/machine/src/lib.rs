@@ -47,6 +47,8 @@ mod spend;
 mod staging;
 mod steps;
 mod tables;
+mod tally;
+mod tenant;
 
 pub use alert::{AlertRow, AlertState};
 pub use apply::{apply, pending_effects};
@@ -105,6 +107,10 @@ pub use spend::{
 pub use steps::child_of;
 pub use tables::{
     Key, MemoryTables, MemoryTimerKind, Observation, ObservedSession, Read, Row, Tables, TimerKind,
+};
+pub use tally::{TALLIED_PER_COMMAND, Tally, TallyCursor, read_tally, tally_cursor, tenants_with_tally};
+pub use tenant::{
+    Quota, QuotaLimits, TenantRow, TenantStatus, TenantUpdate, read_tenant, tenant_ranges, tenant_rows,
 };
 
 /// JSON text, stored but never parsed by the machine, or the manifest of a large one: see [`is_chunked`].

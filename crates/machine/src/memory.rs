@@ -14,7 +14,7 @@ use crate::{
     MemoryUpdate, MemoryUsageRow, NamespaceRow, NewMemory, NewVector, Outcome, Read, Refusal, Row, ShardRow,
     Tables,
     apply::{Result, check_len},
-    limits,
+    limits, tally,
 };
 
 const HOUR_US: u64 = 3_600_000_000;
@@ -209,7 +209,7 @@ impl<'a, T: Tables> Namespace<'a, T> {
         if self.usage != MemoryUsageRow::default() {
             self.record_usage();
         }
-        self.tables.put(Key::Namespace(self.id), Row::Namespace(Box::new(self.row)));
+        tally::put(self.tables, Key::Namespace(self.id), Row::Namespace(Box::new(self.row)));
     }
 
     /// Adds this update to the current hour.
@@ -382,7 +382,7 @@ impl<'a, T: Tables> Namespace<'a, T> {
             return true;
         }
         // Timers of its records and requests remain. They have no effect once this row is gone.
-        self.tables.delete(&Key::Namespace(id));
+        tally::delete(self.tables, &Key::Namespace(id));
         false
     }
 }

@@ -110,6 +110,12 @@ pub enum Key {
     Exchange(u64, u64),
     /// When a conversation is removed: its id, the first exchange that is left, its tenant and its name.
     ConversationTimer(Timestamp, u64, u64, String, String),
+    /// The quotas and the status of a tenant. Scans rely on the order of this and the next two.
+    Tenant(String),
+    /// What a tenant has in this shard.
+    Tally(String),
+    /// How far the tallies are complete. Without it, the shard keeps none.
+    TallyCursor,
 }
 
 impl Key {
@@ -240,6 +246,12 @@ pub enum Row {
     TenantBudget(TenantBudget),
     /// Of [`Key::Spend`].
     Spend(Usage),
+    /// Of [`Key::Tenant`].
+    Tenant(Box<crate::TenantRow>),
+    /// Of [`Key::Tally`].
+    Tally(crate::Tally),
+    /// Of [`Key::TallyCursor`].
+    TallyCursor(Box<crate::TallyCursor>),
     /// Of keys that carry all their information themselves.
     Present,
 }

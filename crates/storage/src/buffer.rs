@@ -94,9 +94,10 @@ pub(crate) enum StoredRow {
     Unknown,
 }
 
-/// Whether a key without a row is looked up often: every start looks for the mark of its definition.
+/// Whether a key without a row is looked up often: every start looks for the mark of its definition, and every
+/// change of a session for the cursor of the tallies.
 fn is_often_missed(key: &Key) -> bool {
-    matches!(key, Key::Unreferenced(_))
+    matches!(key, Key::Unreferenced(_) | Key::TallyCursor)
 }
 
 /// The first 16 bytes as a number, padded with zeros.

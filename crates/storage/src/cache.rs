@@ -143,7 +143,9 @@ fn source_len(row: &Row) -> usize {
 
 /// Whether a row is worth caching, because the next commands or steps of its session read it again.
 pub(crate) fn is_hot(key: &Key) -> bool {
-    matches!(key, Key::Shard | Key::Spend(..)) || is_catalog_key(key) || session_of(key).is_some()
+    matches!(key, Key::Shard | Key::Spend(..) | Key::Tally(_) | Key::TallyCursor)
+        || is_catalog_key(key)
+        || session_of(key).is_some()
 }
 
 /// The session whose commands read a row, if those of no other do.
@@ -158,7 +160,7 @@ pub(crate) fn session_of(key: &Key) -> Option<SessionId> {
 
 /// Whether a row belongs to the catalog, which rarely changes.
 pub(crate) fn is_catalog_key(key: &Key) -> bool {
-    matches!(key, Key::Definition(_) | Key::Workflow(..) | Key::TenantBudget(_))
+    matches!(key, Key::Definition(_) | Key::Workflow(..) | Key::TenantBudget(_) | Key::Tenant(_))
 }
 
 fn is_small(row: &Row) -> bool {

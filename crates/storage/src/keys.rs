@@ -60,6 +60,9 @@ enum Tag {
     Conversation = 45,
     Exchange = 46,
     ConversationTimer = 47,
+    Tenant = 220,
+    Tally = 221,
+    TallyCursor = 222,
 }
 
 /// Key prefix of one incarnation of a shard.
@@ -182,6 +185,9 @@ pub(crate) fn append_key(out: &mut Vec<u8>, key: &Key) {
         Key::ConversationTimer(at, id, next, tenant, name) => {
             out.tag(Tag::ConversationTimer).number(at.0).number(*id).number(*next).text(tenant).text(name)
         }
+        Key::Tenant(tenant) => out.tag(Tag::Tenant).text(tenant),
+        Key::Tally(tenant) => out.tag(Tag::Tally).text(tenant),
+        Key::TallyCursor => out.tag(Tag::TallyCursor),
         Key::InboxCursor(id, step) => out.tag(Tag::InboxCursor).session(*id).step(*step),
         Key::Inbox(tenant, since, id, step) => {
             out.tag(Tag::Inbox).text(tenant).number(since.0).session(*id).step(*step)
@@ -266,6 +272,9 @@ pub fn decode_key(bytes: &[u8]) -> Option<Key> {
             let at = Timestamp(read.number()?);
             Key::ConversationTimer(at, read.number()?, read.number()?, read.text()?, read.text()?)
         }
+        220 => Key::Tenant(read.text()?),
+        221 => Key::Tally(read.text()?),
+        222 => Key::TallyCursor,
         _ => return None,
     };
     read.0.is_empty().then_some(key)

@@ -470,9 +470,14 @@ impl std::fmt::Debug for Group {
 
 /// Whether followers must learn of a command at once, because they act on its rows without asking the leader.
 fn is_urgent(command: &Command) -> bool {
-    use Command::{ApplyWorkflow, ClearCache, Finalize, LimitQueue, LimitTenant};
+    use Command::{ApplyWorkflow, ClearCache, Finalize, LimitQueue, LimitTenant, Tenant};
     matches!(
         command,
-        ApplyWorkflow { .. } | ClearCache { .. } | Finalize { .. } | LimitQueue { .. } | LimitTenant { .. }
+        ApplyWorkflow { .. }
+            | ClearCache { .. }
+            | Finalize { .. }
+            | LimitQueue { .. }
+            | LimitTenant { .. }
+            | Tenant { .. }
     )
 }

@@ -121,6 +121,8 @@ impl Command {
             | Self::LimitQueue { .. }
             | Self::LimitTenant { .. }
             | Self::ResumeTenant { .. }
+            | Self::Tenant { .. }
+            | Self::Tally
             | Self::Finalize { .. }
             | Self::BeginEpoch { .. }
             | Self::SetDegraded(_)

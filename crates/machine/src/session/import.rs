@@ -14,7 +14,7 @@ use crate::{
     replay,
     session::update::Update,
     staging::is_staged,
-    value_len,
+    tally, value_len,
 };
 
 pub(crate) fn import<T: Tables>(
@@ -130,7 +130,7 @@ pub(super) fn publish<T: Tables>(
         }
         _ => {}
     }
-    tables.put(key, row);
+    tally::put(tables, key, row);
 }
 
 /// Marks the point from which the session is independent. Unless it has ended, it counts as created now, with the

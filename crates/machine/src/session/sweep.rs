@@ -10,6 +10,7 @@ use crate::{
     limits,
     session::{admission::unlock, tree::keep_for_parent},
     staging::{remove_import, staged_keys},
+    tally,
 };
 
 /// Removes rows of a session. If some remain, a timer is due at once, and the result is true.
@@ -37,7 +38,7 @@ pub(crate) fn sweep<T: Tables>(
         tables.delete(&Key::Idempotency(row.tenant.clone(), idempotency.lock_key, idempotency.key));
     }
     tables.delete(&Key::ByTenant(row.tenant, u64::MAX - row.created_at.0, id));
-    tables.delete(&Key::Session(id));
+    tally::delete(tables, &Key::Session(id));
     false
 }
 

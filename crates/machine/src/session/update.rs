@@ -8,7 +8,7 @@ use crate::{
     Definition, Effect, Event, EventData, Failure, FailureClass, Key, Node, NodeKind, Observation,
     ObservedSession, OutputRef, PendingRow, Refusal, Row, SessionError, SessionRow, SessionStatus,
     SessionUsage, StepDetail, StepRow, StepStatus, Tables, TimerKind, Value, Wait, Work, event_digest,
-    session::admission::pass_on,
+    session::admission::pass_on, tally,
 };
 
 /// Changes to one session. Only [`Update::finish`] writes the session's own row, so every refusal must come
@@ -99,7 +99,7 @@ impl<'a, T: Tables> Update<'a, T> {
         let has_left = self.row.status.is_ended() || self.row.status == SessionStatus::Queued;
         let lock = self.row.admission.lock.as_ref().filter(|_| has_left);
         let lock = lock.map(|lock| (self.row.tenant.clone(), lock.key.clone()));
-        self.tables.put(Key::Session(self.id), Row::Session(Arc::new(self.row)));
+        tally::put(self.tables, Key::Session(self.id), Row::Session(Arc::new(self.row)));
         (self.tables, self.effects, lock)
     }
 

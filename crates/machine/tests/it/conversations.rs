@@ -44,11 +44,14 @@ impl Shard {
         };
         shard.run(Command::Finalize { machine_version: MACHINE_VERSION }).unwrap();
         shard.run(Command::PutDefinition(definition)).unwrap();
+        shard.run(Command::Tally).unwrap();
         shard
     }
 
     fn run(&mut self, command: Command) -> Result<Outcome, Refusal> {
-        match apply(&mut self.tables, &Input { now: self.now, command }).outcome {
+        let output = apply(&mut self.tables, &Input { now: self.now, command });
+        crate::tenants::check_tallies(&self.tables);
+        match output.outcome {
             Outcome::Refused(refusal) => Err(refusal),
             outcome => Ok(outcome),
         }

@@ -20,5 +20,6 @@ mod script;
 mod spend;
 mod stages;
 mod tasks;
+mod tenants;
 mod tree_changes;
 mod trees;

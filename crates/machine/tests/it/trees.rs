@@ -16,6 +16,7 @@ use crate::{
     invariants::Change,
     spend::{spend_only_grows_in_a_month, the_index_is_what_waits_for_the_tenant},
     stages::{check_stages_equal_one_command, history},
+    tenants::check_tallies,
 };
 
 const WORKFLOWS: [&str; 7] = [
@@ -281,6 +282,7 @@ impl World {
             12 => self.fail(work?, FailureClass::Transient),
             13 => self.fail(work?, FailureClass::Permanent),
             14 => Command::ResumeTenant { tenant: "t".into() },
+            15 => Command::Tally,
             _ => self.succeed(work?, 3, usize::from(how) % 6),
         })
     }
@@ -320,6 +322,7 @@ proptest! {
             for invariant in INVARIANTS {
                 invariant(&Change { before: &before, input: &input, output: &output, after: &world.tables });
             }
+            check_tallies(&world.tables);
         }
         world.check_replays();
         for (id, _) in sessions(&world.tables).take(2) {

@@ -14,7 +14,7 @@ use super::{
         to_digest, to_durability, to_failure, to_idempotency, to_labels, to_limits, to_ownership, to_report,
         to_saved_result, to_session, to_step, to_step_option, to_u16, to_u128, to_unclean_end, unclean_end,
     },
-    conversation, definition, history, import, memory, missing, schedule, spend, tree,
+    conversation, definition, history, import, memory, missing, schedule, spend, tenant, tree,
 };
 use crate::{
     envelope::Error,
@@ -117,6 +117,8 @@ pub(super) fn encode(command: &Command) -> storage::Command {
             budget: budget.map(spend::encode_budget),
         }),
         Command::ResumeTenant { tenant } => Kind::ResumeTenant(tenant.clone()),
+        Command::Tenant { tenant: name, update } => Kind::UpdateTenant(tenant::encode_update(name, update)),
+        Command::Tally => Kind::Tally(storage::Empty {}),
         Command::ClearCache { tenant } => Kind::ClearCache(storage::ClearCache { tenant: tenant.clone() }),
         Command::Memory { tenant, namespace, update } => Kind::UpdateMemory(storage::UpdateMemory {
             tenant: tenant.clone(),
@@ -326,6 +328,8 @@ pub(super) fn decode(command: storage::Command) -> Result<Command, Error> {
             Command::LimitTenant { tenant: limit.tenant, budget: limit.budget.map(spend::decode_budget) }
         }
         Kind::ResumeTenant(tenant) => Command::ResumeTenant { tenant },
+        Kind::UpdateTenant(update) => tenant::decode_update(update)?,
+        Kind::Tally(_) => Command::Tally,
         Kind::ClearCache(clear) => Command::ClearCache { tenant: clear.tenant },
         Kind::UpdateMemory(of) => Command::Memory {
             tenant: of.tenant,

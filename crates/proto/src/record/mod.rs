@@ -16,6 +16,7 @@ mod row;
 mod schedule;
 mod spend;
 mod steps;
+mod tenant;
 mod tree;
 
 use bytes::Bytes;
@@ -200,6 +201,8 @@ pub fn command_len(command: &Command) -> usize {
         | Command::LimitQueue { .. }
         | Command::LimitTenant { .. }
         | Command::ResumeTenant { .. }
+        | Command::Tenant { .. }
+        | Command::Tally
         | Command::ClearCache { .. }
         | Command::Finalize { .. }
         | Command::BeginEpoch { .. }

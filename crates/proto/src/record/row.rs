@@ -16,7 +16,7 @@ use super::{
         to_digest, to_durability, to_failure, to_idempotency, to_labels, to_limits, to_optional_u128,
         to_ownership, to_session, to_step_option, to_usage, usage,
     },
-    conversation, definition, event, import, memory, missing, schedule, spend, steps, tree,
+    conversation, definition, event, import, memory, missing, schedule, spend, steps, tenant, tree,
 };
 use crate::{
     envelope::{self, Error, Kind},
@@ -101,6 +101,9 @@ pub(super) fn encode(row: &Row, out: &mut Vec<u8>) {
         Row::Import(row) => seal(out, &import::encode_row(row)),
         Row::TenantBudget(budget) => seal(out, &spend::encode_budget(*budget)),
         Row::Spend(spent) => seal(out, &usage(*spent)),
+        Row::Tenant(row) => seal(out, &tenant::encode_row(row)),
+        Row::Tally(tally) => seal(out, &tenant::encode_tally(*tally)),
+        Row::TallyCursor(cursor) => seal(out, &tenant::encode_cursor(cursor)),
         Row::Present => seal(out, &Empty {}),
     }
 }
@@ -181,6 +184,9 @@ pub(super) fn decode(key: &Key, bytes: &[u8]) -> Result<Row, Error> {
         Key::Import(_) => Row::Import(Box::new(import::decode_row(unseal(bytes)?)?)),
         Key::TenantBudget(_) => Row::TenantBudget(spend::decode_budget(unseal(bytes)?)),
         Key::Spend(..) => Row::Spend(to_usage(Some(unseal(bytes)?))),
+        Key::Tenant(_) => Row::Tenant(Box::new(tenant::decode_row(unseal(bytes)?)?)),
+        Key::Tally(_) => Row::Tally(tenant::decode_tally(unseal(bytes)?)),
+        Key::TallyCursor => Row::TallyCursor(Box::new(tenant::decode_cursor(unseal(bytes)?)?)),
         Key::Staged(_, inner) => decode(inner, bytes)?,
         Key::Listener(..)
         | Key::ChunkTimer(..)

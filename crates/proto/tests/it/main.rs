@@ -16,6 +16,7 @@ mod rows;
 mod schedules;
 mod sdks;
 mod spend;
+mod tenants;
 mod trees;
 mod values;
 

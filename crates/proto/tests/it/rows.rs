@@ -201,6 +201,7 @@ pub(crate) fn rows() -> Vec<(String, Key, Row)> {
     all.extend(imports::rows(&session_row));
     all.extend(crate::spend::rows());
     all.extend(crate::conversations::rows(session()));
+    all.extend(crate::tenants::rows(session()));
     let named = |(key, row): (Key, Row)| {
         let name = match &row {
             Row::Shard(_) => "Shard".to_owned(),
@@ -234,6 +235,9 @@ pub(crate) fn rows() -> Vec<(String, Key, Row)> {
             Row::Import(_) => "Import".to_owned(),
             Row::TenantBudget(_) => "TenantBudget".to_owned(),
             Row::Spend(_) => "Spend".to_owned(),
+            Row::Tenant(_) => "Tenant".to_owned(),
+            Row::Tally(_) => "Tally".to_owned(),
+            Row::TallyCursor(_) => "TallyCursor".to_owned(),
             Row::Present => "Present".to_owned(),
         };
         (name, key, row)

@@ -236,6 +236,7 @@ pub(crate) fn commands() -> Vec<(String, Command)> {
     all.extend(imports::commands());
     all.extend(crate::spend::commands());
     all.extend(crate::conversations::commands(session()));
+    all.extend(crate::tenants::commands());
     all.into_iter().map(|command| (command_name(&command).to_owned(), command)).collect()
 }
 
@@ -280,6 +281,8 @@ fn command_name(command: &Command) -> &'static str {
         Command::LimitQueue { .. } => "LimitQueue",
         Command::LimitTenant { .. } => "LimitTenant",
         Command::ResumeTenant { .. } => "ResumeTenant",
+        Command::Tenant { .. } => "Tenant",
+        Command::Tally => "Tally",
         Command::ClearCache { .. } => "ClearCache",
         Command::Memory { .. } => "Memory",
         Command::DeleteConversation { .. } => "DeleteConversation",

@@ -104,6 +104,9 @@ fn session_key() -> impl Strategy<Value = Key> {
         session().prop_map(Key::Queued),
         session().prop_map(Key::Import),
         text().prop_map(Key::TenantBudget),
+        text().prop_map(Key::Tenant),
+        text().prop_map(Key::Tally),
+        Just(Key::TallyCursor),
         (text(), 0u64..3, session()).prop_map(|(tenant, at, id)| Key::TenantPause(tenant, Timestamp(at), id)),
         (0u64..3, text()).prop_map(|(month, tenant)| Key::Spend(Month(month), tenant)),
         (session(), session(), step())

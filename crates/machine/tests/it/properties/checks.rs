@@ -102,6 +102,9 @@ impl World {
                 | Key::QueueLimit(..)
                 | Key::TenantBudget(_)
                 | Key::Spend(..)
+                | Key::Tenant(_)
+                | Key::Tally(_)
+                | Key::TallyCursor
                 | Key::InboxCursor(..)
                 | Key::NamespaceName(..)
                 | Key::Namespace(_)
