@@ -114,7 +114,7 @@ impl Local {
             groups: Arc::new(node.groups().clone()),
             sweep: Duration::from_secs(3_600),
             files: Arc::default(),
-            children: Arc::default(),
+            admission: Arc::default(),
             tenants: Arc::default(),
             tools: Arc::default(),
         };

@@ -29,7 +29,7 @@ pub const REMOVE: Endpoint<(), (), Done> = Endpoint::new(Operation::RemoveBudget
 
 pub(crate) const ENDPOINTS: &[&dyn Describe] = &[&LIST, &SET, &REMOVE];
 
-fn tenant_schema() -> Schema {
+pub(crate) fn tenant_schema() -> Schema {
     json_schema!({"type": "string", "minLength": 1, "maxLength": NAME_BYTES_MAX})
 }
 

@@ -61,6 +61,8 @@ codes! {
     TOO_LARGE = "too_large", 413, "A value is larger than its limit. The detail names both.";
     OVERLOADED = "overloaded", 429, "Too many requests are waiting. Retry after `Retry-After` seconds.";
     CAPACITY_EXCEEDED = "capacity_exceeded", 429, "A limit in `[capacity]` of the configuration is reached. The detail names it. Retry after `Retry-After` seconds, if that is given.";
+    QUOTA_EXCEEDED = "quota_exceeded", 429, "The tenant has reached one of its quotas. The detail names it, its use and when it has room again. Retry after `Retry-After` seconds, if that is given.";
+    TENANT_SUSPENDED = "tenant_suspended", 403, "An administrator has suspended or deleted the tenant. The detail says when, and what it may still do.";
     RATE_LIMITED = "rate_limited", 429, "The tenant or the client address has exceeded its request rate. Retry after `Retry-After` seconds; `RateLimit` reports the remaining quota.";
     WRITES_STOPPED = "writes_stopped", 507, "The node accepts no writes, for example because its disk is full. No data was lost; writes resume automatically.";
     STANDBY = "standby", 421, "This cluster is a standby. Send the request to the cluster that owns the sessions; `GET /v1/standby` shows the state of both.";

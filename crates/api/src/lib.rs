@@ -37,6 +37,7 @@ pub mod slos;
 pub mod standby;
 pub mod stream;
 pub mod system;
+pub mod tenants;
 mod text;
 #[cfg(feature = "transport")]
 mod transport;

@@ -9,7 +9,7 @@ use crate::{
     endpoint::{Describe, Schemas},
     events, health, history, memory,
     operations::{Operation, Placement},
-    queues, router, schedules, sessions, slos, standby, stream, system, workflows,
+    queues, router, schedules, sessions, slos, standby, stream, system, tenants, workflows,
 };
 
 /// [`document`] as the text that nodes serve at `/openapi.json`. A test keeps the file of that name equal to it.
@@ -32,6 +32,7 @@ const RESOURCES: &[(&str, &[&dyn Describe])] = &[
     ("Memory", memory::ENDPOINTS),
     ("Workers and queues", queues::ENDPOINTS),
     ("Budgets of tenants", budgets::ENDPOINTS),
+    ("Quotas and status of tenants", tenants::ENDPOINTS),
     ("Cache", cache::ENDPOINTS),
     ("Service levels", slos::ENDPOINTS),
     ("Clusters", cluster::ENDPOINTS),

@@ -91,6 +91,9 @@ enum Command {
     /// Show what tenants spend on models in a month, and limit it.
     #[command(subcommand)]
     Budgets(commands::tenant_budgets::Command),
+    /// Show and set the quotas of tenants, and suspend or delete them.
+    #[command(subcommand)]
+    Tenants(commands::tenants::Command),
     /// Show and clear the cache of model answers.
     #[command(subcommand)]
     Cache(commands::cache::Command),
@@ -224,6 +227,7 @@ async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Regions(command) => commands::regions::run(command).await,
         Command::Sla(command) => commands::sla::run(command).await,
         Command::Budgets(command) => commands::tenant_budgets::run(command).await,
+        Command::Tenants(command) => commands::tenants::run(command).await,
         Command::Cache(command) => commands::cache::run(command).await,
         Command::Memory(command) => commands::memory::run(command).await,
         Command::Conversations(command) => commands::conversations::run(command).await,

@@ -71,8 +71,8 @@ pub struct Services {
     pub sweep: Duration,
     /// Limits the items of a map of files.
     pub files: Arc<crate::files::FileLimit>,
-    /// Admits and counts child sessions.
-    pub children: Arc<crate::ChildAdmission>,
+    /// Admits the children and the records that steps add.
+    pub admission: Arc<crate::StepAdmission>,
     /// The calls under way of the tenants that have a budget.
     pub tenants: Arc<crate::TenantAccounts>,
     /// Sends HTTP requests and calls MCP servers, and has the allow-lists of tenants.

@@ -58,7 +58,7 @@ impl Fixture {
             groups: Arc::new(node.groups().clone()),
             sweep: Duration::MAX,
             files: Arc::default(),
-            children: Arc::default(),
+            admission: Arc::default(),
             tenants: Arc::default(),
             tools: Arc::default(),
         };

@@ -8,6 +8,7 @@
 //! - **Invariant:** an outcome carries the dispatch under which the work was sent.
 //! - **Not here:** HTTP handlers, regions.
 
+mod admission;
 mod cache;
 mod definitions;
 mod engine;
@@ -27,9 +28,9 @@ mod timers;
 pub mod values;
 mod work;
 
+pub use admission::{Room, StepAdmission, StepGate};
 pub use cache::{CachePolicy, RoleCachePolicy};
 pub use engine::{Engine, Services};
 pub use files::{FILES, FileLimit};
 pub use guard::Guard;
 pub use spend::TenantAccounts;
-pub use steps::child::{ChildAdmission, ChildGate};

@@ -178,10 +178,11 @@ impl Job {
 
 fn failure(reason: &PauseReason) -> Failure {
     let message = format!(
-        "the tenant's monthly limit of {} {} is reached: retry the session next month, or once an administrator has \
-         raised the budget",
+        "the tenant's monthly limit of {} {} is reached, with {} spent: retry the session next month, or once an \
+         administrator has raised the budget",
         reason.limit,
-        reason.unit()
+        reason.unit(),
+        reason.spent
     );
     Failure::new(FailureClass::Limit, &format!("limit_{}", reason.code), message)
 }

@@ -20,6 +20,7 @@ pub(crate) struct Waited;
 
 /// The sender of a request, and the rules that apply to it.
 pub(crate) struct Admission {
+    operation: Option<Operation>,
     surface: Surface,
     permission: Permission,
     /// An invalid token is refused only after the request has counted towards the limit of its address.
@@ -43,7 +44,7 @@ impl Admission {
             },
         };
         let principal = gateway.tokens.authenticate(auth::authorization(request.headers()));
-        Self { surface, permission, principal, buckets: None }
+        Self { operation, surface, permission, principal, buckets: None }
     }
 
     /// The tenant, if the token is valid.
@@ -70,6 +71,9 @@ impl Admission {
             principal.require(self.permission)?;
             if self.permission == Permission::Tenant {
                 principal.require_region(gateway.node.identity().region.0)?;
+                if let Some(operation) = self.operation {
+                    gateway.quotas.check_status(&principal.tenant, operation)?;
+                }
             }
             request.extensions_mut().insert(principal);
         }

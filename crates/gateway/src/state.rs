@@ -7,7 +7,7 @@ use consensus::Node;
 use edge::origin::Edge;
 use regions::Regions;
 use service::{
-    AgentMemory, Backups, Budgets, Cache, Cluster, Queues, Schedules, Sessions, WaitLimit, Workflows,
+    AgentMemory, Backups, Budgets, Cache, Cluster, Queues, Quotas, Schedules, Sessions, WaitLimit, Workflows,
 };
 use telemetry::{Exporter, Logs, Metrics, Slos, Traces};
 use tokio::sync::watch;
@@ -28,6 +28,8 @@ pub struct Gateway {
     pub queues: Arc<Queues>,
     /// The spend and the budgets of tenants.
     pub budgets: Arc<Budgets>,
+    /// The quotas and the status of tenants.
+    pub quotas: Arc<Quotas>,
     /// The cache of model answers.
     pub cache: Arc<Cache>,
     /// Members, replicas and health.

@@ -69,6 +69,7 @@ mod tests {
     fn listing(waiting: u64, running: u64, capacities: &[u32]) -> Listing {
         let worker = |capacity: &u32| WorkerEntry {
             name: "w".into(),
+            instance: String::new(),
             tenant: "t".into(),
             queues: vec!["q".into()],
             capacity: *capacity,

@@ -275,6 +275,20 @@ operations! {
     RemoveBudget: Api, Admin,
         http(DELETE "/v1/budgets/{tenant}", Everywhere, Idempotent, Counted);
 
+    // The quotas and the status of tenants.
+    GetTenant: Api, Tenant,
+        http(GET "/v1/tenant", Merged, Read, Counted);
+    ListTenants: Api, Admin,
+        http(GET "/v1/tenants", Merged, Read, Counted);
+    SetQuotas: Api, Admin,
+        http(POST "/v1/tenants/{tenant}/quotas", Everywhere, Idempotent, Counted);
+    SuspendTenant: Api, Admin,
+        http(POST "/v1/tenants/{tenant}/suspend", Everywhere, Idempotent, Counted);
+    ResumeTenant: Api, Admin,
+        http(POST "/v1/tenants/{tenant}/resume", Everywhere, Idempotent, Counted);
+    DeleteTenant: Api, Admin,
+        http(DELETE "/v1/tenants/{tenant}", Everywhere, Idempotent, Counted);
+
     // Service levels.
     GetServiceLevelHistory: Api, Tenant,
         http(GET "/v1/sla/history", Merged, Read, Counted);

@@ -39,6 +39,7 @@ pub(crate) mod start;
 mod stream;
 mod supervisor;
 pub(crate) mod tenant_budgets;
+pub(crate) mod tenants;
 pub(crate) mod up;
 mod vendors;
 pub(crate) mod workers;

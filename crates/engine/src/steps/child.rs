@@ -2,11 +2,7 @@
 //!
 //! The machine does the rest: it ends the step when the child ends, and cancels the child when the step is canceled.
 
-use std::{
-    pin::pin,
-    sync::{Arc, OnceLock, Weak},
-    time::Duration,
-};
+use std::{pin::pin, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use consensus::Group;
@@ -28,34 +24,6 @@ use crate::{
 
 /// Pause before a shard is asked again.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-
-/// What a node does about every session that starts through it.
-pub trait ChildGate: Send + Sync {
-    /// Reserves room for another session.
-    ///
-    /// # Errors
-    ///
-    /// Says which limit of the node is reached.
-    fn admit(&self) -> Result<(), String>;
-
-    /// Counts a session that has started.
-    fn count(&self);
-}
-
-/// The gate for children. It is set after the engines are created, because it belongs to a service above them.
-#[derive(Debug, Default)]
-pub struct ChildAdmission(OnceLock<Weak<dyn ChildGate>>);
-
-impl ChildAdmission {
-    /// Lets all further children pass this gate, for as long as the caller keeps it.
-    pub fn install(&self, gate: &Arc<dyn ChildGate>) {
-        self.0.get_or_init(|| Arc::downgrade(gate));
-    }
-
-    fn gate(&self) -> Option<Arc<dyn ChildGate>> {
-        self.0.get()?.upgrade()
-    }
-}
 
 /// The session that is about to start a child.
 struct Origin {
@@ -138,11 +106,9 @@ impl Job {
                 complete_input(workflow, &declared.inputs, input)?
             }
         };
-        let gate = self.context.services.children.gate();
-        if let Some(gate) = &gate {
-            // It does not wait for room, because parents that wait for their children could take all of it.
-            gate.admit().map_err(|full| Failure::new(FailureClass::Transient, "capacity_exceeded", full))?;
-        }
+        let gate = self.context.services.admission.gate();
+        // It does not wait for room, because parents that wait for their children could take all of it.
+        let _room = gate.as_ref().map(|gate| gate.admit_child(&origin.tenant)).transpose()?;
         let started_at = self.context.services.clock.wall();
         let child = ChildStart {
             session: SessionId::mint(session.region(), session.shard(), started_at, random::any()),
@@ -161,7 +127,7 @@ impl Job {
             tokio::time::sleep(RETRY_PAUSE).await;
         }
         if let Some(gate) = gate.filter(|_| self.context.group.latest().session(child.session).is_some()) {
-            gate.count();
+            gate.count_child();
         }
         Ok(Plan::Gone)
     }

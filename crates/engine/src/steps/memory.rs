@@ -107,7 +107,11 @@ impl Job {
 
     /// Updates a namespace, so that the update lasts as long as the session's own state.
     async fn update(&self, namespace: &Namespace, of: MemoryUpdate) -> Result<(), Failure> {
+        let Namespace { group, tenant, name } = namespace;
+        let gate = self.context.services.admission.gate();
+        let room = gate.map(|gate| gate.admit_records(group, (tenant, name), &of)).transpose()?;
         update(namespace, of).await?;
+        drop(room);
         let session = self.context.group.latest().session(self.work.session);
         if session.is_some_and(|session| session.durability == Durability::Geo) {
             while !namespace.group.until_copied(Timestamp(u64::MAX)).await.may_proceed() {

@@ -58,6 +58,7 @@ impl WorkerService for Service {
         };
         let takes_large = hello.large_values;
         let hello = check(tenant, hello, &self.gateway.node)?;
+        let _turn = self.gateway.quotas.admit_worker(&hello.tenant, &hello.instance).await?;
         let pool = self.gateway.queues.workers().pool();
         let capacity = hello.capacity;
         let Some((connection, orders)) = pool.connect(hello) else {

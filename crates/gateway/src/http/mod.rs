@@ -23,6 +23,7 @@ mod slos;
 mod standby;
 mod stream;
 mod system;
+mod tenants;
 mod workers;
 mod workflows;
 

@@ -12,7 +12,7 @@ use axum::{
 
 use super::{
     approvals, backups, budgets, cache, calls, changes, cluster, conversations, doctor, events, health,
-    history, large, memory, middleware, schedules, sessions, slos, standby, stream, system, workers,
+    history, large, memory, middleware, schedules, sessions, slos, standby, stream, system, tenants, workers,
     workflows,
 };
 use crate::state::Gateway;
@@ -119,6 +119,12 @@ fn handler(operation: Operation, method: MethodFilter) -> Option<MethodRouter<Ar
         Operation::ListBudgets => on(method, budgets::list),
         Operation::SetBudget => on(method, budgets::set),
         Operation::RemoveBudget => on(method, budgets::remove),
+        Operation::GetTenant => on(method, tenants::get),
+        Operation::ListTenants => on(method, tenants::list),
+        Operation::SetQuotas => on(method, tenants::set),
+        Operation::SuspendTenant => on(method, tenants::suspend),
+        Operation::ResumeTenant => on(method, tenants::resume),
+        Operation::DeleteTenant => on(method, tenants::delete),
         Operation::SetQueue => on(method, workers::set_queue),
         Operation::GetServiceLevelHistory => on(method, slos::history),
         Operation::GetPrometheusRules => on(method, slos::rules),

@@ -73,6 +73,7 @@ fn merge_lists(operation: Option<Operation>, lists: Vec<(&str, Value)>, target: 
         Operation::ListWorkers => totals::concatenate(lists, "workers"),
         Operation::ListAlerts => totals::concatenate(lists, "alerts"),
         Operation::ListBudgets => totals::concatenate(lists, "budgets"),
+        Operation::GetTenant | Operation::ListTenants => totals::concatenate(lists, "tenants"),
         Operation::ListQueues => totals::queues(lists),
         _ => pages::merge_pages(lists.into_iter().map(|(_, page)| page).collect(), target),
     }

@@ -1,4 +1,4 @@
-//! Merges the lists that have no pages: workers, alerts, budgets and queues.
+//! Merges the lists that have no pages: workers, alerts, budgets, tenants and queues.
 
 use std::collections::BTreeMap;
 

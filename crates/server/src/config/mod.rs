@@ -21,6 +21,7 @@ mod node;
 mod otel;
 mod partner;
 mod provider;
+mod quotas;
 mod redis;
 #[cfg(test)]
 mod reference;
@@ -59,6 +60,7 @@ pub use node::Node;
 pub use partner::Partner;
 pub use provider::{Price, Provider, Wire};
 pub(crate) use provider::{default_circuit_failures, default_circuit_seconds};
+pub use quotas::Quotas;
 pub use redis::Redis;
 pub use router::{Region, Router};
 pub use scrub::Scrub;
@@ -140,6 +142,9 @@ pub struct Config {
     pub limits: Limits,
     /// Limits on sessions and resources.
     pub capacity: Capacity,
+    /// The default quotas of tenants.
+    #[serde(skip_serializing_if = "Quotas::is_default")]
+    pub quotas: Quotas,
     /// Resource limits for evaluating the texts of workflows.
     pub evaluation: Evaluation,
     /// Trace export. Without it or `OTEL_*` variables, no traces are sent.

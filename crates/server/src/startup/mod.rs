@@ -259,6 +259,7 @@ fn spawn_periodic_tasks(
     }
     tasks.extend(upkeep::spawn(config, gateway));
     tasks.push(tokio::spawn(Arc::clone(&gateway.schedules).run(stopping())));
+    tasks.push(tokio::spawn(Arc::clone(&gateway.quotas).run(stopping())));
     let alerts = Arc::clone(&gateway.exporter.alerts);
     tasks.push(tokio::spawn(alerts.run(options, notifier, stopping())));
     if let Some(tls) = tls {

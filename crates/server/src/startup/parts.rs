@@ -49,6 +49,10 @@ pub(super) fn gateway(
     let wait_limit = WaitLimit::new(config.http.waiting_per_tenant);
     let files = Arc::clone(&services.files);
     let capacity = Arc::new(Capacity::new(&config.capacity.options(), files, &config.node.data_dir));
+    let budgets = Arc::new(service::Budgets::new(shards.clone()));
+    let workers = Arc::clone(&services.workers);
+    let quotas =
+        Arc::new(service::Quotas::new(shards.clone(), Arc::clone(&budgets), workers, config.quotas.limits()));
 
     let workflows =
         Arc::new(Workflows::new(shards.clone(), services, config.roles.keys().cloned().collect()));
@@ -57,6 +61,7 @@ pub(super) fn gateway(
         wait_limit: wait_limit.clone(),
         stopping: stopping.clone(),
         started: metrics.sessions_started.clone(),
+        quotas: Arc::clone(&quotas),
     };
     let sessions = Arc::new(Sessions::new(
         shards.clone(),
@@ -66,10 +71,14 @@ pub(super) fn gateway(
         options,
     ));
     let schedules = Arc::new(Schedules::new(shards.clone(), Arc::clone(&sessions)));
-    let memory =
-        AgentMemory::new(shards.clone(), Arc::clone(&services.memory), wait_limit.clone(), stopping.clone());
+    let memory = AgentMemory::new(
+        shards.clone(),
+        Arc::clone(&services.memory),
+        Arc::clone(&quotas),
+        wait_limit.clone(),
+        stopping.clone(),
+    );
     let queues = Arc::new(Queues::new(shards.clone(), Arc::clone(&services.workers)));
-    let budgets = Arc::new(service::Budgets::new(shards.clone()));
     let cache = Arc::new(Cache::new(shards.clone(), Arc::clone(&services.router), redis.clone()));
     let backups =
         Arc::new(Backups::new(shards.clone(), serde_json::to_value(config.redacted()).unwrap_or_default()));
@@ -86,6 +95,7 @@ pub(super) fn gateway(
         workflows: Arc::clone(&workflows),
         queues: Arc::clone(&queues),
         budgets: Arc::clone(&budgets),
+        quotas: Arc::clone(&quotas),
         backups: Arc::clone(&backups),
         regions: regions.clone(),
         providers: Arc::clone(&services.router),
@@ -103,6 +113,7 @@ pub(super) fn gateway(
         memory: Arc::new(memory),
         queues,
         budgets,
+        quotas,
         cache,
         cluster,
         backups,
@@ -192,7 +203,7 @@ pub(super) async fn services(
         groups,
         sweep,
         files,
-        children: Arc::default(),
+        admission: Arc::default(),
         tenants: Arc::default(),
         tools,
     })

@@ -20,7 +20,7 @@ use memory::{Memory, Namespace};
 use storage::View;
 use tokio::{sync::watch, time::Instant};
 
-use crate::{errors, shards::Shards, waits::WaitLimit};
+use crate::{errors, quotas::Quotas, shards::Shards, waits::WaitLimit};
 
 /// Size of the contents at which a page or the result of a search ends, in bytes. gRPC clients take responses of up to
 /// 4 MiB unless told otherwise.
@@ -45,6 +45,7 @@ fn request() -> MemoryRequest {
 pub struct AgentMemory {
     shards: Shards,
     memory: Arc<Memory>,
+    quotas: Arc<Quotas>,
     wait_limit: WaitLimit,
     stopping: watch::Receiver<bool>,
 }
@@ -55,10 +56,11 @@ impl AgentMemory {
     pub fn new(
         shards: Shards,
         memory: Arc<Memory>,
+        quotas: Arc<Quotas>,
         wait_limit: WaitLimit,
         stopping: watch::Receiver<bool>,
     ) -> Self {
-        Self { shards, memory, wait_limit, stopping }
+        Self { shards, memory, quotas, wait_limit, stopping }
     }
 
     /// The tenant's namespaces, by name. A page begins after the namespace `after`.
@@ -140,6 +142,7 @@ impl AgentMemory {
         }
         let group = self.group_of_memory(tenant, name)?;
         self.shards.check_level(group, Feature::Memory.level(), "agent memory needs").await?;
+        let _reservation = self.quotas.admit_update(group, (tenant, name), &update)?;
         let (tenant, namespace) = (tenant.to_owned(), name.to_owned());
         self.shards.propose(group, Command::Memory { tenant, namespace, update }).await.map(drop)
     }
@@ -243,6 +246,8 @@ impl AgentMemory {
         let found = machine::namespace(&view, tenant, from);
         view.check().map_err(errors::storage)?;
         let (id, row) = found.ok_or_else(|| ApiError::not_found(format!("namespace {from:?}")))?;
+        // Each page is admitted again, but a copy that cannot be complete should not begin.
+        drop(self.quotas.admit_records(tenant, row.records)?);
         self.update_memory(tenant, to, MemoryUpdate::Configure(row.policy)).await?;
         let (mut next, end) = (String::new(), Key::Memory(NamespaceId(id.0 + 1), String::new()));
         loop {

@@ -214,8 +214,7 @@ impl Schedules {
         let mut prepared =
             self.sessions.prepare(tenant, id, (schedule.workflow.clone(), &definition), &mut start)?;
         prepared.admission = self.sessions.admission(group, &begin).await?;
-        self.sessions.capacity.admit(self.shards.node())?;
-        self.sessions.check_durability(prepared.durability)?;
+        let _reservation = self.sessions.admit(tenant, prepared.durability)?;
         let command = command(SlotAction::Start(Box::new(prepared)));
         let outcome = self.sessions.propose_start(group, definition, command).await?;
         Ok(matches!(outcome, Outcome::Started { created: true, .. }))

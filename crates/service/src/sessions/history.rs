@@ -159,8 +159,7 @@ impl Sessions {
         mut history: History,
         id: Option<SessionId>,
     ) -> Result<Started> {
-        self.capacity.admit(self.shards.node())?;
-        self.check_durability(durability)?;
+        let _reservation = self.admit(tenant, durability)?;
         history.limits = self.capacity.capped(history.limits);
         let id = id.unwrap_or_else(|| self.mint_id(None));
         let group = self.shards.group(id.shard())?;

@@ -32,7 +32,7 @@ mod whole;
 
 use std::sync::Arc;
 
-use engine::{ChildGate, Services};
+use engine::{Services, StepGate};
 use ids::{SessionId, StepId};
 use machine::{Key, Read, SessionRow};
 use prometheus_client::metrics::counter::Counter;
@@ -53,7 +53,7 @@ pub use self::{
     types::{Start, Started},
     updates::EventStream,
 };
-use crate::{capacity::Capacity, shards::Shards, waits::WaitLimit, workflows::Workflows};
+use crate::{capacity::Capacity, quotas::Quotas, shards::Shards, waits::WaitLimit, workflows::Workflows};
 
 /// What [`Sessions`] needs of its node, apart from other services.
 #[derive(Debug)]
@@ -66,6 +66,8 @@ pub struct Options {
     pub stopping: watch::Receiver<bool>,
     /// Counts the sessions that are started through this node.
     pub started: Counter,
+    /// Admits new sessions within the quotas of their tenants.
+    pub quotas: Arc<Quotas>,
 }
 
 /// Starts, reads and steers the tenants' sessions.
@@ -73,6 +75,7 @@ pub struct Sessions {
     shards: Shards,
     pub(crate) workflows: Arc<Workflows>,
     pub(crate) capacity: Arc<Capacity>,
+    pub(crate) quotas: Arc<Quotas>,
     pub(crate) started: Counter,
     workers: Arc<Workers>,
     providers: Arc<providers::Router>,
@@ -84,7 +87,7 @@ pub struct Sessions {
     stopping: watch::Receiver<bool>,
     has_geo: bool,
     /// The engines use it for as long as it is kept here.
-    _gate: Arc<dyn ChildGate>,
+    _gate: Arc<dyn StepGate>,
 }
 
 impl Sessions {
@@ -97,15 +100,20 @@ impl Sessions {
         services: &Services,
         options: Options,
     ) -> Self {
-        let Options { has_geo, wait_limit, stopping, started } = options;
-        let gate =
-            tree::Gate { shards: shards.clone(), capacity: Arc::clone(&capacity), started: started.clone() };
-        let gate: Arc<dyn ChildGate> = Arc::new(gate);
-        services.children.install(&gate);
+        let Options { has_geo, wait_limit, stopping, started, quotas } = options;
+        let gate = tree::Gate {
+            shards: shards.clone(),
+            capacity: Arc::clone(&capacity),
+            quotas: Arc::clone(&quotas),
+            started: started.clone(),
+        };
+        let gate: Arc<dyn StepGate> = Arc::new(gate);
+        services.admission.install(&gate);
         Self {
             shards,
             workflows,
             capacity,
+            quotas,
             started,
             workers: Arc::clone(&services.workers),
             providers: Arc::clone(&services.router),

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use api::{ApiError, Result, sessions::RetryRequest};
 use ids::{SessionId, ShardId};
-use machine::{Command, Feature};
+use machine::{Command, Feature, SessionStatus};
 
 use super::{Sessions, steer::Request};
 use crate::workflows::WorkflowRef;
@@ -19,6 +19,9 @@ impl Sessions {
         key: Option<&str>,
     ) -> Result<()> {
         let group = self.check_owner(tenant, id).await?;
+        // Otherwise the request is a repetition or a mistake, and adds no running session.
+        let has_failed = self.row_of(id).is_some_and(|row| row.status == SessionStatus::Failed);
+        let _reservation = has_failed.then(|| self.quotas.admit_session(tenant)).transpose()?;
         let RetryRequest { workflow_source: source, latest } = retry;
         if source.is_empty() && !latest {
             let request = Request { tenant, key, parts: &["retry"] };

@@ -182,8 +182,7 @@ impl Sessions {
         }
         let needed = Feature::StagedImports.level();
         self.shards.check_level(target.group, needed, "copying a session in parts needs").await?;
-        self.capacity.admit(self.shards.node())?;
-        self.check_durability(durability)?;
+        let _reservation = self.admit(target.tenant, durability)?;
         head.limits = self.capacity.capped(head.limits);
         self.workflows.put(target.group, definition).await?;
         self.propose_stage(target, Arc::new(ImportStage::Begin { head, durability })).await.map(drop)

@@ -9,8 +9,8 @@ use bytes::Bytes;
 use consensus::Group;
 use ids::{Seq, SessionId, ShardId, TRACE_LABEL};
 use machine::{
-    Admission, Command, Definition, Idempotency, Key, NodeKind, Outcome, Read, Refusal, Row, SessionRow,
-    SessionStatus, StartSession, hash, limits,
+    Admission, Command, Definition, Durability, Idempotency, Key, NodeKind, Outcome, Read, Refusal, Row,
+    SessionRow, SessionStatus, StartSession, hash, limits,
 };
 use offload::offload;
 
@@ -18,7 +18,7 @@ use super::{
     Sessions, fingerprint,
     types::{Committed, Start, Started},
 };
-use crate::{errors, workflows::WorkflowRef};
+use crate::{errors, quotas::Reservation, workflows::WorkflowRef};
 
 /// Waiting commands beyond which a shard led by this node gets no new sessions by preference.
 const LOCAL_WAITING_MAX: usize = 256;
@@ -128,10 +128,10 @@ impl Sessions {
         self.check_size(group, "the input", prepared.input.len()).await?;
         prepared.admission = self.admission(group, declared.as_ref().unwrap_or(&start.begin)).await?;
         let (input, durability) = (prepared.input.clone(), prepared.durability);
-        match self.capacity.admit(self.shards.node()).and_then(|()| self.check_durability(durability)) {
+        let reservation = match self.admit(tenant, durability) {
             Err(refused) if !is_retry(group, tenant, id, start) => return Err(refused),
-            _ => {}
-        }
+            admitted => admitted.ok(),
+        };
         let command = Command::StartSession(Arc::new(prepared));
         let (session, created) = match self.propose_start(group, definition, command).await {
             Ok(Outcome::Started { session, created }) => (session, created),
@@ -145,6 +145,7 @@ impl Sessions {
             }
             Err(error) => return Err(error),
         };
+        drop(reservation);
         let view = group.latest();
         // Of the session that an earlier request started, if this one repeats it.
         let (status, durability) = view
@@ -155,6 +156,14 @@ impl Sessions {
         drop(view);
         let copied = self.until_durable(session).await?;
         Ok(Committed { id: session, created, status, position, durability, copied, warnings })
+    }
+
+    /// Reserves room for a new session within the quotas of its tenant and the capacity of the node.
+    pub(crate) fn admit(&self, tenant: &str, durability: Durability) -> Result<Reservation> {
+        let reservation = self.quotas.admit_session(tenant)?;
+        self.capacity.admit(self.shards.node())?;
+        self.check_durability(durability)?;
+        Ok(reservation)
     }
 
     /// Refuses a session that would not find the tenant's memory here, so that the router starts it in the home region.
@@ -296,7 +305,7 @@ impl Sessions {
 }
 
 /// Whether a request repeats one that started a session, as far as this replica knows. The session exists already,
-/// so capacity limits do not apply.
+/// so quotas and capacity limits do not apply.
 fn is_retry(group: &Group, tenant: &str, id: SessionId, start: &Start) -> bool {
     let view = group.latest();
     match &start.idempotency_key {

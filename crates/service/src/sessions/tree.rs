@@ -4,29 +4,49 @@ use std::sync::Arc;
 
 use api::{ApiError, Result, error};
 use consensus::Group;
-use engine::ChildGate;
+use engine::{Room, StepGate};
 use ids::{Seq, SessionId};
-use machine::{Command, Definition, Feature, OnExceeded, Read as _, Resume, SessionLimits};
+use machine::{
+    Command, Definition, Failure, FailureClass, Feature, MemoryUpdate, OnExceeded, Read as _, Resume,
+    SessionLimits,
+};
 use prometheus_client::metrics::counter::Counter;
 
 use super::{Sessions, steer::Request};
-use crate::{capacity::Capacity, shards::Shards};
+use crate::{capacity::Capacity, quotas::Quotas, shards::Shards};
 
-/// Admits and counts children as the sessions that clients start.
+/// Admits and counts children as the sessions that clients start, and the records of steps as those of clients.
 pub(super) struct Gate {
     pub(super) shards: Shards,
     pub(super) capacity: Arc<Capacity>,
+    pub(super) quotas: Arc<Quotas>,
     pub(super) started: Counter,
 }
 
-impl ChildGate for Gate {
-    fn admit(&self) -> std::result::Result<(), String> {
-        self.capacity.admit(self.shards.node()).map_err(|full| full.detail)
+impl StepGate for Gate {
+    fn admit_child(&self, tenant: &str) -> Result<Room, Failure> {
+        let reservation = self.quotas.admit_child(tenant).map_err(failure)?;
+        self.capacity.admit(self.shards.node()).map_err(failure)?;
+        Ok(Box::new(reservation))
     }
 
-    fn count(&self) {
+    fn count_child(&self) {
         self.started.inc();
     }
+
+    fn admit_records(
+        &self,
+        group: &Group,
+        namespace: (&str, &str),
+        update: &MemoryUpdate,
+    ) -> Result<Room, Failure> {
+        Ok(Box::new(self.quotas.admit_update(group, namespace, update).map_err(failure)?))
+    }
+}
+
+/// A refusal as the failure of a step, which its `retry` repeats.
+fn failure(refusal: ApiError) -> Failure {
+    Failure::new(FailureClass::Transient, refusal.code.name, refusal.detail)
 }
 
 /// The limits that can be raised, by their names in the API.

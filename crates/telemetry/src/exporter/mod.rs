@@ -9,6 +9,7 @@ mod certificates;
 mod gauges;
 mod load;
 mod process;
+mod quotas;
 mod replicas;
 mod risks;
 mod upkeep;
@@ -22,7 +23,7 @@ use ids::RegionId;
 use providers::BreakerState;
 use redis_tier::Redis;
 use regions::Regions;
-use service::{Backups, Budgets, Cluster, Queues, Workflows};
+use service::{Backups, Budgets, Cluster, Queues, Quotas, Workflows};
 use sla::metrics::{Descriptor, Snapshot};
 use tls::Tls;
 
@@ -51,6 +52,8 @@ pub struct Exporter {
     pub queues: Arc<Queues>,
     /// The spend and the budgets of tenants.
     pub budgets: Arc<Budgets>,
+    /// The quotas of tenants.
+    pub quotas: Arc<Quotas>,
     /// Scheduled backups.
     pub backups: Arc<Backups>,
     /// The lag of standbys.
@@ -140,6 +143,7 @@ fn snapshot(slos: &Slos, exporter: Option<&Exporter>, desired_workers: Vec<([Str
     upkeep::collect(&mut snapshot, exporter);
     calls::collect(&mut snapshot, exporter);
     budgets::collect(&mut snapshot, exporter);
+    quotas::collect(&mut snapshot, exporter);
     load::evaluations(&mut snapshot, exporter);
     load::connections(&mut snapshot, exporter);
     load::streams(&mut snapshot, exporter);

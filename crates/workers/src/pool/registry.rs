@@ -427,6 +427,7 @@ impl Registry {
     pub(super) fn list(&self) -> Vec<WorkerEntry> {
         let shown = |worker: &Worker| WorkerEntry {
             name: worker.hello.name.to_string(),
+            instance: worker.hello.instance.clone(),
             tenant: worker.hello.tenant.to_string(),
             queues: worker.hello.queues.clone(),
             capacity: worker.hello.capacity,

@@ -1,0 +1,71 @@
+//! Routes of the quotas and the status of tenants.
+
+use std::sync::Arc;
+
+use api::{
+    ApiError, Done,
+    tenants::{SetQuotasRequest, TenantList, TenantQuery},
+};
+use axum::extract::{Path, Query, State, rejection::QueryRejection};
+use machine::TenantStatus;
+
+use super::{Body, Json, Tenant, parse};
+use crate::state::Gateway;
+
+/// The caller's tenant.
+pub(super) async fn get(
+    State(gateway): State<Arc<Gateway>>,
+    Tenant(tenant): Tenant,
+) -> Result<Json<TenantList>, ApiError> {
+    Ok(Json(gateway.quotas.list(Some(&tenant)).await?))
+}
+
+/// Any tenant, or all.
+pub(super) async fn list(
+    State(gateway): State<Arc<Gateway>>,
+    query: Result<Query<TenantQuery>, QueryRejection>,
+) -> Result<Json<TenantList>, ApiError> {
+    let Query(TenantQuery { tenant }) = query?;
+    Ok(Json(gateway.quotas.list(tenant.as_deref()).await?))
+}
+
+/// Changes some quotas of a tenant.
+pub(super) async fn set(
+    State(gateway): State<Arc<Gateway>>,
+    Path(tenant): Path<String>,
+    body: Body,
+) -> Result<Json<Done>, ApiError> {
+    let request: SetQuotasRequest = parse(body)?;
+    gateway.quotas.set(&tenant, request.changes()?).await?;
+    Ok(Json(Done {}))
+}
+
+/// Suspends a tenant.
+pub(super) async fn suspend(
+    State(gateway): State<Arc<Gateway>>,
+    Tenant(caller): Tenant,
+    Path(tenant): Path<String>,
+) -> Result<Json<Done>, ApiError> {
+    gateway.quotas.set_status(&caller, &tenant, TenantStatus::Suspended).await?;
+    Ok(Json(Done {}))
+}
+
+/// Makes a tenant active again.
+pub(super) async fn resume(
+    State(gateway): State<Arc<Gateway>>,
+    Tenant(caller): Tenant,
+    Path(tenant): Path<String>,
+) -> Result<Json<Done>, ApiError> {
+    gateway.quotas.set_status(&caller, &tenant, TenantStatus::Active).await?;
+    Ok(Json(Done {}))
+}
+
+/// Begins the deletion of a tenant.
+pub(super) async fn delete(
+    State(gateway): State<Arc<Gateway>>,
+    Tenant(caller): Tenant,
+    Path(tenant): Path<String>,
+) -> Result<Json<Done>, ApiError> {
+    gateway.quotas.set_status(&caller, &tenant, TenantStatus::Deleting).await?;
+    Ok(Json(Done {}))
+}

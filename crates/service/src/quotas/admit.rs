@@ -1,0 +1,240 @@
+//! Decides whether a tenant may make a request, or add a session, records or a worker.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use api::{ApiError, Operation, Result, error, operations::Retry};
+use consensus::Group;
+use machine::{Key, MemoryUpdate, Quota, QuotaLimits, Read as _, Tally, TenantRow, TenantStatus};
+use parking_lot::Mutex;
+use tokio::{sync::OwnedMutexGuard, time::Instant};
+use workers::WorkerEntry;
+
+use super::{Quotas, bucket::Bucket, needs_tallies};
+use crate::errors;
+
+/// Retry delay at a quota that has room again when something ends.
+const RETRY_AFTER: Duration = Duration::from_secs(1);
+/// How long the count of workers waits for another node. Those of a silent one are on their way to the others.
+const WORKERS_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// What a node knows about a tenant beyond the rows.
+#[derive(Debug, Default)]
+pub(super) struct Account {
+    state: Mutex<State>,
+    /// Held from the count of the workers until the next one has connected.
+    connecting: Arc<tokio::sync::Mutex<()>>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// Sessions that are admitted, and may not be in the tallies yet.
+    sessions: u64,
+    /// The same for records.
+    records: u64,
+    starts: Option<Bucket>,
+}
+
+impl State {
+    fn starts(&mut self, per_minute: u64, tally: Tally) -> Bucket {
+        let now = Instant::now();
+        let bucket = self.starts.get_or_insert_with(|| Bucket::new(tally.started, now));
+        bucket.advance(per_minute, tally.started, now);
+        *bucket
+    }
+}
+
+/// Sessions and records that count against their tenant's quotas until this is dropped. Keep it until they are
+/// committed.
+#[derive(Debug, Default)]
+#[must_use]
+pub(crate) struct Reservation {
+    account: Option<Arc<Account>>,
+    sessions: u64,
+    records: u64,
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        let Some(account) = &self.account else { return };
+        let mut state = account.state.lock();
+        state.sessions -= self.sessions;
+        state.records -= self.records;
+    }
+}
+
+impl Quotas {
+    /// Checks that the status of a tenant allows an operation on its data.
+    ///
+    /// # Errors
+    ///
+    /// The tenant is suspended or deleted.
+    pub fn check_status(&self, tenant: &str, operation: Operation) -> Result<()> {
+        let row = self.tenant(tenant)?;
+        if row.status == TenantStatus::Suspended && is_allowed_in_suspension(operation) {
+            return Ok(());
+        }
+        check_active(tenant, &row)
+    }
+
+    /// Reserves room for a session that a client or a schedule starts.
+    pub(crate) fn admit_session(&self, tenant: &str) -> Result<Reservation> {
+        let row = self.tenant(tenant)?;
+        check_active(tenant, &row)?;
+        self.reserve_session(tenant, &row.limits)
+    }
+
+    /// Reserves room for a child, without which a suspended tenant could not finish its sessions.
+    pub(crate) fn admit_child(&self, tenant: &str) -> Result<Reservation> {
+        self.reserve_session(tenant, &self.tenant(tenant)?.limits)
+    }
+
+    fn reserve_session(&self, tenant: &str, limits: &QuotaLimits) -> Result<Reservation> {
+        if !needs_tallies(limits) {
+            return Ok(Reservation::default());
+        }
+        let account = self.account(tenant);
+        // Before the rows are read, so that a start that commits meanwhile counts twice instead of not at all.
+        let mut state = account.state.lock();
+        let tally = self.tally(tenant)?;
+        check_storage(limits, tally)?;
+        let open = tally.sessions + state.sessions;
+        if let Some(limit) = limits.get(Quota::Sessions).filter(|limit| open >= *limit) {
+            return Err(exceeded(Quota::Sessions, (open, limit), "when a session ends", Some(RETRY_AFTER)));
+        }
+        if let Some(limit) = limits.get(Quota::StartsPerMinute) {
+            let bucket = state.starts(limit, tally);
+            let used = bucket.used() + state.sessions;
+            if used >= limit {
+                let wait =
+                    bucket.until((limit - 1).saturating_sub(state.sessions)).max(Duration::from_millis(1));
+                let reset = format!("in {:.1} s", wait.as_secs_f64());
+                return Err(exceeded(Quota::StartsPerMinute, (used, limit), &reset, Some(wait)));
+            }
+        }
+        state.sessions += 1;
+        drop(state);
+        Ok(Reservation { account: Some(account), sessions: 1, records: 0 })
+    }
+
+    /// The recent starts of a tenant that has this limit.
+    pub(super) fn starts(&self, tenant: &str, per_minute: u64) -> Result<Bucket> {
+        let account = self.account(tenant);
+        let mut state = account.state.lock();
+        Ok(state.starts(per_minute, self.tally(tenant)?))
+    }
+
+    /// Reserves room for the records that an update adds to a namespace in this shard.
+    pub(crate) fn admit_update(
+        &self,
+        group: &Group,
+        (tenant, name): (&str, &str),
+        update: &MemoryUpdate,
+    ) -> Result<Reservation> {
+        if !needs_tallies(&self.tenant(tenant)?.limits) {
+            return Ok(Reservation::default());
+        }
+        let mut keys: BTreeSet<&String> = match update {
+            MemoryUpdate::Write { records, .. } => records.iter().map(|record| &record.key).collect(),
+            MemoryUpdate::Copy { records } => records.iter().map(|(key, _)| key).collect(),
+            MemoryUpdate::Configure(_)
+            | MemoryUpdate::Remove { .. }
+            | MemoryUpdate::Embed { .. }
+            | MemoryUpdate::Delete => return Ok(Reservation::default()),
+        };
+        let view = group.latest();
+        if let Some((id, _)) = machine::namespace(&view, tenant, name) {
+            keys.retain(|key| view.get(&Key::Memory(id, (*key).clone())).is_none());
+        }
+        view.check().map_err(errors::storage)?;
+        self.admit_records(tenant, keys.len() as u64)
+    }
+
+    /// Reserves room for a write that adds this many records.
+    pub(crate) fn admit_records(&self, tenant: &str, records: u64) -> Result<Reservation> {
+        let limits = self.tenant(tenant)?.limits;
+        if !needs_tallies(&limits) {
+            return Ok(Reservation::default());
+        }
+        let account = self.account(tenant);
+        let mut state = account.state.lock();
+        let tally = self.tally(tenant)?;
+        check_storage(&limits, tally)?;
+        let used = tally.records + state.records;
+        if let Some(limit) =
+            limits.get(Quota::MemoryRecords).filter(|limit| records > 0 && used + records > *limit)
+        {
+            let reset = format!("for {records} more when records are deleted or expire");
+            return Err(exceeded(Quota::MemoryRecords, (used, limit), &reset, None));
+        }
+        state.records += records;
+        drop(state);
+        Ok(Reservation { account: Some(account), sessions: 0, records })
+    }
+
+    /// Checks that a tenant may connect this run of a worker. Keep the result until it is connected.
+    ///
+    /// # Errors
+    ///
+    /// The tenant has as many other workers as it may.
+    pub async fn admit_worker(&self, tenant: &str, instance: &str) -> Result<Option<OwnedMutexGuard<()>>> {
+        let Some(limit) = self.tenant(tenant)?.limits.get(Quota::Workers) else { return Ok(None) };
+        let turn = Arc::clone(&self.account(tenant).connecting).lock_owned().await;
+        let connected = self.connected_workers().await;
+        let used = count_workers(&connected, tenant);
+        // Its node may not have noticed yet that its last connection has ended.
+        let is_back = connected.iter().any(|worker| worker.tenant == tenant && worker.instance == instance);
+        if used >= limit && !is_back {
+            return Err(exceeded(Quota::Workers, (used, limit), "when a worker leaves", Some(RETRY_AFTER)));
+        }
+        Ok(Some(turn))
+    }
+
+    /// The workers of all tenants, at the nodes that respond.
+    pub(super) async fn connected_workers(&self) -> Vec<WorkerEntry> {
+        let listings = self.workers.list_within(WORKERS_TIMEOUT).await;
+        listings.into_iter().flat_map(|(_, listing)| listing.workers).collect()
+    }
+}
+
+/// Counts each worker of a tenant once, even if two nodes list it.
+pub(super) fn count_workers(connected: &[WorkerEntry], tenant: &str) -> u64 {
+    let own = connected.iter().filter(|worker| worker.tenant == tenant);
+    own.map(|worker| (&worker.instance, &worker.name)).collect::<BTreeSet<_>>().len() as u64
+}
+
+/// The whole MiB that a tenant stores.
+pub(super) fn stored_mib(tally: Tally) -> u64 {
+    tally.bytes >> 20
+}
+
+fn check_storage(limits: &QuotaLimits, tally: Tally) -> Result<()> {
+    let used = stored_mib(tally);
+    let Some(limit) = limits.get(Quota::StorageMib).filter(|limit| used >= *limit) else { return Ok(()) };
+    let reset = "when sessions, records or conversations are deleted or expire";
+    Err(exceeded(Quota::StorageMib, (used, limit), reset, None))
+}
+
+fn exceeded(quota: Quota, (used, limit): (u64, u64), reset: &str, retry_after: Option<Duration>) -> ApiError {
+    let detail =
+        format!("quota {}: the tenant uses {used} of {limit}; there is room again {reset}", quota.name());
+    let retry_after_ms =
+        retry_after.map(|wait| u64::try_from(wait.as_micros().div_ceil(1_000)).unwrap_or(u64::MAX));
+    ApiError { code: error::QUOTA_EXCEEDED, detail, retry_after_ms }
+}
+
+fn check_active(tenant: &str, row: &TenantRow) -> Result<()> {
+    let (state, advice) = match row.status {
+        TenantStatus::Active => return Ok(()),
+        TenantStatus::Suspended => ("suspended", "it may only read, and cancel or delete sessions"),
+        TenantStatus::Deleting | TenantStatus::Deleted => ("deleted", "it may do nothing"),
+    };
+    let detail = format!("tenant {tenant} was {state} at {}: {advice}. Ask an administrator", row.since);
+    Err(ApiError::new(error::TENANT_SUSPENDED, detail))
+}
+
+/// Reading, and what lets its sessions come to an end.
+fn is_allowed_in_suspension(operation: Operation) -> bool {
+    let policies = [operation.http().map(|route| route.policy), operation.grpc().map(|rpc| rpc.policy)];
+    policies.into_iter().flatten().all(|policy| policy.retry == Retry::Read)
+        || matches!(operation, Operation::Work | Operation::CancelSession | Operation::DeleteSession)
+}

@@ -1,0 +1,213 @@
+//! Lists tenants, and changes their quotas and their status.
+
+use std::collections::BTreeSet;
+
+use api::{
+    ApiError, Result,
+    budgets::TenantBalance,
+    error,
+    tenants::{COST, QuotaChanges, QuotaUse, TOKENS, TenantList, TenantState},
+};
+use futures_util::future::try_join_all;
+use ids::SessionId;
+use machine::{
+    Command, Feature, Key, Month, OnExceeded, Quota, QuotaLimits, Read as _, TenantBudget, TenantStatus,
+    TenantUpdate, limits::NAME_BYTES_MAX, tenant_budget, tenant_rows, tenants_with_tally,
+};
+
+use super::{
+    Quotas,
+    admit::{count_workers, stored_mib},
+    is_tallied, needs_tallies,
+};
+use crate::{budgets::Tenants, errors};
+
+/// Number of tenants that metrics name.
+const MEASURED_TENANTS_MAX: usize = 200;
+
+impl Quotas {
+    /// One tenant or all that are known, with everything that was acknowledged before.
+    ///
+    /// # Errors
+    ///
+    /// A shard cannot be read.
+    pub async fn list(&self, only: Option<&str>) -> Result<TenantList> {
+        let balances = self.budgets.list(only.map_or(Tenants::All, Tenants::One)).await?.budgets;
+        let workers = self.connected_workers().await;
+        self.look_for_rows();
+        let mut names: BTreeSet<String> = balances.into_iter().map(|balance| balance.tenant).collect();
+        if only.is_none() {
+            names.extend(self.known_tenants()?);
+            names.extend(workers.iter().map(|worker| worker.tenant.clone()));
+        }
+        let mut tenants = Vec::with_capacity(names.len());
+        for tenant in names {
+            let row = self.tenant(&tenant)?;
+            let mut quotas = self.tallied_uses(&tenant, &row.limits)?;
+            let (used, limit) = (Some(count_workers(&workers, &tenant)), row.limits.get(Quota::Workers));
+            quotas.push(QuotaUse { quota: Quota::Workers.name().into(), used, limit, resets_at: None });
+            quotas.extend(
+                self.budgets.local(Tenants::One(&tenant))?.iter().flat_map(|of| self.monthly_uses(of)),
+            );
+            let remaining = match row.status {
+                TenantStatus::Active | TenantStatus::Suspended => Vec::new(),
+                TenantStatus::Deleting | TenantStatus::Deleted => self.remaining(&tenant)?,
+            };
+            let since = (row.status != TenantStatus::Active).then(|| row.since.to_string());
+            let status = row.status.name().into();
+            tenants.push(TenantState { tenant, status, since, quotas, remaining, region: None });
+        }
+        Ok(TenantList { tenants, missing_regions: Vec::new() })
+    }
+
+    /// For metrics: the limits that are compared with tallies, of the first tenants that have any.
+    ///
+    /// # Errors
+    ///
+    /// A replica cannot be read.
+    pub fn measure(&self) -> Result<Vec<(String, Vec<QuotaUse>)>> {
+        let mut measured = Vec::new();
+        if !self.look_for_rows() && !needs_tallies(&self.defaults) {
+            return Ok(measured);
+        }
+        for tenant in self.known_tenants()? {
+            let limits = self.tenant(&tenant)?.limits;
+            if needs_tallies(&limits) && measured.len() < MEASURED_TENANTS_MAX {
+                let mut uses = self.tallied_uses(&tenant, &limits)?;
+                uses.retain(|quota| quota.limit.is_some());
+                measured.push((tenant, uses));
+            }
+        }
+        Ok(measured)
+    }
+
+    /// The tenants that have a row, a tally or a session. Reads one row for each in each shard.
+    fn known_tenants(&self) -> Result<BTreeSet<String>> {
+        let mut names = BTreeSet::new();
+        for group in self.shards.node().groups().values() {
+            let view = group.latest();
+            names.extend(tenant_rows(&view, usize::MAX).into_iter().map(|(tenant, _)| tenant));
+            names.extend(tenants_with_tally(&view));
+            let (mut from, end) = (String::new(), Key::Alert(String::new()));
+            while let Some((Key::ByTenant(tenant, ..), _)) =
+                view.scan(&Key::ByTenant(from, 0, SessionId::default()), &end, 1).pop()
+            {
+                from = format!("{tenant}\0");
+                names.insert(tenant);
+            }
+            view.check().map_err(errors::storage)?;
+        }
+        Ok(names)
+    }
+
+    fn tallied_uses(&self, tenant: &str, limits: &QuotaLimits) -> Result<Vec<QuotaUse>> {
+        let is_complete = self.shards.node().groups().values().all(is_tallied);
+        let tally = is_complete.then(|| self.tally(tenant)).transpose()?;
+        let starts =
+            limits.get(Quota::StartsPerMinute).map(|limit| self.starts(tenant, limit)).transpose()?;
+        let empty_at = starts.filter(|bucket| bucket.used() > 0).map(|bucket| {
+            let ms = u64::try_from(bucket.until(0).as_millis()).unwrap_or(u64::MAX);
+            self.shards.node().clock().wall().plus_millis(ms).to_string()
+        });
+        let uses = [
+            (Quota::Sessions, tally.map(|tally| tally.sessions), None),
+            (Quota::StartsPerMinute, starts.map(|bucket| bucket.used()), empty_at),
+            (Quota::StorageMib, tally.map(stored_mib), None),
+            (Quota::MemoryRecords, tally.map(|tally| tally.records), None),
+        ];
+        let uses = uses.map(|(quota, used, resets_at)| QuotaUse {
+            quota: quota.name().into(),
+            used,
+            limit: limits.get(quota),
+            resets_at,
+        });
+        Ok(uses.into())
+    }
+
+    fn monthly_uses(&self, balance: &TenantBalance) -> [QuotaUse; 2] {
+        let end = Month::containing(self.shards.node().clock().wall()).end();
+        [
+            (TOKENS, balance.spent.tokens, balance.tokens),
+            (COST, balance.spent.cost_microusd, balance.cost_microusd),
+        ]
+        .map(|(quota, used, limit)| QuotaUse {
+            quota: quota.into(),
+            used: Some(used),
+            limit,
+            resets_at: Some(end.to_string()),
+        })
+    }
+
+    /// Changes some quotas of a tenant.
+    ///
+    /// # Errors
+    ///
+    /// The name is too long, or the change cannot be committed.
+    pub async fn set(&self, tenant: &str, changes: QuotaChanges) -> Result<()> {
+        self.prepare_change(tenant).await?;
+        let QuotaChanges { limits, tokens, cost_microusd } = changes;
+        if tokens.is_some() || cost_microusd.is_some() {
+            let none = TenantBudget { cost_microusd: 0, tokens: 0, on_exceeded: OnExceeded::Pause };
+            let mut budget = self.budget(tenant)?.unwrap_or(none);
+            budget.tokens = tokens.unwrap_or(budget.tokens);
+            budget.cost_microusd = cost_microusd.unwrap_or(budget.cost_microusd);
+            let has_limit = budget.tokens > 0 || budget.cost_microusd > 0;
+            self.budgets.set(tenant.into(), has_limit.then_some(budget)).await?;
+        }
+        if limits.is_empty() {
+            return Ok(());
+        }
+        if limits.iter().any(|(_, limit)| *limit > 0) {
+            // Not left to the leaders' next poll, so that the quota holds once it is acknowledged.
+            let groups = self.shards.node().groups().values();
+            try_join_all(groups.map(|group| self.advance_tallies(group))).await?;
+        }
+        self.update(tenant, TenantUpdate::SetQuotas(limits)).await
+    }
+
+    /// Suspends or resumes a tenant, or begins its deletion. `caller` is the tenant that asks.
+    ///
+    /// # Errors
+    ///
+    /// The caller would shut itself out, the tenant is being deleted, or the change cannot be committed.
+    pub async fn set_status(&self, caller: &str, tenant: &str, status: TenantStatus) -> Result<()> {
+        if caller == tenant && status != TenantStatus::Active {
+            let detail = format!("{tenant} is the tenant of this request: use a token of another one");
+            return Err(ApiError::new(error::CONFLICT, detail));
+        }
+        self.prepare_change(tenant).await?;
+        self.update(tenant, TenantUpdate::SetStatus(status)).await?;
+        if status != TenantStatus::Deleting && self.tenant(tenant)?.status == TenantStatus::Deleting {
+            let detail = format!("tenant {tenant} is being deleted: wait until its status is `deleted`");
+            return Err(ApiError::new(error::CONFLICT, detail));
+        }
+        Ok(())
+    }
+
+    /// Checks the name and the feature level, and brings this node's replica of the tenants up to date.
+    async fn prepare_change(&self, tenant: &str) -> Result<()> {
+        if tenant.len() > NAME_BYTES_MAX {
+            let detail = format!("tenant: expected at most {NAME_BYTES_MAX} bytes, found {}", tenant.len());
+            return Err(ApiError::invalid(detail));
+        }
+        for group in self.shards.node().groups().values() {
+            self.shards.check_level(group, Feature::Quotas.level(), "changing a tenant needs").await?;
+        }
+        self.shards.read(self.catalog()?).await
+    }
+
+    fn budget(&self, tenant: &str) -> Result<Option<TenantBudget>> {
+        let view = self.catalog()?.latest();
+        let budget = tenant_budget(&view, tenant);
+        view.check().map(|()| budget).map_err(errors::storage)
+    }
+
+    /// Updates a tenant, and returns once this node acts on that.
+    pub(super) async fn update(&self, tenant: &str, update: TenantUpdate) -> Result<()> {
+        let catalog = self.catalog()?;
+        self.shards.propose(catalog, Command::Tenant { tenant: tenant.into(), update }).await?;
+        self.shards.read(catalog).await?;
+        self.look_for_rows();
+        Ok(())
+    }
+}

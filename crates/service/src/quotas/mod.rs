@@ -1,0 +1,160 @@
+//! The quotas and the status of tenants.
+//!
+//! Every node has a replica of every shard, so it adds up their tallies without asking another one. To that it adds
+//! what it has admitted itself and not committed yet. It does not know that of other nodes, and that is how far a quota
+//! can be exceeded.
+//!
+//! - **Invariant:** a refusal reads only this node's rows and commits nothing, so it costs other tenants no log entry.
+//! - **Not here:** the monthly budgets, which the engine enforces.
+
+mod admit;
+mod bucket;
+mod deletion;
+mod manage;
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use api::Result;
+use consensus::Group;
+use hashbrown::HashMap;
+use ids::ShardId;
+use machine::{
+    Command, Feature, Quota, QuotaLimits, Read as _, Tally, TallyCursor, TenantRow, read_tally, read_tenant,
+    tally_cursor, tenant_rows,
+};
+use parking_lot::Mutex;
+use tokio::{sync::watch, time::sleep};
+use workers::Workers;
+
+use self::admit::Account;
+pub(crate) use self::admit::Reservation;
+use crate::{budgets::Budgets, errors, shards::Shards};
+
+/// How often a node looks for the first quota, for tallies that are incomplete and for tenants to delete.
+const POLL: Duration = Duration::from_millis(500);
+/// Pause between the commands that complete the tallies of a shard, so that its other work goes on.
+const TALLY_PAUSE: Duration = Duration::from_millis(10);
+
+/// Enforces, lists and changes the quotas and the status of tenants.
+pub struct Quotas {
+    shards: Shards,
+    budgets: Arc<Budgets>,
+    workers: Arc<Workers>,
+    defaults: QuotaLimits,
+    /// Whether any tenant has had a row since the node started. Until then, requests need not look for theirs.
+    has_rows: AtomicBool,
+    accounts: Mutex<HashMap<String, Arc<Account>>>,
+}
+
+impl Quotas {
+    /// Creates the service. `defaults` apply to every tenant that has no limit of its own.
+    #[must_use]
+    pub fn new(shards: Shards, budgets: Arc<Budgets>, workers: Arc<Workers>, defaults: QuotaLimits) -> Self {
+        let quotas = Self {
+            shards,
+            budgets,
+            workers,
+            defaults,
+            has_rows: AtomicBool::new(false),
+            accounts: Mutex::default(),
+        };
+        quotas.look_for_rows();
+        quotas
+    }
+
+    /// Completes the tallies of the shards that this node leads, and deletes tenants, until the node stops.
+    pub async fn run(self: Arc<Self>, mut stopping: watch::Receiver<bool>) {
+        tokio::select! {
+            () = self.keep_tallies() => {}
+            () = self.keep_deleting() => {}
+            _ = stopping.wait_for(|stop| *stop) => {}
+        }
+    }
+
+    async fn keep_tallies(&self) {
+        let mut has_warned = false;
+        loop {
+            let mut pause = POLL;
+            let is_needed = self.look_for_rows() || needs_tallies(&self.defaults);
+            for group in self.shards.node().groups().values().filter(|group| is_needed && group.is_leader()) {
+                let shard = group.latest().shard();
+                // The first entry of a new shard sets its feature level.
+                if shard.has(Feature::Quotas) || shard.position.0 == 0 {
+                    if self.advance_tallies(group).await == Ok(true) {
+                        pause = TALLY_PAUSE;
+                    }
+                } else if !std::mem::replace(&mut has_warned, true) {
+                    tracing::warn!("only the quota of workers applies until `orchestra cluster finalize`");
+                }
+            }
+            sleep(pause).await;
+        }
+    }
+
+    /// Adds some rows to the tallies of a shard. Returns false if they were complete.
+    async fn advance_tallies(&self, group: &Group) -> Result<bool> {
+        if is_tallied(group) {
+            return Ok(false);
+        }
+        self.shards.check_level(group, Feature::Quotas.level(), "quotas need").await?;
+        self.shards.propose(group, Command::Tally).await.map(|_| true)
+    }
+
+    /// Returns whether any tenant has had a row.
+    fn look_for_rows(&self) -> bool {
+        let is_found = || self.catalog().is_ok_and(|catalog| !tenant_rows(&catalog.latest(), 1).is_empty());
+        let has_rows = self.has_rows.load(Ordering::Relaxed) || is_found();
+        self.has_rows.fetch_or(has_rows, Ordering::Relaxed);
+        has_rows
+    }
+
+    fn catalog(&self) -> Result<&Group> {
+        self.shards.group(ShardId(0))
+    }
+
+    /// A tenant as this node has it, with the defaults among its limits.
+    fn tenant(&self, tenant: &str) -> Result<TenantRow> {
+        if !self.has_rows.load(Ordering::Relaxed) {
+            return Ok(TenantRow { limits: self.defaults, ..TenantRow::default() });
+        }
+        let view = self.catalog()?.latest();
+        let row = read_tenant(&view, tenant);
+        view.check().map_err(errors::storage)?;
+        Ok(TenantRow { limits: self.defaults.with(row.limits.iter()), ..row })
+    }
+
+    /// What a tenant has in all shards, as this node has them.
+    fn tally(&self, tenant: &str) -> Result<Tally> {
+        let mut sum = Tally::default();
+        for group in self.shards.node().groups().values() {
+            let view = group.latest();
+            sum += read_tally(&view, tenant);
+            view.check().map_err(errors::storage)?;
+        }
+        Ok(sum)
+    }
+
+    fn account(&self, tenant: &str) -> Arc<Account> {
+        Arc::clone(self.accounts.lock().entry_ref(tenant).or_default())
+    }
+}
+
+fn needs_tallies(limits: &QuotaLimits) -> bool {
+    limits.iter().any(|(quota, _)| quota != Quota::Workers)
+}
+
+fn is_tallied(group: &Group) -> bool {
+    tally_cursor(&group.latest()) == Some(TallyCursor::End)
+}
+
+impl std::fmt::Debug for Quotas {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Quotas").field("defaults", &self.defaults).finish_non_exhaustive()
+    }
+}
