@@ -56,6 +56,7 @@ pub(super) fn from_table<S: Clone + Send + Sync + 'static>(
     })
 }
 
+#[expect(clippy::too_many_lines, reason = "an arm for every operation")]
 fn handler(operation: Operation, method: MethodFilter) -> Option<MethodRouter<Arc<Gateway>>> {
     Some(match operation {
         Operation::StartSession => on(method, sessions::start),

@@ -29,8 +29,9 @@ impl Quotas {
             if !catalog.is_leader() || !self.look_for_rows() {
                 continue;
             }
-            let rows = tenant_rows(&catalog.latest(), usize::MAX);
-            for (tenant, row) in rows.into_iter().filter(|(_, row)| row.status == TenantStatus::Deleting) {
+            let mut rows = tenant_rows(&catalog.latest(), usize::MAX);
+            rows.retain(|(_, row)| row.status == TenantStatus::Deleting);
+            for (tenant, row) in rows {
                 let may_end = catalog.now().is_none_or(|now| now.since(row.since) >= DURATION_MIN);
                 if let Err(error) = self.continue_deletion(&tenant, may_end).await {
                     tracing::debug!(tenant, %error, "the deletion of a tenant was interrupted; retrying");
@@ -64,11 +65,13 @@ impl Quotas {
 
     /// Asks for the removal of what a range of keys stands for. Returns whether there was anything.
     async fn remove(&self, group: &Group, tenant: &str, mut keys: Range<Key>) -> Result<bool> {
+        let mut is_found = false;
         loop {
             let (page, next) = read_page(group, &keys)?;
             if page.is_empty() {
-                return Ok(false);
+                return Ok(is_found);
             }
+            is_found = true;
             // A former leader must not remove what a new tenant of the same name has.
             if !self.is_deleting(tenant).await? {
                 return Ok(true);

@@ -82,7 +82,10 @@ impl Quotas {
         loop {
             let mut pause = POLL;
             let is_needed = self.look_for_rows() || needs_tallies(&self.defaults);
-            for group in self.shards.node().groups().values().filter(|group| is_needed && group.is_leader()) {
+            for group in self.shards.node().groups().values() {
+                if !is_needed || !group.is_leader() {
+                    continue;
+                }
                 let shard = group.latest().shard();
                 // The first entry of a new shard sets its feature level.
                 if shard.has(Feature::Quotas) || shard.position.0 == 0 {
