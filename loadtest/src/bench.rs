@@ -10,7 +10,7 @@ use std::{
 use crate::{
     answers,
     cluster::{self, BenchCluster, Call, Loss},
-    edge, etcd, growth, idle, instructions, large_values, layers, line, local, queues, recall,
+    edge, etcd, growth, idle, instructions, large_values, layers, line, local, neighbours, queues, recall,
     report::{
         Bench, Report,
         Target::{AtLeast, AtMost, Reference},
@@ -53,6 +53,7 @@ pub(crate) async fn run(args: BenchArgs) -> anyhow::Result<bool> {
     Box::pin(suite.sizes(directory)).await?;
     Box::pin(suite.streams(directory)).await?;
     suite.routers(directory).await?;
+    Box::pin(suite.quotas(directory)).await?;
     suite.telemetry(directory).await?;
     suite.with_workers(directory, (1, "one node", 12_000.0, 3.0)).await?;
     suite.with_workers(directory, (3, "three nodes", 5_000.0, 6.0)).await?;
@@ -281,6 +282,18 @@ impl Suite {
     async fn routers(&mut self, directory: &Path) -> anyhow::Result<()> {
         let bench = Bench::new("a router adds to a read, p99", "ms", AtMost(1.0));
         self.measure(bench, async || router::overhead(directory).await).await
+    }
+
+    /// What a tenant far beyond its quota costs another one.
+    async fn quotas(&mut self, directory: &Path) -> anyhow::Result<()> {
+        let benches = [
+            Bench::new("quotas, p99 beside 20 times a quota vs. alone", "ratio", AtMost(1.5)),
+            Bench::new("quotas, starts admitted meanwhile vs. the quota", "ratio", AtMost(1.02)),
+        ];
+        if !self.report.selects(&benches) {
+            return Ok(());
+        }
+        self.repeat(benches, async || neighbours::interference(directory).await).await
     }
 
     /// Cost of full telemetry.

@@ -15,6 +15,7 @@ mod large_values;
 mod layers;
 mod load;
 mod local;
+mod neighbours;
 mod orka;
 mod peers;
 mod queues;

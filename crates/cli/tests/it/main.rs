@@ -52,6 +52,7 @@ mod prometheus;
 mod queueing;
 mod queues;
 mod quorum;
+mod quotas;
 mod recovery_warnings;
 mod regions;
 mod rejoin;
