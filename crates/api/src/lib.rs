@@ -39,6 +39,7 @@ pub mod standby;
 pub mod status;
 pub mod stream;
 pub mod system;
+pub mod tenants;
 mod text;
 pub mod tokens;
 #[cfg(feature = "transport")]

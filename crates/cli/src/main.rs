@@ -91,6 +91,9 @@ enum Command {
     /// Show what tenants spend on models in a month, and limit it.
     #[command(subcommand)]
     Budgets(commands::tenant_budgets::Command),
+    /// Show and set the quotas of tenants, and suspend or delete them.
+    #[command(subcommand)]
+    Tenants(commands::tenants::Command),
     /// Create, list and revoke tokens.
     #[command(subcommand, visible_alias = "tokens")]
     Token(commands::token::Command),
@@ -236,6 +239,7 @@ async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Regions(command) => commands::regions::run(command).await,
         Command::Sla(command) => commands::sla::run(command).await,
         Command::Budgets(command) => commands::tenant_budgets::run(command).await,
+        Command::Tenants(command) => commands::tenants::run(command).await,
         Command::Token(command) => commands::token::run(command).await,
         Command::Cache(command) => commands::cache::run(command).await,
         Command::Memory(command) => commands::memory::run(command).await,

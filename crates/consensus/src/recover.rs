@@ -266,6 +266,8 @@ fn sessions_of(command: &Command) -> Vec<SessionId> {
         | Command::Token(_)
         | Command::LimitTenant { .. }
         | Command::ResumeTenant { .. }
+        | Command::Tenant { .. }
+        | Command::Tally
         | Command::ClearCache { .. }
         | Command::Memory { .. }
         | Command::DeleteConversation { .. }

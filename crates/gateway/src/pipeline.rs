@@ -20,6 +20,7 @@ pub(crate) struct Waited;
 
 /// The sender of a request, and the rules that apply to it.
 pub(crate) struct Admission {
+    operation: Option<Operation>,
     surface: Surface,
     right: Option<Right>,
     needs_token: bool,
@@ -42,7 +43,7 @@ impl Admission {
         let right = operation.and_then(Operation::right);
         let needs_token =
             right.is_some() || operation.is_none() && surface == Surface::Api && unlisted_needs_token;
-        Self { surface, right, needs_token, caller, buckets: None }
+        Self { operation, surface, right, needs_token, caller, buckets: None }
     }
 
     /// The sender, if its credential is valid.
@@ -90,6 +91,9 @@ impl Admission {
             }
             if self.right.is_none_or(Right::is_regional) {
                 principal.require_region(gateway.node.identity().region.0)?;
+                if let Some(operation) = self.operation {
+                    gateway.quotas.check_status(&principal.tenant, operation)?;
+                }
             }
             request.extensions_mut().insert(principal);
         }

@@ -106,6 +106,8 @@ pub enum Feature {
     StagedImports,
     /// A shard counts what each tenant spends in a month, and tenants have budgets.
     TenantBudgets,
+    /// Tenants have quotas and a status, and a shard can keep tallies of what they have.
+    Quotas,
 }
 
 impl Feature {
@@ -154,6 +156,7 @@ impl Feature {
             | Self::Audit
             | Self::StagedImports
             | Self::TenantBudgets
+            | Self::Quotas
             | Self::Archive => 4,
         }
     }

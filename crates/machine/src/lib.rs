@@ -49,6 +49,8 @@ mod spend;
 mod staging;
 mod steps;
 mod tables;
+mod tally;
+mod tenant;
 mod token;
 
 pub use alert::{AlertRow, AlertState};
@@ -112,6 +114,10 @@ pub use spend::{
 pub use steps::child_of;
 pub use tables::{
     Key, MemoryTables, MemoryTimerKind, Observation, ObservedSession, Read, Row, Tables, TimerKind,
+};
+pub use tally::{TALLIED_PER_COMMAND, Tally, TallyCursor, read_tally, tally_cursor, tenants_with_tally};
+pub use tenant::{
+    Quota, QuotaLimits, TenantRow, TenantStatus, TenantUpdate, read_tenant, tenant_ranges, tenant_rows,
 };
 pub use token::{TOKENS_PER_TENANT_MAX, Token, TokenId, TokenRow, TokenUpdate, read_token, read_tokens};
 

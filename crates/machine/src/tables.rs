@@ -114,6 +114,12 @@ pub enum Key {
     Token(crate::TokenId),
     /// Index of a tenant's tokens.
     TenantToken(String, crate::TokenId),
+    /// The quotas and the status of a tenant. Scans rely on the order of this and the next two.
+    Tenant(String),
+    /// What a tenant has in this shard.
+    Tally(String),
+    /// How far the tallies are complete. Without it, the shard keeps none.
+    TallyCursor,
     /// The ends of the audit log.
     AuditHead,
     /// How far the HTTPS sink of the audit log has got.
@@ -260,6 +266,12 @@ pub enum Row {
     TenantBudget(TenantBudget),
     /// Of [`Key::Spend`].
     Spend(Usage),
+    /// Of [`Key::Tenant`].
+    Tenant(Box<crate::TenantRow>),
+    /// Of [`Key::Tally`].
+    Tally(crate::Tally),
+    /// Of [`Key::TallyCursor`].
+    TallyCursor(Box<crate::TallyCursor>),
     /// Of keys that carry all their information themselves.
     Present,
 }

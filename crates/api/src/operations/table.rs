@@ -287,6 +287,20 @@ operations! {
     RemoveBudget: Api, TenantsWrite,
         http(DELETE "/v1/budgets/{tenant}", Everywhere, Idempotent, Counted);
 
+    // The quotas and the status of tenants.
+    GetTenant: Api, QuotasRead,
+        http(GET "/v1/tenant", Merged, Read, Counted);
+    ListTenants: Api, TenantsRead,
+        http(GET "/v1/tenants", Merged, Read, Counted);
+    SetQuotas: Api, TenantsWrite,
+        http(POST "/v1/tenants/{tenant}/quotas", Everywhere, Idempotent, Counted);
+    SuspendTenant: Api, TenantsWrite,
+        http(POST "/v1/tenants/{tenant}/suspend", Everywhere, Idempotent, Counted);
+    ResumeTenant: Api, TenantsWrite,
+        http(POST "/v1/tenants/{tenant}/resume", Everywhere, Idempotent, Counted);
+    DeleteTenant: Api, TenantsWrite,
+        http(DELETE "/v1/tenants/{tenant}", Everywhere, Idempotent, Counted);
+
     // Tokens.
     CreateToken: Api, TokensWrite,
         http(POST "/v1/tokens", Everywhere, Never, Counted);

@@ -470,7 +470,7 @@ impl std::fmt::Debug for Group {
 
 /// Whether followers must learn of a command at once, because they act on its rows without asking the leader.
 fn is_urgent(command: &Command) -> bool {
-    use Command::{ApplyWorkflow, ClearCache, Finalize, LimitQueue, LimitTenant, Token};
+    use Command::{ApplyWorkflow, ClearCache, Finalize, LimitQueue, LimitTenant, Tenant, Token};
     matches!(
         command,
         ApplyWorkflow { .. }
@@ -478,6 +478,7 @@ fn is_urgent(command: &Command) -> bool {
             | Finalize { .. }
             | LimitQueue { .. }
             | LimitTenant { .. }
+            | Tenant { .. }
             | Token(_)
     )
 }

@@ -63,6 +63,7 @@ impl WorkerService for Service {
             let check = |queue: &str| caller.require_queue(queue);
             self.gateway.queues.check_held(&caller.tenant, &hello.tasks, check).await?;
         }
+        let _turn = self.gateway.quotas.admit_worker(&hello.tenant, &hello.instance).await?;
         let pool = self.gateway.queues.workers().pool();
         let capacity = hello.capacity;
         let Some((connection, orders)) = pool.connect(hello) else {

@@ -25,6 +25,7 @@ mod standby;
 mod status;
 mod stream;
 mod system;
+mod tenants;
 mod tokens;
 mod workers;
 mod workflows;

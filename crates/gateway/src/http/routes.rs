@@ -13,7 +13,7 @@ use axum::{
 use super::{
     approvals, audit, backups, budgets, cache, calls, changes, cluster, conversations, doctor, events,
     health, history, large, memory, middleware, schedules, sessions, slos, standby, status, stream, system,
-    tokens, workers, workflows,
+    tenants, tokens, workers, workflows,
 };
 use crate::state::Gateway;
 
@@ -120,6 +120,12 @@ fn handler(operation: Operation, method: MethodFilter) -> Option<MethodRouter<Ar
         Operation::ListBudgets => on(method, budgets::list),
         Operation::SetBudget => on(method, budgets::set),
         Operation::RemoveBudget => on(method, budgets::remove),
+        Operation::GetTenant => on(method, tenants::get),
+        Operation::ListTenants => on(method, tenants::list),
+        Operation::SetQuotas => on(method, tenants::set),
+        Operation::SuspendTenant => on(method, tenants::suspend),
+        Operation::ResumeTenant => on(method, tenants::resume),
+        Operation::DeleteTenant => on(method, tenants::delete),
         Operation::SetQueue => on(method, workers::set_queue),
         Operation::CreateToken => on(method, tokens::create),
         Operation::ListTokens => on(method, tokens::list),

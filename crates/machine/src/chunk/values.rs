@@ -122,6 +122,8 @@ impl Command {
             | Self::Token(_)
             | Self::LimitTenant { .. }
             | Self::ResumeTenant { .. }
+            | Self::Tenant { .. }
+            | Self::Tally
             | Self::Finalize { .. }
             | Self::BeginEpoch { .. }
             | Self::SetDegraded(_)

@@ -20,6 +20,7 @@ mod script;
 mod spend;
 mod stages;
 mod tasks;
+mod tenants;
 mod tokens;
 mod tree_changes;
 mod trees;

@@ -18,6 +18,7 @@ mod row;
 mod schedule;
 mod spend;
 mod steps;
+mod tenant;
 mod token;
 mod tree;
 
@@ -205,6 +206,8 @@ pub fn command_len(command: &Command) -> usize {
         | Command::Token(_)
         | Command::LimitTenant { .. }
         | Command::ResumeTenant { .. }
+        | Command::Tenant { .. }
+        | Command::Tally
         | Command::ClearCache { .. }
         | Command::Finalize { .. }
         | Command::BeginEpoch { .. }

@@ -18,6 +18,7 @@ mod rows;
 mod schedules;
 mod sdks;
 mod spend;
+mod tenants;
 mod tokens;
 mod trees;
 mod values;

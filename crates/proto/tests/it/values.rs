@@ -238,6 +238,7 @@ pub(crate) fn commands() -> Vec<(String, Command)> {
     all.extend(crate::spend::commands());
     all.extend(crate::audit::commands());
     all.extend(crate::conversations::commands(session()));
+    all.extend(crate::tenants::commands());
     all.into_iter().map(|command| (command_name(&command).to_owned(), command)).collect()
 }
 
@@ -283,6 +284,8 @@ fn command_name(command: &Command) -> &'static str {
         Command::Token(_) => "Token",
         Command::LimitTenant { .. } => "LimitTenant",
         Command::ResumeTenant { .. } => "ResumeTenant",
+        Command::Tenant { .. } => "Tenant",
+        Command::Tally => "Tally",
         Command::Audit(_) => "Audit",
         Command::ClearCache { .. } => "ClearCache",
         Command::Memory { .. } => "Memory",

@@ -10,6 +10,7 @@ mod certificates;
 mod gauges;
 mod load;
 mod process;
+mod quotas;
 mod replicas;
 mod risks;
 mod upkeep;
@@ -23,7 +24,7 @@ use ids::RegionId;
 use providers::BreakerState;
 use redis_tier::Redis;
 use regions::Regions;
-use service::{Backups, Budgets, Cluster, Queues, Workflows};
+use service::{Backups, Budgets, Cluster, Queues, Quotas, Workflows};
 use sla::metrics::{Descriptor, Snapshot};
 use tls::Tls;
 
@@ -52,6 +53,8 @@ pub struct Exporter {
     pub queues: Arc<Queues>,
     /// The spend and the budgets of tenants.
     pub budgets: Arc<Budgets>,
+    /// The quotas of tenants.
+    pub quotas: Arc<Quotas>,
     /// The audit log, if it is configured.
     pub audit: Option<Arc<service::audit::Audit>>,
     /// Scheduled backups.
@@ -144,6 +147,7 @@ fn snapshot(slos: &Slos, exporter: Option<&Exporter>, desired_workers: Vec<([Str
     audit::collect(&mut snapshot, exporter);
     calls::collect(&mut snapshot, exporter);
     budgets::collect(&mut snapshot, exporter);
+    quotas::collect(&mut snapshot, exporter);
     load::evaluations(&mut snapshot, exporter);
     load::connections(&mut snapshot, exporter);
     load::streams(&mut snapshot, exporter);
