@@ -59,7 +59,8 @@ def request(method: str, url: str, body: object = None, headers: Mapping[str, st
         response = refusal
     with response:
         text = response.read().decode()
-        return response.status, json.loads(text) if response.headers.get_content_type().endswith("json") else text
+        is_json = text and response.headers.get_content_type().endswith("json")
+        return response.status, json.loads(text) if is_json else text
 
 
 class Process:

@@ -1,32 +1,31 @@
 //! JSON without secrets.
 
-use std::borrow::Cow;
+use std::sync::Arc;
 
 use offload::offload;
 use serde::{Serialize, Serializer};
 use serde_json::Value;
 
-use super::Redactor;
+use super::{Matcher, Redactor};
 
 /// A JSON object that is written field by field. Its strings have none of the secrets that were known at its start.
 pub struct RedactedObject {
     json: Vec<u8>,
-    /// A copy, so that nobody waits for the redactor while megabytes are searched.
-    secrets: Vec<String>,
+    secrets: Arc<Matcher>,
 }
 
 impl Redactor {
     /// Begins an object.
     #[must_use]
     pub fn object(&self) -> RedactedObject {
-        RedactedObject { json: vec![b'{'], secrets: self.known.lock().clone() }
+        RedactedObject { json: vec![b'{'], secrets: self.matcher() }
     }
 }
 
 impl RedactedObject {
     /// Adds a text.
     pub fn text(&mut self, name: &str, text: &str) {
-        offload(text.len(), || write(&mut self.json, name, &redacted(text, &self.secrets)));
+        offload(text.len(), || write(&mut self.json, name, &self.secrets.redact(text)));
     }
 
     /// Adds a value, unless it is null. Do not add a large one on a thread of the runtime.
@@ -60,27 +59,17 @@ fn write(json: &mut Vec<u8>, name: &str, value: &impl Serialize) {
     let _ = serde_json::to_writer(&mut *json, value);
 }
 
-fn redacted<'a>(text: &'a str, secrets: &[String]) -> Cow<'a, str> {
-    secrets.iter().fold(Cow::Borrowed(text), |text, secret| {
-        if text.contains(secret.as_str()) {
-            Cow::Owned(text.replace(secret.as_str(), "[redacted]"))
-        } else {
-            text
-        }
-    })
-}
-
 /// Secrets are replaced in strings, and not in the JSON text: there they may be escaped, or look like a number.
-struct Redacted<'a>(&'a Value, &'a [String]);
+struct Redacted<'a>(&'a Value, &'a Matcher);
 
 impl Serialize for Redacted<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let Self(value, secrets) = *self;
         match value {
-            Value::String(text) => serializer.serialize_str(&redacted(text, secrets)),
+            Value::String(text) => serializer.serialize_str(&secrets.redact(text)),
             Value::Array(items) => serializer.collect_seq(items.iter().map(|item| Redacted(item, secrets))),
             Value::Object(fields) => serializer.collect_map(
-                fields.iter().map(|(name, field)| (redacted(name, secrets), Redacted(field, secrets))),
+                fields.iter().map(|(name, field)| (secrets.redact(name), Redacted(field, secrets))),
             ),
             other => other.serialize(serializer),
         }

@@ -1,0 +1,24 @@
+//! Secrets: where they are read from, and how they are removed from text.
+//!
+//! A setting names a [`Secret`]: a variable, a file, or an entry in Vault, AWS Secrets Manager or Google's Secret
+//! Manager. Like the environment, the stores belong to the process, so that whoever has a name can read its secret.
+//!
+//! - **Invariant:** only the first read of a secret waits for a store. No error and no `Debug` text has a value.
+//! - **Not here:** what a secret is sent to, and who may use it.
+
+mod error;
+mod key;
+mod redactor;
+mod reference;
+mod rotation;
+mod secret;
+mod source;
+mod stores;
+
+pub use error::Error;
+pub use key::RemoteKey;
+pub use redactor::{RedactedObject, Redactor};
+pub use reference::{check_reference, is_reference, is_stored};
+pub use rotation::{rotation_variables, set_clock};
+pub use secret::Secret;
+pub use stores::{Login, Options, VaultOptions, check_url, open};

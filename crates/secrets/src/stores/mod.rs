@@ -1,0 +1,191 @@
+//! The stores of the process. They are asked on a thread of their own, which starts when the first one is needed, so
+//! that callers need no runtime and a busy node still renews its token.
+
+mod aws;
+mod endpoint;
+mod gcp;
+mod options;
+mod refresh;
+#[cfg(test)]
+mod tests;
+mod vault;
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    env, io,
+    sync::{Arc, OnceLock, mpsc},
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use serde_json::Value;
+use tokio::{runtime::Runtime, sync::OnceCell};
+
+use self::{aws::Aws, gcp::Gcp, refresh::Entry, vault::Vault};
+pub use self::{
+    endpoint::check_url,
+    options::{Login, Options, VaultOptions},
+};
+use crate::{Error, Redactor, RemoteKey, key::Place, reference::Stored, source::without_line_end};
+
+/// How long a store may take for one answer, including a login.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+static STORES: OnceLock<Stores> = OnceLock::new();
+
+/// Says how the process reaches its stores, and who learns their secrets. It connects to none.
+///
+/// Only the first call counts, and only before a stored secret is read. Without one, the stores are those that the
+/// vendors' usual variables describe.
+pub fn open(options: Options, redactor: &Redactor) {
+    STORES.get_or_init(|| Stores::new(options, environment(), redactor.clone()));
+}
+
+pub(crate) fn of_process() -> &'static Stores {
+    STORES.get_or_init(|| Stores::new(Options::default(), environment(), Redactor::default()))
+}
+
+fn environment() -> BTreeMap<String, String> {
+    env::vars_os().filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?))).collect()
+}
+
+/// What a master key does with another key.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Direction {
+    Wrap,
+    Unwrap,
+}
+
+pub(crate) struct Stores {
+    clients: Arc<Clients>,
+    entries: Mutex<HashMap<Stored, Arc<Entry>>>,
+    runtime: OnceLock<io::Result<Runtime>>,
+}
+
+impl Stores {
+    fn new(options: Options, variables: BTreeMap<String, String>, redactor: Redactor) -> Self {
+        let context = Context { options, variables, redactor };
+        let clients = Clients { context, vault: OnceCell::new(), aws: OnceCell::new(), gcp: OnceCell::new() };
+        Self { clients: Arc::new(clients), entries: Mutex::default(), runtime: OnceLock::new() }
+    }
+
+    /// Begins to keep a secret up to date.
+    pub(crate) fn prefetch(&self, stored: &Stored) {
+        // A read reports the same error.
+        let _ = self.entry(stored);
+    }
+
+    pub(crate) fn read(&self, stored: &Stored) -> Result<String, Error> {
+        self.entry(stored)?.read(stored)
+    }
+
+    pub(crate) fn transform(&self, key: &RemoteKey, direction: Direction, input: &[u8]) -> Result<Vec<u8>, String> {
+        let (clients, place, input) = (Arc::clone(&self.clients), key.0.clone(), input.to_vec());
+        // A channel of the standard library, because the caller may be on a thread of another runtime.
+        let (sender, receiver) = mpsc::channel();
+        let output = self.runtime().and_then(|runtime| {
+            runtime.spawn(async move {
+                let output = in_time(Box::pin(clients.transform(&place, direction, &input))).await;
+                // The caller does not stop waiting.
+                let _ = sender.send(output);
+            });
+            receiver.recv().unwrap_or_else(|_| Err(Error::unavailable("the request was abandoned")))
+        });
+        output.map_err(|error| self.clients.context.redactor.redact(&format!("{key}: {error}")))
+    }
+
+    fn entry(&self, stored: &Stored) -> Result<Arc<Entry>, Error> {
+        let mut entries = self.entries.lock();
+        if let Some(entry) = entries.get(stored) {
+            return Ok(Arc::clone(entry));
+        }
+        let entry = Arc::new(Entry::default());
+        self.runtime()?.spawn(refresh::run(Arc::clone(&self.clients), stored.clone(), Arc::clone(&entry)));
+        entries.insert(stored.clone(), Arc::clone(&entry));
+        Ok(entry)
+    }
+
+    fn runtime(&self) -> Result<&Runtime, Error> {
+        let runtime = self.runtime.get_or_init(|| {
+            tokio::runtime::Builder::new_multi_thread().worker_threads(1).thread_name("secrets").enable_all().build()
+        });
+        runtime.as_ref().map_err(|error| Error::missing(format!("cannot start a thread for secret stores: {error}")))
+    }
+}
+
+/// What the client of every store is made from.
+struct Context {
+    options: Options,
+    variables: BTreeMap<String, String>,
+    redactor: Redactor,
+}
+
+impl Context {
+    /// The value of a variable, unless it is empty.
+    fn variable(&self, name: &str) -> Option<&str> {
+        self.variables.get(name).map(String::as_str).filter(|value| !value.is_empty())
+    }
+}
+
+/// Each client is created when its store is first named, so that no credentials are sought for the others.
+struct Clients {
+    context: Context,
+    vault: OnceCell<Arc<Vault>>,
+    aws: OnceCell<Aws>,
+    gcp: OnceCell<Gcp>,
+}
+
+impl Clients {
+    async fn fetch(&self, stored: &Stored) -> Result<String, Error> {
+        let (text, field) = match stored {
+            Stored::Vault { mount, path, field } => {
+                return field_of(&self.vault().await?.read(mount, path).await?, field);
+            }
+            Stored::Aws { id, field } => (self.aws().await?.read(&self.context, id).await?, field),
+            Stored::Gcp { version, field } => (self.gcp().await?.read(version).await?, field),
+        };
+        match field {
+            // The parser's error could quote the text.
+            Some(field) => field_of(&serde_json::from_str(&text).unwrap_or(Value::Null), field),
+            None => Ok(without_line_end(&text)),
+        }
+    }
+
+    async fn transform(&self, place: &Place, direction: Direction, input: &[u8]) -> Result<Vec<u8>, Error> {
+        match place {
+            Place::Transit { mount, name } => self.vault().await?.transform(mount, name, direction, input).await,
+            Place::Kms { id } => self.aws().await?.transform(&self.context, id, direction, input).await,
+        }
+    }
+
+    async fn vault(&self) -> Result<&Arc<Vault>, Error> {
+        self.vault.get_or_try_init(|| async { Vault::start(&self.context) }).await
+    }
+
+    async fn aws(&self) -> Result<&Aws, Error> {
+        self.aws.get_or_try_init(|| async { Aws::new(&self.context) }).await
+    }
+
+    async fn gcp(&self) -> Result<&Gcp, Error> {
+        self.gcp.get_or_try_init(|| async { Gcp::new(&self.context) }).await
+    }
+}
+
+fn field_of(object: &Value, field: &str) -> Result<String, Error> {
+    match object.as_object().map(|fields| fields.get(field)) {
+        Some(Some(Value::String(text))) => Ok(without_line_end(text)),
+        Some(Some(_)) => Err(Error::missing(format!("the field {field} is not a string"))),
+        Some(None) => Err(Error::missing(format!("the secret has no field {field}"))),
+        None => Err(Error::missing(format!("the secret is not a JSON object; leave out #{field}"))),
+    }
+}
+
+async fn in_time<T>(request: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+    let late = |_| Err(Error::unavailable(format!("no answer within {} seconds", TIMEOUT.as_secs())));
+    tokio::time::timeout(TIMEOUT, request).await.unwrap_or_else(late)
+}
+
+/// For credentials of the clouds. The refresh repeats what fails, with pauses of its own.
+fn few_retries() -> object_store::RetryConfig {
+    object_store::RetryConfig { max_retries: 1, ..object_store::RetryConfig::default() }
+}

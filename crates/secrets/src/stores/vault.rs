@@ -1,0 +1,193 @@
+//! HashiCorp Vault: login, renewal of the token, version 2 of the KV engine, and the transit engine.
+
+use std::{
+    path::Path,
+    sync::Arc,
+    time::Duration,
+};
+
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use reqwest::{Method, StatusCode};
+use serde_json::{Value, json};
+use tokio::{sync::Mutex, time::Instant};
+
+use super::{
+    Context, Direction, Login,
+    endpoint::{Endpoint, Response, bytes_at, send, sensitive, text_at},
+};
+use crate::{Error, Redactor, Secret};
+
+/// How often it is checked whether the token is due for renewal, and a failed renewal repeated.
+const RENEWAL_INTERVAL: Duration = Duration::from_millis(500);
+
+pub(super) struct Vault {
+    endpoint: Endpoint,
+    namespace: Option<String>,
+    login: Login,
+    /// The token, or what it is given for. It is read for each use, so that it can be replaced.
+    credential: Secret,
+    /// Locked during a login, so that many requests cause only one.
+    lease: Mutex<Option<Lease>>,
+    redactor: Redactor,
+}
+
+#[derive(Clone)]
+struct Lease {
+    token: String,
+    /// `None` if it cannot be renewed.
+    renew_at: Option<Instant>,
+}
+
+impl Vault {
+    /// Creates the client, and the task that renews its token.
+    pub(super) fn start(context: &Context) -> Result<Arc<Self>, Error> {
+        let options = &context.options.vault;
+        let url = options.url.as_deref().or_else(|| context.variable("VAULT_ADDR"));
+        let url = url.ok_or_else(|| Error::missing("set secrets.vault.url or VAULT_ADDR"))?;
+        let ca = options.ca.as_deref().or_else(|| context.variable("VAULT_CACERT").map(Path::new));
+        let namespace = options.namespace.as_deref().or_else(|| context.variable("VAULT_NAMESPACE"));
+        let login = options.login.clone().unwrap_or_else(|| Login::Token { token: "VAULT_TOKEN".to_owned() });
+        let (Login::Token { token: name }
+        | Login::AppRole { secret_id: name, .. }
+        | Login::Kubernetes { jwt: name, .. }) = &login;
+        let credential = Secret::among(name, &|variable| context.variables.get(variable).cloned());
+        // This thread would wait for itself.
+        if credential.is_stored() {
+            return Err(Error::missing(format!("{name}: the credentials for Vault must be in a variable or a file")));
+        }
+        let vault = Arc::new(Self {
+            endpoint: Endpoint::new("Vault", url, ca)?,
+            namespace: namespace.map(str::to_owned),
+            login,
+            credential,
+            lease: Mutex::new(None),
+            redactor: context.redactor.clone(),
+        });
+        tokio::spawn(keep_renewing(Arc::clone(&vault)));
+        Ok(vault)
+    }
+
+    /// The fields of the latest version of a secret.
+    pub(super) async fn read(&self, mount: &str, path: &str) -> Result<Value, Error> {
+        let response = self.call(&format!("{mount}/data/{path}"), None).await?;
+        // A proxy that has lost its way to Vault may answer with this status too, but not in JSON.
+        let is_missing = response.status == StatusCode::NOT_FOUND && response.body.is_object();
+        let body = response.into_body(is_missing)?;
+        let fields = body.pointer("/data/data").cloned();
+        fields.ok_or_else(|| Error::unavailable("expected a response of version 2 of the KV engine"))
+    }
+
+    pub(super) async fn transform(
+        &self,
+        mount: &str,
+        name: &str,
+        direction: Direction,
+        input: &[u8],
+    ) -> Result<Vec<u8>, Error> {
+        let (verb, body) = match direction {
+            Direction::Wrap => ("encrypt", json!({"plaintext": STANDARD.encode(input)})),
+            Direction::Unwrap => ("decrypt", json!({"ciphertext": String::from_utf8_lossy(input)})),
+        };
+        let body = self.call(&format!("{mount}/{verb}/{name}"), Some(&body)).await?.into_body(false)?;
+        match direction {
+            Direction::Wrap => Ok(text_at(&body, "/data/ciphertext")?.as_bytes().to_vec()),
+            Direction::Unwrap => bytes_at(&body, "/data/plaintext"),
+        }
+    }
+
+    /// Sends a request with the token, and once more with a new one if that has expired or was revoked.
+    async fn call(&self, path: &str, body: Option<&Value>) -> Result<Response, Error> {
+        let token = self.token(None).await?;
+        let response = self.exchange(path, Some(&token), body).await?;
+        if response.status != StatusCode::FORBIDDEN {
+            return Ok(response);
+        }
+        let next = self.token(Some(&token)).await?;
+        if next == token { Ok(response) } else { self.exchange(path, Some(&next), body).await }
+    }
+
+    async fn exchange(&self, path: &str, token: Option<&str>, body: Option<&Value>) -> Result<Response, Error> {
+        let method = if body.is_some() { Method::POST } else { Method::GET };
+        // Vault's agent and proxy can be set to refuse requests without this header.
+        let mut request = self.endpoint.request(method, &format!("v1/{path}")).header("x-vault-request", "true");
+        if let Some(token) = token {
+            request = request.header("x-vault-token", sensitive(token)?);
+        }
+        if let Some(namespace) = &self.namespace {
+            request = request.header("x-vault-namespace", namespace.as_str());
+        }
+        if let Some(body) = body {
+            request = request.json(body);
+        }
+        send(request).await
+    }
+
+    /// The current token. Logs in if there is none, or only the one that was `refused`.
+    async fn token(&self, refused: Option<&str>) -> Result<String, Error> {
+        let mut lease = self.lease.lock().await;
+        let usable = lease.as_ref().map(|lease| lease.token.clone()).filter(|token| Some(token.as_str()) != refused);
+        let (mount, body) = match (&self.login, usable) {
+            (Login::Token { .. }, _) => {
+                let token = self.read_credential()?;
+                if lease.as_ref().is_none_or(|lease| lease.token != token) {
+                    // The first renewal tells how long it lasts.
+                    *lease = Some(Lease { token: token.clone(), renew_at: Some(Instant::now()) });
+                }
+                return Ok(token);
+            }
+            (_, Some(token)) => return Ok(token),
+            (Login::AppRole { mount, role_id, .. }, None) => {
+                (mount, json!({"role_id": role_id, "secret_id": self.read_credential()?}))
+            }
+            (Login::Kubernetes { mount, role, .. }, None) => {
+                (mount, json!({"role": role, "jwt": self.read_credential()?}))
+            }
+        };
+        let response = self.exchange(&format!("auth/{mount}/login"), None, Some(&body)).await?;
+        let body = response.into_body(false).map_err(|error| Error::unavailable(format!("login: {error}")))?;
+        let token = text_at(&body, "/auth/client_token")?.to_owned();
+        self.redactor.learn(&token);
+        *lease = Some(Lease { token: token.clone(), renew_at: renewal_time(&body) });
+        Ok(token)
+    }
+
+    fn read_credential(&self) -> Result<String, Error> {
+        // A file that is being replaced says nothing about the secrets, so their values stay in use.
+        let value = self.credential.read().map_err(Error::unavailable)?;
+        self.redactor.learn(&value);
+        Ok(value)
+    }
+
+    async fn renew_if_due(&self) {
+        let lease = self.lease.lock().await.clone();
+        let Some(Lease { token, renew_at: Some(at) }) = lease else { return };
+        if at > Instant::now() {
+            return;
+        }
+        let renew_at = match self.exchange("auth/token/renew-self", Some(&token), Some(&json!({}))).await {
+            Ok(response) if response.status.is_success() => renewal_time(&response.body),
+            // It never expires, may not be renewed, or has expired. A refused request then leads to a login.
+            Ok(response) if [StatusCode::BAD_REQUEST, StatusCode::FORBIDDEN].contains(&response.status) => None,
+            // The reads of secrets report that Vault is away.
+            _ => Some(at),
+        };
+        let mut lease = self.lease.lock().await;
+        if let Some(lease) = lease.as_mut().filter(|lease| lease.token == token) {
+            lease.renew_at = renew_at;
+        }
+    }
+}
+
+async fn keep_renewing(vault: Arc<Vault>) {
+    loop {
+        vault.renew_if_due().await;
+        tokio::time::sleep(RENEWAL_INTERVAL).await;
+    }
+}
+
+/// After two thirds of the lease that a login or a renewal has granted.
+fn renewal_time(body: &Value) -> Option<Instant> {
+    let auth = &body["auth"];
+    let seconds = auth["lease_duration"].as_u64().filter(|seconds| *seconds > 0 && auth["renewable"] == true)?;
+    Instant::now().checked_add(Duration::from_secs(seconds) / 3 * 2)
+}
