@@ -8,10 +8,11 @@ use std::{
 };
 
 /// The crates that each crate may use. The diagram in docs/ARCHITECTURE.md is generated from this table and the next.
-const MAY_USE: [(&str, &[&str]); 36] = [
+const MAY_USE: [(&str, &[&str]); 37] = [
     ("ids", &[]),
     ("random", &[]),
     ("offload", &[]),
+    ("keyring", &["random"]),
     ("machine", &["ids"]),
     ("geo", &["ids", "machine"]),
     ("tls", &[]),
@@ -20,10 +21,10 @@ const MAY_USE: [(&str, &[&str]); 36] = [
     ("proto", &["ids", "machine"]),
     ("workflow", &["ids", "machine"]),
     ("evaluator", &["workflow"]),
-    ("storage", &["ids", "machine", "proto"]),
+    ("storage", &["ids", "keyring", "machine", "proto"]),
     ("providers", &["ids", "machine", "offload"]),
     ("tools", &["providers", "workflow"]),
-    ("consensus", &["ids", "machine", "proto", "random", "storage", "tls"]),
+    ("consensus", &["ids", "keyring", "machine", "proto", "random", "storage", "tls"]),
     ("memory", &["consensus", "ids", "machine", "redis-tier", "storage"]),
     ("workers", &["consensus", "ids", "machine", "offload", "proto", "random", "workflow"]),
     (
@@ -58,6 +59,7 @@ const MAY_USE: [(&str, &[&str]); 36] = [
             "engine",
             "evaluator",
             "ids",
+            "keyring",
             "machine",
             "memory",
             "offload",
@@ -127,6 +129,7 @@ const MAY_USE: [(&str, &[&str]); 36] = [
             "evaluator",
             "gateway",
             "ids",
+            "keyring",
             "memory",
             "proto",
             "providers",
@@ -155,6 +158,7 @@ const MAY_USE: [(&str, &[&str]); 36] = [
             "backup",
             "evaluator",
             "ids",
+            "keyring",
             "machine",
             "random",
             "router",
