@@ -71,7 +71,10 @@ impl Gate {
         };
         let started = Instant::now();
         let result = match before(caller.timeout.map(|left| started + left), call).await {
-            Some(Err(error)) if error.is_timeout() => Err(error),
+            // Neither shows anything about the provider.
+            Some(Err(error)) if error.is_timeout() || error.code == crate::SECRET_STORE_UNAVAILABLE => {
+                Err(error)
+            }
             Some(result) => admitted.judge(result),
             // The tenant chose this limit. The provider has limits of its own, which tell whether it hangs.
             None => Err(timeout(false)),

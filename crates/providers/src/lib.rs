@@ -22,7 +22,6 @@ mod message;
 mod prices;
 mod proxy;
 mod router;
-mod secret;
 mod settings;
 pub mod simulated;
 mod slots;
@@ -47,9 +46,14 @@ pub use router::{
     Answer, CallObserver, FinishedCall, FinishedEmbedding, Link, Lookup, ProviderOptions, ProviderStatus,
     Router, RouterError, RouterOptions,
 };
-pub use secret::{RedactedObject, Redactor, Secret};
+pub use secrets::{RedactedObject, Redactor, Secret};
 pub use settings::{Effort, Header, ModelSettings, PromptCache, PromptCacheTtl, Settings, check_header};
 pub use wire::Wire;
+
+/// The failure code of a call that was not made, because the store of its secret is unavailable. It is no attempt.
+pub const SECRET_STORE_UNAVAILABLE: &str = "secret_store_unavailable";
+/// How long a step waits at least after that failure.
+pub const SECRET_STORE_PAUSE: Duration = Duration::from_secs(2);
 
 /// The failure code of an answer that is not in the required form.
 pub const MALFORMED_OUTPUT: &str = "malformed_output";

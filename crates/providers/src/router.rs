@@ -343,7 +343,7 @@ impl Router {
                     if error.is_timeout() {
                         caller.timeout = Some(Duration::ZERO);
                     }
-                    asked |= error.code != CIRCUIT_OPEN;
+                    asked |= ![CIRCUIT_OPEN, crate::SECRET_STORE_UNAVAILABLE].contains(&error.code);
                     if error.class == FailureClass::Transient {
                         let wait = error.retry_after.unwrap_or_default();
                         retry_after = Some(retry_after.map_or(wait, |shortest| shortest.min(wait)));

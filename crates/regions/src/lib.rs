@@ -32,7 +32,7 @@ mod takeover;
 mod tasks;
 
 pub use handle::Regions;
-pub use link::{Route, Routes};
+pub use link::{Bearer, Route, Routes};
 pub use partner::{Lag, Partner};
 pub use replication::copy::{CopyOptions, Error as CopyError, copy, find_owner};
 pub use status::Troubles;

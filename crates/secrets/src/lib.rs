@@ -7,7 +7,7 @@
 //! - **Not here:** what a secret is sent to, and who may use it.
 
 mod error;
-mod key;
+mod master;
 mod redactor;
 mod reference;
 mod rotation;
@@ -16,9 +16,9 @@ mod source;
 mod stores;
 
 pub use error::Error;
-pub use key::RemoteKey;
+pub use master::master;
 pub use redactor::{RedactedObject, Redactor};
 pub use reference::{check_reference, is_reference, is_stored};
-pub use rotation::{rotation_variables, set_clock};
-pub use secret::Secret;
+pub use rotation::set_clock;
+pub use secret::{Secret, variables};
 pub use stores::{Login, Options, VaultOptions, check_url, open};

@@ -51,7 +51,9 @@ impl Reference {
             "file" => (file(rest), "file/PATH, with a path from the root directory"),
             "vault" => (vault(rest).map(Self::Stored), "vault/MOUNT/PATH#FIELD"),
             "aws" => (aws(rest).map(Self::Stored), "aws/NAME or an ARN, and optionally #FIELD"),
-            "gcp" => (gcp(rest).map(Self::Stored), "gcp/projects/P/secrets/S/versions/V, and optionally #FIELD"),
+            "gcp" => {
+                (gcp(rest).map(Self::Stored), "gcp/projects/P/secrets/S/versions/V, and optionally #FIELD")
+            }
             _ => (None, " and then env, file, vault, aws or gcp"),
         };
         parsed.ok_or_else(|| format!("{text:?}: expected {SCHEME}{form}"))

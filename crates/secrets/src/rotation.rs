@@ -29,8 +29,7 @@ fn now() -> i64 {
 }
 
 /// The variables that plan the rotation of a variable: the one with the new value, and then those with the instant.
-#[must_use]
-pub fn rotation_variables(name: &str) -> Vec<String> {
+pub(crate) fn rotation_variables(name: &str) -> Vec<String> {
     // Deployments of agentexec have `OPENAI_KEY_ROTATION_DATE` for `OPENAI_API_KEY`.
     let short = name.strip_suffix("_API_KEY").map(|vendor| format!("{vendor}_KEY_ROTATION_DATE"));
     [format!("{name}_NEW"), format!("{name}_ROTATION_DATE")].into_iter().chain(short).collect()
@@ -54,7 +53,9 @@ impl Rotation {
         let (date, date_variable) =
             variables.find_map(|variable| Some((Source::literal(&variable, lookup)?, variable)))?;
         let next = Source::of_variable(&next_variable, lookup).unwrap_or_else(|| {
-            Source::Nowhere(format!("{date_variable} is set, but neither {next_variable} nor {next_variable}_FILE"))
+            Source::Nowhere(format!(
+                "{date_variable} is set, but neither {next_variable} nor {next_variable}_FILE"
+            ))
         });
         Some(Self { next, next_variable, date, date_variable, has_warned: AtomicBool::new(false) })
     }
@@ -93,13 +94,15 @@ impl Rotation {
         }
         // The text is not repeated, because the key may have been put there by mistake.
         let expected = "expected a time such as 2027-03-01T12:00:00Z, or a date";
-        parse(text.trim()).map(Some).ok_or_else(|| Error::missing(format!("{}: {expected}", self.date_variable)))
+        parse(text.trim())
+            .map(Some)
+            .ok_or_else(|| Error::missing(format!("{}: {expected}", self.date_variable)))
     }
 }
 
 /// A time without an offset is in UTC.
 fn parse(text: &str) -> Option<Timestamp> {
-    let in_utc = || Some(text.parse::<DateTime>().ok()?.to_zoned(TimeZone::UTC).ok()?.timestamp());
+    let in_utc = || Some(text.parse::<DateTime>().ok()?.to_zoned_datetime(TimeZone::UTC).ok()?.timestamp());
     text.parse().ok().or_else(in_utc)
 }
 
@@ -109,7 +112,8 @@ mod tests {
 
     #[test]
     fn an_instant_has_an_offset_or_is_in_utc() {
-        for text in ["1970-01-02", "1970-01-02T00:00:00", "1970-01-02 00:00:00Z", "1970-01-02T02:00:00+02:00"] {
+        for text in ["1970-01-02", "1970-01-02T00:00:00", "1970-01-02 00:00:00Z", "1970-01-02T02:00:00+02:00"]
+        {
             assert_eq!(parse(text).map(Timestamp::as_second), Some(86_400), "{text}");
         }
         assert_eq!(parse("tomorrow"), None);

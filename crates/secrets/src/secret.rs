@@ -5,8 +5,9 @@ use std::{env, fmt, sync::Arc};
 use crate::{
     Error,
     reference::Reference,
-    rotation::Rotation,
+    rotation::{Rotation, rotation_variables},
     source::{Lookup, Source},
+    stores,
 };
 
 /// A secret by reference. Read it again for every use, so that a rotated key takes effect without a restart.
@@ -71,6 +72,18 @@ impl Secret {
         self.0.rotation.as_ref().map_or(Ok(()), Rotation::check)
     }
 
+    /// Checks that its value will stay up to date, although it can be read.
+    ///
+    /// # Errors
+    ///
+    /// Its store has failed when it was last asked, or a planned rotation will not work.
+    pub fn check(&self) -> Result<(), Error> {
+        if let Source::Stored(stored) = &self.0.source {
+            stores::of_process().check(stored)?;
+        }
+        self.check_rotation()
+    }
+
     /// Asks the stores for all these secrets at once, and blocks until no read of them has to wait any more.
     pub fn load(secrets: &[Self]) {
         let sources = || secrets.iter().flat_map(Self::sources);
@@ -83,6 +96,16 @@ impl Secret {
 
     fn sources(&self) -> impl Iterator<Item = &Source> {
         [&self.0.source].into_iter().chain(self.0.rotation.iter().map(|rotation| &rotation.next))
+    }
+}
+
+/// The variables that are read for the secret that a setting names, each also with `_FILE`: its own, and those that
+/// plan its rotation.
+#[must_use]
+pub fn variables(name: &str) -> Vec<String> {
+    match Reference::parse(name) {
+        Ok(Reference::Variable(variable)) => [vec![variable.clone()], rotation_variables(&variable)].concat(),
+        _ => Vec::new(),
     }
 }
 
@@ -99,7 +122,8 @@ mod tests {
     use super::*;
 
     fn secret(name: &str, variables: &[(&str, &str)]) -> Secret {
-        let lookup = |name: &str| variables.iter().find(|(key, _)| *key == name).map(|(_, value)| (*value).to_owned());
+        let lookup =
+            |name: &str| variables.iter().find(|(key, _)| *key == name).map(|(_, value)| (*value).to_owned());
         Secret::among(name, &lookup)
     }
 
@@ -109,7 +133,8 @@ mod tests {
         fs::write(&file, "in-file\n").unwrap();
         let path = file.path().to_str().unwrap();
         let reference = format!("secret://file{path}");
-        let variables = [("A", "plain"), ("B", reference.as_str()), ("C_FILE", path), ("D", "secret://env/D")];
+        let variables =
+            [("A", "plain"), ("B", reference.as_str()), ("C_FILE", path), ("D", "secret://env/D")];
         let read = |name: &str| secret(name, &variables).read();
         assert_eq!(read("secret://env/A").unwrap(), "plain");
         for name in [reference.as_str(), "B", "C"] {
@@ -124,7 +149,8 @@ mod tests {
     fn the_new_value_counts_from_its_instant_on() {
         for variable in ["X_API_KEY_ROTATION_DATE", "X_KEY_ROTATION_DATE"] {
             for (date, expected) in [("2001-01-01", "new"), ("2999-01-01", "old"), ("", "old")] {
-                let key = secret("X_API_KEY", &[("X_API_KEY", "old"), ("X_API_KEY_NEW", "new"), (variable, date)]);
+                let key =
+                    secret("X_API_KEY", &[("X_API_KEY", "old"), ("X_API_KEY_NEW", "new"), (variable, date)]);
                 assert_eq!((key.read().unwrap().as_str(), key.check_rotation()), (expected, Ok(())));
             }
         }

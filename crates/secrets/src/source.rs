@@ -16,7 +16,10 @@ pub(crate) enum Source {
     /// The value of a variable.
     Text(String),
     /// `label` names the file in errors.
-    File { path: PathBuf, label: String },
+    File {
+        path: PathBuf,
+        label: String,
+    },
     Stored(Stored),
     /// Why there is no value.
     Nowhere(String),

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use base64::{Engine as _, engine::general_purpose::STANDARD_NO_PAD};
 use parking_lot::Mutex;
-use providers::{Redactor, Secret};
+use providers::{Redactor, SECRET_STORE_PAUSE, SECRET_STORE_UNAVAILABLE, Secret};
 use reqwest::header::{HeaderName, HeaderValue};
 use serde_json::Value;
 
@@ -50,7 +50,12 @@ impl Secrets {
     ) -> Result<(HeaderName, HeaderValue), Error> {
         let unavailable =
             |reason: &str| Error::transient("secret_unavailable", format!("tools.secrets.{name}: {reason}"));
-        let value = credential.secret.read().map_err(|reason| unavailable(&reason))?;
+        let value = credential.secret.value().map_err(|cause| match unavailable(&cause.message) {
+            error if cause.is_unavailable => {
+                Error { code: SECRET_STORE_UNAVAILABLE, retry_after: SECRET_STORE_PAUSE, ..error }
+            }
+            error => error,
+        })?;
         // A server does not see the spaces around it, and would echo it without them.
         let value = value.trim();
         if value.len() < SECRET_BYTES_MIN {

@@ -66,7 +66,11 @@ impl Tools {
     pub fn new(policy: Policy, guard: Guard, redactor: Redactor) -> Result<Self, Error> {
         let secrets = Secrets::new(redactor);
         for (name, credential) in &policy.secrets {
-            secrets.header(name, credential)?;
+            match secrets.header(name, credential) {
+                // Only the steps that need the secret wait for its store.
+                Err(error) if error.code != providers::SECRET_STORE_UNAVAILABLE => return Err(error),
+                _ => {}
+            }
         }
         Ok(Self { policy, client: Client::new(guard), secrets, ..Self::default() })
     }

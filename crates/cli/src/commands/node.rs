@@ -163,6 +163,8 @@ pub(crate) async fn serve(config: &Config, announce: impl AsyncFnOnce(&Server)) 
     // Before the start: without a handler, a signal kills the process, or is ignored if it is a container's first.
     let stop = stop_signal()?;
     let redactor = Redactor::default();
+    // Before the log, whose collector may need a secret.
+    config.open_secrets(&redactor).map_err(anyhow::Error::msg)?;
     let (logs, log_guard) = init_logging(&config.log, &redactor)?;
     config.origins.notes().iter().for_each(|note| tracing::info!("{note}"));
     for variable in config.unread_variables() {

@@ -162,6 +162,7 @@ fn command_line(process: &Process) -> String {
 fn check_tokens(machine: &Machine) -> anyhow::Result<()> {
     let mut variables_by_token = BTreeMap::new();
     for config in machine.nodes.values().chain(&machine.witness) {
+        config.open_secrets(&server::Redactor::default()).map_err(anyhow::Error::msg)?;
         let witness = config.partner.iter().filter_map(|partner| partner.witness_token_env.as_ref());
         for variable in config.tokens.iter().map(|token| &token.token_env).chain(witness) {
             let token =

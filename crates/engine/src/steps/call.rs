@@ -122,7 +122,8 @@ impl Job {
         Plan::Resolved(output.map_or_else(
             |error| {
                 let wait_ms = u32::try_from(error.retry_after.as_millis()).unwrap_or(u32::MAX);
-                self.failed_with_pause(failure(error), Pause { wait_ms, untried: false })
+                let untried = error.code == providers::SECRET_STORE_UNAVAILABLE;
+                self.failed_with_pause(failure(error), Pause { wait_ms, untried })
             },
             Resolution::Completed,
         ))

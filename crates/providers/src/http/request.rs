@@ -153,7 +153,13 @@ impl HttpProvider {
 
     /// Reads a secret, and has it redacted from now on.
     fn secret(&self, secret: &Secret) -> Result<String, CallError> {
-        let value = secret.read().map_err(|reason| CallError::permanent("credentials", reason))?;
+        let value = secret.value().map_err(|error| {
+            if !error.is_unavailable {
+                return CallError::permanent("credentials", error.message);
+            }
+            let error = CallError::transient(crate::SECRET_STORE_UNAVAILABLE, error.message, false);
+            CallError { retry_after: Some(crate::SECRET_STORE_PAUSE), ..error }
+        })?;
         self.redactor.learn(&value);
         // Of a value such as `Bearer abc`, a vendor may quote only the token.
         if let Some((_, token)) = value.split_once(' ') {

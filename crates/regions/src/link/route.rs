@@ -5,9 +5,10 @@ use proto::peer::partner_service_client::PartnerServiceClient;
 use quic::Connector;
 use tonic::{
     codegen::http::Uri,
-    metadata::AsciiMetadataValue,
     transport::{Channel, Endpoint},
 };
+
+use super::token::Bearer;
 
 /// Maximum size of a message between clusters: several entries, of which one may be large.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 64 << 20;
@@ -31,9 +32,9 @@ pub struct Routes {
     /// Nodes of the witness, and the name of these clusters there.
     pub witness: Option<(Vec<Endpoint>, String)>,
     /// For the other clusters.
-    pub token: Option<AsciiMetadataValue>,
+    pub token: Option<Bearer>,
     /// For the witness.
-    pub witness_token: Option<AsciiMetadataValue>,
+    pub witness_token: Option<Bearer>,
     /// Whether this cluster copies its owner again once it cannot follow it.
     pub rejoin: bool,
     /// Number of clusters that hold the shards, with this one.

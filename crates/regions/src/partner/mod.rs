@@ -11,13 +11,13 @@ use ids::ShardId;
 use parking_lot::Mutex;
 use proto::peer::{DescribeRequest, DescribeResponse, describe_response};
 use tokio::sync::watch;
-use tonic::{Request, Status, metadata::AsciiMetadataValue};
+use tonic::{Request, Status};
 
 use self::clocks::Clocks;
 pub(crate) use self::lease::{Consent, TERMS};
 use crate::link::{
-    Ancestry, Client, DESCRIBE_TIMEOUT, Known, NEWS_MAX, Route, Routes, is_silence, millis, summarize,
-    to_cluster, within,
+    Ancestry, Bearer, Client, DESCRIBE_TIMEOUT, Known, NEWS_MAX, Route, Routes, is_silence, millis,
+    summarize, to_cluster, within,
 };
 
 /// What to do with a cluster whose history is its own.
@@ -38,8 +38,8 @@ pub struct Lag {
 pub struct Partner {
     routes: Vec<Route>,
     pub(crate) nodes: Vec<Client>,
-    token: Option<AsciiMetadataValue>,
-    witness_token: Option<AsciiMetadataValue>,
+    token: Option<Bearer>,
+    witness_token: Option<Bearer>,
     /// Whether this cluster copies its owner again once it cannot follow it.
     pub(crate) rejoin: bool,
     pub(crate) known: Mutex<Known>,
@@ -226,10 +226,10 @@ impl Partner {
     }
 }
 
-fn authorized<T>(message: T, token: Option<&AsciiMetadataValue>) -> Request<T> {
+fn authorized<T>(message: T, token: Option<&Bearer>) -> Request<T> {
     let mut request = Request::new(message);
     if let Some(token) = token {
-        request.metadata_mut().insert("authorization", token.clone());
+        request.metadata_mut().insert("authorization", token.current());
     }
     request
 }

@@ -70,8 +70,8 @@ impl Redactor {
         let matcher = self.matcher();
         let mut redacted = matcher.redact(text).into_owned();
         let earliest = redacted.len().saturating_sub(matcher.len_max);
-        let held_from =
-            (earliest..redacted.len()).find(|&at| redacted.get(at..).is_some_and(|end| matcher.begins_with(end)));
+        let held_from = (earliest..redacted.len())
+            .find(|&at| redacted.get(at..).is_some_and(|end| matcher.begins_with(end)));
         *text = redacted.split_off(held_from.unwrap_or(redacted.len()));
         redacted
     }
@@ -175,9 +175,14 @@ mod tests {
         redactor.learn(secret);
         let (base64, url_safe) = (STANDARD_NO_PAD.encode(secret), URL_SAFE_NO_PAD.encode(secret));
         assert_ne!(base64, url_safe);
-        for spelling in
-            [secret, r#"a/b \"c\"?>>>"#, r#"a\/b \"c\"?>>>"#, "a%2Fb%20%22c%22%3F%3E%3E%3E", &base64, &url_safe]
-        {
+        for spelling in [
+            secret,
+            r#"a/b \"c\"?>>>"#,
+            r#"a\/b \"c\"?>>>"#,
+            "a%2Fb%20%22c%22%3F%3E%3E%3E",
+            &base64,
+            &url_safe,
+        ] {
             assert_eq!(redactor.redact(&format!("({spelling})")), "([redacted])", "{spelling}");
         }
     }

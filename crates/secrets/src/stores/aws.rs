@@ -63,7 +63,8 @@ impl Aws {
         let response = self.call(context, &service, id, "GetSecretValue", &json!({"SecretId": id})).await?;
         // The second is the answer for a secret that is marked for deletion.
         let kind = response.body["__type"].as_str().unwrap_or_default();
-        let is_missing = kind.ends_with("ResourceNotFoundException") || kind.ends_with("InvalidRequestException");
+        let is_missing =
+            kind.ends_with("ResourceNotFoundException") || kind.ends_with("InvalidRequestException");
         let body = response.into_body(is_missing)?;
         if body["SecretBinary"].is_string() {
             return Err(Error::missing("the secret is binary; store it as a string"));
@@ -105,7 +106,8 @@ impl Aws {
         let region = region(context, id)?;
         let endpoint = self.endpoint(context, service, region)?;
         let credential = self.credentials.get_credential().await;
-        let credential = credential.map_err(|error| Error::unavailable(format!("credentials for AWS: {error}")))?;
+        let credential =
+            credential.map_err(|error| Error::unavailable(format!("credentials for AWS: {error}")))?;
         for secret in [&credential.secret_key].into_iter().chain(&credential.token) {
             context.redactor.learn(secret);
         }
@@ -146,8 +148,10 @@ impl Aws {
 fn region<'a>(context: &'a Context, id: &'a str) -> Result<&'a str, Error> {
     let region = id.strip_prefix("arn:").and_then(|rest| rest.split(':').nth(2));
     let region = region.or(context.options.aws_region.as_deref());
-    let region = region.or_else(|| context.variable("AWS_REGION")).or_else(|| context.variable("AWS_DEFAULT_REGION"));
-    let region = region.ok_or_else(|| Error::missing("use an ARN, or set secrets.aws.region or AWS_REGION"))?;
+    let region =
+        region.or_else(|| context.variable("AWS_REGION")).or_else(|| context.variable("AWS_DEFAULT_REGION"));
+    let region =
+        region.ok_or_else(|| Error::missing("use an ARN, or set secrets.aws.region or AWS_REGION"))?;
     // It becomes part of a host name.
     if region.is_empty() || !region.chars().all(|char| char.is_ascii_alphanumeric() || char == '-') {
         return Err(Error::missing(format!("expected a region such as eu-west-1, found {region:?}")));

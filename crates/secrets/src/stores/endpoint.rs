@@ -57,8 +57,10 @@ impl Endpoint {
     pub(super) fn new(store: &str, url: &str, ca: Option<&Path>) -> Result<Self, Error> {
         let url = parse(url).map_err(|error| Error::missing(format!("the URL of {store}: {error}")))?;
         // A redirect must not take the credentials to another host.
-        let mut client =
-            Client::builder().connect_timeout(CONNECT_TIMEOUT).timeout(TIMEOUT).redirect(redirect::Policy::none());
+        let mut client = Client::builder()
+            .connect_timeout(CONNECT_TIMEOUT)
+            .timeout(TIMEOUT)
+            .redirect(redirect::Policy::none());
         if is_loopback(&url) {
             // A proxy would take the address for its own.
             client = client.no_proxy();
@@ -67,7 +69,8 @@ impl Endpoint {
             let unusable = |reason: String| Error::missing(format!("{}: {reason}", path.display()));
             let pem = fs::read(path).map_err(|error| unusable(error.to_string()))?;
             let authorities = Certificate::from_pem_bundle(&pem).ok().filter(|found| !found.is_empty());
-            let authorities = authorities.ok_or_else(|| unusable("expected certificates in PEM".to_owned()))?;
+            let authorities =
+                authorities.ok_or_else(|| unusable("expected certificates in PEM".to_owned()))?;
             client = client.tls_certs_only(authorities);
         }
         let client = client.build().map_err(|error| Error::missing(describe(&error)))?;

@@ -21,11 +21,13 @@ pub(super) struct Gcp {
 impl Gcp {
     pub(super) fn new(context: &Context) -> Result<Self, Error> {
         // The library offers its credentials only as part of a bucket, which is never called.
-        let mut builder = GoogleCloudStorageBuilder::new().with_bucket_name("unused").with_retry(few_retries());
+        let mut builder =
+            GoogleCloudStorageBuilder::new().with_bucket_name("unused").with_retry(few_retries());
         if let Some(path) = context.variable("GOOGLE_APPLICATION_CREDENTIALS") {
             builder = builder.with_application_credentials(path);
         }
-        let bucket = builder.build().map_err(|error| Error::missing(format!("credentials for GCP: {error}")))?;
+        let bucket =
+            builder.build().map_err(|error| Error::missing(format!("credentials for GCP: {error}")))?;
         Ok(Self {
             endpoint: Endpoint::new("GCP", context.options.gcp_url.as_deref().unwrap_or(URL), None)?,
             credentials: bucket.credentials().clone(),
@@ -36,7 +38,8 @@ impl Gcp {
     /// The text of a version of a secret.
     pub(super) async fn read(&self, version: &str) -> Result<String, Error> {
         let credential = self.credentials.get_credential().await;
-        let credential = credential.map_err(|error| Error::unavailable(format!("credentials for GCP: {error}")))?;
+        let credential =
+            credential.map_err(|error| Error::unavailable(format!("credentials for GCP: {error}")))?;
         self.redactor.learn(&credential.bearer);
         let request = self.endpoint.request(Method::GET, &format!("v1/{version}:access"));
         let authorization = sensitive(&format!("Bearer {}", credential.bearer))?;

@@ -13,7 +13,7 @@ mod vault;
 use std::{
     collections::{BTreeMap, HashMap},
     env, io,
-    sync::{Arc, OnceLock, mpsc},
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 
@@ -26,7 +26,7 @@ pub use self::{
     endpoint::check_url,
     options::{Login, Options, VaultOptions},
 };
-use crate::{Error, Redactor, RemoteKey, key::Place, reference::Stored, source::without_line_end};
+use crate::{Error, Redactor, master::Place, reference::Stored, source::without_line_end};
 
 /// How long a store may take for one answer, including a login.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -46,7 +46,9 @@ pub(crate) fn of_process() -> &'static Stores {
 }
 
 fn environment() -> BTreeMap<String, String> {
-    env::vars_os().filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?))).collect()
+    env::vars_os()
+        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
+        .collect()
 }
 
 /// What a master key does with another key.
@@ -79,19 +81,26 @@ impl Stores {
         self.entry(stored)?.read(stored)
     }
 
-    pub(crate) fn transform(&self, key: &RemoteKey, direction: Direction, input: &[u8]) -> Result<Vec<u8>, String> {
-        let (clients, place, input) = (Arc::clone(&self.clients), key.0.clone(), input.to_vec());
-        // A channel of the standard library, because the caller may be on a thread of another runtime.
-        let (sender, receiver) = mpsc::channel();
-        let output = self.runtime().and_then(|runtime| {
-            runtime.spawn(async move {
-                let output = in_time(Box::pin(clients.transform(&place, direction, &input))).await;
-                // The caller does not stop waiting.
-                let _ = sender.send(output);
-            });
-            receiver.recv().unwrap_or_else(|_| Err(Error::unavailable("the request was abandoned")))
+    /// The error of the last request for a secret, if that has failed.
+    pub(crate) fn check(&self, stored: &Stored) -> Result<(), Error> {
+        let failure = self.entry(stored)?.failure.lock().clone();
+        failure.map_or(Ok(()), Err)
+    }
+
+    /// Has a master key wrap or unwrap another key.
+    pub(crate) async fn transform(
+        &self,
+        place: &Place,
+        direction: Direction,
+        input: &[u8],
+    ) -> Result<Vec<u8>, String> {
+        let (clients, place, input) = (Arc::clone(&self.clients), place.clone(), input.to_vec());
+        // The connections and the renewal of the token must not end with the runtime of a caller.
+        let request = self.runtime().map_err(|error| error.message)?.spawn(async move {
+            let output = in_time(Box::pin(clients.transform(&place, direction, &input))).await;
+            output.map_err(|error| clients.context.redactor.redact(&error.message))
         });
-        output.map_err(|error| self.clients.context.redactor.redact(&format!("{key}: {error}")))
+        request.await.map_err(|error| error.to_string())?
     }
 
     fn entry(&self, stored: &Stored) -> Result<Arc<Entry>, Error> {
@@ -107,9 +116,15 @@ impl Stores {
 
     fn runtime(&self) -> Result<&Runtime, Error> {
         let runtime = self.runtime.get_or_init(|| {
-            tokio::runtime::Builder::new_multi_thread().worker_threads(1).thread_name("secrets").enable_all().build()
+            tokio::runtime::Builder::new_multi_thread()
+                .worker_threads(1)
+                .thread_name("secrets")
+                .enable_all()
+                .build()
         });
-        runtime.as_ref().map_err(|error| Error::missing(format!("cannot start a thread for secret stores: {error}")))
+        runtime
+            .as_ref()
+            .map_err(|error| Error::missing(format!("cannot start a thread for secret stores: {error}")))
     }
 }
 
@@ -153,7 +168,9 @@ impl Clients {
 
     async fn transform(&self, place: &Place, direction: Direction, input: &[u8]) -> Result<Vec<u8>, Error> {
         match place {
-            Place::Transit { mount, name } => self.vault().await?.transform(mount, name, direction, input).await,
+            Place::Transit { mount, name } => {
+                self.vault().await?.transform(mount, name, direction, input).await
+            }
             Place::Kms { id } => self.aws().await?.transform(&self.context, id, direction, input).await,
         }
     }

@@ -17,6 +17,8 @@ pub(super) struct Entry {
     /// `None` until the first request has ended.
     value: Mutex<Option<Result<String, Error>>>,
     changed: Condvar,
+    /// The error of the last request, even if the value is still in use.
+    pub(super) failure: Mutex<Option<Error>>,
 }
 
 impl Entry {
@@ -62,6 +64,7 @@ pub(super) async fn run(clients: Arc<Clients>, stored: Stored, entry: Arc<Entry>
                 failure = Some(error);
             }
         }
+        entry.failure.lock().clone_from(&failure);
         // Nodes that started together should not ask together.
         tokio::time::sleep(delay.mul_f64(random::within(0.8..1.0))).await;
     }

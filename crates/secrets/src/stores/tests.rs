@@ -33,7 +33,8 @@ struct Imitation {
 
 impl Imitation {
     fn start(answer: impl Fn(&Received) -> (u16, Value) + Send + Sync + 'static) -> Self {
-        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+        let runtime =
+            tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let listener = runtime.block_on(tokio::net::TcpListener::bind(("127.0.0.1", 0))).unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let (received, answer) = (Arc::new(Mutex::new(Vec::new())), Arc::new(answer));
@@ -65,7 +66,8 @@ impl Imitation {
             ("AWS_ACCESS_KEY_ID", "dummy-id"),
             ("AWS_SECRET_ACCESS_KEY", "dummy-key"),
         ];
-        let variables = dummies.iter().chain(variables).map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
+        let variables =
+            dummies.iter().chain(variables).map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
         Stores::new(options, variables.collect(), Redactor::default())
     }
 
@@ -84,9 +86,13 @@ impl Imitation {
     }
 }
 
-fn read(stores: &Stores, reference: &str) -> Result<String, Error> {
+fn stored(reference: &str) -> Stored {
     let Ok(Reference::Stored(stored)) = Reference::parse(reference) else { panic!("{reference}") };
-    stores.read(&stored)
+    stored
+}
+
+fn read(stores: &Stores, reference: &str) -> Result<String, Error> {
+    stores.read(&stored(reference))
 }
 
 const KEY: &str = "secret://vault/kv/app#key";
@@ -116,11 +122,14 @@ fn a_value_is_refreshed_and_outlasts_an_outage_but_not_its_deletion() {
     let redacted = stores.clients.context.redactor.redact("canary-1 canary-2 dummy-token");
     assert_eq!(redacted, "[redacted] [redacted] [redacted]");
 
-    for outage in [(503, json!({"errors": ["sealed"]})), (403, json!({})), (404, Value::Null), (200, Value::Null)] {
+    for outage in
+        [(503, json!({"errors": ["sealed"]})), (403, json!({})), (404, Value::Null), (200, Value::Null)]
+    {
         *answer.lock() = outage;
         let before = vault.requests(KEY_PATH).len();
         vault.until("further requests", || vault.requests(KEY_PATH).len() > before + 2);
         assert_eq!(read(&stores, KEY).unwrap(), "canary-2");
+        assert!(stores.check(&stored(KEY)).unwrap_err().is_unavailable);
     }
     *answer.lock() = (404, json!({"errors": []}));
     vault.until("the deletion", || read(&stores, KEY).is_err_and(|error| !error.is_unavailable));
@@ -153,13 +162,17 @@ fn a_pod_logs_in_renews_its_token_and_replaces_one_that_is_refused() {
         _ => kv("canary-1"),
     });
     let login = Login::Kubernetes { mount: "k8s".into(), role: "node".into(), jwt: "JWT".into() };
-    let options =
-        Options { vault: VaultOptions { login: Some(login), ..VaultOptions::default() }, ..Options::default() };
+    let options = Options {
+        vault: VaultOptions { login: Some(login), ..VaultOptions::default() },
+        ..Options::default()
+    };
     let stores = vault.stores(options, &[("JWT", "dummy-jwt")]);
     assert_eq!(read(&stores, KEY).unwrap(), "canary-1");
     let renewals = || vault.requests("/v1/auth/token/renew-self");
-    vault.until("a renewal", || renewals().iter().any(|request| request.header("x-vault-token") == "token-2"));
-    let logins: Vec<Value> = vault.requests("/v1/auth/k8s/login").into_iter().map(|request| request.body).collect();
+    vault
+        .until("a renewal", || renewals().iter().any(|request| request.header("x-vault-token") == "token-2"));
+    let logins: Vec<Value> =
+        vault.requests("/v1/auth/k8s/login").into_iter().map(|request| request.body).collect();
     assert_eq!(logins, vec![json!({"role": "node", "jwt": "dummy-jwt"}); 2]);
 }
 
@@ -181,7 +194,8 @@ fn mistakes_are_named_without_a_value() {
     assert!(read(&circular, KEY).unwrap_err().message.contains("in a variable or a file"));
     let broken = vault.stores(Options::default(), &[("AWS_ACCESS_KEY_ID", "dummy\n"), ("AWS_REGION", "a")]);
     assert!(read(&broken, "secret://aws/name").unwrap_err().message.contains("line break"));
-    for url in ["vault:8200", "http://vault.example", "https://a:b@vault.example", "https://vault.example?a"] {
+    for url in ["vault:8200", "http://vault.example", "https://a:b@vault.example", "https://vault.example?a"]
+    {
         assert!(check_url(url).is_err(), "{url}");
     }
 }
@@ -200,10 +214,10 @@ fn requests_to_aws_are_signed_for_their_service_and_region() {
     let reference = "secret://aws/arn:aws:secretsmanager:us-east-2:123456789012:secret:a#key";
     assert_eq!(read(&stores, reference).unwrap(), "canary-1");
     assert!(!read(&stores, "secret://aws/gone").unwrap_err().is_unavailable);
-    let key = RemoteKey::parse("kms:aws:alias/a").unwrap();
-    assert_eq!(stores.transform(&key, Direction::Wrap, b"key").unwrap(), b"wrapped");
-    let error = stores.transform(&key, Direction::Unwrap, b"other").unwrap_err();
-    assert!(error.starts_with("kms:aws:alias/a: ") && error.contains("InvalidCiphertext"), "{error}");
+    let key = Place::Kms { id: "alias/a".into() };
+    assert_eq!(aws.runtime.block_on(stores.transform(&key, Direction::Wrap, b"key")).unwrap(), b"wrapped");
+    let error = aws.runtime.block_on(stores.transform(&key, Direction::Unwrap, b"other")).unwrap_err();
+    assert!(error.contains("InvalidCiphertextException"), "{error}");
     let requests = aws.requests("/");
     for scope in ["us-east-2/secretsmanager", "eu-west-1/secretsmanager", "eu-west-1/kms"] {
         let is_signed = |request: &Received| {
@@ -223,11 +237,11 @@ fn a_service_account_reads_a_secret_of_gcp() {
     });
     // A service account signs its own tokens, so it asks nobody for one.
     let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_RSA_SHA256).unwrap().serialize_pem();
-    let account =
-        json!({"type": "service_account", "private_key": key, "private_key_id": "1", "client_email": "a@b.example"});
+    let account = json!({"type": "service_account", "private_key": key, "private_key_id": "1", "client_email": "a@b.example"});
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, account.to_string()).unwrap();
-    let stores = gcp.stores(Options::default(), &[("GOOGLE_APPLICATION_CREDENTIALS", file.path().to_str().unwrap())]);
+    let stores =
+        gcp.stores(Options::default(), &[("GOOGLE_APPLICATION_CREDENTIALS", file.path().to_str().unwrap())]);
 
     let version = "secret://gcp/projects/p/secrets/s/versions";
     assert_eq!(read(&stores, &format!("{version}/latest")).unwrap(), "canary-1");

@@ -1,10 +1,6 @@
 //! HashiCorp Vault: login, renewal of the token, version 2 of the KV engine, and the transit engine.
 
-use std::{
-    path::Path,
-    sync::Arc,
-    time::Duration,
-};
+use std::{path::Path, sync::Arc, time::Duration};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use reqwest::{Method, StatusCode};
@@ -53,7 +49,9 @@ impl Vault {
         let credential = Secret::among(name, &|variable| context.variables.get(variable).cloned());
         // This thread would wait for itself.
         if credential.is_stored() {
-            return Err(Error::missing(format!("{name}: the credentials for Vault must be in a variable or a file")));
+            return Err(Error::missing(format!(
+                "{name}: the credentials for Vault must be in a variable or a file"
+            )));
         }
         let vault = Arc::new(Self {
             endpoint: Endpoint::new("Vault", url, ca)?,
@@ -106,10 +104,16 @@ impl Vault {
         if next == token { Ok(response) } else { self.exchange(path, Some(&next), body).await }
     }
 
-    async fn exchange(&self, path: &str, token: Option<&str>, body: Option<&Value>) -> Result<Response, Error> {
+    async fn exchange(
+        &self,
+        path: &str,
+        token: Option<&str>,
+        body: Option<&Value>,
+    ) -> Result<Response, Error> {
         let method = if body.is_some() { Method::POST } else { Method::GET };
         // Vault's agent and proxy can be set to refuse requests without this header.
-        let mut request = self.endpoint.request(method, &format!("v1/{path}")).header("x-vault-request", "true");
+        let mut request =
+            self.endpoint.request(method, &format!("v1/{path}")).header("x-vault-request", "true");
         if let Some(token) = token {
             request = request.header("x-vault-token", sensitive(token)?);
         }
@@ -125,7 +129,8 @@ impl Vault {
     /// The current token. Logs in if there is none, or only the one that was `refused`.
     async fn token(&self, refused: Option<&str>) -> Result<String, Error> {
         let mut lease = self.lease.lock().await;
-        let usable = lease.as_ref().map(|lease| lease.token.clone()).filter(|token| Some(token.as_str()) != refused);
+        let usable =
+            lease.as_ref().map(|lease| lease.token.clone()).filter(|token| Some(token.as_str()) != refused);
         let (mount, body) = match (&self.login, usable) {
             (Login::Token { .. }, _) => {
                 let token = self.read_credential()?;
@@ -144,7 +149,8 @@ impl Vault {
             }
         };
         let response = self.exchange(&format!("auth/{mount}/login"), None, Some(&body)).await?;
-        let body = response.into_body(false).map_err(|error| Error::unavailable(format!("login: {error}")))?;
+        let body =
+            response.into_body(false).map_err(|error| Error::unavailable(format!("login: {error}")))?;
         let token = text_at(&body, "/auth/client_token")?.to_owned();
         self.redactor.learn(&token);
         *lease = Some(Lease { token: token.clone(), renew_at: renewal_time(&body) });
@@ -167,7 +173,9 @@ impl Vault {
         let renew_at = match self.exchange("auth/token/renew-self", Some(&token), Some(&json!({}))).await {
             Ok(response) if response.status.is_success() => renewal_time(&response.body),
             // It never expires, may not be renewed, or has expired. A refused request then leads to a login.
-            Ok(response) if [StatusCode::BAD_REQUEST, StatusCode::FORBIDDEN].contains(&response.status) => None,
+            Ok(response) if [StatusCode::BAD_REQUEST, StatusCode::FORBIDDEN].contains(&response.status) => {
+                None
+            }
             // The reads of secrets report that Vault is away.
             _ => Some(at),
         };
@@ -188,6 +196,7 @@ async fn keep_renewing(vault: Arc<Vault>) {
 /// After two thirds of the lease that a login or a renewal has granted.
 fn renewal_time(body: &Value) -> Option<Instant> {
     let auth = &body["auth"];
-    let seconds = auth["lease_duration"].as_u64().filter(|seconds| *seconds > 0 && auth["renewable"] == true)?;
+    let seconds =
+        auth["lease_duration"].as_u64().filter(|seconds| *seconds > 0 && auth["renewable"] == true)?;
     Instant::now().checked_add(Duration::from_secs(seconds) / 3 * 2)
 }

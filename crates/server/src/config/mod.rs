@@ -28,6 +28,7 @@ mod router;
 mod scrub;
 mod slos;
 mod sources;
+mod stores;
 mod tenant;
 mod tier;
 mod tools;
@@ -64,6 +65,7 @@ pub use router::{Region, Router};
 pub use scrub::Scrub;
 pub use slos::{Alerts, Heartbeat, Sla, Webhook};
 pub use sources::is_secret_name;
+pub use stores::{AppRole, Aws, Gcp, Kubernetes, SecretStores, Vault};
 pub use tenant::Tenant;
 pub use tier::Tier;
 pub use traces::Traces;
@@ -98,6 +100,9 @@ pub struct Config {
     /// Settings of single tenants, by name.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub tenants: BTreeMap<String, Tenant>,
+    /// Stores of secrets and master keys. A store that nothing names is never called.
+    #[serde(skip_serializing_if = "SecretStores::is_default")]
+    pub secrets: SecretStores,
     /// Model providers, by name.
     pub providers: BTreeMap<String, Provider>,
     /// Fallback chain of each role: `provider/model`, first choice first.
@@ -324,6 +329,7 @@ impl Config {
         self.alerts.check().map_err(Error::Invalid)?;
         self.evaluation.check().map_err(Error::Invalid)?;
         self.tools.check(&self.tokens).map_err(Error::Invalid)?;
+        self.check_secrets().map_err(Error::Invalid)?;
         self.cache.check().map_err(Error::Invalid)?;
         self.memory.check(&self.providers).map_err(Error::Invalid)?;
         self.redis.as_ref().map_or(Ok(()), Redis::check).map_err(Error::Invalid)?;

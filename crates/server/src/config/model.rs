@@ -70,7 +70,8 @@ pub(super) fn check_headers(
     }
     for (name, variable) in variables {
         providers::check_header(name, None).map_err(|error| format!("headers_env: {error}"))?;
-        if variable.is_empty() || !variable.chars().all(|char| char.is_ascii_alphanumeric() || char == '_') {
+        let is_name = variable.chars().all(|char| char.is_ascii_alphanumeric() || char == '_');
+        if variable.is_empty() || !(is_name || secrets::is_reference(variable)) {
             return Err(format!("headers_env: expected the name of an environment variable for {name}"));
         }
     }

@@ -4,7 +4,7 @@ use std::{net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
 use providers::{Redactor, Secret};
 use quic::Connector;
-use regions::{Route, Routes};
+use regions::{Bearer, Route, Routes};
 use serde::{Deserialize, Serialize};
 use tls::Authorities;
 use tonic::{
@@ -221,11 +221,14 @@ fn read_token(
     setting: &str,
     variable: Option<&String>,
     redactor: &Redactor,
-) -> Result<Option<AsciiMetadataValue>, String> {
+) -> Result<Option<Bearer>, String> {
     let token = variable.map(|variable| {
-        let token = Secret::from_env(variable).read().map_err(|error| error.to_string())?;
-        redactor.learn(&token);
-        AsciiMetadataValue::try_from(format!("Bearer {token}")).map_err(|error| error.to_string())
+        let (secret, redactor) = (Secret::from_env(variable), redactor.clone());
+        Bearer::new(move || {
+            let token = secret.read()?;
+            redactor.learn(&token);
+            AsciiMetadataValue::try_from(format!("Bearer {token}")).map_err(|error| error.to_string())
+        })
     });
     token.transpose().map_err(|error| format!("partner.{setting}: {error}"))
 }

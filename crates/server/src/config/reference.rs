@@ -14,7 +14,8 @@ derives both from the file of a [world](#worlds). For a node,
 [environment variables](#environment-variables) override the file, and [flags](cli.md#orchestra-node) override both.
 
 A setting that ends in `_env` names the environment variable that holds a secret. With `api_key_env = \"KEY\"`, the
-secret is the value of `KEY` or, if that is not set, the contents of the file that `KEY_FILE` names.
+secret is the value of `KEY` or, if that is not set, the contents of the file that `KEY_FILE` names. The setting, or
+the value of `KEY`, may also be a [reference](../operate/secrets.md) to a file, Vault, AWS or GCP.
 
 ## Nodes
 

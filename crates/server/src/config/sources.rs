@@ -116,7 +116,8 @@ impl Config {
     #[must_use]
     pub fn unread_variables(&self) -> Vec<String> {
         let (named, mut unknown) = (self.secret_variables(), Self::unknown_variables());
-        unknown.retain(|name| !named.iter().any(|used| name == used || *name == format!("{used}_FILE")));
+        let read: Vec<String> = named.iter().flat_map(|name| secrets::variables(name)).collect();
+        unknown.retain(|name| !read.iter().any(|used| name == used || *name == format!("{used}_FILE")));
         unknown
     }
 
@@ -128,7 +129,7 @@ impl Config {
         (!groups.is_empty()).then(|| format!("these variables have no effect: {}", groups.join("; ")))
     }
 
-    /// The variables that settings ending in `_env` name, in alphabetical order.
+    /// The variables and references that settings ending in `_env` name, in alphabetical order.
     #[must_use]
     pub fn secret_variables(&self) -> Vec<String> {
         let mut names = Vec::new();

@@ -56,13 +56,21 @@ fn check_expiry(expiry: &Expiry, now_seconds: i64) -> Finding {
 
 pub(super) fn check_secrets(variables: &[String]) -> Vec<Finding> {
     let check = |variable: &String| {
-        let remedy = format!(
-            "set {variable} in the node's environment, or {variable}_FILE to a file that it can read"
-        );
-        let finding = match Secret::from_env(variable).read() {
-            Ok(value) if value.is_empty() => Finding::warning("secret", "is empty", remedy),
-            Ok(_) => Finding::ok("secret", "can be read"),
-            Err(error) => Finding::failed("secret", error, remedy),
+        let secret = Secret::from_env(variable);
+        let remedy = if secret.is_stored() || secrets::is_reference(variable) {
+            "check that the secret exists, and that this node can reach and read it".to_owned()
+        } else {
+            format!("set {variable} in the node's environment, or {variable}_FILE to a file that it can read")
+        };
+        let finding = match (secret.read(), secret.check()) {
+            (Err(error), _) => Finding::failed("secret", error, remedy),
+            (Ok(value), _) if value.is_empty() => Finding::warning("secret", "is empty", remedy),
+            (Ok(_), Err(error)) => Finding::warning(
+                "secret",
+                error.message,
+                "correct that; until then its last value stays in use",
+            ),
+            (Ok(_), Ok(())) => Finding::ok("secret", "can be read"),
         };
         finding.about(variable)
     };

@@ -7,7 +7,7 @@ use serde_json::Value;
 use crate::{Config, config::is_secret_name};
 
 /// Settings and tables that rightly differ between nodes: addresses, paths, and what depends on the machine.
-const PER_NODE: [&str; 15] = [
+const PER_NODE: [&str; 16] = [
     "alerts.rules",
     "cache.memory_mib",
     "capacity.disk_mib",
@@ -20,6 +20,7 @@ const PER_NODE: [&str; 15] = [
     "partner",
     "redis.cert",
     "redis.key",
+    "secrets",
     "simulated.replies",
     "sla.objectives",
     "tls",

@@ -66,10 +66,16 @@ impl Server {
         on_wait: fn(&str),
     ) -> Result<Option<Self>, StartError> {
         config.check()?;
+        config.open_secrets(&redactor).map_err(StartError::Secret)?;
+        if cancel.run_until_cancelled(config.load_secrets()).await.is_none() {
+            return Ok(None);
+        }
         let drain = Duration::from_secs(config.node.drain_seconds);
         let Some(server) = Self::launch(config, redactor, logs, cancel, on_wait).await? else {
             return Ok(None);
         };
+        let clock = server.gateway.node.clock();
+        secrets::set_clock(move || clock.wall().0);
         on_wait("waiting for every shard to have a leader");
         // The last nodes of a cluster that the others have left never get a leader.
         let led = server.restart.run_until_cancelled(until_led(&server.gateway.node));

@@ -1,4 +1,4 @@
-//! Messages to a webhook that are not alerts. They are signed like alerts, so one receiver can take both.
+//! Sends a message to a webhook. Alerts and other messages are signed alike, so one receiver can take both.
 
 use super::{Notifier, signature};
 use crate::outbound;
@@ -8,7 +8,7 @@ impl Notifier {
     ///
     /// # Errors
     ///
-    /// The webhook is unreachable, or does not answer with 2xx.
+    /// The secret cannot be read, or the webhook is unreachable or does not answer with 2xx.
     pub async fn deliver(&self, id: &str, seconds: u64, body: String) -> Result<(), String> {
         let mut request = self
             .http
@@ -16,8 +16,8 @@ impl Notifier {
             .header("content-type", "application/json")
             .header("webhook-id", id)
             .header("webhook-timestamp", seconds.to_string());
-        if let Some(key) = &self.key {
-            request = request.header("webhook-signature", signature(key, id, seconds, &body));
+        if let Some(key) = self.key()? {
+            request = request.header("webhook-signature", signature(&key, id, seconds, &body));
         }
         match request.body(body).send().await {
             Ok(response) if response.status().is_success() => Ok(()),

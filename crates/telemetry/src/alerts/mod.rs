@@ -301,7 +301,8 @@ impl Backoff {
 pub struct Notifier {
     http: reqwest::Client,
     url: String,
-    key: Option<Vec<u8>>,
+    secret: Option<Secret>,
+    redactor: providers::Redactor,
 }
 
 impl Notifier {
@@ -311,20 +312,22 @@ impl Notifier {
     ///
     /// The secret is missing or malformed, or the HTTP client cannot be built.
     pub fn new(url: &str, secret_env: Option<&str>, redactor: &providers::Redactor) -> Result<Self, String> {
-        let secret = match secret_env {
-            Some(name) => Some(Secret::from_env(name).read().map_err(|error| error.to_string())?),
-            None => None,
-        };
-        if let Some(secret) = &secret {
-            redactor.learn(secret);
-        }
-        let key = secret.map(|secret| key(&secret)).transpose()?;
         let http = outbound::client_for(url)
             .timeout(WEBHOOK_TIMEOUT)
             .redirect(reqwest::redirect::Policy::none())
             .build()
             .map_err(|error| error.to_string())?;
-        Ok(Self { http, url: url.to_owned(), key })
+        let (secret, redactor) = (secret_env.map(Secret::from_env), redactor.clone());
+        let notifier = Self { http, url: url.to_owned(), secret, redactor };
+        notifier.key()?;
+        Ok(notifier)
+    }
+
+    /// The signing key, if there is one. It is read for each message, because it may have been rotated.
+    fn key(&self) -> Result<Option<Vec<u8>>, String> {
+        let Some(secret) = self.secret.as_ref().map(Secret::read).transpose()? else { return Ok(None) };
+        self.redactor.learn(&secret);
+        key(&secret).map(Some)
     }
 
     /// Sends all pending notifications in one message. Returns whether none is left.
@@ -368,21 +371,7 @@ impl Notifier {
         });
         let id = format!("alert_{}", &Digest(hash.finalize().into()).to_string()[..32]);
         let seconds = alerts.node.clock().wall().0 / 1_000_000;
-        let mut request = self
-            .http
-            .post(&self.url)
-            .header("content-type", "application/json")
-            .header("webhook-id", &id)
-            .header("webhook-timestamp", seconds.to_string());
-        if let Some(key) = &self.key {
-            request = request.header("webhook-signature", signature(key, &id, seconds, &body));
-        }
-        let outcome = match request.body(body).send().await {
-            Ok(response) if response.status().is_success() => Ok(()),
-            Ok(response) => Err(format!("the webhook returned {}", response.status())),
-            Err(error) => Err(outbound::describe(error)),
-        };
-        if let Err(reason) = outcome {
+        if let Err(reason) = self.deliver(&id, seconds, body).await {
             tracing::warn!(reason, alerts = new.len(), "cannot send alert notifications; retrying");
             return false;
         }

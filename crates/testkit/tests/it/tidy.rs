@@ -8,7 +8,7 @@ use std::{
 };
 
 /// The crates that each crate may use. The diagram in docs/ARCHITECTURE.md is generated from this table and the next.
-const MAY_USE: [(&str, &[&str]); 37] = [
+const MAY_USE: [(&str, &[&str]); 38] = [
     ("ids", &[]),
     ("random", &[]),
     ("offload", &[]),
@@ -22,7 +22,8 @@ const MAY_USE: [(&str, &[&str]); 37] = [
     ("workflow", &["ids", "machine"]),
     ("evaluator", &["workflow"]),
     ("storage", &["ids", "keyring", "machine", "proto"]),
-    ("providers", &["ids", "machine", "offload"]),
+    ("secrets", &["keyring", "offload", "random"]),
+    ("providers", &["ids", "machine", "offload", "secrets"]),
     ("tools", &["providers", "workflow"]),
     ("consensus", &["ids", "keyring", "machine", "proto", "random", "storage", "tls"]),
     ("memory", &["consensus", "ids", "machine", "redis-tier", "storage"]),
@@ -138,6 +139,7 @@ const MAY_USE: [(&str, &[&str]); 37] = [
             "redis-tier",
             "regions",
             "router",
+            "secrets",
             "service",
             "sla",
             "storage",

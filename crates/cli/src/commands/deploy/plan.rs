@@ -153,18 +153,20 @@ impl Plan {
     /// The variables with secrets that others issue, such as the keys of vendors.
     pub(super) fn keys(&self) -> Vec<String> {
         let (tokens, mut keys) = (self.tokens(), self.config.secret_variables());
-        keys.retain(|name| !tokens.contains(name));
+        keys.retain(|name| !tokens.contains(name) && !server::is_reference(name));
         keys
     }
 
     /// The variables with all secrets that one host needs.
     pub(super) fn secrets(&self, host: &str) -> BTreeSet<String> {
-        match self.machine(host) {
+        let mut names: BTreeSet<String> = match self.machine(host) {
             Some(machine) => {
                 machine.nodes.values().chain(&machine.witness).flat_map(Config::secret_variables).collect()
             }
             None => self.config.secret_variables().into_iter().collect(),
-        }
+        };
+        names.retain(|name| !server::is_reference(name));
+        names
     }
 
     /// The variable with a token that may administer the cluster.

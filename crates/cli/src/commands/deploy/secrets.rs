@@ -40,6 +40,16 @@ fn refuse(path: &str, value: &Value) -> anyhow::Result<()> {
             table.iter().try_for_each(|(key, value)| refuse(&format!("{path}.{key}"), value))
         }
         Value::Array(items) => items.iter().try_for_each(|item| refuse(path, item)),
+        Value::String(name) if path.ends_with("_env") && server::is_reference(name) => {
+            // Workers and jobs need the tokens too, and a file would have to be mounted.
+            if !server::is_stored(name) || path.starts_with("tokens.") || path.starts_with("world.") {
+                bail!(
+                    "{path}: expected the name of an environment variable; generated files take references only to \
+                     Vault, AWS and GCP, and none for tokens"
+                );
+            }
+            Ok(())
+        }
         Value::String(name) if path.ends_with("_env") && !is_variable(name) => {
             bail!(
                 "{path}: expected the name of an environment variable, such as MY_KEY, and not the secret itself"

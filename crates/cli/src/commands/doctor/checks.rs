@@ -152,6 +152,8 @@ fn check_this_machine(path: Option<&Path>) -> (Vec<Finding>, Option<Config>) {
     let providers = config.providers.iter();
     for (name, variable) in providers
         .flat_map(|(name, provider)| provider.secret_variables().map(move |variable| (name, variable)))
+        // The nodes check what references lead to, with their own credentials.
+        .filter(|(_, variable)| !server::is_reference(variable))
     {
         let is_set =
             std::env::var_os(variable).is_some() || std::env::var_os(format!("{variable}_FILE")).is_some();

@@ -121,6 +121,7 @@ impl Group {
 /// The witness of a world, if it has one, and then its regions.
 pub(super) fn from_world(file: &Path, credentials: &Credentials) -> anyhow::Result<Vec<Group>> {
     let world = World::load(file)?;
+    world.shared().open_secrets(&server::Redactor::default()).map_err(anyhow::Error::msg)?;
     let ca = credentials.ca.as_deref().or_else(|| world.ca());
     let token = credentials.token(world.token_variable());
     if let (Some(variable), None) = (world.token_variable(), &token) {

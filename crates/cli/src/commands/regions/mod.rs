@@ -41,7 +41,9 @@ pub(crate) async fn router(args: RouterArgs) -> anyhow::Result<ExitCode> {
         super::node::exit_with_parent();
     }
     let config = config::Router::load(&args.config)?;
-    let (_logs, _log_guard) = init_logging(&config.log, &Redactor::default())?;
+    let redactor = Redactor::default();
+    config::SecretStores::default().open(&redactor).map_err(anyhow::Error::msg)?;
+    let (_logs, _log_guard) = init_logging(&config.log, &redactor)?;
     config.origins.notes().iter().for_each(|note| tracing::info!("{note}"));
     config.origins.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
     let stop = stop_signal()?;

@@ -41,6 +41,8 @@ fn offer(draft: &mut Draft, source: &str, key: &str, value: &str) {
 fn read_url(environment: &Environment, name: &str) -> Result<Option<String>, String> {
     let url = match (environment.0.get(name), environment.get(&format!("{name}_FILE"))) {
         (Some(url), _) if url.is_empty() => return Ok(None),
+        // The URL behind a reference is checked when the node reads it.
+        (Some(url), _) if secrets::is_reference(url) => return Ok(Some(url.clone())),
         (Some(url), _) => url.clone(),
         (None, Some(path)) => {
             let text = std::fs::read_to_string(path).map_err(|error| format!("{path}: {error}"))?;

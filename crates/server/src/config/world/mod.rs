@@ -155,7 +155,13 @@ impl World {
         // Without `[redis]`, each node looks for these itself.
         let found = ["REDIS_URL", "AGENTEXEC_REDIS_URL", "REDIS_CLUSTER_ENABLED", "REDIS_CLUSTER_NODES"];
         let all = tokens.chain(keys).chain(redis).chain(fixed).chain(found);
-        all.filter(|variable| Some(*variable) != self.witness_token_variable()).map(str::to_owned).collect()
+        let all = all.chain(self.shared.secrets.credential_variables());
+        let named: Vec<&str> = all.filter(|name| Some(*name) != self.witness_token_variable()).collect();
+        // A reference may name a variable, and the value that follows a secret is as confidential as the present one.
+        let related = named
+            .iter()
+            .flat_map(|name| secrets::variables(name).into_iter().filter(move |other| other != *name));
+        named.iter().map(|name| (*name).to_owned()).chain(related).collect()
     }
 
     /// The hosts of all regions, and then those that only the witness has.
