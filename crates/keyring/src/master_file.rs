@@ -38,7 +38,7 @@ impl MasterFile {
         Self { name: format!("file:{}", path.display()), path }
     }
 
-    /// Puts a new key before those that the file has, or creates the file. Only its owner can read it afterwards.
+    /// Puts a new key before those that the file has, or creates a file that only its owner can read.
     /// Returns the id of the key.
     ///
     /// # Errors

@@ -3,7 +3,7 @@
 use std::{
     fs::{self, File, OpenOptions},
     io::{self, Write as _},
-    os::unix::fs::OpenOptionsExt as _,
+    os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, fchown},
     path::Path,
 };
 
@@ -67,7 +67,7 @@ impl Wrapped {
     }
 }
 
-/// Replaces a file atomically and durably, with one that only its owner can read.
+/// Replaces a file atomically and durably. It keeps its owner and mode, and a new one is private.
 pub(crate) fn replace(path: &Path, bytes: &[u8]) -> Result<(), Error> {
     let temporary = path.with_added_extension("new");
     let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
@@ -75,6 +75,11 @@ pub(crate) fn replace(path: &Path, bytes: &[u8]) -> Result<(), Error> {
         // One that is left over may have other permissions.
         let _ = fs::remove_file(&temporary);
         let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary)?;
+        if let Ok(before) = fs::metadata(path) {
+            // An administrator adds keys to a file that the node has to read. Others may not give a file away.
+            let _ = fchown(&file, Some(before.uid()), Some(before.gid()));
+            file.set_permissions(before.permissions())?;
+        }
         file.write_all(bytes)?;
         file.sync_all()?;
         fs::rename(&temporary, path)?;

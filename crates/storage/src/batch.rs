@@ -99,7 +99,9 @@ impl Read for Batch<'_> {
         let full = keys::stored_key(self.prefix, key);
         let hash = |bytes: &[u8]| RowDigest::row(&full[self.prefix.len()..], bytes);
         let read = match self.db.db.get_pinned(&full) {
-            Ok(Some(bytes)) => decode(key, &bytes).map(|row| Some((row, hash(&bytes)))),
+            Ok(Some(bytes)) => {
+                decode(self.db.ring(), (key, &full), &bytes).map(|(row, record)| Some((row, hash(&record))))
+            }
             Ok(None) => Ok(None),
             Err(error) => Err(error.into()),
         };
@@ -151,7 +153,8 @@ impl Tables for Batch<'_> {
     fn delete_details(&mut self, session: SessionId, limit: usize) -> usize {
         let overlay = self.overlay.get_mut();
         let removal = self.removal.get_or_insert_with(|| {
-            Removal::new(&self.db.db, self.prefix, self.memory.read().buffer.keys().chain(overlay.keys()))
+            let memory = self.memory.read();
+            Removal::new(&self.db.db, self.db.ring(), self.prefix, memory.buffer.keys().chain(overlay.keys()))
         });
         let found = removal.take(session, limit).unwrap_or_else(|error| keep_first(&self.error, error));
         let Some(rows) = found else { return self.delete_ranges(&Key::details(session), limit) };

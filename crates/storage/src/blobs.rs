@@ -29,6 +29,8 @@ const FORCED_SHARE: f64 = 0.2;
 pub(crate) struct Blobs {
     is_enabled: AtomicBool,
     is_collecting: AtomicBool,
+    /// Held while `is_collecting` is changed, or has to stay as it is.
+    collection: Mutex<()>,
     /// Whether [`StateDb::reclaim`] has run.
     has_reclaimed: AtomicBool,
     /// Prefixes of the incarnations with deleted chunks that no compaction may have met yet.
@@ -69,7 +71,7 @@ impl StateDb {
         self.number("rocksdb.total-blob-file-size")
     }
 
-    fn number(&self, property: &str) -> u64 {
+    pub(crate) fn number(&self, property: &str) -> u64 {
         self.db.property_int_value(property).ok().flatten().unwrap_or(0)
     }
 
@@ -105,6 +107,21 @@ impl StateDb {
             crate::free_bytes(self.db.path()).is_ok_and(|free| free / 2 > total.saturating_sub(garbage));
         // Not always, because every compaction then rewrites the blobs of its tables.
         let collects = has_room && garbage > total / GARBAGE_DIVISOR;
+        let Some(_collection) = self.blobs.collection.try_lock() else { return Ok(()) };
+        self.set_collecting(collects)
+    }
+
+    /// Runs a compaction so that it moves all live blobs of its tables to new files.
+    pub(crate) fn moving_blobs(&self, compact: impl FnOnce()) -> Result<(), Error> {
+        let _collection = self.blobs.collection.lock();
+        let was_collecting = self.blobs.is_collecting.load(Ordering::SeqCst);
+        self.enable_blobs();
+        self.set_collecting(true)?;
+        compact();
+        self.set_collecting(was_collecting)
+    }
+
+    fn set_collecting(&self, collects: bool) -> Result<(), Error> {
         if collects != self.blobs.is_collecting.load(Ordering::SeqCst) {
             self.db.set_options(&[(
                 "enable_blob_garbage_collection",

@@ -6,6 +6,7 @@ use std::{fs, path::Path};
 
 use bytes::Bytes;
 use ids::ShardId;
+use keyring::Ring;
 use rocksdb::checkpoint::Checkpoint;
 
 use crate::{Error, StateDb, state::applied_key};
@@ -22,14 +23,24 @@ pub struct CheckpointFile {
 }
 
 impl StateDb {
-    /// Flushes the state, and copies it to a new directory on the same disk.
+    /// Flushes the state, and copies it to a new directory on the same disk. If it is encrypted, its ring is one of
+    /// the files.
     ///
     /// # Errors
     ///
     /// The directory exists, or a write fails.
     pub fn checkpoint(&self, to: &Path) -> Result<Vec<CheckpointFile>, Error> {
-        self.flush()?;
-        Checkpoint::new(&self.db)?.create_checkpoint(to)?;
+        loop {
+            let ring = self.ring().map(Ring::wrapped);
+            self.flush()?;
+            Checkpoint::new(&self.db)?.create_checkpoint(to)?;
+            // If a key was added or retired meanwhile, neither ring is sure to open all of the files.
+            if ring == self.ring().map(Ring::wrapped) {
+                ring.map_or(Ok(()), |ring| ring.save(to))?;
+                break;
+            }
+            fs::remove_dir_all(to).map_err(Error::io(to))?;
+        }
         let mut files = Vec::new();
         for entry in fs::read_dir(to).map_err(Error::io(to))? {
             let entry = entry.map_err(Error::io(to))?;

@@ -6,10 +6,11 @@
 //! have the same digest, and the rows read back from disk must add up to it.
 
 use ids::ShardId;
+use keyring::Ring;
 use rocksdb::{Direction, IteratorMode, ReadOptions, Snapshot};
 use twox_hash::XxHash3_128;
 
-use crate::{Error, StateDb, keys, state::applied_key};
+use crate::{Error, StateDb, keys, sealing::open_row, state::applied_key};
 
 /// Number of bytes that a scrub reads between two pauses.
 const SCRUB_BYTES: usize = 1 << 20;
@@ -91,7 +92,7 @@ impl StateDb {
         if self.db.get_pinned(applied_key(shard, incarnation))?.is_none() {
             return Ok(RowDigest::default());
         }
-        Ok(digest_rows(shard, &self.db.snapshot(), incarnation, || {})?.digest)
+        Ok(digest_rows(shard, &self.db.snapshot(), self.ring(), incarnation, || {})?.digest)
     }
 
     /// Reads all stored rows of a shard and compares them with the stored digest.
@@ -104,7 +105,8 @@ impl StateDb {
     pub fn scrub(&self, shard: ShardId) -> Result<ScrubResult, Error> {
         // Leave buffered rows in memory: writing them needs the stored digest, which may be damaged as well.
         let (snapshot, incarnation) = self.stored_snapshot(shard);
-        let found = digest_rows(shard, &snapshot, incarnation, || std::thread::park_timeout(SCRUB_PAUSE))?;
+        let pause = || std::thread::park_timeout(SCRUB_PAUSE);
+        let found = digest_rows(shard, &snapshot, self.ring(), incarnation, pause)?;
         let place = || format!("state of shard {shard}, row digest");
         let stored = snapshot.get_pinned(digest_key(shard, incarnation));
         match stored.map_err(|error| Error::corrupt(place(), error))? {
@@ -126,6 +128,7 @@ impl StateDb {
 fn digest_rows(
     shard: ShardId,
     snapshot: &Snapshot<'_>,
+    ring: Option<&Ring>,
     incarnation: u32,
     pause: impl Fn(),
 ) -> Result<ScrubResult, Error> {
@@ -144,6 +147,7 @@ fn digest_rows(
         let (full, value) = item.map_err(|error| Error::corrupt(after(&last), error))?;
         let key = keys::decode_key(&full[from.len()..])
             .ok_or_else(|| Error::corrupt(after(&last), "invalid key"))?;
+        let value = open_row(ring, &full, &value)?;
         proto::record::decode_row(&key, &value)
             .map_err(|error| Error::corrupt(format!("state of shard {shard}, {key:?}"), error))?;
         digest.add(RowDigest::row(&full[from.len()..], &value));

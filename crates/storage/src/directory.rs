@@ -15,8 +15,10 @@ use proto::{
 
 use crate::Error;
 
-/// Layout version of a data directory. Newer layouts are rejected.
+/// Layout version of a data directory.
 const LAYOUT: u32 = 1;
+/// That of an encrypted one, which earlier releases would take for damaged. Newer layouts are rejected.
+const LAYOUT_ENCRYPTED: u32 = 2;
 const LAYOUT_FILE: &str = "LAYOUT";
 pub(crate) const LOCK_FILE: &str = "LOCK";
 const IDENTITY_FILE: &str = "identity";
@@ -174,11 +176,32 @@ impl Directory {
             return Err(Error::Foreign { path: path.to_owned(), reason });
         }
         replace(&identity_path, &seal(identity))?;
-        replace(&layout_path, format!("{LAYOUT}\n").as_bytes())?;
+        let layout = if keyring::Wrapped::is_in(&path.join("state")) { LAYOUT_ENCRYPTED } else { LAYOUT };
+        replace(&layout_path, format!("{layout}\n").as_bytes())?;
         sync_directory(path)?;
         // The layout file shows that the directory is complete, so this one may be left behind.
         let _ = fs::remove_file(path.join(INCOMPLETE_FILE));
         Ok(())
+    }
+
+    /// Records that a directory is encrypted: after its ring is stored, and before any value is sealed.
+    ///
+    /// # Errors
+    ///
+    /// The write fails.
+    pub fn mark_encrypted(path: &Path) -> Result<(), Error> {
+        if Self::is_encrypted(path) {
+            return Ok(());
+        }
+        replace(&path.join(LAYOUT_FILE), format!("{LAYOUT_ENCRYPTED}\n").as_bytes())?;
+        sync_directory(path)
+    }
+
+    /// Whether a directory may hold sealed values.
+    #[must_use]
+    pub fn is_encrypted(path: &Path) -> bool {
+        fs::read_to_string(path.join(LAYOUT_FILE))
+            .is_ok_and(|text| text.trim().parse::<u32>() == Ok(LAYOUT_ENCRYPTED))
     }
 
     /// Whether the directory is new. One left by an interrupted first start counts as new.
@@ -213,8 +236,8 @@ impl Directory {
             path: path.to_owned(),
             reason: format!("its {LAYOUT_FILE} file does not contain a number"),
         })?;
-        if found > LAYOUT {
-            return Err(Error::Newer { path: path.to_owned(), found, known: LAYOUT });
+        if found > LAYOUT_ENCRYPTED {
+            return Err(Error::Newer { path: path.to_owned(), found, known: LAYOUT_ENCRYPTED });
         }
         Ok(false)
     }

@@ -63,6 +63,21 @@ pub enum Error {
         /// What is wrong.
         reason: String,
     },
+    /// The data keys cannot be read or stored.
+    #[error(transparent)]
+    Keys(#[from] keyring::Error),
+    /// The directory is encrypted, and its ring is gone.
+    #[error(
+        "{0} is encrypted, but its data keys in state/keys.json and state/keys.copy.json are missing: put one of \
+         them back, replace this node, or restore a backup"
+    )]
+    KeysLost(PathBuf),
+    /// A rewrite was told to stop.
+    #[error("the rewrite was interrupted")]
+    Interrupted,
+    /// A file that may hold old values has outlasted its compaction.
+    #[error("{0} has not been replaced: a reader may still hold it, or the disk may be full")]
+    NotReplaced(PathBuf),
     /// A `RocksDB` operation failed.
     #[error("RocksDB: {0}")]
     Database(#[from] rocksdb::Error),

@@ -8,10 +8,11 @@ use std::ops::Range;
 
 use hashbrown::{HashMap, HashSet};
 use ids::SessionId;
+use keyring::Ring;
 use machine::Key;
 use rocksdb::{DB, DBRawIterator, ErrorKind, ReadOptions};
 
-use crate::{Error, RowDigest, keys, rows::decode_stored_key};
+use crate::{Error, RowDigest, keys, rows::decode_stored_key, sealing::open_row};
 
 /// Number of deleted rows in a run at which a cursor gives up. Only the end of its table bounds it, and any number of
 /// removed sessions may follow the one that it reads.
@@ -20,6 +21,7 @@ const TOMBSTONES_MAX: u64 = 1_024;
 /// Iterators that the removals of one batch share.
 pub(crate) struct Removal<'a> {
     db: &'a DB,
+    ring: Option<&'a Ring>,
     prefix: [u8; 6],
     /// Sessions with details in the write buffer or the batch. The stored rows of all others are current, and stay so
     /// until the batch commits.
@@ -37,8 +39,19 @@ struct Cursor<'a> {
 
 impl<'a> Removal<'a> {
     /// `changed` are all keys in the write buffer and the batch.
-    pub(crate) fn new<'k>(db: &'a DB, prefix: [u8; 6], changed: impl Iterator<Item = &'k Key>) -> Self {
-        Self { db, prefix, changed: changed.filter_map(Key::detail_of).collect(), cursors: HashMap::new() }
+    pub(crate) fn new<'k>(
+        db: &'a DB,
+        ring: Option<&'a Ring>,
+        prefix: [u8; 6],
+        changed: impl Iterator<Item = &'k Key>,
+    ) -> Self {
+        Self {
+            db,
+            ring,
+            prefix,
+            changed: changed.filter_map(Key::detail_of).collect(),
+            cursors: HashMap::new(),
+        }
     }
 
     /// Records that the batch changes a row.
@@ -63,7 +76,8 @@ impl<'a> Removal<'a> {
                 if found.len() == limit {
                     return Ok(Some(found));
                 }
-                found.push((decode_stored_key(key)?, RowDigest::row(&key[self.prefix.len()..], value)));
+                let record = open_row(self.ring, key, value)?;
+                found.push((decode_stored_key(key)?, RowDigest::row(&key[self.prefix.len()..], &record)));
                 cursor.rows.next();
             }
             if let Err(error) = cursor.rows.status() {
@@ -112,7 +126,7 @@ mod tests {
         for number in 1..2 * TOMBSTONES_MAX {
             db.delete(keys::stored_key(prefix, &Key::SignalId(ids[2], number.into()))).unwrap();
         }
-        let mut removal = Removal::new(&db, prefix, [&Key::SignalId(ids[1], 9)].into_iter());
+        let mut removal = Removal::new(&db, None, prefix, [&Key::SignalId(ids[1], 9)].into_iter());
         let found = ids.map(|id| removal.take(id, 10).unwrap().map(|rows| rows.len()));
         assert_eq!(found, [Some(1), None, None, Some(1)]);
     }

@@ -1,8 +1,9 @@
 //! Reading rows from the database.
 
-use std::{cell::Cell, ops::Range};
+use std::{borrow::Cow, cell::Cell, ops::Range};
 
 use ids::{ScopeId, SessionId, ShardId};
+use keyring::Ring;
 use machine::{Key, Row};
 use parking_lot::RwLock;
 use rocksdb::{DB, DBRawIterator, ReadOptions, Snapshot};
@@ -13,10 +14,18 @@ use crate::{
     empty_ranges::is_queue,
     keys,
     recent::Gap,
+    sealing::open_row,
 };
 
-pub(crate) fn decode(key: &Key, bytes: &[u8]) -> Result<Row, Error> {
-    proto::record::decode_row(key, bytes).map_err(|error| Error::corrupt(format!("state, {key:?}"), error))
+/// The row that is stored under a key, whose encoding with its prefix is `full`. Returns its record too.
+pub(crate) fn decode<'a>(
+    ring: Option<&Ring>,
+    (key, full): (&Key, &[u8]),
+    stored: &'a [u8],
+) -> Result<(Row, Cow<'a, [u8]>), Error> {
+    let record = open_row(ring, full, stored)?;
+    let row = proto::record::decode_row(key, &record);
+    Ok((row.map_err(|error| Error::corrupt(format!("state, {key:?}"), error))?, record))
 }
 
 pub(crate) fn keep_first<T>(slot: &Cell<Option<Error>>, error: Error) -> Option<T> {
@@ -44,6 +53,7 @@ impl Iterate for Snapshot<'_> {
 /// Stored rows in a range of keys, as of this call.
 pub(crate) fn scan_db<'a, S: Iterate>(
     source: &'a S,
+    ring: Option<&'a Ring>,
     prefix: [u8; 6],
     from: &Key,
     to: &Key,
@@ -60,7 +70,7 @@ pub(crate) fn scan_db<'a, S: Iterate>(
             None => return None,
         }
         match rows.item() {
-            Some((key, value)) => Some(decode_stored(key, value)),
+            Some((key, value)) => Some(decode_stored(ring, key, value)),
             None => rows.status().err().map(|error| Err(error.into())),
         }
     })
@@ -72,9 +82,9 @@ pub(crate) fn decode_stored_key(bytes: &[u8]) -> Result<Key, Error> {
     key.ok_or_else(|| Error::corrupt(format!("state, key {bytes:02x?}"), "invalid key"))
 }
 
-fn decode_stored(key: &[u8], value: &[u8]) -> Result<(Key, Row), Error> {
-    let key = decode_stored_key(key)?;
-    let row = decode(&key, value)?;
+fn decode_stored(ring: Option<&Ring>, full: &[u8], value: &[u8]) -> Result<(Key, Row), Error> {
+    let key = decode_stored_key(full)?;
+    let (row, _) = decode(ring, (&key, full), value)?;
     Ok((key, row))
 }
 
@@ -89,7 +99,7 @@ pub(crate) fn scan_latest<'a>(
     let mut memory = memory.write();
     let prefix = keys::prefix(shard, db.incarnation(shard));
     let from = memory.empty.skip(&range.start);
-    let stored = (*from < range.end).then(|| scan_db(&db.db, prefix, from, &range.end));
+    let stored = (*from < range.end).then(|| scan_db(&db.db, db.ring(), prefix, from, &range.end));
     let mut stored = stored.into_iter().flatten().peekable();
     // Other scans find their first row without the lock: apply would wait for the disk, and for any tombstones.
     if is_queue(&range.start) {
@@ -198,7 +208,8 @@ mod tests {
         for number in 0..5 {
             db.put(keys::stored_key(PREFIX, &key(number)), proto::record::encode_row(&Row::Present)).unwrap();
         }
-        let rows = merge(SortedRows::new(), scan_db(&db, PREFIX, &key(0), &key(5)), 3, &Cell::new(None));
+        let rows =
+            merge(SortedRows::new(), scan_db(&db, None, PREFIX, &key(0), &key(5)), 3, &Cell::new(None));
         assert_eq!((rows.len(), options.get_ticker_count(Ticker::NumberDbNext)), (3, 2));
     }
 

@@ -186,6 +186,16 @@ impl SetAside {
         let all = entries(&self.root)?.into_iter().map(|path| path.join(ORPHANS));
         Ok(all.filter(|path| path.is_dir()).collect())
     }
+
+    /// The former data directories that still have their databases.
+    ///
+    /// # Errors
+    ///
+    /// They cannot be listed.
+    pub fn former_data(&self) -> Result<Vec<PathBuf>, Error> {
+        let all = entries(&self.root)?.into_iter().map(|path| path.join(DATA));
+        Ok(all.filter(|path| DATABASES.iter().all(|name| path.join(name).is_dir())).collect())
+    }
 }
 
 /// The file with a tenant's orphans in one of their directories. The hash tells apart names that look alike there.

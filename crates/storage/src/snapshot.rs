@@ -3,7 +3,7 @@
 //! The sender exports a consistent snapshot. The receiver writes it into a new incarnation, which replaces the
 //! current one only when it is complete.
 
-use std::sync::Arc;
+use std::{borrow::Cow, sync::Arc};
 
 use bytes::Bytes;
 use ids::ShardId;
@@ -14,6 +14,7 @@ use crate::{
     Error, RowDigest, StateDb,
     digest::digest_key,
     keys,
+    sealing::{Sealing, open_row},
     state::{applied_key, incarnation_key},
 };
 
@@ -61,8 +62,13 @@ impl StateDb {
         let (mut rows, mut bytes) = (Vec::new(), 0);
         for item in snapshot.iterator_opt(IteratorMode::From(&from, Direction::Forward), options) {
             let (key, value) = item.map_err(Error::from)?;
+            let opened = match open_row(self.ring(), &key, &value)? {
+                Cow::Owned(record) => Some(Bytes::from(record)),
+                Cow::Borrowed(_) => None,
+            };
+            let value = opened.unwrap_or_else(|| value.into());
             bytes += key.len() + value.len();
-            rows.push((Bytes::copy_from_slice(&key[from.len()..]), value.into()));
+            rows.push((Bytes::copy_from_slice(&key[from.len()..]), value));
             if bytes >= PART_BYTES {
                 bytes = 0;
                 sink(Exported::Rows(std::mem::take(&mut rows)))?;
@@ -190,7 +196,7 @@ impl Import {
     pub fn put(&mut self, rows: impl IntoIterator<Item = (Bytes, Bytes)>) -> Result<(), Error> {
         assert!(!self.installed, "the import of shard {} is already installed", self.shard);
         let prefix = keys::prefix(self.shard, self.incarnation);
-        let mut batch = WriteBatch::default();
+        let (mut batch, mut sealing) = (WriteBatch::default(), Sealing::new(self.db.ring()));
         for (key, value) in rows {
             let decoded = keys::decode_key(&key)
                 .ok_or_else(|| Error::corrupt(format!("snapshot, key {key:02x?}"), "invalid key"))?;
@@ -199,7 +205,8 @@ impl Import {
             if matches!(decoded, Key::Chunk(_)) {
                 self.db.enable_blobs();
             }
-            batch.put([&prefix[..], &key].concat(), &value);
+            let full = [&prefix[..], &key].concat();
+            batch.put(&full, sealing.row(&full, &value));
             self.rows += 1;
             self.digest.add(RowDigest::row(&key, &value));
             self.crc32c = row_checksum(self.crc32c, &key, &value);

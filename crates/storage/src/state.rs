@@ -7,11 +7,16 @@
 //! `ff 'd' ‖ shard ‖ incarnation` the digest of its rows, and `ff 'n' ‖ key` node metadata
 //! ([`crate::node_metadata`]).
 
-use std::{fmt, path::Path, sync::OnceLock};
+use std::{
+    fmt,
+    path::Path,
+    sync::{Arc, OnceLock},
+};
 
 use bytes::Bytes;
 use hashbrown::HashMap;
 use ids::ShardId;
+use keyring::Ring;
 use machine::Key;
 use parking_lot::{Mutex, RwLock};
 use rocksdb::{
@@ -25,6 +30,7 @@ use crate::{
     buffer::{Frozen, Memory, StoredRow, Written, cache_updates},
     digest::digest_key,
     keys,
+    sealing::{Sealing, check_unlocked, open_row},
     snapshot::Leftover,
 };
 
@@ -65,6 +71,7 @@ pub struct StateDb {
     /// A slot for every shard id, so that readers find theirs without a lock.
     memories: Box<[OnceLock<Box<RwLock<Memory>>>]>,
     options: StateOptions,
+    ring: Option<Arc<Ring>>,
 }
 
 impl StateDb {
@@ -72,9 +79,19 @@ impl StateDb {
     ///
     /// # Errors
     ///
-    /// The database is corrupt, or cannot be read or written.
+    /// The database is corrupt or encrypted, or cannot be read or written.
     pub fn open(path: &Path, options: StateOptions) -> Result<Self, Error> {
-        let db = Self::from_db(DB::open(&db_options(&options), path)?, options)?;
+        Self::open_with(path, options, None)
+    }
+
+    /// Like [`StateDb::open`], with the ring that is stored in its directory, if there is one.
+    ///
+    /// # Errors
+    ///
+    /// The database is corrupt, or cannot be read or written.
+    pub fn open_with(path: &Path, options: StateOptions, ring: Option<Arc<Ring>>) -> Result<Self, Error> {
+        check_unlocked(path, ring.as_deref())?;
+        let db = Self::from_db(DB::open(&db_options(&options), path)?, options, ring)?;
         db.sweep()?;
         Ok(db)
     }
@@ -83,13 +100,27 @@ impl StateDb {
     ///
     /// # Errors
     ///
-    /// The database is corrupt or cannot be read.
+    /// The database is corrupt or encrypted, or cannot be read.
     pub fn open_read_only(path: &Path, options: StateOptions) -> Result<Self, Error> {
-        let db = DB::open_for_read_only(&db_options(&options), path, false)?;
-        Self::from_db(db, options)
+        Self::open_read_only_with(path, options, None)
     }
 
-    fn from_db(db: DB, options: StateOptions) -> Result<Self, Error> {
+    /// Like [`StateDb::open_read_only`], with the ring of its rows, if they are encrypted.
+    ///
+    /// # Errors
+    ///
+    /// The database is corrupt or cannot be read.
+    pub fn open_read_only_with(
+        path: &Path,
+        options: StateOptions,
+        ring: Option<Arc<Ring>>,
+    ) -> Result<Self, Error> {
+        check_unlocked(path, ring.as_deref())?;
+        let db = DB::open_for_read_only(&db_options(&options), path, false)?;
+        Self::from_db(db, options, ring)
+    }
+
+    fn from_db(db: DB, options: StateOptions, ring: Option<Arc<Ring>>) -> Result<Self, Error> {
         let mut incarnations = HashMap::new();
         for item in db.iterator(IteratorMode::From(b"\xffi", rocksdb::Direction::Forward)) {
             let (key, value) = item?;
@@ -109,7 +140,12 @@ impl StateDb {
             blobs: Blobs::default(),
             memories: (0..=u16::MAX).map(|_| OnceLock::new()).collect(),
             options,
+            ring,
         })
+    }
+
+    pub(crate) fn ring(&self) -> Option<&Ring> {
+        self.ring.as_deref()
     }
 
     pub(crate) fn incarnation(&self, shard: ShardId) -> u32 {
@@ -227,7 +263,7 @@ impl StateDb {
         let mut batch = WriteBatch::with_capacity_bytes(rows.len() * ROW_BYTES);
         let mut digest = self.stored_digest(shard, incarnation)?;
         let (mut full, mut scratch) = (prefix.to_vec(), Vec::new());
-        let mut deletes_chunks = false;
+        let (mut sealing, mut deletes_chunks) = (Sealing::new(self.ring()), false);
         for Written { key, place, buffered, hash: written, .. } in rows {
             full.truncate(prefix.len());
             full.extend_from_slice(&encoded[place.clone()]);
@@ -236,6 +272,7 @@ impl StateDb {
                 StoredRow::Stored(hash) => digest.remove(hash),
                 StoredRow::Unknown => {
                     if let Some(before) = self.db.get_pinned(&full)? {
+                        let before = open_row(self.ring(), &full, &before)?;
                         digest.remove(RowDigest::row(&full[prefix.len()..], &before));
                     }
                 }
@@ -252,7 +289,7 @@ impl StateDb {
             let (hash, value) = RowDigest::written_row(&mut scratch, &full[prefix.len()..], encode);
             digest.add(hash);
             *written = hash;
-            batch.put(&full, value);
+            batch.put(&full, sealing.row(&full, value));
         }
         batch.put(digest_key(shard, incarnation), digest.0.to_be_bytes());
         batch.put(applied_key(shard, incarnation), applied);
@@ -420,7 +457,7 @@ impl Drop for StateDb {
 
 #[cfg(test)]
 mod tests {
-    use std::{sync::Arc, time::Duration};
+    use std::time::Duration;
 
     use machine::{Row, Tables as _};
 

@@ -3,6 +3,7 @@
 use std::{cell::Cell, fmt};
 
 use ids::ShardId;
+use keyring::Ring;
 use machine::{Key, Read, Row};
 use parking_lot::RwLock;
 use rocksdb::Snapshot;
@@ -17,6 +18,7 @@ use crate::{
 /// A consistent view of a shard.
 pub struct View<'a> {
     snapshot: Snapshot<'a>,
+    ring: Option<&'a Ring>,
     prefix: [u8; 6],
     memory: &'a RwLock<Memory>,
     /// Version of the cache when the view was created.
@@ -39,7 +41,7 @@ impl<'a> View<'a> {
         let (version, snapshot) = (memory.cache.lock().version(), db.db.snapshot());
         let prefix = keys::prefix(shard, db.incarnation(shard));
         drop(memory);
-        View { snapshot, prefix, memory: shared, version, unwritten, error: Cell::new(None) }
+        View { snapshot, ring: db.ring(), prefix, memory: shared, version, unwritten, error: Cell::new(None) }
     }
 
     fn has_failed(&self) -> bool {
@@ -73,9 +75,9 @@ impl Read for View<'_> {
         }
         let full = keys::stored_key(self.prefix, key);
         match self.snapshot.get_pinned(&full) {
-            Ok(Some(bytes)) => match decode(key, &bytes) {
-                Ok(row) => {
-                    self.memory.read().cache_catalog_row(key, &row, &bytes, self.version);
+            Ok(Some(bytes)) => match decode(self.ring, (key, &full), &bytes) {
+                Ok((row, record)) => {
+                    self.memory.read().cache_catalog_row(key, &row, &record, self.version);
                     Some(row)
                 }
                 Err(error) => keep_first(&self.error, error),
@@ -91,7 +93,7 @@ impl Read for View<'_> {
         }
         let unwritten = self.unwritten.range(from.clone()..to.clone());
         let unwritten = unwritten.map(|(key, row)| (key.clone(), row.clone())).collect();
-        merge(unwritten, scan_db(&self.snapshot, self.prefix, from, to), limit, &self.error)
+        merge(unwritten, scan_db(&self.snapshot, self.ring, self.prefix, from, to), limit, &self.error)
     }
 }
 
@@ -144,11 +146,14 @@ impl Read for Latest<'_> {
         }
         let version = memory.cache.lock().version();
         drop(memory);
-        let read = self.with_prefix(|prefix| self.db.db.get_pinned(keys::stored_key(*prefix, key)));
+        let (read, full) = self.with_prefix(|prefix| {
+            let full = keys::stored_key(*prefix, key);
+            (self.db.db.get_pinned(&full), full)
+        });
         match read {
-            Ok(Some(bytes)) => match decode(key, &bytes) {
-                Ok(row) => {
-                    self.memory.read().cache_catalog_row(key, &row, &bytes, version);
+            Ok(Some(bytes)) => match decode(self.db.ring(), (key, &full), &bytes) {
+                Ok((row, record)) => {
+                    self.memory.read().cache_catalog_row(key, &row, &record, version);
                     Some(row)
                 }
                 Err(error) => keep_first(&self.error, error),

@@ -5,10 +5,12 @@
 //!
 //! Once a majority has synced an entry, `consensus/src/raft/machine/mod.rs` applies it.
 
+mod rewrite;
 mod shard;
 mod tail;
 
 use std::{
+    borrow::Cow,
     collections::HashMap,
     fmt, io,
     path::{Path, PathBuf},
@@ -23,12 +25,13 @@ use std::{
 
 use bytes::Bytes;
 use ids::ShardId;
+use keyring::Ring;
 use parking_lot::{Condvar, Mutex, RwLock};
 use rocksdb::{DB, DBCompressionType, Options, WriteBatch, WriteOptions};
 pub use shard::ShardLog;
 use tail::Tail;
 
-use crate::Error;
+use crate::{Error, rewrite::Replacement, sealing::Sealing};
 
 const META: u8 = 1;
 const ENTRY: u8 = 2;
@@ -75,6 +78,7 @@ pub struct LogDb {
 struct Inner {
     path: PathBuf,
     options: LogOptions,
+    ring: Option<Arc<Ring>>,
     /// Read-only while it cannot be reopened for writing; `None` if it cannot be opened at all, or is closed.
     db: RwLock<Option<DB>>,
     tails: RwLock<HashMap<ShardId, Arc<Mutex<Tail>>>>,
@@ -114,6 +118,11 @@ enum Op {
         shard: ShardId,
         done: Done,
     },
+    /// Stores entries anew, under another key.
+    Replace {
+        entries: Vec<Replacement>,
+        done: Done,
+    },
     /// Stops the writer, which closes the database. Later operations fail.
     Stop {
         done: Done,
@@ -127,10 +136,20 @@ impl LogDb {
     ///
     /// The database is corrupt or cannot be opened, or the writer thread cannot be started.
     pub fn open(path: &Path, options: LogOptions) -> Result<Self, Error> {
+        Self::open_with(path, options, None)
+    }
+
+    /// Like [`LogDb::open`], with the ring of the node's state, if that is encrypted.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`LogDb::open`].
+    pub fn open_with(path: &Path, options: LogOptions, ring: Option<Arc<Ring>>) -> Result<Self, Error> {
         let db = open_db(path)?;
         let inner = Arc::new(Inner {
             path: path.to_owned(),
             options: options.clone(),
+            ring,
             db: RwLock::new(Some(db)),
             tails: RwLock::default(),
             failing: Mutex::default(),
@@ -338,12 +357,21 @@ impl Inner {
     }
 
     fn write(&self, operations: &[Op], committed: &[(ShardId, Bytes)]) -> Result<(), Error> {
-        let mut batch = WriteBatch::default();
+        let db = self.db.read();
+        let db = db.as_ref().ok_or_else(|| Error::corrupt("log", "the database is closed"))?;
+        let (mut batch, mut sealing) = (WriteBatch::default(), Sealing::new(self.ring.as_deref()));
+        // First, so that every other operation on the same entry wins.
+        for op in operations {
+            if let Op::Replace { entries, .. } = op {
+                entries.iter().for_each(|entry| entry.add_to(&mut batch, db));
+            }
+        }
         for op in operations {
             match op {
                 Op::Append { shard, entries, .. } => {
                     for (index, bytes) in entries {
-                        batch.put(entry_key(*shard, *index), bytes);
+                        let key = entry_key(*shard, *index);
+                        batch.put(key, sealing.entry(&key, bytes));
                     }
                 }
                 Op::Vote { shard, vote, .. } => batch.put(meta_key(*shard, VOTE), vote),
@@ -359,7 +387,7 @@ impl Inner {
                     batch.delete(meta_key(*shard, PURGED));
                     batch.delete(meta_key(*shard, COMMITTED));
                 }
-                Op::Stop { .. } => {}
+                Op::Replace { .. } | Op::Stop { .. } => {}
             }
         }
         for (shard, id) in committed {
@@ -367,8 +395,6 @@ impl Inner {
         }
         let mut options = WriteOptions::default();
         options.set_sync(self.options.sync);
-        let db = self.db.read();
-        let db = db.as_ref().ok_or_else(|| Error::corrupt("log", "the database is closed"))?;
         let bytes = batch.size_in_bytes() as u64;
         db.write_opt(batch, &options)?;
         self.written_bytes.fetch_add(bytes, Ordering::Relaxed);
@@ -398,12 +424,28 @@ impl Inner {
             | Op::Truncate { done, .. }
             | Op::Purge { done, .. }
             | Op::Clear { done, .. }
+            | Op::Replace { done, .. }
             | Op::Stop { done }) = op;
             done(match &result {
                 Ok(()) => Ok(()),
                 Err(error) => Err(io::Error::new(error.kind(), error.to_string())),
             });
         }
+    }
+
+    /// The entry that is stored under a key.
+    fn open(&self, key: &[u8], stored: Box<[u8]>) -> Result<Bytes, Error> {
+        let opened = match self.ring.as_ref().map(|ring| ring.open(key, &stored)) {
+            None | Some(Ok(Cow::Borrowed(_))) => None,
+            Some(Ok(Cow::Owned(entry))) => Some(Bytes::from(entry)),
+            Some(Err(error)) => {
+                let shard =
+                    key.get(1..3).and_then(|shard| shard.try_into().ok()).map_or(0, u16::from_be_bytes);
+                let place = format!("log of shard {shard}, entry {}", entry_index(key).unwrap_or_default());
+                return Err(Error::corrupt(place, error));
+            }
+        };
+        Ok(opened.unwrap_or_else(|| stored.into()))
     }
 
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
@@ -417,6 +459,7 @@ impl Op {
     fn len(&self) -> usize {
         match self {
             Self::Append { entries, .. } => entries.iter().map(|(_, bytes)| bytes.len() + 32).sum(),
+            Self::Replace { entries, .. } => entries.iter().map(|entry| entry.new.len() + 32).sum(),
             Self::Vote { .. }
             | Self::Truncate { .. }
             | Self::Purge { .. }

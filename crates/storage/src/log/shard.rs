@@ -86,6 +86,7 @@ impl ShardLog {
             | Op::Truncate { done, .. }
             | Op::Purge { done, .. }
             | Op::Clear { done, .. }
+            | Op::Replace { done, .. }
             | Op::Stop { done }) = op;
             done(Err(io::Error::other("the log writer has stopped")));
         }
@@ -200,8 +201,9 @@ impl ShardLog {
                 break;
             }
             next = index.map(|index| index + 1);
-            bytes += value.len();
-            entries.push(Bytes::from(value));
+            let entry = self.inner.open(&key, value)?;
+            bytes += entry.len();
+            entries.push(entry);
         }
         Ok((entries, next.unwrap_or(range.end)))
     }
@@ -216,7 +218,10 @@ impl ShardLog {
         options.set_iterate_upper_bound(high);
         let mode = if last { IteratorMode::End } else { IteratorMode::Start };
         match db.iterator_opt(mode, options).next().transpose()? {
-            Some((key, value)) => Ok(entry_index(&key).map(|index| (index, Bytes::from(value)))),
+            Some((key, value)) => {
+                let entry = self.inner.open(&key, value)?;
+                Ok(entry_index(&key).map(|index| (index, entry)))
+            }
             None => Ok(None),
         }
     }

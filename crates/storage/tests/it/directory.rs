@@ -38,9 +38,9 @@ fn foreign_newer_and_corrupt_directories_are_rejected() {
 
     let path = temp.path().join("node");
     drop(Directory::open(&path, &identity()).unwrap());
-    std::fs::write(path.join("LAYOUT"), "2\n").unwrap();
+    std::fs::write(path.join("LAYOUT"), "3\n").unwrap();
     let error = Directory::open(&path, &identity()).unwrap_err();
-    assert!(matches!(error, Error::Newer { found: 2, .. }), "{error}");
+    assert!(matches!(error, Error::Newer { found: 3, .. }), "{error}");
     std::fs::write(path.join("LAYOUT"), "1\n").unwrap();
 
     let mut bytes = std::fs::read(path.join("identity")).unwrap();
