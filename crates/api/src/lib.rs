@@ -23,6 +23,7 @@ pub mod events;
 pub mod headers;
 pub mod health;
 pub mod history;
+pub mod keys;
 pub mod memory;
 mod name;
 mod number;

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use crate::{
     approvals, backups, budgets, cache, calls, cluster, conversations, doctor,
     endpoint::{Describe, Schemas},
-    events, health, history, memory,
+    events, health, history, keys, memory,
     operations::{Operation, Placement},
     queues, router, schedules, sessions, slos, standby, stream, system, workflows,
 };
@@ -35,6 +35,7 @@ const RESOURCES: &[(&str, &[&dyn Describe])] = &[
     ("Cache", cache::ENDPOINTS),
     ("Service levels", slos::ENDPOINTS),
     ("Clusters", cluster::ENDPOINTS),
+    ("Encryption", keys::ENDPOINTS),
     ("Doctor", doctor::ENDPOINTS),
     ("Backups", backups::ENDPOINTS),
     ("Standbys", standby::ENDPOINTS),

@@ -6,13 +6,19 @@ use consensus::{
     Member,
     recover::{Error, Report},
 };
+use keyring::Masters;
 
 /// Calls [`consensus::recover::recover`] for a node that announces its addresses when it starts.
 ///
 /// # Errors
 ///
 /// A node is running, the directories belong to different clusters, or the disk fails.
-pub async fn recover(path: &Path, others: &[PathBuf], name: &str) -> Result<Report, Error> {
+pub async fn recover(
+    path: &Path,
+    others: &[PathBuf],
+    name: &str,
+    masters: &Masters,
+) -> Result<Report, Error> {
     let member = Member { name: name.to_owned(), ..Member::default() };
-    consensus::recover::recover(path, others, member).await
+    consensus::recover::recover(path, others, member, masters).await
 }

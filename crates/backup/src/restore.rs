@@ -53,7 +53,7 @@ pub async fn verify(store: &Store, manifest: &Manifest, scratch: &Path) -> Resul
         Err(error) => return Err(error),
     }
     let (path, shards) = (scratch.to_owned(), manifest.shard_count());
-    let read = tokio::task::spawn_blocking(move || scrub_checkpoint(&path, shards)).await;
+    let read = tokio::task::spawn_blocking(move || scrub_checkpoint(&path, shards, None)).await;
     let read = read.map_err(|_| consensus::backup::Error::Panicked)??;
     let (mut rows, mut problems) = (0, Vec::new());
     for (ScrubbedShard { at, rows: found }, expected) in read.into_iter().zip(&manifest.shards) {
@@ -88,7 +88,7 @@ pub async fn restore(store: &Store, manifest: &Manifest, path: &Path, name: &str
     let member = Member { name: name.to_owned(), ..Member::default() };
     let fill = async |state: &Path| manifest.fetch(store, state).await;
     let new = (identity.clone(), Relation::Successor);
-    consensus::backup::create_cluster(path, new, member, fill).await?;
+    consensus::backup::create_cluster(path, new, member, &keyring::Masters::default(), fill).await?;
     Ok(identity)
 }
 
@@ -179,7 +179,7 @@ mod tests {
         assert!(verified.problems.is_empty() && verified.rows > 10, "{verified:?}");
 
         restore(&store, &manifest, &path("restored"), "new").await.unwrap();
-        let restored = scrub_checkpoint(&path("restored").join("state"), 1).unwrap().remove(0);
+        let restored = scrub_checkpoint(&path("restored").join("state"), 1, None).unwrap().remove(0);
         assert_eq!(restored.rows.unwrap(), verified.rows);
 
         std::fs::write(path("store").join(&blob.path), "other").unwrap();

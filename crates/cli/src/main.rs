@@ -118,6 +118,9 @@ enum Command {
     /// Create, verify and restore backups of a cluster.
     #[command(subcommand)]
     Backup(commands::backup::Command),
+    /// Make master keys, and show and rotate the keys that encrypt the data of nodes.
+    #[command(subcommand)]
+    Keys(commands::keys::Command),
     /// List and fetch the sessions in an archive.
     #[command(subcommand)]
     Archive(commands::archive::Command),
@@ -231,6 +234,7 @@ async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Lock(args) => commands::lock::lock(args).await,
         Command::Archive(command) => commands::archive::run(command).await,
         Command::Backup(command) => commands::backup::run(command).await,
+        Command::Keys(command) => commands::keys::run(command).await,
         Command::Deploy(command) => commands::deploy::run(command),
         Command::Certs(command) => commands::certs::run(command),
         Command::Config(command) => commands::config::run(command).await,

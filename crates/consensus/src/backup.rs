@@ -6,10 +6,12 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::Path,
+    sync::Arc,
 };
 
 use bytes::Bytes;
 use ids::{Position, ShardId};
+use keyring::{Masters, Ring};
 use machine::{Key, Read as _, Row, ShardRow, Tables as _};
 use openraft::{Membership, impls::leader_id_adv::LeaderId};
 use storage::{CheckpointFile, Directory, Identity, LogDb, LogOptions, RowDigest, StateDb, StateOptions};
@@ -96,11 +98,11 @@ impl Node {
         }
         // A restored database keeps its original id, but reuses file names for other contents.
         let cluster = self.identity().cluster;
-        let (state, to) = (self.state(), to.to_owned());
+        let (state, ring, to) = (self.state(), self.ring().cloned(), to.to_owned());
         let shards = self.groups().keys().copied().collect::<Vec<_>>();
         let checkpoint = move || -> Result<Checkpoint, Error> {
             let files = state.checkpoint(&to)?;
-            let copy = StateDb::open_read_only(&to, OPTIONS)?;
+            let copy = StateDb::open_read_only_with(&to, OPTIONS, ring)?;
             let at = |shard| -> Result<CheckpointShard, Error> {
                 Ok(CheckpointShard {
                     shard,
@@ -115,13 +117,17 @@ impl Node {
     }
 }
 
-/// Reads every row of a copied state, shard by shard.
+/// Reads every row of a copied state, shard by shard. `ring` is that of the copy, if it is encrypted.
 ///
 /// # Errors
 ///
 /// The path does not hold a state database, or a read fails.
-pub fn scrub_checkpoint(state: &Path, shards: u16) -> Result<Vec<ScrubbedShard>, Error> {
-    let copy = StateDb::open_read_only(state, OPTIONS)?;
+pub fn scrub_checkpoint(
+    state: &Path,
+    shards: u16,
+    ring: Option<Arc<Ring>>,
+) -> Result<Vec<ScrubbedShard>, Error> {
+    let copy = StateDb::open_read_only_with(state, OPTIONS, ring)?;
     let read = |shard| -> Result<_, Error> {
         let position = copy.view(shard).shard().position;
         let at = CheckpointShard { shard, position, digest: copy.digest(shard)? };
@@ -140,15 +146,16 @@ pub enum Relation {
 }
 
 /// Creates the data directory of the first node of a new cluster. `fill` writes the state into the directory
-/// that it is given. If this is interrupted, it can be repeated.
+/// that it is given, with its ring if it is encrypted. If this is interrupted, it can be repeated.
 ///
 /// # Errors
 ///
-/// The directory is not empty, `fill` fails, or an I/O operation fails.
+/// The directory is not empty, `fill` fails, `masters` cannot unwrap the ring, or an I/O operation fails.
 pub async fn create_cluster<E: From<Error>>(
     path: &Path,
     (identity, relation): (Identity, Relation),
     member: Member,
+    masters: &Masters,
     fill: impl AsyncFnOnce(&Path) -> Result<(), E>,
 ) -> Result<(), E> {
     if !Directory::begin_filling(path).map_err(Error::from)? {
@@ -157,7 +164,8 @@ pub async fn create_cluster<E: From<Error>>(
     let state = path.join("state");
     std::fs::create_dir(&state).map_err(Error::Io)?;
     fill(&state).await?;
-    initialize(path, &state, (identity, relation), member).await.map_err(E::from)
+    let ring = Ring::load(&state, masters).await.map_err(|error| Error::Storage(error.into()))?;
+    initialize(path, (&state, ring), (identity, relation), member).await.map_err(E::from)
 }
 
 /// Makes whoever holds a shard its owner.
@@ -173,7 +181,7 @@ fn release(db: &StateDb, shard: ShardId, applied: &Bytes) -> Result<(), storage:
 
 async fn initialize(
     path: &Path,
-    state: &Path,
+    (state, ring): (&Path, Option<Arc<Ring>>),
     (identity, relation): (Identity, Relation),
     member: Member,
 ) -> Result<(), Error> {
@@ -184,7 +192,7 @@ async fn initialize(
     let applied = records::seal_applied(Some(&id), &StoredMembership::new(Some(id), members));
     let (state, log_path) = (state.to_owned(), path.join("log"));
     tokio::task::spawn_blocking(move || -> Result<(), Error> {
-        let db = StateDb::open(&state, OPTIONS)?;
+        let db = StateDb::open_with(&state, OPTIONS, ring)?;
         // The other node may have kept running since the copy was made, so that time is no outage of the new one.
         let key = Bytes::from_static(storage::MetadataEntry::PRESENCE_KEY);
         db.put_node_metadata(vec![storage::MetadataEntry { key, value: None }])?;
@@ -198,6 +206,7 @@ async fn initialize(
     })
     .await
     .map_err(|_| Error::Panicked)??;
+    // Without the ring, since it gets no entries.
     let log = LogDb::open(
         &log_path,
         LogOptions { tail_bytes: 1 << 20, queue_len: 64, batch_bytes: 1 << 20, sync: true },

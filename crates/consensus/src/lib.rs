@@ -13,6 +13,7 @@
 
 pub mod backup;
 pub mod clock;
+pub mod encryption;
 mod group;
 #[doc(hidden)]
 pub mod mutants;

@@ -15,6 +15,7 @@ use std::{
 
 use futures_util::stream;
 use ids::{NodeId, Position, SessionId, ShardId};
+use keyring::Masters;
 use machine::{Command, Read as _, ScheduleUpdate, SlotAction};
 use openraft::{
     EntryPayload,
@@ -26,6 +27,7 @@ use storage::{Directory, Identity, LogDb, LogOptions, StateDb, StateOptions};
 use crate::{
     Member,
     backup::{self, Relation, create_cluster},
+    encryption::load_ring,
     new_node_id,
     raft::{LogId, LogStore, StateMachine, copy_shard, records},
 };
@@ -187,7 +189,7 @@ struct LogExtent {
 }
 
 impl Survivor {
-    fn open(path: &Path) -> Result<Self, Error> {
+    async fn open(path: &Path, masters: &Masters) -> Result<Self, Error> {
         if !path.exists() || Directory::is_new(path)? {
             return Err(Error::NotANode(path.to_owned()));
         }
@@ -195,10 +197,11 @@ impl Survivor {
         let unused =
             Identity { cluster: 0, node: NodeId(0), region: ids::RegionId(0), shards: 0, joined: false };
         let directory = Directory::open(path, &unused)?;
-        let log = LogDb::open(&path.join("log"), LOG)?;
+        let ring = load_ring(path, masters).await?;
+        let log = LogDb::open_with(&path.join("log"), LOG, ring.clone())?;
         let copy = Scratch::next_to(path)?;
-        StateDb::open(&path.join("state"), STATE)?.checkpoint(&copy.0)?;
-        let state = Arc::new(StateDb::open(&copy.0, STATE)?);
+        StateDb::open_with(&path.join("state"), STATE, ring.clone())?.checkpoint(&copy.0)?;
+        let state = Arc::new(StateDb::open_with(&copy.0, STATE, ring)?);
         Ok(Self { path: path.to_owned(), directory, log, state, _copy: copy })
     }
 
@@ -281,17 +284,25 @@ fn sessions_of(command: &Command) -> Vec<SessionId> {
 
 /// Creates a new single-node cluster from what the survivors hold. `path` is the directory of one of them, and
 /// becomes that of the new node. The old directory is kept next to it, with `.lost` appended to its name.
+/// `masters` unwrap the keys of encrypted survivors. The new node is encrypted if that of `path` was.
 ///
 /// # Errors
 ///
 /// A node is running, the directories belong to different clusters, or an I/O operation fails.
-pub async fn recover(path: &Path, others: &[PathBuf], member: Member) -> Result<Report, Error> {
+pub async fn recover(
+    path: &Path,
+    others: &[PathBuf],
+    member: Member,
+    masters: &Masters,
+) -> Result<Report, Error> {
     let (fresh, lost) = (with_suffix(path, ".recovering"), with_suffix(path, ".lost"));
     if let Some(existing) = [&fresh, &lost].into_iter().find(|path| path.exists()) {
         return Err(Error::AlreadyExists(existing.clone()));
     }
-    let paths = std::iter::once(path).chain(others.iter().map(PathBuf::as_path));
-    let survivors = paths.map(Survivor::open).collect::<Result<Vec<_>, _>>()?;
+    let mut survivors = vec![Survivor::open(path, masters).await?];
+    for other in others {
+        survivors.push(Survivor::open(other, masters).await?);
+    }
     let first = survivors[0].directory.identity().clone();
     for survivor in &survivors {
         let found = survivor.directory.identity().cluster;
@@ -318,7 +329,7 @@ pub async fn recover(path: &Path, others: &[PathBuf], member: Member) -> Result<
         state.checkpoint(to)?;
         Ok(())
     };
-    create_cluster(&fresh, (new.clone(), Relation::Successor), member, fill).await?;
+    create_cluster(&fresh, (new.clone(), Relation::Successor), member, masters, fill).await?;
     drop(state);
     let reason = format!("its cluster was recovered as cluster {:032x}", new.cluster);
     let paths: Vec<PathBuf> = survivors.iter().map(|survivor| survivor.path.clone()).collect();

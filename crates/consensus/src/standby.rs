@@ -3,13 +3,15 @@
 use std::{path::Path, sync::Arc};
 
 use ids::ShardId;
+use keyring::{Masters, Ring};
 use proto::peer::{SnapshotPart, snapshot_part::Part};
 use storage::{Identity, StateDb};
 use tonic::{Status, Streaming};
 
 use crate::{
-    Member, Throttle,
+    Member, SystemClock, Throttle,
     backup::{self, OPTIONS, Relation, create_cluster},
+    encryption::{self, seconds},
     net::{blocking, receive_rows},
 };
 
@@ -39,12 +41,13 @@ pub async fn create(
     path: &Path,
     identity: Identity,
     member: Member,
+    encryption: &encryption::Options,
     intake: &Throttle,
     copy: impl AsyncFn(ShardId) -> Result<Streaming<SnapshotPart>, Status>,
 ) -> Result<(), Error> {
-    let shards = identity.shards;
+    let (shards, masters) = (identity.shards, &encryption.masters);
     let fill = async |state: &Path| -> Result<(), Error> {
-        let db = Arc::new(StateDb::open(state, OPTIONS).map_err(backup::Error::from)?);
+        let db = Arc::new(create_state(state, masters).await.map_err(backup::Error::from)?);
         for shard in (0..shards).map(ShardId) {
             let receive = async {
                 let mut parts = copy(shard).await?;
@@ -63,5 +66,12 @@ pub async fn create(
         }
         Ok(())
     };
-    create_cluster(path, (identity, Relation::Standby), member, fill).await
+    create_cluster(path, (identity, Relation::Standby), member, masters, fill).await
+}
+
+/// An empty state. With a master key it is encrypted from its first row on.
+async fn create_state(path: &Path, masters: &Masters) -> Result<StateDb, storage::Error> {
+    let now = seconds(&SystemClock);
+    let ring = if masters.is_empty() { None } else { Some(Ring::create(path, masters, false, now).await?) };
+    StateDb::open_with(path, OPTIONS, ring)
 }

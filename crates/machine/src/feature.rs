@@ -100,6 +100,8 @@ pub enum Feature {
     StagedImports,
     /// A shard counts what each tenant spends in a month, and tenants have budgets.
     TenantBudgets,
+    /// A node may encrypt the data that it already has. Nothing replicated changes.
+    Encryption,
 }
 
 impl Feature {
@@ -145,6 +147,7 @@ impl Feature {
             | Self::Corrections
             | Self::StagedImports
             | Self::TenantBudgets
+            | Self::Encryption
             | Self::Archive => 4,
         }
     }

@@ -1,31 +1,39 @@
 //! Saves what a cluster changed and its owner never received, before the cluster is replaced by a new copy.
 //!
 //! Each tenant gets a file in JSON Lines. Rows are read and written page by page, so their size does not matter.
+//! An encrypted node seals the files, with a ring that is kept beside them.
 
 use std::{
     collections::{BTreeMap, btree_map::Entry},
     io,
     path::{Path, PathBuf},
+    sync::Arc,
 };
 
 use api::{
     ApiError, Result, error, history::ExportedSession, memory::Record, schedules::ScheduleInfo,
     sessions::Session,
 };
+use bytes::Bytes;
 use consensus::Group;
+use futures_util::{StreamExt as _, stream::BoxStream};
 use ids::{NamespaceId, Seq, SessionId, ShardId, Timestamp};
+use keyring::{Masters, Ring, stream};
 use machine::{Key, Read as _, Row};
 use serde::Serialize;
-use storage::{View, orphans_file};
+use storage::{View, orphans_file, sealed_orphans};
 use tokio::{
     fs::File,
     io::{AsyncWriteExt as _, BufWriter},
 };
+use tokio_util::io::ReaderStream;
 
 use crate::{errors, memory::convert, sessions::Sessions, shards::Shards};
 
 /// Rows or events read at a time.
 const PAGE_LEN: usize = 128;
+/// Bytes of a plain file read at a time.
+const READ_BYTES: usize = 256 << 10;
 /// Sorts after the name of every tenant.
 const LAST_TENANT: &str = "\u{10ffff}";
 
@@ -64,7 +72,8 @@ pub async fn save(
     since: &BTreeMap<ShardId, Timestamp>,
     directory: &Path,
 ) -> Result<u64> {
-    let mut files = Files { directory: directory.to_owned(), open: BTreeMap::new() };
+    let mut files = Files { directory: directory.to_owned(), ring: None, open: BTreeMap::new() };
+    let (masters, now) = (shards.node().masters(), shards.node().clock().wall().0 / 1_000_000);
     let tenants = |key: fn(String) -> Key| (key(String::new()), key(LAST_TENANT.to_owned()));
     let namespace = |id| Key::Memory(NamespaceId(id), String::new());
     let tables = [
@@ -80,6 +89,11 @@ pub async fn save(
             while let Some(from) = next.take() {
                 let page = read_page(group, &from, end, *since)?;
                 next = page.next;
+                // Not before: a directory without orphans has to stay empty.
+                if files.ring.is_none() && !masters.is_empty() && !page.orphans.is_empty() {
+                    let ring = Box::pin(Ring::create(directory, masters, false, now)).await;
+                    files.ring = Some(ring.map_err(|cause| failed(directory, &cause))?);
+                }
                 for (tenant, orphan) in page.orphans {
                     match orphan {
                         Orphan::Session(id) => save_session(sessions, &tenant, id, &mut files).await?,
@@ -202,23 +216,35 @@ fn unencodable(cause: &serde_json::Error) -> ApiError {
 /// The file of each tenant that has orphans.
 struct Files {
     directory: PathBuf,
-    open: BTreeMap<String, BufWriter<File>>,
+    ring: Option<Arc<Ring>>,
+    open: BTreeMap<String, (BufWriter<File>, Option<stream::Writer>)>,
 }
 
 impl Files {
     async fn write(&mut self, tenant: &str, bytes: &[u8]) -> Result<()> {
-        let file = match self.open.entry(tenant.to_owned()) {
+        let (file, frames) = match self.open.entry(tenant.to_owned()) {
             Entry::Occupied(open) => open.into_mut(),
             Entry::Vacant(new) => {
-                let created = File::create(orphans_file(&self.directory, tenant)).await;
-                new.insert(BufWriter::new(created.map_err(|cause| failed(&self.directory, &cause))?))
+                let plain = orphans_file(&self.directory, tenant);
+                let (sealed, name) = sealed_orphans(&plain);
+                let frames = self.ring.as_ref().map(|ring| stream::Writer::new(ring, &name));
+                let created = File::create(if frames.is_some() { sealed } else { plain }).await;
+                new.insert((
+                    BufWriter::new(created.map_err(|cause| failed(&self.directory, &cause))?),
+                    frames,
+                ))
             }
         };
-        file.write_all(bytes).await.map_err(|cause| failed(&self.directory, &cause))
+        let sealed = frames.as_mut().map(|frames| frames.push(bytes));
+        file.write_all(sealed.as_deref().unwrap_or(bytes))
+            .await
+            .map_err(|cause| failed(&self.directory, &cause))
     }
 
     async fn sync(self) -> Result<()> {
-        for mut file in self.open.into_values() {
+        for (mut file, frames) in self.open.into_values() {
+            let last = frames.map(stream::Writer::finish).unwrap_or_default();
+            file.write_all(&last).await.map_err(|cause| failed(&self.directory, &cause))?;
             file.flush().await.map_err(|cause| failed(&self.directory, &cause))?;
             file.get_ref().sync_all().await.map_err(|cause| failed(&self.directory, &cause))?;
         }
@@ -226,19 +252,47 @@ impl Files {
     }
 }
 
-/// Opens a tenant's files in directories that [`save`] has written.
-pub async fn open(directories: &[PathBuf], tenant: &str) -> Result<Vec<File>> {
+/// The bytes of a file of orphans.
+pub type Contents = BoxStream<'static, io::Result<Bytes>>;
+
+/// Opens a tenant's files in directories that [`save`] has written. `masters` are needed for encrypted ones.
+pub async fn open(directories: &[PathBuf], tenant: &str, masters: &Masters) -> Result<Vec<Contents>> {
     let mut files = Vec::new();
     for directory in directories {
-        match File::open(orphans_file(directory, tenant)).await {
-            Ok(file) => files.push(file),
-            Err(cause) if cause.kind() == io::ErrorKind::NotFound => {}
-            Err(cause) => return Err(failed(directory, &cause)),
+        let plain = orphans_file(directory, tenant);
+        let (sealed, name) = sealed_orphans(&plain);
+        if let Some(file) = open_existing(&sealed).await? {
+            let ring = Ring::load(directory, masters).await.map_err(|cause| failed(directory, &cause))?;
+            let ring = ring.ok_or_else(|| failed(directory, &"its data keys in keys.json are missing"))?;
+            files.push(read_frames(stream::Reader::new(ring, &name, file.into_std().await)));
+        } else if let Some(file) = open_existing(&plain).await? {
+            files.push(ReaderStream::with_capacity(file, READ_BYTES).boxed());
         }
     }
     Ok(files)
 }
 
-fn failed(directory: &Path, cause: &io::Error) -> ApiError {
+async fn open_existing(path: &Path) -> Result<Option<File>> {
+    match File::open(path).await {
+        Ok(file) => Ok(Some(file)),
+        Err(cause) if cause.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(cause) => Err(failed(path, &cause)),
+    }
+}
+
+fn read_frames(frames: stream::Reader<std::fs::File>) -> Contents {
+    let (sender, mut receiver) = tokio::sync::mpsc::channel(2);
+    tokio::task::spawn_blocking(move || {
+        for frame in frames {
+            // The client has left.
+            if sender.blocking_send(frame.map(Bytes::from)).is_err() {
+                return;
+            }
+        }
+    });
+    futures_util::stream::poll_fn(move |context| receiver.poll_recv(context)).boxed()
+}
+
+fn failed(directory: &Path, cause: &impl std::fmt::Display) -> ApiError {
     ApiError::new(error::INTERNAL, format!("{}: {cause}", directory.display()))
 }

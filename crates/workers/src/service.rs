@@ -158,6 +158,8 @@ impl Workers {
             | question::Body::Measured(_)
             | question::Body::Replicas(_)
             | question::Body::Examine(_)
+            | question::Body::Keys(_)
+            | question::Body::RotateKeys(_)
             | question::Body::Stream(_)
             | question::Body::Cache(_) => done,
         }

@@ -308,6 +308,10 @@ operations! {
         http(GET "/v1/cluster/replicas", Local, Read, Counted);
     VerifyReplicas: Api, Admin,
         http(POST "/v1/cluster/verify", Local, Never, Counted);
+    ListKeys: Api, Admin,
+        http(GET "/v1/cluster/keys", Local, Read, Counted);
+    RotateKeys: Api, Admin,
+        http(POST "/v1/cluster/keys/rotate", Local, Never, Counted);
     DiagnoseCluster: Api, Admin,
         http(POST "/v1/cluster/doctor", Local, Never, Counted);
     TransferLeader: Api, Admin,

@@ -3,12 +3,14 @@
 use std::{
     collections::BTreeSet,
     path::{Path, PathBuf},
+    sync::Arc,
     time::Duration,
 };
 
 use anyhow::{Context as _, anyhow, bail};
 use clap::Args;
 use ids::SessionId;
+use keyring::{Ring, Wrapped};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use server::Redactor;
@@ -75,7 +77,7 @@ impl Affected {
             cluster: format!("{cluster:032x}"),
             old_cluster: manifest.cluster.clone(),
             as_of: Some(manifest.created_at.clone()),
-            sessions: read_sessions(data_dir, shards, &BTreeSet::new())?,
+            sessions: read_sessions(data_dir, shards, &BTreeSet::new(), None)?,
             data_dir: data_dir.to_owned(),
         }
         .saved()
@@ -86,6 +88,7 @@ impl Affected {
         data_dir: &Path,
         (old_cluster, cluster): (u128, u128),
         shards: &[backup::Recovered],
+        ring: Option<Arc<Ring>>,
     ) -> anyhow::Result<Self> {
         let undecided = shards.iter().flat_map(|shard| shard.undecided.iter().copied()).collect();
         Self {
@@ -93,7 +96,7 @@ impl Affected {
             cluster: format!("{cluster:032x}"),
             old_cluster: format!("{old_cluster:032x}"),
             as_of: None,
-            sessions: read_sessions(data_dir, u16::try_from(shards.len())?, &undecided)?,
+            sessions: read_sessions(data_dir, u16::try_from(shards.len())?, &undecided, ring)?,
             data_dir: data_dir.to_owned(),
         }
         .saved()
@@ -111,7 +114,13 @@ impl Affected {
 
     fn saved(self) -> anyhow::Result<Self> {
         let path = self.data_dir.join(FILE);
-        std::fs::write(&path, serde_json::to_vec(&self)?).with_context(|| {
+        let mut list = serde_json::to_value(&self)?;
+        // The file is not encrypted, and labels are part of what the state keeps secret.
+        if Wrapped::is_in(&self.data_dir.join("state")) {
+            let sessions = list["sessions"].as_array_mut().into_iter().flatten();
+            sessions.for_each(|session| session["labels"] = json!({}));
+        }
+        std::fs::write(&path, list.to_string()).with_context(|| {
             format!("the new cluster can be started, but {} cannot be written", path.display())
         })?;
         Ok(self)
@@ -173,8 +182,9 @@ fn read_sessions(
     data_dir: &Path,
     shards: u16,
     undecided: &BTreeSet<SessionId>,
+    ring: Option<Arc<Ring>>,
 ) -> anyhow::Result<Vec<AffectedSession>> {
-    service::affected_sessions(data_dir, shards, undecided)
+    service::affected_sessions(data_dir, shards, undecided, ring)
         .context("the new cluster can be started, but its affected sessions cannot be listed")
 }
 

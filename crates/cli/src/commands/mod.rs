@@ -19,6 +19,7 @@ mod follow;
 pub(crate) mod import;
 pub(crate) mod inbox;
 mod inputs;
+pub(crate) mod keys;
 pub(crate) mod lock;
 mod mcp_servers;
 pub(crate) mod memory;

@@ -162,6 +162,12 @@ fn read(args: &CommonArgs) -> anyhow::Result<Config> {
 pub(crate) async fn serve(config: &Config, announce: impl AsyncFnOnce(&Server)) -> anyhow::Result<ExitCode> {
     // Before the start: without a handler, a signal kills the process, or is ignored if it is a container's first.
     let stop = stop_signal()?;
+    if config.encryption.is_some() {
+        // A core dump would put the keys on the disk.
+        let none = rustix::process::Rlimit { current: Some(0), maximum: Some(0) };
+        rustix::process::setrlimit(rustix::process::Resource::Core, none)
+            .context("cannot turn core dumps off")?;
+    }
     let redactor = Redactor::default();
     let (logs, log_guard) = init_logging(&config.log, &redactor)?;
     config.origins.notes().iter().for_each(|note| tracing::info!("{note}"));

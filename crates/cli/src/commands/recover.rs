@@ -4,6 +4,7 @@ use std::{path::PathBuf, process::ExitCode};
 
 use anyhow::bail;
 use clap::Args;
+use keyring::{Masters, Ring};
 use serde_json::{Value, json};
 
 use super::affected::{Affected, WebhookArgs};
@@ -29,6 +30,9 @@ pub(crate) struct RecoverArgs {
     /// Name of the node.
     #[arg(long, default_value = "node-0")]
     name: String,
+    /// Master key of encrypted survivors, written like `encryption.master`; may be repeated.
+    #[arg(long, value_name = "KEY")]
+    master: Vec<String>,
     /// Accept that data may be lost. Without this flag, nothing is changed.
     #[arg(long)]
     i_accept_loss: bool,
@@ -47,11 +51,14 @@ pub(crate) async fn recover(args: RecoverArgs) -> anyhow::Result<ExitCode> {
         );
     }
     let notifier = args.webhook.notifier()?;
+    let masters = args.master.iter().map(|text| keyring::master(text)).collect::<Result<Vec<_>, _>>()?;
+    let masters = Masters::new(masters);
     let bar = progress::time("reading the data of the survivors");
-    let recovering = backup::recover(&args.data_dir, &args.from, &args.name);
+    let recovering = Box::pin(backup::recover(&args.data_dir, &args.from, &args.name, &masters));
     let report = progress::show(bar, || 0, recovering).await?;
+    let ring = Ring::load(&args.data_dir.join("state"), &masters).await?;
     let affected =
-        Affected::after_recovery(&args.data_dir, (report.old, report.new.cluster), &report.shards)?;
+        Affected::after_recovery(&args.data_dir, (report.old, report.new.cluster), &report.shards, ring)?;
     let shards: Vec<Value> = report.shards.iter().map(shard).collect();
     let warnings: Vec<String> = report.shards.iter().filter_map(backup::Recovered::warning).collect();
     if args.output == Format::Json {

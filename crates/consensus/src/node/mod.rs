@@ -22,6 +22,7 @@ use std::{
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use ids::{NodeId, RegionId, ShardId};
+use keyring::{Masters, Ring};
 use storage::{Directory, Identity, LogDb, StateDb};
 use tls::Tls;
 use tokio::{runtime::Runtime, sync::watch};
@@ -35,6 +36,7 @@ use self::{
 };
 use crate::{
     Clock, Group, Leadership, Member, Permission,
+    encryption::{self, Keys},
     group::{
         leadership,
         members::{self, Change, ChangeError},
@@ -78,6 +80,8 @@ pub struct NodeOptions {
     pub intake_bytes_per_second: u64,
     /// Size of the state database's block cache, in bytes.
     pub block_cache_bytes: usize,
+    /// Encryption of the data directory.
+    pub encryption: encryption::Options,
     /// Whether this node may act for the shards that its cluster owns. Otherwise, it applies their logs only: another
     /// cluster may have taken them over.
     pub acts: watch::Receiver<Permission>,
@@ -103,6 +107,7 @@ impl NodeOptions {
             log_bytes_kept: None,
             intake_bytes_per_second: 1 << 30,
             block_cache_bytes: 64 << 20,
+            encryption: encryption::Options::off(),
             acts: watch::channel(Permission::UNLIMITED).1,
             observer: Arc::new(()),
         }
@@ -118,6 +123,15 @@ pub enum Error {
     /// The data is at a feature level that this release does not support.
     #[error(transparent)]
     Unsupported(#[from] Unsupported),
+    /// Encrypting the data would keep the previous release from opening it.
+    #[error(
+        "encryption needs feature level 4, but the data of this node is at level {level}: start it without \
+         [encryption], run `orchestra cluster finalize`, and stop it gracefully"
+    )]
+    NotFinalized {
+        /// The feature level in effect.
+        level: u32,
+    },
     /// A shard failed to start.
     #[error("shard {shard}: {reason}")]
     Raft {
@@ -167,6 +181,8 @@ pub struct Node {
     state: Arc<StateDb>,
     log: Arc<LogDb>,
     directory: Arc<Directory>,
+    masters: Masters,
+    keys: Option<Arc<Keys>>,
     service: Arc<Service>,
     links: Links,
     removal_reason: RemovalReason,
@@ -191,6 +207,24 @@ impl Node {
     #[must_use]
     pub fn data_directory(&self) -> &Path {
         self.directory.path()
+    }
+
+    /// The node's keys, if it is encrypted.
+    #[must_use]
+    pub fn keys(&self) -> Option<&Keys> {
+        self.keys.as_deref()
+    }
+
+    /// The data keys of its state and log, if it is encrypted.
+    #[must_use]
+    pub fn ring(&self) -> Option<&Arc<Ring>> {
+        self.keys().map(Keys::ring)
+    }
+
+    /// Its master keys; none unless it is encrypted.
+    #[must_use]
+    pub fn masters(&self) -> &Masters {
+        &self.masters
     }
 
     pub(crate) fn links(&self) -> &Links {
@@ -308,6 +342,9 @@ impl Node {
             }
         });
         futures_util::future::join_all(stopping).await;
+        if let Some(keys) = &self.keys {
+            keys.until_idle().await;
+        }
         let (state, measurements) = (Arc::clone(&self.state), Arc::clone(&self.measurements));
         match tokio::task::spawn_blocking(move || measurements.write_all().and_then(|()| state.flush())).await
         {

@@ -16,6 +16,7 @@ use tokio::sync::watch;
 use super::{Error, Node, NodeOptions};
 use crate::{
     Clock, ClusterClock,
+    encryption::{self, Rewriter},
     group::{
         consistency, leadership,
         members::{self, Change},
@@ -43,7 +44,8 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// The directory is in use, foreign, corrupt, or of a newer release, or a system call fails.
+    /// The directory is in use, foreign, corrupt, or of a newer release, its master key is missing, or a system call
+    /// fails.
     pub async fn start(
         options: NodeOptions,
         listener: TcpListener,
@@ -52,16 +54,20 @@ impl Node {
         let clock = Arc::new(ClusterClock::new(clock));
         let directory = Directory::open(&options.path, &options.identity)?;
         let identity = directory.identity().clone();
+        let masters = options.encryption.masters.clone();
+        let keys =
+            Box::pin(encryption::unlock(&directory, &masters, encryption::seconds(clock.as_ref()))).await?;
+        let ring = keys.as_ref().map(|keys| Arc::clone(keys.ring()));
         let log_options = LogOptions {
             tail_bytes: 16 << 20,
             queue_len: 1024,
             batch_bytes: 8 << 20,
             sync: !mutants::is_on(Mutant::SkipFsync),
         };
-        let log = Arc::new(LogDb::open(&options.path.join("log"), log_options)?);
+        let log = Arc::new(LogDb::open_with(&options.path.join("log"), log_options, ring.clone())?);
         let state_options =
             StateOptions { block_cache_bytes: options.block_cache_bytes, cached_rows: 32_768 };
-        let state = Arc::new(StateDb::open(&options.path.join("state"), state_options)?);
+        let state = Arc::new(StateDb::open_with(&options.path.join("state"), state_options, ring)?);
         for shard in (0..identity.shards).map(ShardId) {
             versions::check(state.latest(shard).shard().machine_version)?;
         }
@@ -103,6 +109,8 @@ impl Node {
             state,
             log,
             directory: Arc::new(directory),
+            masters,
+            keys,
             service,
             links,
             removal_reason: RemovalReason::default(),
@@ -125,6 +133,18 @@ impl Node {
     fn spawn_tasks(&mut self, options: NodeOptions, stop: watch::Sender<Option<String>>) {
         if let Some(tls) = &options.tls {
             self.tasks.push(tokio::spawn(tls.clone().watch()));
+        }
+        if let Some(keys) = self.keys.clone() {
+            let rewriter = Rewriter {
+                keys,
+                options: options.encryption.clone(),
+                path: options.path.clone(),
+                free_bytes_min: options.free_bytes_min,
+                state: Arc::clone(&self.state),
+                log: Arc::clone(&self.log),
+                clock: self.clock(),
+            };
+            self.tasks.push(tokio::spawn(rewriter.run()));
         }
         let watcher = Watcher {
             path: options.path.clone(),

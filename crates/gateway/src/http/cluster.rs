@@ -1,4 +1,4 @@
-//! Cluster routes: membership, leadership and consistency checks.
+//! Cluster routes: membership, leadership, consistency checks and keys.
 
 use std::sync::Arc;
 
@@ -6,6 +6,7 @@ use api::{
     ApiError, Result,
     cluster::{ClusterStatus, Drained, Finalized, Removed, Replicas, Transferred, Verified},
     error,
+    keys::KeyList,
 };
 use axum::extract::State;
 
@@ -44,4 +45,12 @@ pub(super) async fn finalize(State(gateway): State<Arc<Gateway>>) -> Result<Json
 
 pub(super) async fn verify(State(gateway): State<Arc<Gateway>>, body: Body) -> Result<Json<Verified>> {
     Ok(Json(gateway.cluster.verify(parse(body)?).await))
+}
+
+pub(super) async fn keys(State(gateway): State<Arc<Gateway>>) -> Json<KeyList> {
+    Json(gateway.cluster.keys().await)
+}
+
+pub(super) async fn rotate_keys(State(gateway): State<Arc<Gateway>>, body: Body) -> Result<Json<KeyList>> {
+    Ok(Json(gateway.cluster.rotate_keys(parse(body)?).await))
 }

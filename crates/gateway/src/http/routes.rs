@@ -135,6 +135,8 @@ fn handler(operation: Operation, method: MethodFilter) -> Option<MethodRouter<Ar
         Operation::FinalizeUpgrade => on(method, cluster::finalize),
         Operation::ListReplicas => on(method, cluster::replicas),
         Operation::VerifyReplicas => on(method, cluster::verify),
+        Operation::ListKeys => on(method, cluster::keys),
+        Operation::RotateKeys => on(method, cluster::rotate_keys),
         Operation::DiagnoseCluster => on(method, doctor::diagnose),
         Operation::TransferLeader => on(method, cluster::transfer),
         Operation::GetActivity => on(method, standby::active),

@@ -14,13 +14,9 @@ use axum::{
     response::{IntoResponse as _, Response},
 };
 use futures_util::{StreamExt as _, stream};
-use tokio_util::io::ReaderStream;
 
 use super::{Body, Json, Tenant, parse};
 use crate::state::Gateway;
-
-/// Bytes of saved orphans read at a time.
-const READ_BYTES: usize = 256 << 10;
 
 pub(super) async fn status(State(gateway): State<Arc<Gateway>>) -> Json<Standby> {
     Json(gateway.regions.status())
@@ -44,8 +40,8 @@ pub(super) async fn orphans(State(gateway): State<Arc<Gateway>>, Tenant(tenant):
         let detail = "this node keeps no orphans: ask the node that reports `has_orphans` in /health/active";
         return Err(ApiError::new(error::NOT_FOUND, detail));
     }
-    let files = service::orphans::open(&saved, &tenant).await?;
-    let lines = stream::iter(files).flat_map(|file| ReaderStream::with_capacity(file, READ_BYTES));
+    let files = service::orphans::open(&saved, &tenant, gateway.node.masters()).await?;
+    let lines = stream::iter(files).flatten();
     Ok(([(header::CONTENT_TYPE, ORPHANS_MEDIA_TYPE)], ResponseBody::from_stream(lines)).into_response())
 }
 

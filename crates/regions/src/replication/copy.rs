@@ -35,6 +35,8 @@ pub struct CopyOptions {
     pub region: Option<RegionId>,
     /// The id of its cluster.
     pub cluster: u128,
+    /// How it encrypts its data.
+    pub encryption: consensus::encryption::Options,
 }
 
 /// Why the partner cannot be copied.
@@ -96,7 +98,7 @@ pub async fn copy(partner: &Partner, options: &CopyOptions) -> Result<Identity, 
         };
         owner.call(copy).await
     };
-    standby::create(&options.data_dir, identity.clone(), member, &intake, copy).await?;
+    standby::create(&options.data_dir, identity.clone(), member, &options.encryption, &intake, copy).await?;
     Ok(identity)
 }
 

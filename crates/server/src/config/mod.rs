@@ -9,6 +9,7 @@ mod backup;
 mod cache;
 mod capacity;
 mod draft;
+mod encryption;
 mod evaluation;
 mod http;
 mod kind;
@@ -47,6 +48,7 @@ pub use backup::Backup;
 pub use cache::{Cache, RoleCache};
 pub use capacity::Capacity;
 pub use draft::Origins;
+pub use encryption::Encryption;
 pub use evaluation::Evaluation;
 pub use http::Http;
 pub use kind::FileKind;
@@ -119,6 +121,9 @@ pub struct Config {
     pub redis: Option<Redis>,
     /// The simulated provider that runs if no provider is configured.
     pub simulated: Simulated,
+    /// Encryption of the data directory. By default, it is not encrypted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub encryption: Option<Encryption>,
     /// Scheduled backups.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backup: Option<Backup>,
@@ -321,6 +326,7 @@ impl Config {
         self.backup.as_ref().map_or(Ok(()), |backup| backup.check(self.sla.tier)).map_err(Error::Invalid)?;
         self.archive.as_ref().map_or(Ok(()), Archive::check).map_err(Error::Invalid)?;
         Scrub::interval(self.scrub.as_ref()).map_err(Error::Invalid)?;
+        self.encryption_options().map_err(Error::Invalid)?;
         self.alerts.check().map_err(Error::Invalid)?;
         self.evaluation.check().map_err(Error::Invalid)?;
         self.tools.check(&self.tokens).map_err(Error::Invalid)?;

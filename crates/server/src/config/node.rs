@@ -131,12 +131,12 @@ impl Default for Node {
 }
 
 impl Node {
-    pub(crate) fn copy_options(&self) -> regions::CopyOptions {
+    pub(crate) fn copy_options(&self, encryption: consensus::encryption::Options) -> regions::CopyOptions {
         let (data_dir, name) = (self.data_dir.clone(), self.name.clone());
         // A standby need not state its region, so the default says nothing.
         let region = (self.region != 0).then_some(RegionId(self.region));
         let (intake_mib_per_second, cluster) = (self.intake_mib_per_second, random::any());
-        regions::CopyOptions { data_dir, name, intake_mib_per_second, region, cluster }
+        regions::CopyOptions { data_dir, name, intake_mib_per_second, region, cluster, encryption }
     }
 
     /// Parses the ids of quarantined sessions.

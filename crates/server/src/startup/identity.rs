@@ -67,7 +67,13 @@ pub(super) async fn identify(
         let awaited: Vec<&str> =
             seeds.iter().map(String::as_str).chain(["an owner in partner.urls"]).collect();
         let waiting = Arc::new(Waiting { awaited: awaited.join(", "), may_found: true.into() });
-        let found = Box::pin(join_or_copy(partner, config.node.copy_options(), &seeds, tls, &waiting));
+        let found = Box::pin(join_or_copy(
+            partner,
+            config.node.copy_options(encryption(config)?),
+            &seeds,
+            tls,
+            &waiting,
+        ));
         let found = serve_until(http, access, &waiting, found).await?;
         // A copy that has failed or was overtaken is in the way of joining and founding.
         Directory::abandon_filling(&config.node.data_dir).map_err(consensus::Error::from)?;
@@ -84,7 +90,9 @@ pub(super) async fn identify(
         }
         return match (found, partner.filter(|_| config.node.standby)) {
             (Some(joined), _) => Ok(joined),
-            (None, Some(partner)) => Ok(regions::copy(partner, &config.node.copy_options()).await?),
+            (None, Some(partner)) => {
+                Ok(regions::copy(partner, &config.node.copy_options(encryption(config)?)).await?)
+            }
             (None, None) => Ok(founder),
         };
     }
@@ -176,7 +184,7 @@ async fn come_back(
         let missing = "this node has set its data aside to copy its owner again, which needs [partner]";
         let partner = partner.ok_or_else(|| StartError::Partner(missing.to_owned()))?;
         let (region, cluster) = (Some(rejoin.region), regions::successor(rejoin.cluster));
-        let options = CopyOptions { region, cluster, ..config.node.copy_options() };
+        let options = CopyOptions { region, cluster, ..config.node.copy_options(encryption(config)?) };
         // Without seeds: they belong to the cluster that this node has left.
         let identity = join_or_copy(partner, options, &[], None, &waiting).await?;
         SetAside::new(&config.node.data_dir).finish().map_err(consensus::Error::from)?;
@@ -186,19 +194,23 @@ async fn come_back(
     found.unwrap_or_else(|| Err(StartError::NewDirectory(config.node.data_dir.clone())))
 }
 
+fn encryption(config: &Config) -> Result<consensus::encryption::Options, StartError> {
+    config.encryption_options().map_err(StartError::Secret)
+}
+
 pub(super) fn node_options(
     config: &Config,
     identity: Identity,
     [http, grpc, peer]: [SocketAddr; 3],
     (tls, partner): (Option<Tls>, Option<&Partner>),
-) -> NodeOptions {
+) -> Result<NodeOptions, StartError> {
     let advertised = |address: SocketAddr| match config.node.advertise.as_str() {
         "" => address.to_string(),
         host => format!("{host}:{}", address.port()),
     };
     let peer = advertised(peer);
     let name = if config.node.name.is_empty() { peer.clone() } else { config.node.name.clone() };
-    NodeOptions {
+    Ok(NodeOptions {
         path: config.node.data_dir.clone(),
         identity,
         member: Member { name, peer, http: advertised(http), grpc: advertised(grpc) },
@@ -213,6 +225,7 @@ pub(super) fn node_options(
         log_bytes_kept: config.partner.as_ref().map(|partner| partner.log_kept_mib << 20),
         intake_bytes_per_second: config.node.intake_mib_per_second << 20,
         block_cache_bytes: config.node.block_cache_mib << 20,
+        encryption: encryption(config)?,
         observer: Arc::new(()),
-    }
+    })
 }

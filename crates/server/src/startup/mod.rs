@@ -122,7 +122,7 @@ impl Server {
         let redis = parts::start_redis(&config, &redactor)?;
         let router = Arc::new(vendors::router(&config, vendor.as_ref(), redactor, observer, redis.clone())?);
         let mut options =
-            node_options(&config, identity, [http, grpc, peer], (access.tls.clone(), partner.as_deref()));
+            node_options(&config, identity, [http, grpc, peer], (access.tls.clone(), partner.as_deref()))?;
         let traces = parts::start_traces(&config, &options.member.name, &metrics)?;
         options.observer = Arc::new(NodeObserver::new(&metrics, Arc::clone(&slos), traces.clone()));
 

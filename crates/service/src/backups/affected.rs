@@ -3,9 +3,11 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::Path,
+    sync::Arc,
 };
 
 use ids::{SessionId, ShardId, StepId};
+use keyring::Ring;
 use machine::{Key, Read};
 use serde::{Deserialize, Serialize};
 use storage::{StateDb, StateOptions};
@@ -40,9 +42,10 @@ pub fn affected_sessions(
     data_directory: &Path,
     shards: u16,
     undecided: &BTreeSet<SessionId>,
+    ring: Option<Arc<Ring>>,
 ) -> Result<Vec<AffectedSession>, storage::Error> {
     let options = StateOptions { block_cache_bytes: 32 << 20, cached_rows: 16 };
-    let state = StateDb::open_read_only(&data_directory.join("state"), options)?;
+    let state = StateDb::open_read_only_with(&data_directory.join("state"), options, ring)?;
     let mut affected = Vec::new();
     for shard in (0..shards).map(ShardId) {
         let view = state.view(shard);

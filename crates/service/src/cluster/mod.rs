@@ -1,6 +1,7 @@
 //! This node as a part of its cluster: its engines, its health, and what operators do to its members.
 
 mod health;
+mod keys;
 mod members;
 mod replicas;
 mod status;
@@ -8,6 +9,7 @@ mod verify;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use api::keys::RotateKeys;
 use consensus::{Node, Status};
 use engine::{Engine, Services};
 use evaluator::Evaluator;
@@ -120,6 +122,10 @@ impl Cluster {
         };
         match request {
             question::Body::Replicas(_) => answer::Body::Replicas(self.local_replicas()),
+            question::Body::Keys(_) => Box::pin(self.local_keys(None)).await,
+            question::Body::RotateKeys(master) => {
+                Box::pin(self.local_keys(Some(RotateKeys { master }))).await
+            }
             request => self.workers.answer(request, running).await,
         }
     }

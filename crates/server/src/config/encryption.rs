@@ -1,0 +1,88 @@
+//! `[encryption]`: the master key of a node, and the rotation of its data keys.
+
+use keyring::Masters;
+use serde::{Deserialize, Serialize};
+
+use super::Config;
+
+const ROTATE_EVERY_DEFAULT: &str = "30d";
+const REWRITE_MIB_MAX: u64 = 100_000;
+
+/// Encryption of the data directory. Once a node has started with it, it cannot be turned off for that directory.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+pub struct Encryption {
+    /// The master key, which wraps the node's data keys: `file:PATH` for a file that `orchestra keys generate` has
+    /// written.
+    pub master: String,
+    /// Master keys that may still wrap the data keys. The node replaces them with `master` when it starts.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub former_masters: Vec<String>,
+    /// The age at which a data key is replaced, such as `7d`, or `off`. Default: `30d`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rotate_every: Option<String>,
+    /// Maximum rate at which values are moved to a new data key, in MiB per second.
+    #[serde(default = "default_rewrite_mib")]
+    pub rewrite_mib_per_second: u64,
+}
+
+fn default_rewrite_mib() -> u64 {
+    16
+}
+
+impl Config {
+    /// The master keys of the node; none without `[encryption]`. Nothing is read or asked yet.
+    ///
+    /// # Errors
+    ///
+    /// A setting does not name a master key.
+    pub fn masters(&self) -> Result<Masters, String> {
+        let Some(encryption) = &self.encryption else { return Ok(Masters::default()) };
+        let former = encryption.former_masters.iter().map(|text| ("former_masters", text));
+        let masters = std::iter::once(("master", &encryption.master)).chain(former).map(|(setting, text)| {
+            keyring::master(text).map_err(|error| format!("encryption.{setting}: {error}"))
+        });
+        masters.collect::<Result<Vec<_>, _>>().map(Masters::new)
+    }
+
+    /// Checks `[encryption]`, and converts it.
+    pub(crate) fn encryption_options(&self) -> Result<consensus::encryption::Options, String> {
+        let Some(encryption) = &self.encryption else { return Ok(consensus::encryption::Options::off()) };
+        let rate = encryption.rewrite_mib_per_second;
+        if !(1..=REWRITE_MIB_MAX).contains(&rate) {
+            return Err(format!(
+                "encryption.rewrite_mib_per_second must be 1 to {REWRITE_MIB_MAX}; found {rate}"
+            ));
+        }
+        let every = encryption.rotate_every.as_deref().unwrap_or(ROTATE_EVERY_DEFAULT);
+        Ok(consensus::encryption::Options {
+            masters: self.masters()?,
+            rotate_every: service::upkeep::parse_interval("encryption.rotate_every", Some(every))?,
+            rewrite_bytes_per_second: rate << 20,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn data_keys_last_30_days_and_wrong_settings_are_named() {
+        let parse = |lines: &str| Config::parse(&format!("[encryption]\n{lines}")).unwrap();
+        let options = parse("master = \"file:k\"").encryption_options().unwrap();
+        assert_eq!(options.rotate_every, Some(Duration::from_secs(30 * 86_400)));
+        for (lines, expected) in [
+            ("master = \"c2VjcmV0\"", "encryption.master: "),
+            ("master = \"file:k\"\nformer_masters = [\"file:\"]", "encryption.former_masters: "),
+            ("master = \"file:k\"\nrotate_every = \"30\"", "encryption.rotate_every: expected"),
+            ("master = \"file:k\"\nrewrite_mib_per_second = 0", "must be 1 to 100000; found 0"),
+        ] {
+            let error = parse(lines).check().unwrap_err().to_string();
+            assert!(error.contains(expected) && !error.contains("c2VjcmV0"), "{error}");
+        }
+    }
+}
