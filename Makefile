@@ -137,6 +137,10 @@ fix: ## Formats the code.
 crash: build ## Kills a node with kill -9 at random moments under load: SEED=n KILLS=n.
 	$(TARGET)/debug/chaos crash --seed $(SEED) --kills $(KILLS)
 
+key-rotation: setup ## Kills an encrypted node with kill -9 at 100 moments of each rotation, of its data key and its master key: SEED=n.
+	$(BUILD)
+	ROTATION_KILLS=100 ROTATION_SEED=$(SEED) cargo test --locked --workspace --test it kill_9_during_either_rotation
+
 cluster-test: build ## Injects faults into clusters of three and five nodes under load: SEED=n.
 	$(TARGET)/debug/chaos cluster --seed $(SEED) --nodes 3 --faults 18
 	$(TARGET)/debug/chaos cluster --seed $(SEED) --nodes 5 --faults 18
@@ -213,6 +217,10 @@ bench-previous: setup ## Compares the throughput with that of the previous relea
 	$(RELEASE)
 	$(TARGET)/release/loadtest versus $$(deploy/dev/previous.sh --release) --directory $(TARGET)
 
+bench-encryption: setup ## Compares the throughput of encrypted clusters with that of plain ones, in alternation. The target is 90 %.
+	$(RELEASE)
+	$(TARGET)/release/loadtest versus --encryption --directory $(TARGET)
+
 load: setup ## Runs a load test on a new cluster of three nodes, with a verdict: SCENARIO=name-or-file.
 	$(RELEASE)
 	$(TARGET)/release/loadtest run $(SCENARIO) --nodes 3 --directory $(TARGET) --out $(TARGET)/load
@@ -234,4 +242,5 @@ bench-memory: setup ## Compares agent memory with that of OrKa, which needs an e
 .PHONY: help setup build release dist dist-test demo cluster regions test reference docs-test ui-test api-test \
   sdk-test deploy-test compat-test chart-test manifests kube-test model-test balancer-test s3-test sim fuzz lint fix \
   crash cluster-test soak chaos-suite redis-suite region-suite majority dr-drill sizes long-history mutants \
-  vendor-chaos bench bench-regions bench-previous load bench-peers bench-queues bench-memory
+  vendor-chaos bench bench-regions bench-previous load bench-peers bench-queues bench-memory \
+  key-rotation bench-encryption

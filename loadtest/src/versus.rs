@@ -21,12 +21,17 @@ use crate::{
 
 /// The share of every other build's throughput that this one must reach.
 const RATIO_MIN: f64 = 0.97;
+/// The same, if only this one encrypts.
+const ENCRYPTED_RATIO_MIN: f64 = 0.9;
 
 #[derive(Debug, Args)]
 pub(crate) struct VersusArgs {
     /// Other builds of `orchestra`, or scripts that `exec` one with another environment.
-    #[arg(required = true)]
+    #[arg(required_unless_present = "encryption")]
     programs: Vec<PathBuf>,
+    /// Instead, compare this build with encryption at rest to itself without. It may be 10 % slower.
+    #[arg(long, conflicts_with = "programs")]
+    encryption: bool,
     /// Sizes of the clusters.
     #[arg(long, value_delimiter = ',', default_value = "1,3", value_parser = value_parser!(u8).range(1..=7))]
     nodes: Vec<u8>,
@@ -80,7 +85,7 @@ struct Build {
     cpu_before: f64,
 }
 
-/// Runs all comparisons. Returns whether this build reached [`RATIO_MIN`] in each.
+/// Runs all comparisons. Returns whether this build reached its ratio in each.
 pub(crate) async fn run(args: VersusArgs) -> anyhow::Result<bool> {
     let VersusArgs { clients, calls, rounds, .. } = args;
     line(format!("{} build, {clients} clients, {rounds} rounds of {calls} calls", bench::build()));
@@ -93,6 +98,22 @@ pub(crate) async fn run(args: VersusArgs) -> anyhow::Result<bool> {
     Ok(all_met)
 }
 
+/// The name, program and configuration of each cluster, beginning with the one that is judged.
+fn contenders<'a>(
+    args: &'a VersusArgs,
+    keys: &Path,
+) -> anyhow::Result<Vec<(String, Option<&'a PathBuf>, String)>> {
+    let mut all = vec![("this build".to_owned(), None, CONFIG.to_owned())];
+    all.extend(args.programs.iter().map(|path| (path.display().to_string(), Some(path), CONFIG.to_owned())));
+    if args.encryption {
+        let file = keys.join("master.key");
+        keyring::MasterFile::new(&file).add_key()?;
+        let config = format!("[encryption]\nmaster = 'file:{}'\n{CONFIG}", file.display());
+        all.insert(0, ("this build, encrypted".to_owned(), None, config));
+    }
+    Ok(all)
+}
+
 async fn compare(args: &VersusArgs, nodes: usize, work: Work) -> anyhow::Result<bool> {
     let (title, call) = match work {
         Work::Sessions => ("sessions of 3 tasks", Call::Complete("tasks")),
@@ -103,11 +124,11 @@ async fn compare(args: &VersusArgs, nodes: usize, work: Work) -> anyhow::Result<
     };
     let turn =
         async |loaded: &Arc<BenchCluster>| loaded.turn(args.clients.into(), args.calls.into(), call).await;
+    let keys = tempfile::tempdir()?;
     let mut builds = Vec::new();
-    for program in [None].into_iter().chain(args.programs.iter().map(Some)) {
-        let name = program.map_or_else(|| "this build".to_owned(), |path| path.display().to_string());
+    for (name, program, config) in contenders(args, keys.path())? {
         let hosts = Box::new(Program(program.map(std::path::absolute).transpose()?));
-        let loaded = BenchCluster::start_with(hosts, &args.directory, nodes, CONFIG).await;
+        let loaded = BenchCluster::start_with(hosts, &args.directory, nodes, &config).await;
         let loaded = Arc::new(loaded.with_context(|| format!("cannot start {name}"))?);
         // Not counted: connections and caches are cold.
         turn(&loaded).await?;
@@ -129,7 +150,7 @@ async fn compare(args: &VersusArgs, nodes: usize, work: Work) -> anyhow::Result<
         let rate = calls / turns.iter().sum::<f64>();
         let cpu = (loaded.cpu_seconds()? - cpu_before) * 1e6 / calls;
         let speedup = Ratio::speedup(&builds[0].turns, turns);
-        let is_met = speedup.mean >= RATIO_MIN;
+        let is_met = speedup.mean >= if args.encryption { ENCRYPTED_RATIO_MIN } else { RATIO_MIN };
         let speedup = if index == 0 { String::new() } else { speedup.to_string() };
         line(format!(
             "{rate:>9.0} {cpu:>14.1} {speedup:>18}  {name}{}",

@@ -1,10 +1,13 @@
 //! Clusters that are no copy of their partner: strangers, and those that have diverged from it.
 
+use std::path::Path;
+
 use chaos::api::Api;
 use serde_json::{Value, json};
 use testkit::{Cluster, wait_until};
 
 use crate::{
+    encryption::{assert_hidden, master, revealing},
     fixture::TIMEOUT,
     standby::{
         Known, Pair, WORK, addresses, check_sessions, orchestra, partner, promote, start_sessions, status,
@@ -71,8 +74,26 @@ async fn a_waiting_node_copies_the_one_that_is_told_to_found_and_reports_its_los
 #[tokio::test(flavor = "multi_thread")]
 async fn a_diverged_cluster_saves_its_orphans_and_is_a_standby_again() {
     let temp = tempfile::tempdir().unwrap();
+    Box::pin(diverge_and_rejoin(temp.path(), "")).await;
+    assert!(!revealing(&temp.path().join("a"), ORPHAN).is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_orphans_and_copies_of_encrypted_clusters_are_encrypted() {
+    let temp = tempfile::tempdir().unwrap();
+    Box::pin(diverge_and_rejoin(temp.path(), &master(&temp.path().join("master.key")).0)).await;
+    assert_hidden(&temp.path().join("a"), ORPHAN);
+    // Both have copied the workflow from the other.
+    ["a", "b"].iter().for_each(|cluster| assert_hidden(&temp.path().join(cluster), WORK));
+}
+
+/// Part of every session in a file of orphans.
+const ORPHAN: &str = r#""type":"session_started""#;
+
+/// Lets a standby take over from an owner that has more. `tables` are added to the configuration of all nodes.
+async fn diverge_and_rejoin(directory: &Path, tables: &str) {
     let Pair { owner: mut former, standby: mut next, sessions } =
-        Pair::start_with(temp.path(), (3, 1), "rejoin = true\n").await;
+        Pair::start_with(directory, (3, 1), &format!("rejoin = true\n{tables}")).await;
     let left = status(&former).await["cluster"].clone();
     next.kill(0).unwrap();
     let lost = start_sessions(&former, 30..31).await;
@@ -114,7 +135,7 @@ async fn a_diverged_cluster_saves_its_orphans_and_is_a_standby_again() {
     assert_eq!(field("memory", "content"), [&json!("lost")]);
     assert_eq!(field("schedule", "name"), [&json!("yearly")]);
 
-    let file = temp.path().join("orphaned.jsonl");
+    let file = directory.join("orphaned.jsonl");
     std::fs::write(&file, orchestra(&["export", "--orphaned", "--url", &keeper])).unwrap();
     let imported = orchestra(&["import", file.to_str().unwrap(), "--url", &next.url(0)]);
     assert!(imported.contains(&lost[0]), "{imported}");

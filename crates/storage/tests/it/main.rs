@@ -4,6 +4,7 @@
 
 mod chunks;
 mod directory;
+mod encryption;
 mod full_disk;
 mod log;
 mod queues;

@@ -180,6 +180,7 @@ const MAY_USE: [(&str, &[&str]); 37] = [
             "engine",
             "evaluator",
             "ids",
+            "keyring",
             "machine",
             "memory",
             "proto",
