@@ -152,7 +152,7 @@ const MAY_USE: [(&str, &[&str]); 38] = [
     ("sla", &["ids", "machine", "proto", "workflow"]),
     ("sdk", &["proto", "random"]),
     ("worker", &["sdk"]),
-    ("backup", &["consensus", "ids", "random", "storage"]),
+    ("backup", &["consensus", "ids", "keyring", "random", "storage"]),
     (
         "cli",
         &[
@@ -182,6 +182,7 @@ const MAY_USE: [(&str, &[&str]); 38] = [
             "engine",
             "evaluator",
             "ids",
+            "keyring",
             "machine",
             "memory",
             "proto",
