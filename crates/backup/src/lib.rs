@@ -16,6 +16,7 @@ mod manifest;
 mod recover;
 mod restore;
 mod s3;
+mod signature;
 mod store;
 mod upload;
 
@@ -28,6 +29,7 @@ pub use consensus::{Throttle, recover::Recovered};
 pub use manifest::{FORMAT, File, Manifest, Shard};
 pub use recover::recover;
 pub use restore::{Verified, free_bytes, restore, verify};
+pub use signature::{Signature, Signer, SigningKey};
 pub use store::Store;
 
 /// Why a backup cannot be created or used.
@@ -76,6 +78,17 @@ pub enum Error {
         /// Newest format that this version supports.
         known: u32,
     },
+    /// Nothing shows that the manifest comes from a trusted signer.
+    #[error("the manifest of backup {id} {reason}")]
+    Untrusted {
+        /// The backup.
+        id: String,
+        /// What is wrong with its signature.
+        reason: String,
+    },
+    /// A key is missing, wrong or out of reach.
+    #[error("{0}")]
+    Key(String),
     /// A database could not be restored or read.
     #[error(transparent)]
     Consensus(#[from] consensus::backup::Error),
@@ -254,207 +267,4 @@ pub async fn keep_newest(store: &Store, cluster: &str, keep: usize) -> Result<Ve
 }
 
 #[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
-
-    use std::{fs::File, time::Duration};
-
-    use futures_util::stream;
-    use tokio::time::Instant;
-
-    use super::*;
-
-    const CLUSTER: &str = "original";
-
-    struct Parts;
-
-    impl Source for Parts {
-        async fn open(
-            &self,
-            _: &str,
-        ) -> Result<impl Stream<Item = Result<Bytes, String>> + Send + Unpin, String> {
-            Ok(stream::iter(vec![Ok(Bytes::from_static(&[7; 500])); 4]))
-        }
-    }
-
-    /// Deletes old backups while a new one is being created.
-    struct DeletesOldBackups<'a>(&'a Store);
-
-    impl Source for DeletesOldBackups<'_> {
-        async fn open(
-            &self,
-            name: &str,
-        ) -> Result<impl Stream<Item = Result<Bytes, String>> + Send + Unpin, String> {
-            if name == "own" {
-                keep_newest(self.0, CLUSTER, 1).await.map_err(|error| error.to_string())?;
-            }
-            Parts.open(name).await
-        }
-    }
-
-    fn manifest(id: &str, files: &[(&str, bool)]) -> Manifest {
-        let file = |(name, shared): &(&str, bool)| manifest::File {
-            name: (*name).to_owned(),
-            bytes: 2_000,
-            shared: *shared,
-            path: String::new(),
-            sha256: String::new(),
-        };
-        Manifest {
-            format: FORMAT,
-            id: id.to_owned(),
-            created_at: String::new(),
-            version: String::new(),
-            cluster: CLUSTER.to_owned(),
-            region: 0,
-            database: "d".to_owned(),
-            shards: Vec::new(),
-            files: files.iter().map(file).collect(),
-            config: serde_json::Value::Null,
-        }
-    }
-
-    async fn paths(store: &Store) -> Vec<String> {
-        let mut paths: Vec<String> = store.files().await.unwrap().into_iter().map(|(path, _)| path).collect();
-        paths.sort();
-        paths
-    }
-
-    #[tokio::test]
-    async fn old_backups_can_be_deleted_while_a_new_one_is_created() {
-        let temp = tempfile::tempdir().unwrap();
-        let store = Store::open(temp.path().to_str().unwrap()).unwrap();
-        let pace = Throttle::new(1 << 30);
-        create(&store, &Parts, manifest("1", &[("a.sst", true), ("b.sst", true)]), &pace).await.unwrap();
-        create(&store, &Parts, manifest("2", &[("b.sst", true)]), &pace).await.unwrap();
-        // The third relies on a file that only the first has, and the first is deleted meanwhile.
-        let third = manifest("3", &[("a.sst", true), ("own", false)]);
-        let (_, written) = create(&store, &DeletesOldBackups(&store), third, &pace).await.unwrap();
-        assert_eq!((written.shared_files, written.new_files), (1, 1));
-        let ids: Vec<String> = store.manifests().await.unwrap().into_iter().map(|of| of.id).collect();
-        assert_eq!(ids, ["2", "3"]);
-        // Once no backup is being written, files that none needs are deleted.
-        assert_eq!(keep_newest(&store, CLUSTER, 1).await.unwrap(), ["2"]);
-        assert_eq!(paths(&store).await, ["backups/3/own", "files/d/a.sst"]);
-        // An unfinished backup blocks the deletion of files for a day.
-        store.begin("4").await.unwrap();
-        let fifth = manifest("5", &[("c.sst", true)]);
-        create(&store, &Parts, fifth, &pace).await.unwrap();
-        assert_eq!(keep_newest(&store, CLUSTER, 1).await.unwrap(), ["3"]);
-        assert_eq!(paths(&store).await, ["backups/3/own", "files/d/a.sst", "files/d/c.sst"]);
-        let marker = File::options().write(true).open(temp.path().join("backups/4/begun")).unwrap();
-        let begun = marker.metadata().unwrap().modified().unwrap();
-        marker.set_modified(begun - Duration::from_hours(25)).unwrap();
-        create(&store, &Parts, manifest("6", &[("d.sst", true)]), &pace).await.unwrap();
-        assert_eq!(keep_newest(&store, CLUSTER, 1).await.unwrap(), ["5"]);
-        assert_eq!(paths(&store).await, ["files/d/d.sst"]);
-    }
-
-    #[tokio::test]
-    async fn shared_file_deleted_during_a_backup_is_uploaded_again() {
-        struct DeletesSharedFile<'a>(&'a Store);
-        impl Source for DeletesSharedFile<'_> {
-            async fn open(
-                &self,
-                name: &str,
-            ) -> Result<impl Stream<Item = Result<Bytes, String>> + Send + Unpin, String> {
-                if name == "own" {
-                    self.0.delete("files/d/a.sst").await.map_err(|error| error.to_string())?;
-                }
-                Parts.open(name).await
-            }
-        }
-        let temp = tempfile::tempdir().unwrap();
-        let store = Store::open(temp.path().to_str().unwrap()).unwrap();
-        let pace = Throttle::new(1 << 30);
-        create(&store, &Parts, manifest("1", &[("a.sst", true)]), &pace).await.unwrap();
-        let second = manifest("2", &[("a.sst", true), ("own", false)]);
-        let (_, written) = create(&store, &DeletesSharedFile(&store), second, &pace).await.unwrap();
-        assert_eq!((written.shared_files, written.new_files), (0, 2));
-        assert_eq!(paths(&store).await, ["backups/2/own", "files/d/a.sst"]);
-    }
-
-    #[tokio::test]
-    async fn clusters_that_share_a_store_keep_their_own_backups() {
-        let temp = tempfile::tempdir().unwrap();
-        let store = Store::open(temp.path().to_str().unwrap()).unwrap();
-        for (id, cluster) in [("1", CLUSTER), ("2", "drill"), ("3", "drill")] {
-            let manifest = Manifest { cluster: cluster.to_owned(), ..manifest(id, &[("own", false)]) };
-            create(&store, &Parts, manifest, &Throttle::new(1 << 30)).await.unwrap();
-        }
-        assert_eq!(keep_newest(&store, "drill", 1).await.unwrap(), ["2"]);
-        assert_eq!(paths(&store).await, ["backups/1/own", "backups/3/own"]);
-        assert_eq!(store.newest(Some(CLUSTER)).await.unwrap().unwrap().id, "1");
-        assert_eq!(store.newest(None).await.unwrap().unwrap().id, "3");
-    }
-
-    #[tokio::test]
-    async fn a_download_fails_if_its_last_write_does() {
-        let temp = tempfile::tempdir().unwrap();
-        let store = Store::open(temp.path().to_str().unwrap()).unwrap();
-        let (small, pace) = (manifest("1", &[("a.sst", true)]), Throttle::new(1 << 30));
-        let (created, _) = create(&store, &Parts, small, &pace).await.unwrap();
-        let target = tempfile::tempdir().unwrap();
-        let Some(disk) = testkit::SmallDisk::mount(target.path(), 1) else { return };
-        disk.fill().unwrap();
-        let error = store.fetch(&created.files[0], &target.path().join("a.sst")).await.unwrap_err();
-        assert!(error.to_string().contains("No space left"), "{error}");
-    }
-
-    #[tokio::test]
-    async fn failed_upload_leaves_no_file_behind() {
-        struct Fails;
-        impl Source for Fails {
-            async fn open(
-                &self,
-                _: &str,
-            ) -> Result<impl Stream<Item = Result<Bytes, String>> + Send + Unpin, String> {
-                let part = Ok(Bytes::from_static(&[7; 500]));
-                Ok(stream::iter(vec![part, Err("the node is gone".to_owned())]))
-            }
-        }
-        let temp = tempfile::tempdir().unwrap();
-        let store = Store::open(temp.path().to_str().unwrap()).unwrap();
-        let failed = create(&store, &Fails, manifest("1", &[("a.sst", true)]), &Throttle::new(1 << 30)).await;
-        assert!(failed.unwrap_err().to_string().contains("the node is gone"));
-        let files = std::fs::read_dir(temp.path().join("files/d")).unwrap().count();
-        assert_eq!(files, 0, "no temporary file is left either");
-    }
-
-    #[tokio::test]
-    async fn abandoned_temporary_files_are_removed_after_a_day() {
-        let temp = tempfile::tempdir().unwrap();
-        let store = Store::open(temp.path().to_str().unwrap()).unwrap();
-        let pace = Throttle::new(1 << 30);
-        create(&store, &Parts, manifest("1", &[("a.sst", true)]), &pace).await.unwrap();
-        let leave = |name: &str, hours: u64| {
-            let left = File::create(temp.path().join("files/d").join(name)).unwrap();
-            let written = left.metadata().unwrap().modified().unwrap() - Duration::from_secs(hours * 3_600);
-            left.set_modified(written).unwrap();
-        };
-        leave("b.sst#123", 25);
-        leave("c.sst#123", 23);
-        create(&store, &Parts, manifest("2", &[("a.sst", true)]), &pace).await.unwrap();
-        keep_newest(&store, CLUSTER, 1).await.unwrap();
-        let files = std::fs::read_dir(temp.path().join("files/d")).unwrap();
-        let mut files: Vec<_> = files.map(|of| of.unwrap().file_name().into_string().unwrap()).collect();
-        files.sort();
-        assert_eq!(files, ["a.sst", "c.sst#123"], "another process may still be writing c.sst");
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn uploads_are_throttled() {
-        let temp = tempfile::tempdir().unwrap();
-        let store = Store::open(temp.path().to_str().unwrap()).unwrap();
-        let both = [("a.sst", true), ("b.sst", true)];
-        let started = Instant::now();
-        let (_, written) = create(&store, &Parts, manifest("1", &both), &Throttle::new(1_000)).await.unwrap();
-        assert_eq!((written.new_files, written.new_bytes), (2, 4_000));
-        // The first part is not throttled.
-        assert!(started.elapsed() >= Duration::from_millis(3_500), "{:?}", started.elapsed());
-        let started = Instant::now();
-        let (_, written) = create(&store, &Parts, manifest("2", &both), &Throttle::new(1_000)).await.unwrap();
-        assert_eq!((written.shared_files, written.new_bytes), (2, 0));
-        assert!(started.elapsed() < Duration::from_millis(500), "existing files are not copied again");
-    }
-}
+mod tests;

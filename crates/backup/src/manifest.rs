@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::Signature;
+
 /// Format version of manifests. Newer ones are rejected.
 pub const FORMAT: u32 = 1;
 
@@ -28,6 +30,9 @@ pub struct Manifest {
     pub files: Vec<File>,
     /// Configuration of the node. It contains no secrets: no configuration does.
     pub config: serde_json::Value,
+    /// What the signature said when the manifest was read from a store.
+    #[serde(skip)]
+    pub signature: Signature,
 }
 
 /// A shard in a backup.

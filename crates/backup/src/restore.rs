@@ -151,6 +151,7 @@ mod tests {
             shards: checkpoint.shards.into_iter().map(shard).collect(),
             files: checkpoint.files.into_iter().map(file).collect(),
             config: serde_json::Value::Null,
+            signature: crate::Signature::Missing,
         }
     }
 

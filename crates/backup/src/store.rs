@@ -22,7 +22,7 @@ use sha2::{Digest as _, Sha256};
 use tokio::io::AsyncWriteExt as _;
 
 use crate::{
-    Error,
+    Error, Signature, SigningKey,
     manifest::{FORMAT, File, Manifest},
     s3,
     upload::{self, Staged, Upload},
@@ -45,6 +45,8 @@ pub struct Store {
     transferred: Arc<AtomicU64>,
     /// Limits downloads.
     pace: Option<Arc<Throttle>>,
+    /// Signs the manifests that are written.
+    signing_key: Option<SigningKey>,
 }
 
 impl Store {
@@ -69,6 +71,7 @@ impl Store {
                 directory: None,
                 transferred: Arc::default(),
                 pace: None,
+                signing_key: None,
             });
         }
         if place.contains("://") && !place.starts_with("file://") {
@@ -82,6 +85,7 @@ impl Store {
             directory: Some(path.to_owned()),
             transferred: Arc::default(),
             pace: None,
+            signing_key: None,
         })
     }
 
@@ -89,6 +93,12 @@ impl Store {
     #[must_use]
     pub fn paced(self, pace: Throttle) -> Self {
         Self { pace: Some(Arc::new(pace)), ..self }
+    }
+
+    /// Signs the manifests of new backups, if there is a key.
+    #[must_use]
+    pub fn signing(self, signing_key: Option<SigningKey>) -> Self {
+        Self { signing_key, ..self }
     }
 
     pub(crate) fn objects(&self) -> Arc<dyn ObjectStore> {
@@ -180,8 +190,15 @@ impl Store {
         if found > FORMAT {
             return Err(Error::Newer { id: id.to_owned(), found, known: FORMAT });
         }
-        let path = manifest_path(id);
-        serde_json::from_value(value).map_err(|error| Error::Damaged { path, reason: error.to_string() })
+        let signature = match value.get("signature") {
+            None => Signature::Missing,
+            // Otherwise a copy of an old manifest could pass for the newest.
+            Some(_) if value["id"] != id => Signature::Invalid,
+            Some(_) => Signature::of(&read),
+        };
+        let manifest: Manifest = serde_json::from_value(value)
+            .map_err(|error| Error::Damaged { path: manifest_path(id), reason: error.to_string() })?;
+        Ok(Manifest { signature, ..manifest })
     }
 
     /// Manifest of the newest complete backup of a cluster, or of any cluster with `None`.
@@ -219,7 +236,11 @@ impl Store {
 
     /// Checksums of the shared files that are named by a manifest and present in the store, by path and length.
     pub(crate) async fn known_files(&self) -> Result<HashMap<(String, u64), String>, Error> {
-        let manifests = self.manifests().await?;
+        let mut manifests = self.manifests().await?;
+        if let Some(signer) = self.signing_key.as_ref().map(SigningKey::signer) {
+            // Whoever can write to the store could otherwise get the checksum of a file of their own signed.
+            manifests.retain(|manifest| manifest.signature.signer() == Some(&signer));
+        }
         let files = manifests.into_iter().flat_map(|manifest| manifest.files).filter(|file| file.shared);
         let present = self.files().await?;
         let known = files.map(|file| ((file.path, file.bytes), file.sha256));
@@ -288,9 +309,12 @@ impl Store {
 
     pub(crate) async fn write_manifest(&self, manifest: &Manifest) -> Result<(), Error> {
         let path = manifest_path(&manifest.id);
-        let bytes = serde_json::to_vec_pretty(manifest)
+        let mut text = serde_json::to_string_pretty(manifest)
             .map_err(|error| Error::Damaged { path: path.clone(), reason: error.to_string() })?;
-        self.inner.put(&Key::from(path), bytes.into()).await?;
+        if let Some(key) = &self.signing_key {
+            text = key.sign(&text);
+        }
+        self.inner.put(&Key::from(path), text.into_bytes().into()).await?;
         Ok(())
     }
 

@@ -5,8 +5,8 @@ use std::{
     process::ExitCode,
 };
 
-use ::backup::{Manifest, Source, Store, Throttle};
-use anyhow::Context as _;
+use ::backup::{Manifest, Signer, SigningKey, Source, Store, Throttle};
+use anyhow::{Context as _, anyhow};
 use bytes::Bytes;
 use clap::{Args, Subcommand};
 use futures_util::{Stream, StreamExt as _};
@@ -16,7 +16,7 @@ use super::affected::{Affected, WebhookArgs};
 use crate::{
     Remote,
     client::{Client, checked},
-    output::{Format, json, line, table, text},
+    output::{Format, json, line, table, text, warn},
     progress,
 };
 
@@ -35,6 +35,9 @@ pub(crate) enum Command {
         /// Maximum rate in MiB per second, to leave disk and network capacity for clients.
         #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u64).range(1..=100_000))]
         mib_per_second: u64,
+        /// Environment variable with an Ed25519 private key in PEM, which signs the manifest.
+        #[arg(long, value_name = "NAME")]
+        signing_key_env: Option<String>,
         #[command(flatten)]
         remote: Remote,
     },
@@ -101,17 +104,71 @@ pub(crate) struct Which {
     /// Id of the backup; by default the newest.
     #[arg(long)]
     id: Option<String>,
+    /// Accept only a manifest that is signed for this Ed25519 public key in PEM; may be repeated. A signed backup
+    /// needs it.
+    #[arg(long, value_name = "FILE")]
+    signer: Vec<PathBuf>,
+    /// Do not check the signature of the manifest.
+    #[arg(long, conflicts_with = "signer")]
+    insecure_manifest: bool,
+}
+
+impl Which {
+    /// Opens the store, and reads the manifest, which is not to be trusted yet.
+    async fn open(&self) -> anyhow::Result<(Store, Manifest)> {
+        let store = Store::open(&self.from)?;
+        let manifest = store.choose(self.id.as_deref()).await?;
+        Ok((store, manifest))
+    }
+
+    /// Why the signature of a manifest is not good enough, if it is not.
+    fn distrust(&self, manifest: &Manifest) -> anyhow::Result<Option<String>> {
+        if self.insecure_manifest {
+            return Ok(None);
+        }
+        if self.signer.is_empty() && manifest.signature.signer().is_some() {
+            let id = &manifest.id;
+            return Err(anyhow!(
+                "backup {id} is signed: name its public key with --signer, or add --insecure-manifest"
+            ));
+        }
+        let read = |path: &PathBuf| -> anyhow::Result<Signer> {
+            let place = format!("--signer {}", path.display());
+            let pem = std::fs::read_to_string(path).with_context(|| place.clone())?;
+            pem.parse::<Signer>().map_err(|reason| anyhow!("{place}: {reason}"))
+        };
+        let signers = self.signer.iter().map(read).collect::<anyhow::Result<Vec<_>>>()?;
+        Ok(manifest.check_signature(&signers).err().map(|error| error.to_string()))
+    }
+
+    /// Like [`Which::open`], and checks the signature.
+    async fn open_trusted(&self) -> anyhow::Result<(Store, Manifest)> {
+        let (store, manifest) = self.open().await?;
+        match self.distrust(&manifest)? {
+            None => Ok((store, manifest)),
+            Some(problem) => {
+                Err(anyhow!("{problem}; choose another with --id, or accept it with --insecure-manifest"))
+            }
+        }
+    }
+}
+
+fn read_signing_key(variable: &str) -> anyhow::Result<SigningKey> {
+    let pem = server::Secret::from_env(variable).read();
+    let key = pem.and_then(|pem| pem.parse::<SigningKey>().map_err(str::to_owned));
+    key.map_err(|reason| anyhow!("--signing-key-env: {reason}"))
 }
 
 pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
-        Command::Create { to, keep, mib_per_second, remote } => {
-            create(&to, keep, &Throttle::new(mib_per_second << 20), &remote).await
+        Command::Create { to, keep, mib_per_second, signing_key_env, remote } => {
+            let signing_key = signing_key_env.as_deref().map(read_signing_key).transpose()?;
+            create((&to, signing_key), keep, &Throttle::new(mib_per_second << 20), &remote).await
         }
         Command::List { from, output } => list(&from, output).await,
         Command::Verify { which, output } => verify(&which, output).await,
         Command::Config { which } => {
-            let manifest = Store::open(&which.from)?.choose(which.id.as_deref()).await?;
+            let (_, manifest) = which.open_trusted().await?;
             line(server::Config::from_backup(&manifest.config).context("cannot print the configuration")?);
             Ok(ExitCode::SUCCESS)
         }
@@ -136,8 +193,8 @@ async fn restore(
     webhook: &WebhookArgs,
     output: Format,
 ) -> anyhow::Result<ExitCode> {
-    let (notifier, store) = (webhook.notifier()?, Store::open(&which.from)?);
-    let manifest = store.choose(which.id.as_deref()).await?;
+    let notifier = webhook.notifier()?;
+    let (store, manifest) = which.open_trusted().await?;
     let restoring = ::backup::restore(&store, &manifest, data_dir, name);
     let bar = progress::bytes("restoring", Some(manifest.bytes()));
     let identity = progress::show(bar, || store.transferred_bytes(), restoring).await?;
@@ -178,12 +235,21 @@ impl Source for NodeCheckpoint<'_> {
     }
 }
 
-async fn create(to: &str, keep: Option<usize>, pace: &Throttle, remote: &Remote) -> anyhow::Result<ExitCode> {
-    let store = Store::open(to)?;
+async fn create(
+    (to, signing_key): (&str, Option<SigningKey>),
+    keep: Option<usize>,
+    pace: &Throttle,
+    remote: &Remote,
+) -> anyhow::Result<ExitCode> {
+    let is_signed = signing_key.is_some();
+    let store = Store::open(to)?.signing(signing_key);
     let client = remote.client()?;
     let begun = client.call(&api::backups::CREATE).bytes("application/json", "{}").send().await?;
     let manifest: Manifest =
         serde_json::from_value(begun.json).context("cannot read the node's checkpoint")?;
+    if !is_signed && manifest.config["backup"]["signing_key_env"].is_string() {
+        warn("the cluster signs its own backups, but this one is unsigned: add --signing-key-env");
+    }
     let id = manifest.id.clone();
     let node = NodeCheckpoint { client: &client, id: &id };
     let copying = ::backup::create(&store, &node, manifest, pace);
@@ -224,7 +290,8 @@ async fn list(from: &str, output: Format) -> anyhow::Result<ExitCode> {
     let manifests = Store::open(from)?.manifests().await?;
     let shown = |of: &Manifest| {
         json!({"id": of.id, "created_at": of.created_at, "cluster": of.cluster, "bytes": of.bytes(),
-            "version": of.version})
+            "version": of.version, "encrypted": of.is_encrypted(),
+            "signer": of.signature.signer().map(ToString::to_string)})
     };
     let all: Vec<Value> = manifests.iter().map(shown).collect();
     match output {
@@ -245,12 +312,16 @@ async fn list(from: &str, output: Format) -> anyhow::Result<ExitCode> {
 }
 
 async fn verify(which: &Which, output: Format) -> anyhow::Result<ExitCode> {
-    let store = Store::open(&which.from)?;
-    let manifest = store.choose(which.id.as_deref()).await?;
-    let scratch = tempfile::tempdir().context("cannot create a temporary directory")?;
-    let verifying = ::backup::verify(&store, &manifest, scratch.path());
-    let bar = progress::bytes("reading", Some(manifest.bytes()));
-    let verified = progress::show(bar, || store.transferred_bytes(), verifying).await?;
+    let (store, manifest) = which.open().await?;
+    let verified = match which.distrust(&manifest)? {
+        Some(problem) => ::backup::Verified { rows: 0, problems: vec![problem] },
+        None => {
+            let scratch = tempfile::tempdir().context("cannot create a temporary directory")?;
+            let verifying = ::backup::verify(&store, &manifest, scratch.path());
+            let bar = progress::bytes("reading", Some(manifest.bytes()));
+            progress::show(bar, || store.transferred_bytes(), verifying).await?
+        }
+    };
     let good = verified.problems.is_empty();
     match output {
         Format::Json => json(&json!({"id": manifest.id, "good": good, "rows": verified.rows,

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use providers::Secret;
 use serde::{Deserialize, Serialize};
 
 /// Scheduled backups. Configure every node alike: the leader of shard 0 makes them.
@@ -28,6 +29,9 @@ pub struct Backup {
     /// at `mib_per_second` into the data directory, whose disk must have room for twice its size.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub verify_every: Option<String>,
+    /// Environment variable with an Ed25519 private key in PEM, which signs the manifests. Default: they are unsigned.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub signing_key_env: Option<String>,
 }
 
 fn default_mib_per_second() -> u64 {
@@ -53,6 +57,7 @@ impl Backup {
             every,
             keep: self.keep,
             mib_per_second: self.mib_per_second,
+            signing_key: self.signing_key_env.as_deref().map(Secret::from_env),
         }
     }
 

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use ::backup::{File, Manifest, Shard, Source};
+use ::backup::{File, Manifest, Shard, Signature, Source};
 use bytes::Bytes;
 use consensus::{Node, backup::Error};
 use futures_util::Stream;
@@ -55,6 +55,7 @@ pub(super) async fn checkpoint(node: &Node, config: &serde_json::Value) -> Resul
         shards: made.shards.into_iter().map(shard).collect(),
         files: made.files.into_iter().map(file).collect(),
         config: config.clone(),
+        signature: Signature::Missing,
     })
 }
 

@@ -94,8 +94,19 @@ impl Backups {
 
 /// Names every field, so that one that is added to manifests cannot be missing from the backups that clients make.
 fn describe(manifest: Manifest) -> Checkpoint {
-    let Manifest { format, id, created_at, version, cluster, region, database, shards, files, config } =
-        manifest;
+    let Manifest {
+        format,
+        id,
+        created_at,
+        version,
+        cluster,
+        region,
+        database,
+        shards,
+        files,
+        config,
+        signature: _,
+    } = manifest;
     let shard = |Shard { shard, position, digest }| CheckpointShard { shard, position, digest };
     let file =
         |File { name, bytes, shared, path, sha256 }| CheckpointFile { name, bytes, shared, path, sha256 };

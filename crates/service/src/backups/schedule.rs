@@ -9,9 +9,10 @@ use std::{
     time::Duration,
 };
 
-use ::backup::Store;
+use ::backup::{SigningKey, Store};
 use consensus::Throttle;
 use ids::{ShardId, Timestamp};
+use providers::Secret;
 use tokio::sync::watch;
 
 use super::{
@@ -33,6 +34,17 @@ pub struct BackupOptions {
     pub keep: usize,
     /// Maximum copy rate.
     pub mib_per_second: u64,
+    /// The private key that signs manifests.
+    pub signing_key: Option<Secret>,
+}
+
+impl BackupOptions {
+    /// Reads the current signing key, if there is one.
+    pub fn read_signing_key(&self) -> Result<Option<SigningKey>, ::backup::Error> {
+        let read = |secret: &Secret| secret.read()?.parse::<SigningKey>().map_err(str::to_owned);
+        let key = self.signing_key.as_ref().map(read).transpose();
+        key.map_err(|reason| ::backup::Error::Key(format!("backup.signing_key_env: {reason}")))
+    }
 }
 
 /// State of scheduled backups.
@@ -114,6 +126,7 @@ impl Backups {
         if !is_due || !is_leader {
             return Ok(());
         }
+        let store = store.signing(options.read_signing_key()?);
         let manifest = checkpoint(node, &self.config).await?;
         let at = directory(node).join(&manifest.id);
         let pace = Throttle::new(options.mib_per_second << 20);

@@ -3,7 +3,7 @@
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
-use ::backup::{Error, Store};
+use ::backup::{Error, Signer, Store};
 use api::{
     Text,
     upkeep::{CheckResult, CheckStatus},
@@ -67,7 +67,8 @@ impl Backups {
         if !is_leader || !is_due(last.as_ref(), newest.as_deref(), node.clock().wall(), every) {
             return Ok(());
         }
-        let verified = self.verify_newest(&store, &cluster).await;
+        let signer = options.read_signing_key().map_err(text)?.map(|key| key.signer());
+        let verified = self.verify_newest(&store, &cluster, signer).await;
         self.remove_scratch().await;
         let Some(result) = verified? else { return Ok(()) };
         match result.problems.first() {
@@ -80,7 +81,12 @@ impl Backups {
     }
 
     /// `None` if there is no backup, or if it was deleted while it was read.
-    async fn verify_newest(&self, store: &Store, cluster: &str) -> Result<Option<CheckResult>, String> {
+    async fn verify_newest(
+        &self,
+        store: &Store,
+        cluster: &str,
+        signer: Option<Signer>,
+    ) -> Result<Option<CheckResult>, String> {
         let result = |backup, rows, problems| {
             Some(CheckResult { at: Text(self.shards.node().clock().wall()), backup, rows, problems })
         };
@@ -90,6 +96,11 @@ impl Backups {
             Err(error @ Error::Damaged { .. }) => return Ok(result(None, 0, vec![error.to_string()])),
             Err(error) => return Err(error.to_string()),
         };
+        // A node without a key cannot tell who may sign, but still notices a broken signature.
+        let signer = signer.or_else(|| manifest.signature.signer().cloned());
+        if let Err(error) = manifest.check_signature(signer.as_slice()) {
+            return Ok(result(Some(manifest.id), 0, vec![error.to_string()]));
+        }
         let scratch = self.scratch();
         tokio::fs::create_dir_all(&scratch)
             .await
