@@ -12,6 +12,7 @@
 //! - **Not here:** how files are read from a node ([`Source`]), Raft.
 
 pub mod archive;
+mod keys;
 mod manifest;
 mod recover;
 mod restore;
@@ -26,7 +27,7 @@ use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _};
 
 pub use consensus::{Throttle, recover::Recovered};
-pub use manifest::{FORMAT, File, Manifest, Shard};
+pub use manifest::{FORMAT, File, Manifest, PLAIN_FORMAT, Shard};
 pub use recover::recover;
 pub use restore::{Verified, free_bytes, restore, verify};
 pub use signature::{Signature, Signer, SigningKey};
@@ -105,6 +106,12 @@ pub enum Error {
 impl From<object_store::Error> for Error {
     fn from(error: object_store::Error) -> Self {
         Self::Store(error)
+    }
+}
+
+impl From<keyring::Error> for Error {
+    fn from(error: keyring::Error) -> Self {
+        Self::Key(error.to_string())
     }
 }
 

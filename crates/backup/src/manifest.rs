@@ -4,8 +4,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::Signature;
 
-/// Format version of manifests. Newer ones are rejected.
-pub const FORMAT: u32 = 1;
+/// The newest format version of manifests, which encrypted backups have. Newer ones are rejected.
+pub const FORMAT: u32 = 2;
+/// Format version of backups that are not encrypted, so that release 0.3 restores them.
+pub const PLAIN_FORMAT: u32 = 1;
 
 /// Contents of a backup. Later versions may add fields within the same format; unknown ones are ignored.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -377,12 +377,19 @@ impl Store {
         // Only this reports a failure of the last write; `sync_all` does not.
         target.flush().await.map_err(Error::io(to.display()))?;
         target.sync_all().await.map_err(Error::io(to.display()))?;
-        let found = hex(&sha256.finalize());
-        if found != file.sha256 {
-            let reason = format!("its SHA-256 is {found}, expected {}", file.sha256);
+        check_sum(file, &sha256.finalize())
+    }
+
+    /// Downloads a small file into memory, and verifies its checksum.
+    pub(crate) async fn read(&self, file: &File, bytes_max: u64) -> Result<Bytes, Error> {
+        let found = self.inner.get(&Key::from(file.path.as_str())).await?;
+        if found.meta.size > bytes_max {
+            let reason = format!("it has {} bytes, expected {}", found.meta.size, file.bytes);
             return Err(Error::Damaged { path: file.path.clone(), reason });
         }
-        Ok(())
+        let bytes = found.bytes().await?;
+        check_sum(file, &Sha256::digest(&bytes))?;
+        Ok(bytes)
     }
 
     pub(crate) async fn delete_manifest(&self, id: &str) -> Result<(), Error> {
@@ -395,6 +402,15 @@ impl Store {
             Err(error) => Err(error.into()),
         }
     }
+}
+
+fn check_sum(file: &File, sha256: &[u8]) -> Result<(), Error> {
+    let found = hex(sha256);
+    if found != file.sha256 {
+        let reason = format!("its SHA-256 is {found}, expected {}", file.sha256);
+        return Err(Error::Damaged { path: file.path.clone(), reason });
+    }
+    Ok(())
 }
 
 fn manifest_path(id: &str) -> String {

@@ -142,6 +142,19 @@ impl Ring {
         Ok(Self::new(directory, masters, contents, wrapped))
     }
 
+    /// Makes a ring with one key and no directory, for data that carries its [`Ring::wrapped`] form along. It is not to
+    /// be changed.
+    ///
+    /// # Errors
+    ///
+    /// The master key fails.
+    pub async fn unstored(masters: &Masters) -> Result<Arc<Self>, Error> {
+        let entries = vec![Entry { id: 1, created_at: 0, secret: new_secret() }];
+        let contents = Contents { has_plaintext: false, entries };
+        let wrapped = masters.wrap(&contents.encode()).await?;
+        Ok(Self::new(Path::new(""), masters, contents, wrapped))
+    }
+
     /// The ring of a directory; `None` if it has none. Writes nothing.
     ///
     /// # Errors

@@ -4,6 +4,7 @@
 //! whether it is the last. So frames cannot be reordered, and a file that is cut short does not open.
 
 use std::{
+    collections::VecDeque,
     io::{self, Read},
     sync::Arc,
 };
@@ -97,6 +98,24 @@ impl<R: Read> Reader<R> {
         self.number += 1;
         self.source = (!is_last).then_some(source);
         Ok(bytes)
+    }
+}
+
+impl Reader<VecDeque<u8>> {
+    /// Adds bytes of a file that arrives piece by piece, and returns what is certain to be complete. Once the file has
+    /// ended, iterating gives the rest.
+    ///
+    /// # Errors
+    ///
+    /// A frame does not open.
+    pub fn push(&mut self, bytes: &[u8]) -> io::Result<Vec<u8>> {
+        let source = self.source.as_mut().ok_or_else(|| io::Error::other("the file has ended"))?;
+        source.extend(bytes);
+        let mut opened = Vec::new();
+        while self.source.as_ref().is_some_and(|source| source.len() > 4 + 2 * FRAME_BYTES) {
+            opened.extend(self.next().transpose()?.unwrap_or_default());
+        }
+        Ok(opened)
     }
 }
 

@@ -1,6 +1,7 @@
 //! Writes and reads a file of the archive piece by piece, so that its size does not matter.
 
 use std::{
+    collections::VecDeque,
     fmt,
     io::{self, Write as _},
     sync::Arc,
@@ -13,17 +14,21 @@ use flate2::{
     write::{GzDecoder, GzEncoder},
 };
 use futures_util::{TryStreamExt as _, stream::BoxStream};
+use keyring::stream;
 use object_store::{ObjectStore, ObjectStoreExt as _, WriteMultipart, path::Path as Key};
 use sha2::{Digest as _, Sha256};
 
-use super::Error;
+use super::{
+    Error,
+    encryption::{self, Keys},
+};
 
 /// How long the store may take for one operation.
 const STORE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Compressed size from which a file is uploaded in parts. S3 takes no smaller ones.
 const PART_BYTES: usize = 5 << 20;
-/// No header of a file is longer.
-const HEADER_BYTES_MAX: usize = 128;
+/// The history of a file is within its first bytes.
+const HEAD_BYTES_MAX: usize = 128;
 
 type Pieces = BoxStream<'static, object_store::Result<Bytes>>;
 
@@ -32,16 +37,27 @@ pub struct Writer {
     objects: Arc<dyn ObjectStore>,
     key: Key,
     encoder: GzEncoder<Vec<u8>>,
+    /// Set if the file is encrypted.
+    frames: Option<stream::Writer>,
+    /// The bytes of the file that are not uploaded yet.
+    part: Vec<u8>,
     /// Set once the file has outgrown one request.
     upload: Option<WriteMultipart>,
     sha256: Sha256,
 }
 
 impl Writer {
-    pub(super) fn new(objects: Arc<dyn ObjectStore>, key: Key, head: &str) -> Self {
+    pub(super) async fn new(
+        objects: Arc<dyn ObjectStore>,
+        key: Key,
+        head: &str,
+        keys: &Keys,
+    ) -> Result<Self, Error> {
+        let (header, frames) = keys.begin(&key, head).await?.unzip();
+        let part = header.unwrap_or_default().into_bytes();
         // The fastest level, because a node compresses on the threads that answer its clients.
         let encoder = GzBuilder::new().comment(head.as_bytes()).write(Vec::new(), Compression::fast());
-        Self { objects, key, encoder, upload: None, sha256: Sha256::new() }
+        Ok(Self { objects, key, encoder, frames, part, upload: None, sha256: Sha256::new() })
     }
 
     /// Appends text.
@@ -51,10 +67,15 @@ impl Writer {
     /// A store operation fails.
     pub async fn write(&mut self, text: &[u8]) -> Result<(), Error> {
         self.encoder.write_all(text).map_err(|error| damaged(&self.key, &error))?;
-        if self.encoder.get_ref().len() < PART_BYTES {
+        let compressed = std::mem::take(self.encoder.get_mut());
+        self.part.extend(match &mut self.frames {
+            Some(frames) => frames.push(&compressed),
+            None => compressed,
+        });
+        if self.part.len() < PART_BYTES {
             return Ok(());
         }
-        let part = std::mem::take(self.encoder.get_mut());
+        let part = std::mem::take(&mut self.part);
         self.sha256.update(&part);
         let upload = match self.upload.take() {
             Some(upload) => upload,
@@ -72,8 +93,13 @@ impl Writer {
     ///
     /// A store operation fails, or the file reads back differently.
     pub async fn finish(self) -> Result<(), Error> {
-        let Self { objects, key, encoder, upload, mut sha256 } = self;
-        let rest = Bytes::from(encoder.finish().map_err(|error| damaged(&key, &error))?);
+        let Self { objects, key, encoder, frames, mut part, upload, mut sha256 } = self;
+        let compressed = encoder.finish().map_err(|error| damaged(&key, &error))?;
+        part.extend(match frames {
+            Some(mut frames) => [frames.push(&compressed), frames.finish()].concat(),
+            None => compressed,
+        });
+        let rest = Bytes::from(part);
         sha256.update(&rest);
         match upload {
             Some(mut upload) => {
@@ -113,6 +139,10 @@ impl fmt::Debug for Writer {
 pub struct Reader {
     key: Key,
     pieces: Pieces,
+    /// Bytes that were read together with the header.
+    start: Option<Bytes>,
+    /// Set if the file is encrypted.
+    frames: Option<stream::Reader<VecDeque<u8>>>,
     /// `None` after the end.
     decoder: Option<GzDecoder<Vec<u8>>>,
 }
@@ -121,7 +151,18 @@ impl Reader {
     /// `None` if there is no such file.
     pub(super) async fn open(objects: &dyn ObjectStore, key: Key) -> Result<Option<Self>, Error> {
         let pieces = open(objects, &key).await?;
-        Ok(pieces.map(|pieces| Self { key, pieces, decoder: Some(GzDecoder::new(Vec::new())) }))
+        let decoder = Some(GzDecoder::new(Vec::new()));
+        Ok(pieces.map(|pieces| Self { key, pieces, start: None, frames: None, decoder }))
+    }
+
+    /// Finds out whether the file is encrypted, and unwraps its key then.
+    pub(super) async fn unlock(&mut self, keys: &Keys) -> Result<(), Error> {
+        let mut start = read_start(&mut self.pieces, encryption::HEADER_BYTES_MAX).await?;
+        if start.starts_with(encryption::MAGIC.as_bytes()) {
+            self.frames = Some(keys.open(&self.key, &mut start).await?);
+        }
+        self.start = Some(start.into());
+        Ok(())
     }
 
     /// The next piece of text, which may be empty or end within a character; `None` at the end.
@@ -131,10 +172,21 @@ impl Reader {
     /// A store operation fails, or the file is damaged. Only its end shows whether its checksum is right.
     pub async fn next_piece(&mut self) -> Result<Option<Vec<u8>>, Error> {
         let Some(mut decoder) = self.decoder.take() else { return Ok(None) };
-        let Some(piece) = in_time(self.pieces.try_next()).await? else {
-            return decoder.finish().map(Some).map_err(|error| damaged(&self.key, &error));
+        let piece = match self.start.take() {
+            Some(start) => Some(start),
+            None => in_time(self.pieces.try_next()).await?,
         };
-        decoder.write_all(&piece).map_err(|error| damaged(&self.key, &error))?;
+        let failed = |error: io::Error| damaged(&self.key, &error);
+        let Some(mut piece) = piece else {
+            for frame in self.frames.take().into_iter().flatten() {
+                decoder.write_all(&frame.map_err(failed)?).map_err(failed)?;
+            }
+            return decoder.finish().map(Some).map_err(failed);
+        };
+        if let Some(frames) = &mut self.frames {
+            piece = frames.push(&piece).map_err(failed)?.into();
+        }
+        decoder.write_all(&piece).map_err(failed)?;
         Ok(Some(std::mem::take(self.decoder.insert(decoder).get_mut())))
     }
 }
@@ -148,14 +200,23 @@ impl fmt::Debug for Reader {
 /// The history that a file has; `None` if the file is missing or its header is damaged.
 pub(super) async fn read_head(objects: &dyn ObjectStore, key: &Key) -> Result<Option<Vec<u8>>, Error> {
     let Some(mut pieces) = open(objects, key).await? else { return Ok(None) };
+    let start = read_start(&mut pieces, HEAD_BYTES_MAX).await?;
+    if let Some(head) = encryption::head(&start) {
+        return Ok(Some(head.to_vec()));
+    }
+    let decoder = flate2::bufread::GzDecoder::new(&start[..]);
+    Ok(decoder.header().and_then(|header| header.comment()).map(<[u8]>::to_vec))
+}
+
+/// At least `len` bytes, unless the file is shorter.
+async fn read_start(pieces: &mut Pieces, len: usize) -> Result<Vec<u8>, Error> {
     let mut start = Vec::new();
-    while start.len() < HEADER_BYTES_MAX
+    while start.len() < len
         && let Some(piece) = in_time(pieces.try_next()).await?
     {
         start.extend_from_slice(&piece);
     }
-    let decoder = flate2::bufread::GzDecoder::new(&start[..]);
-    Ok(decoder.header().and_then(|header| header.comment()).map(<[u8]>::to_vec))
+    Ok(start)
 }
 
 async fn open(objects: &dyn ObjectStore, key: &Key) -> Result<Option<Pieces>, Error> {

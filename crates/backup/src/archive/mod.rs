@@ -3,21 +3,23 @@
 //! A session is one file, `sessions/tenant=<name>/<last two digits of its id>/<id>.jsonl.gz`. Its name follows from
 //! the session alone, so writing it again replaces it, and reading it needs no index. The comment in its gzip header
 //! names the session's history. If a restored cluster gives the same id another history, that becomes
-//! `<id>.2.jsonl.gz`, and so on.
+//! `<id>.2.jsonl.gz`, and so on. An encrypted file has the same name, and a header of its own.
 //!
 //! - **Invariant:** a file is never replaced by one with another history.
 
+mod encryption;
 mod file;
 
 use std::{sync::Arc, time::Duration};
 
 use futures_util::TryStreamExt as _;
 use ids::{Digest, SessionId, Timestamp};
+use keyring::Masters;
 use object_store::{ObjectMeta, ObjectStore, path::Path as Key};
 use percent_encoding::percent_decode_str;
 
-use self::file::read_head;
 pub use self::file::{Reader, Writer};
+use self::{encryption::Keys, file::read_head};
 use crate::{Store, with_root_cause};
 
 const ROOT: &str = "sessions";
@@ -41,6 +43,9 @@ pub enum Error {
     /// A store operation took too long.
     #[error("the archive did not answer within {0:?}")]
     Silent(Duration),
+    /// A master key is missing, wrong or out of reach.
+    #[error("{0}")]
+    Key(String),
     /// A file does not have what was written.
     #[error("{path} in the archive is damaged: {reason}")]
     Damaged {
@@ -71,6 +76,7 @@ pub struct Entry {
 pub struct Archive {
     objects: Arc<dyn ObjectStore>,
     location: String,
+    keys: Arc<Keys>,
 }
 
 impl Archive {
@@ -91,7 +97,14 @@ impl Archive {
             };
             Error::Open { location: location.to_owned(), reason }
         })?;
-        Ok(Self { objects: store.objects(), location: location.to_owned() })
+        Ok(Self { objects: store.objects(), location: location.to_owned(), keys: Arc::default() })
+    }
+
+    /// Reads encrypted files with these master keys. If there are any, new files are encrypted under a new key, which
+    /// is wrapped by the first, and for each recipient.
+    #[must_use]
+    pub fn with_keys(self, masters: Masters, recipients: Vec<Masters>) -> Self {
+        Self { keys: Arc::new(Keys::new(masters, recipients)), ..self }
     }
 
     /// Checks that the directory is still there. Asks no object store.
@@ -107,7 +120,7 @@ impl Archive {
     ///
     /// # Errors
     ///
-    /// A store operation fails.
+    /// A store operation or a master key fails.
     pub async fn create(&self, tenant: &str, id: SessionId, head: Digest) -> Result<Writer, Error> {
         let (head, mut version) = (head.to_string(), 1);
         let key = loop {
@@ -118,7 +131,7 @@ impl Archive {
             version += 1;
         };
         // Also if the file is there: its writer may have been killed before it was durable.
-        Ok(Writer::new(Arc::clone(&self.objects), key, &head))
+        Writer::new(Arc::clone(&self.objects), key, &head, &self.keys).await
     }
 
     /// Begins to read the lines of a session, as `orchestra export` writes them; `None` if the archive does not have
@@ -126,12 +139,15 @@ impl Archive {
     ///
     /// # Errors
     ///
-    /// A store operation fails.
+    /// A store operation fails, or the file needs a master key that is not given.
     pub async fn get(&self, tenant: &str, id: SessionId) -> Result<Option<Reader>, Error> {
         let mut last = None;
         for version in 1..=u32::MAX {
             let Some(file) = Reader::open(&*self.objects, key(tenant, id, version)).await? else { break };
             last = Some(file);
+        }
+        if let Some(file) = &mut last {
+            file.unlock(&self.keys).await?;
         }
         Ok(last)
     }
@@ -219,6 +235,55 @@ mod tests {
         Ok(Some(String::from_utf8(text).unwrap()))
     }
 
+    fn new_master(directory: &std::path::Path, name: &str) -> (Masters, String) {
+        let file = keyring::MasterFile::new(directory.join(name));
+        let id = file.add_key().unwrap();
+        (Masters::new(vec![Arc::new(file)]), id)
+    }
+
+    #[tokio::test]
+    async fn encrypted_files_need_a_master_key_and_follow_plain_ones() {
+        let temp = tempfile::tempdir().unwrap();
+        let plain = Archive::open(temp.path().to_str().unwrap()).await.unwrap();
+        let [(own, id), (recipient, _), (wrong, _)] =
+            ["own", "recipient", "wrong"].map(|name| new_master(temp.path(), name));
+        let archive = plain.clone().with_keys(own, vec![recipient.clone()]);
+        put(&plain, "t", 1, "first").await;
+        assert_eq!(get(&archive, "t").await.unwrap().unwrap(), "first");
+        put(&archive, "t", 2, "second").await;
+        put(&archive, "t", 2, "second").await;
+        assert_eq!(plain.list(None).await.unwrap().len(), 2);
+
+        let reader = |masters| plain.clone().with_keys(masters, Vec::new());
+        assert_eq!(get(&reader(recipient), "t").await.unwrap().unwrap(), "second");
+        for masters in [wrong, Masters::default()] {
+            let error = get(&reader(masters), "t").await.unwrap_err();
+            assert!(matches!(error, Error::Key(_)) && error.to_string().contains(&id), "{error}");
+        }
+    }
+
+    #[tokio::test]
+    async fn an_encrypted_file_that_is_changed_cut_or_moved_is_an_error() {
+        let temp = tempfile::tempdir().unwrap();
+        let archive = Archive::open(temp.path().to_str().unwrap()).await.unwrap();
+        let archive = archive.with_keys(new_master(temp.path(), "master").0, Vec::new());
+        put(&archive, "a", 1, "of a").await;
+        put(&archive, "b", 1, "of b").await;
+        let path = |tenant| temp.path().join(key(tenant, session(), 1).to_string());
+        let file = std::fs::read(path("a")).unwrap();
+        let mut wrong = vec![std::fs::read(path("b")).unwrap(), [file.as_slice(), &[0]].concat()];
+        // The first line only chooses the version of a new file.
+        for at in file.iter().position(|byte| *byte == b'\n').unwrap()..file.len() {
+            let mut changed = file.clone();
+            changed[at] ^= 1;
+            wrong.extend([changed, file[..at].to_vec()]);
+        }
+        for (number, bytes) in wrong.iter().enumerate() {
+            std::fs::write(path("a"), bytes).unwrap();
+            assert!(get(&archive, "a").await.is_err(), "case {number}");
+        }
+    }
+
     #[tokio::test]
     async fn a_large_session_is_uploaded_in_parts_and_appears_only_when_it_is_complete() {
         let temp = tempfile::tempdir().unwrap();
@@ -230,12 +295,18 @@ mod tests {
             char::from(b' ' + state.to_be_bytes()[0] % 95)
         };
         let text: String = (0..7 << 20).map(next).collect();
-        let mut file = archive.create("t", session(), Digest([1; 32])).await.unwrap();
-        file.write(text.as_bytes()).await.unwrap();
-        assert_eq!(get(&archive, "t").await.unwrap(), None);
-        file.finish().await.unwrap();
-        assert!(archive.list(None).await.unwrap()[0].bytes > 5 << 20);
-        assert!(get(&archive, "t").await.unwrap() == Some(text), "the text differs");
+        let encrypted = archive.clone().with_keys(new_master(temp.path(), "master").0, Vec::new());
+        for (tenant, archive) in [("plain", archive), ("encrypted", encrypted)] {
+            let mut file = archive.create(tenant, session(), Digest([1; 32])).await.unwrap();
+            file.write(text.as_bytes()).await.unwrap();
+            assert_eq!(get(&archive, tenant).await.unwrap(), None);
+            file.finish().await.unwrap();
+            assert!(archive.list(Some(tenant)).await.unwrap()[0].bytes > 5 << 20);
+            assert!(
+                get(&archive, tenant).await.unwrap().as_ref() == Some(&text),
+                "{tenant}: the text differs"
+            );
+        }
     }
 
     #[tokio::test]

@@ -150,7 +150,7 @@ const MAY_USE: [(&str, &[&str]); 37] = [
     ("sla", &["ids", "machine", "proto", "workflow"]),
     ("sdk", &["proto", "random"]),
     ("worker", &["sdk"]),
-    ("backup", &["consensus", "ids", "random", "storage"]),
+    ("backup", &["consensus", "ids", "keyring", "random", "storage"]),
     (
         "cli",
         &[
