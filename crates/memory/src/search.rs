@@ -107,6 +107,7 @@ pub struct Memory {
     pub(crate) indexes: Indexes<Held>,
     pub(crate) embedder: Option<Arc<dyn Embedder>>,
     pub(crate) shared: Option<SharedVectors>,
+    pub(crate) withholds_vectors: bool,
     /// Length of the embedder's vectors; 0 until there was one.
     pub(crate) vector_len: AtomicUsize,
 }
@@ -188,7 +189,13 @@ impl Memory {
     /// indexes.
     #[must_use]
     pub fn new(index_bytes: u64, embedder: Option<Arc<dyn Embedder>>, shared: Option<SharedVectors>) -> Self {
-        Self { indexes: Indexes::new(index_bytes), embedder, shared, vector_len: AtomicUsize::new(0) }
+        Self {
+            indexes: Indexes::new(index_bytes),
+            embedder,
+            shared,
+            withholds_vectors: false,
+            vector_len: AtomicUsize::new(0),
+        }
     }
 
     /// Searches a namespace as of this node's replica of its shard. A namespace that does not exist has no records.

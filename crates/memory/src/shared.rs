@@ -44,6 +44,12 @@ pub(crate) struct VectorSet {
 }
 
 impl Memory {
+    /// Keeps all vectors on this node, because they must not leave it unencrypted.
+    #[must_use]
+    pub fn withholding_vectors(self) -> Self {
+        Self { withholds_vectors: true, ..self }
+    }
+
     /// The vectors that are in Redis, or should be.
     pub(crate) fn vector_set(&self, namespace: &Namespace) -> Option<VectorSet> {
         self.intended_set(namespace).ok().filter(|set| !set.redis.lacks_vectors())
@@ -54,6 +60,9 @@ impl Memory {
         let model =
             self.embedder.as_deref().map(Embedder::model).ok_or("`memory.embed` is not configured")?;
         let SharedVectors { redis, cluster, above } = self.shared.as_ref().ok_or("no Redis is configured")?;
+        if self.withholds_vectors {
+            return Err("the node is encrypted, and `memory.redis_plaintext` is not set");
+        }
         let model = machine::hash(&[model]);
         let Namespace { group, tenant, name } = namespace;
         let latest = group.latest();

@@ -9,7 +9,7 @@ use providers::{
     Redactor, Router, RouterOptions, Secret, SharedStore, Wire, simulated,
 };
 use redis_tier::Redis;
-use service::SharedAnswers;
+use service::{EncryptedStore, SharedAnswers};
 use telemetry::ModelObserver;
 use tokio::time::Instant;
 
@@ -119,12 +119,21 @@ pub(crate) fn router(
         roles,
         redactor,
         cache: config.cache.options(),
-        shared: redis.map(|redis| Arc::new(SharedAnswers(redis)) as Arc<dyn SharedStore>),
+        shared: redis.map(|redis| shared_answers(config, redis)).transpose()?,
         observer: Some(Arc::new(observer)),
     };
     let has_transcripts = config.transcripts.as_ref().is_none_or(|transcripts| transcripts.enabled);
     let router = Router::new(providers, options).map(|router| router.with_transcripts(has_transcripts));
     router.map_err(|error| StartError::Config(config::Error::Invalid(error.to_string())))
+}
+
+/// The answers in Redis, which are encrypted if the node is.
+fn shared_answers(config: &Config, redis: Arc<Redis>) -> Result<Arc<dyn SharedStore>, StartError> {
+    let (answers, masters) = (Arc::new(SharedAnswers(redis)), config.masters().map_err(StartError::Secret)?);
+    if masters.is_empty() {
+        return Ok(answers);
+    }
+    Ok(Arc::new(EncryptedStore::start(answers, masters)))
 }
 
 /// Turns texts into vectors with one of the providers.

@@ -27,7 +27,7 @@ mod workflows;
 
 pub use self::memory::AgentMemory;
 pub use archive::{ArchiveMode, Archiver};
-pub use backups::{AffectedSession, BackupOptions, Backups, affected_sessions};
+pub use backups::{AffectedSession, BackupOptions, Backups, CopyKeys, affected_sessions};
 pub use budgets::{Budgets, Tenants};
 pub use cache::{Cache, CacheCounts, SharedAnswers};
 pub use cache_encryption::EncryptedStore;

@@ -111,7 +111,14 @@ impl Affected {
 
     fn saved(self) -> anyhow::Result<Self> {
         let path = self.data_dir.join(FILE);
-        std::fs::write(&path, serde_json::to_vec(&self)?).with_context(|| {
+        let mut saved = serde_json::to_value(&self)?;
+        // Labels are values, which an encrypted directory must not have in the clear.
+        if keyring::Wrapped::is_in(&self.data_dir.join("state")) {
+            for session in saved["sessions"].as_array_mut().into_iter().flatten() {
+                session["labels"] = json!({});
+            }
+        }
+        std::fs::write(&path, saved.to_string()).with_context(|| {
             format!("the new cluster can be started, but {} cannot be written", path.display())
         })?;
         Ok(self)

@@ -13,7 +13,10 @@ use serde_json::json;
 use service::sessions::ExportCheck;
 use tempfile::SpooledTempFile;
 
-use super::import::{NOTHING_IMPORTED, UNREAD_FIELD, check_line, send};
+use super::{
+    import::{NOTHING_IMPORTED, UNREAD_FIELD, check_line, send},
+    masters::MasterArgs,
+};
 use crate::{
     Remote,
     json_lines::Records,
@@ -63,13 +66,21 @@ pub(crate) struct Selection {
     /// The tenant that the sessions belonged to.
     #[arg(long, default_value = "default")]
     tenant: String,
+    #[command(flatten)]
+    keys: MasterArgs,
+}
+
+impl Selection {
+    async fn open(&self) -> anyhow::Result<Archive> {
+        Ok(Archive::open(&self.from).await?.with_keys(self.keys.masters()?, Vec::new()))
+    }
 }
 
 pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
         Command::List { from, tenant, output } => list(&from, tenant.as_deref(), output).await?,
         Command::Get { selection } => {
-            let archive = Archive::open(&selection.from).await?;
+            let archive = selection.open().await?;
             for id in &selection.ids {
                 let (mut file, mut printed) =
                     (fetch(&archive, &selection.tenant, id).await?, Pieces::default());
@@ -111,7 +122,7 @@ async fn fetch(archive: &Archive, tenant: &str, id: &str) -> anyhow::Result<Read
 
 /// Checks all sessions, and then imports them one by one. If the node refuses one, those before it stay imported.
 async fn import(selection: &Selection, remote: &Remote) -> anyhow::Result<()> {
-    let (client, archive) = (remote.client()?, Archive::open(&selection.from).await?);
+    let (client, archive) = (remote.client()?, selection.open().await?);
     let mut lines = SpooledTempFile::new(IN_MEMORY_BYTES);
     for id in &selection.ids {
         unpack(&archive, &selection.tenant, id, &mut lines).await.context(NOTHING_IMPORTED)?;

@@ -10,9 +10,13 @@ use anyhow::{Context as _, anyhow};
 use bytes::Bytes;
 use clap::{Args, Subcommand};
 use futures_util::{Stream, StreamExt as _};
+use keyring::Masters;
 use serde_json::{Value, json};
 
-use super::affected::{Affected, WebhookArgs};
+use super::{
+    affected::{Affected, WebhookArgs},
+    masters::MasterArgs,
+};
 use crate::{
     Remote,
     client::{Client, checked},
@@ -55,6 +59,8 @@ pub(crate) enum Command {
     Verify {
         #[command(flatten)]
         which: Which,
+        #[command(flatten)]
+        keys: MasterArgs,
         /// Output format.
         #[arg(long, value_enum, default_value_t = Format::Table)]
         output: Format,
@@ -67,10 +73,13 @@ pub(crate) enum Command {
     /// Restore a backup into a new data directory, for the first node of a new cluster.
     ///
     /// Start it with `orchestra node --data-dir DIR`. Further nodes can join it, so the new cluster may have any
-    /// size. Lists the sessions that were unfinished when the backup was taken.
+    /// size. Lists the sessions that were unfinished when the backup was taken. The first --master is the one that
+    /// the new node needs.
     Restore {
         #[command(flatten)]
         which: Which,
+        #[command(flatten)]
+        keys: MasterArgs,
         /// Data directory; must be new or empty.
         #[arg(long)]
         data_dir: PathBuf,
@@ -166,14 +175,14 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
             create((&to, signing_key), keep, &Throttle::new(mib_per_second << 20), &remote).await
         }
         Command::List { from, output } => list(&from, output).await,
-        Command::Verify { which, output } => verify(&which, output).await,
+        Command::Verify { which, keys, output } => verify(&which, &keys.masters()?, output).await,
         Command::Config { which } => {
             let (_, manifest) = which.open_trusted().await?;
             line(server::Config::from_backup(&manifest.config).context("cannot print the configuration")?);
             Ok(ExitCode::SUCCESS)
         }
-        Command::Restore { which, data_dir, name, webhook, output } => {
-            restore(&which, (&data_dir, &name), &webhook, output).await
+        Command::Restore { which, keys, data_dir, name, webhook, output } => {
+            restore(&which, &keys.masters()?, (&data_dir, &name), &webhook, output).await
         }
         Command::Affected { data_dir, webhook, output } => {
             let (notifier, affected) = (webhook.notifier()?, Affected::load(&data_dir)?);
@@ -189,13 +198,19 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
 
 async fn restore(
     which: &Which,
+    masters: &Masters,
     (data_dir, name): (&Path, &str),
     webhook: &WebhookArgs,
     output: Format,
 ) -> anyhow::Result<ExitCode> {
     let notifier = webhook.notifier()?;
     let (store, manifest) = which.open_trusted().await?;
-    let restoring = ::backup::restore(&store, &manifest, data_dir, name);
+    if !masters.is_empty() && !manifest.is_encrypted() {
+        warn(
+            "this backup is not encrypted, so the new directory is not either until a node with [encryption] rewrites it",
+        );
+    }
+    let restoring = ::backup::restore(&store, &manifest, data_dir, name, masters);
     let bar = progress::bytes("restoring", Some(manifest.bytes()));
     let identity = progress::show(bar, || store.transferred_bytes(), restoring).await?;
     let affected = Affected::after_restore(data_dir, &manifest, (identity.cluster, identity.shards))?;
@@ -210,7 +225,8 @@ async fn restore(
             identity.node, identity.cluster
         ));
         affected.print(false);
-        line(format!("\nNext:\n  orchestra node --data-dir {directory} --name {name}"));
+        let config = if manifest.is_encrypted() { " --config FILE-WITH-ENCRYPTION" } else { "" };
+        line(format!("\nNext:\n  orchestra node --data-dir {directory} --name {name}{config}"));
     }
     affected.notify(notifier.as_ref()).await?;
     Ok(ExitCode::SUCCESS)
@@ -311,13 +327,13 @@ async fn list(from: &str, output: Format) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-async fn verify(which: &Which, output: Format) -> anyhow::Result<ExitCode> {
+async fn verify(which: &Which, masters: &Masters, output: Format) -> anyhow::Result<ExitCode> {
     let (store, manifest) = which.open().await?;
     let verified = match which.distrust(&manifest)? {
         Some(problem) => ::backup::Verified { rows: 0, problems: vec![problem] },
         None => {
             let scratch = tempfile::tempdir().context("cannot create a temporary directory")?;
-            let verifying = ::backup::verify(&store, &manifest, scratch.path());
+            let verifying = ::backup::verify(&store, &manifest, scratch.path(), masters);
             let bar = progress::bytes("reading", Some(manifest.bytes()));
             progress::show(bar, || store.transferred_bytes(), verifying).await?
         }

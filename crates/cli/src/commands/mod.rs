@@ -20,6 +20,7 @@ pub(crate) mod import;
 pub(crate) mod inbox;
 mod inputs;
 pub(crate) mod lock;
+mod masters;
 mod mcp_servers;
 pub(crate) mod memory;
 mod memory_import;

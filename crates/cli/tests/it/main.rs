@@ -25,6 +25,7 @@ mod dev;
 mod disk;
 mod doctor;
 mod embeddings;
+mod encrypted_copies;
 mod evaluation;
 mod fixture;
 mod grpc;

@@ -20,11 +20,15 @@ pub struct Memory {
     /// Namespaces with more records keep the vectors for searches in Redis instead of the memory of each node, if
     /// `[redis]` names a Redis with vector sets, which are part of release 8. Default: 10,000.
     pub redis_above: u64,
+    /// Whether a node with `[encryption]` gives vectors to Redis, which can only search them unencrypted. They reveal
+    /// much of their texts. Default: false, which keeps them in the memory of each node.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub redis_plaintext: bool,
 }
 
 impl Default for Memory {
     fn default() -> Self {
-        Self { index_mib: 256, embed: None, redis_above: 10_000 }
+        Self { index_mib: 256, embed: None, redis_above: 10_000, redis_plaintext: false }
     }
 }
 

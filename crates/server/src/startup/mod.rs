@@ -119,7 +119,7 @@ impl Server {
         let (metrics, slos) =
             (Arc::new(Metrics::new()), Arc::new(parts::slos(&config, identity.region, http)?));
         let observer = ModelObserver::new(&metrics, Arc::clone(&slos));
-        let redis = parts::start_redis(&config, &redactor)?;
+        let (redis, keys) = (parts::start_redis(&config, &redactor)?, parts::copy_keys(&config)?);
         let router = Arc::new(vendors::router(&config, vendor.as_ref(), redactor, observer, redis.clone())?);
         let mut options =
             node_options(&config, identity, [http, grpc, peer], (access.tls.clone(), partner.as_deref()));
@@ -131,8 +131,18 @@ impl Server {
         let services = parts::services(&config, &node, router, tools, redis.as_ref()).await?;
         let guard_task = tokio::spawn(Arc::clone(&services.guard).report_suspects(node.groups().clone()));
         let ((stop, stopping), grpc_port) = (watch::channel(false), grpc.port());
-        let foundation =
-            Foundation { access: &access, partner, redis, metrics, slos, traces, logs, grpc_port, stopping };
+        let foundation = Foundation {
+            access: &access,
+            partner,
+            redis,
+            keys,
+            metrics,
+            slos,
+            traces,
+            logs,
+            grpc_port,
+            stopping,
+        };
         let gateway = Arc::new(parts::gateway(&config, node, &services, foundation));
         requests::serve(&gateway, Arc::new(Doctor::new(&config)));
 

@@ -13,8 +13,8 @@ use providers::{Redactor, Router};
 use redis_tier::Redis;
 use regions::{Partner, Regions};
 use service::{
-    AgentMemory, Backups, Cache, Cluster, Queues, Schedules, Sessions, Shards, WaitLimit, Workflows,
-    capacity::Capacity, sessions,
+    AgentMemory, Backups, Cache, Cluster, CopyKeys, Queues, Schedules, Sessions, Shards, WaitLimit,
+    Workflows, capacity::Capacity, sessions,
 };
 use telemetry::{Alerts, Exporter, Logs, Metrics, Slos, Traces};
 use tokio::sync::watch;
@@ -28,6 +28,7 @@ pub(super) struct Foundation<'a> {
     pub(super) access: &'a Access,
     pub(super) partner: Option<Arc<Partner>>,
     pub(super) redis: Option<Arc<Redis>>,
+    pub(super) keys: CopyKeys,
     pub(super) metrics: Arc<Metrics>,
     pub(super) slos: Arc<Slos>,
     pub(super) traces: Option<Arc<Traces>>,
@@ -43,7 +44,8 @@ pub(super) fn gateway(
     services: &Services,
     foundation: Foundation<'_>,
 ) -> Gateway {
-    let Foundation { access, partner, redis, metrics, slos, traces, logs, grpc_port, stopping } = foundation;
+    let Foundation { access, partner, redis, keys, metrics, slos, traces, logs, grpc_port, stopping } =
+        foundation;
     let engines = node.groups().iter().map(|(shard, group)| (*shard, Engine::start(group.clone(), services)));
     let shards = Shards::new(Arc::clone(&node));
     let wait_limit = WaitLimit::new(config.http.waiting_per_tenant);
@@ -71,8 +73,11 @@ pub(super) fn gateway(
     let queues = Arc::new(Queues::new(shards.clone(), Arc::clone(&services.workers)));
     let budgets = Arc::new(service::Budgets::new(shards.clone()));
     let cache = Arc::new(Cache::new(shards.clone(), Arc::clone(&services.router), redis.clone()));
-    let backups =
-        Arc::new(Backups::new(shards.clone(), serde_json::to_value(config.redacted()).unwrap_or_default()));
+    let backups = Arc::new(Backups::new(
+        shards.clone(),
+        serde_json::to_value(config.redacted()).unwrap_or_default(),
+        keys,
+    ));
     let cluster = Arc::new(Cluster::new(shards, engines.collect(), services, capacity, Arc::clone(&backups)));
     let regions = Regions::new(Arc::clone(&node), partner, access.tokens.clone(), stopping.clone())
         .derived_from(config.node.world.clone(), config.node.machine.clone());
@@ -129,6 +134,16 @@ pub(super) fn slos(config: &Config, region: RegionId, http: SocketAddr) -> Resul
     Ok(Slos::new(region, objectives, alerts, maintenance).ignoring_outages(config.sla.ignores_outages))
 }
 
+/// Also reads the signing key, so that a wrong one fails the start of the node and not its first backup.
+pub(super) fn copy_keys(config: &Config) -> Result<CopyKeys, StartError> {
+    if let Some(backup) = &config.backup {
+        let key = backup.options(config.sla.tier).read_signing_key();
+        key.map_err(|error| StartError::Secret(error.to_string()))?;
+    }
+    let masters = config.masters().map_err(StartError::Secret)?;
+    Ok(CopyKeys { masters, recipients: config.recipients().map_err(StartError::Secret)? })
+}
+
 pub(super) fn start_redis(config: &Config, redactor: &Redactor) -> Result<Option<Arc<Redis>>, StartError> {
     let Some(redis) = &config.redis else { return Ok(None) };
     let options = redis.options(redactor).map_err(StartError::Secret)?;
@@ -177,7 +192,11 @@ pub(super) async fn services(
     let embedder = vendors::embedder(config, &router);
     let above = config.memory.redis_above;
     let shared = redis.map(|redis| SharedVectors { redis: Arc::clone(redis), cluster, above });
-    let memory = Arc::new(Memory::new(config.memory.index_mib << 20, embedder, shared));
+    let mut memory = Memory::new(config.memory.index_mib << 20, embedder, shared);
+    if config.encryption.is_some() && !config.memory.redis_plaintext {
+        memory = memory.withholding_vectors();
+    }
+    let memory = Arc::new(memory);
     let groups = Arc::new(node.groups().clone());
     let files = Arc::new(FileLimit::new(config.capacity.files));
     Ok(Services {

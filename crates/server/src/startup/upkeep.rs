@@ -14,7 +14,8 @@ pub(super) fn spawn(config: &Config, gateway: &Gateway) -> Vec<JoinHandle<()>> {
     let upkeep = || Arc::clone(gateway.backups.upkeep());
     // Also without `[archive]`, to report shards that wait for one.
     let mode = config.archive.as_ref().map_or(ArchiveMode::Unconfigured, Archive::mode);
-    let archiver = Archiver::new(Shards::new(node()), Arc::clone(&gateway.sessions), upkeep(), mode);
+    let keys = gateway.backups.keys().clone();
+    let archiver = Archiver::new(Shards::new(node()), Arc::clone(&gateway.sessions), upkeep(), mode, keys);
     let mut tasks = vec![tokio::spawn(archiver.run(stopping()))];
     if let Ok(Some(every)) = Scrub::interval(config.scrub.as_ref()) {
         tasks.push(tokio::spawn(scrub_on_schedule(node(), upkeep(), every, stopping())));

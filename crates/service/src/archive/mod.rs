@@ -25,7 +25,7 @@ use tokio::{
 };
 
 use self::record::Record;
-use crate::{sessions::Sessions, shards::Shards, upkeep::Upkeep};
+use crate::{backups::CopyKeys, sessions::Sessions, shards::Shards, upkeep::Upkeep};
 
 /// How often the shards are compared with the configuration.
 const MONITOR_INTERVAL: Duration = Duration::from_millis(500);
@@ -60,6 +60,7 @@ pub struct Archiver {
     sessions: Arc<Sessions>,
     upkeep: Arc<Upkeep>,
     mode: ArchiveMode,
+    keys: CopyKeys,
 }
 
 /// What a run has done.
@@ -83,8 +84,14 @@ enum Attempt {
 impl Archiver {
     /// Creates the archiver of a node. It reports to `upkeep`.
     #[must_use]
-    pub fn new(shards: Shards, sessions: Arc<Sessions>, upkeep: Arc<Upkeep>, mode: ArchiveMode) -> Self {
-        Self { shards, sessions, upkeep, mode }
+    pub fn new(
+        shards: Shards,
+        sessions: Arc<Sessions>,
+        upkeep: Arc<Upkeep>,
+        mode: ArchiveMode,
+        keys: CopyKeys,
+    ) -> Self {
+        Self { shards, sessions, upkeep, mode, keys }
     }
 
     /// Works until the node stops.
@@ -157,7 +164,11 @@ impl Archiver {
         loop {
             tick.tick().await;
             let Run { archived, failure } = match connect(&mut archive, to).await {
-                Ok(archive) => self.archive_all(&archive).await,
+                Ok(archive) => {
+                    // Each run that writes has a new key, so a rotation of the master key takes effect at once.
+                    let CopyKeys { masters, recipients } = self.keys.clone();
+                    self.archive_all(&archive.with_keys(masters, recipients)).await
+                }
                 Err(error) => Run { archived: 0, failure: Some(error.to_string()) },
             };
             if archived > 0 {

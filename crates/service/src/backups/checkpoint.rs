@@ -8,6 +8,8 @@ use consensus::{Node, backup::Error};
 use futures_util::Stream;
 use tokio_util::io::ReaderStream;
 
+use super::CopyKeys;
+
 /// Maximum checkpoints kept. Each retains table files until it is deleted, or replaced by newer ones.
 const CHECKPOINTS_MAX: usize = 2;
 /// Size of the read buffer in bytes.
@@ -19,7 +21,22 @@ pub(super) fn directory(node: &Node) -> PathBuf {
 }
 
 /// Makes a checkpoint of every shard, with everything acknowledged so far.
-pub(super) async fn checkpoint(node: &Node, config: &serde_json::Value) -> Result<Manifest, Error> {
+pub(super) async fn checkpoint(
+    node: &Node,
+    config: &serde_json::Value,
+    keys: &CopyKeys,
+) -> Result<Manifest, ::backup::Error> {
+    let mut manifest = copy_state(node, config).await?;
+    let at = directory(node).join(&manifest.id);
+    if let Err(error) = manifest.add_keys(&at, &keys.masters, &keys.recipients).await {
+        // If this fails, a later checkpoint removes it.
+        let _ = std::fs::remove_dir_all(&at);
+        return Err(error);
+    }
+    Ok(manifest)
+}
+
+async fn copy_state(node: &Node, config: &serde_json::Value) -> Result<Manifest, Error> {
     let (all, now) = (directory(node), node.clock().wall());
     std::fs::create_dir_all(&all)?;
     let entries: Result<Vec<_>, _> = all.read_dir()?.collect();
@@ -45,7 +62,7 @@ pub(super) async fn checkpoint(node: &Node, config: &serde_json::Value) -> Resul
         sha256: String::new(),
     };
     Ok(Manifest {
-        format: ::backup::FORMAT,
+        format: ::backup::PLAIN_FORMAT,
         id,
         created_at: now.to_string(),
         version: env!("CARGO_PKG_VERSION").to_owned(),

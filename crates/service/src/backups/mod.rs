@@ -14,6 +14,7 @@ use api::{
     error,
 };
 use ids::Timestamp;
+use keyring::Masters;
 use serde_json::Value;
 
 pub use self::{
@@ -29,24 +30,39 @@ use crate::{shards::Shards, upkeep::Upkeep};
 /// Where in the data directory a backup is copied to be verified.
 pub(crate) const SCRATCH_DIRECTORY: &str = "verifying";
 
+/// The master keys of backups and of the archive. By default there are none.
+#[derive(Debug, Clone, Default)]
+pub struct CopyKeys {
+    /// Those of the node.
+    pub masters: Masters,
+    /// Further ones, each of which can read every copy.
+    pub recipients: Vec<Masters>,
+}
+
 /// Makes checkpoints and backups of this node.
 #[derive(Debug)]
 pub struct Backups {
     shards: Shards,
     config: Value,
+    keys: CopyKeys,
     schedule: Schedule,
     upkeep: Arc<Upkeep>,
 }
 
 impl Backups {
     /// `config` is the node's configuration without secrets, which every backup includes.
-    pub fn new(shards: Shards, config: Value) -> Self {
-        Self { shards, config, schedule: Schedule::default(), upkeep: Arc::default() }
+    pub fn new(shards: Shards, config: Value, keys: CopyKeys) -> Self {
+        Self { shards, config, keys, schedule: Schedule::default(), upkeep: Arc::default() }
     }
 
     /// Where the verification of backups, the scrub and the archive report.
     pub fn upkeep(&self) -> &Arc<Upkeep> {
         &self.upkeep
+    }
+
+    /// The master keys of backups and of the archive.
+    pub fn keys(&self) -> &CopyKeys {
+        &self.keys
     }
 
     /// The newest backup, and when it was started.
@@ -66,7 +82,7 @@ impl Backups {
 
     /// Makes a checkpoint of every shard, with everything acknowledged so far.
     pub async fn create_checkpoint(&self) -> Result<Checkpoint> {
-        let manifest = checkpoint(self.shards.node(), &self.config).await;
+        let manifest = checkpoint(self.shards.node(), &self.config, &self.keys).await;
         manifest.map(describe).map_err(|error| ApiError::new(error::UNAVAILABLE, error.to_string()))
     }
 

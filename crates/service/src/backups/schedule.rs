@@ -127,7 +127,7 @@ impl Backups {
             return Ok(());
         }
         let store = store.signing(options.read_signing_key()?);
-        let manifest = checkpoint(node, &self.config).await?;
+        let manifest = checkpoint(node, &self.config, &self.keys).await?;
         let at = directory(node).join(&manifest.id);
         let pace = Throttle::new(options.mib_per_second << 20);
         let result = ::backup::create(&store, &LocalCheckpoint(at.clone()), manifest, &pace).await;

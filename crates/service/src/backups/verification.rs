@@ -114,8 +114,9 @@ impl Backups {
                 scratch.display()
             ));
         }
-        let verified =
-            ::backup::verify(store, &manifest, &scratch).await.map_err(|error| error.to_string())?;
+        let verified = ::backup::verify(store, &manifest, &scratch, &self.keys.masters)
+            .await
+            .map_err(|error| error.to_string())?;
         if matches!(store.manifest(&manifest.id).await, Err(Error::NoBackup(_))) {
             return Ok(None);
         }
