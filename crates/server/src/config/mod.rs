@@ -4,11 +4,13 @@
 //! An unknown key is an error that names its position; an unknown `ORCHESTRA_*` variable is a warning. Secrets are
 //! referenced, never written: `api_key_env = "X"` means the variable `X`, or the file that `X_FILE` names.
 
+mod access_roles;
 mod archive;
 mod backup;
 mod cache;
 mod capacity;
 mod draft;
+mod encryption;
 mod evaluation;
 mod http;
 mod kind;
@@ -42,11 +44,13 @@ use providers::simulated;
 use serde::{Deserialize, Serialize};
 
 pub use self::tools::{AllowList, McpServer, ToolSecret, Tools};
+pub use access_roles::AccessRole;
 pub use archive::Archive;
 pub use backup::Backup;
 pub use cache::{Cache, RoleCache};
 pub use capacity::Capacity;
 pub use draft::Origins;
+pub use encryption::Encryption;
 pub use evaluation::Evaluation;
 pub use http::Http;
 pub use kind::FileKind;
@@ -95,6 +99,9 @@ pub struct Config {
     pub tls: Option<Tls>,
     /// Access tokens and their tenants. Without any, every client is tenant `default`.
     pub tokens: Vec<Token>,
+    /// Roles for tokens beside the built-in ones, by name.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub access_roles: BTreeMap<String, AccessRole>,
     /// Settings of single tenants, by name.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub tenants: BTreeMap<String, Tenant>,
@@ -119,6 +126,9 @@ pub struct Config {
     pub redis: Option<Redis>,
     /// The simulated provider that runs if no provider is configured.
     pub simulated: Simulated,
+    /// Encryption of the data directory. By default, it is not encrypted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub encryption: Option<Encryption>,
     /// Scheduled backups.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backup: Option<Backup>,
@@ -321,8 +331,10 @@ impl Config {
         self.backup.as_ref().map_or(Ok(()), |backup| backup.check(self.sla.tier)).map_err(Error::Invalid)?;
         self.archive.as_ref().map_or(Ok(()), Archive::check).map_err(Error::Invalid)?;
         Scrub::interval(self.scrub.as_ref()).map_err(Error::Invalid)?;
+        self.encryption_options().map_err(Error::Invalid)?;
         self.alerts.check().map_err(Error::Invalid)?;
         self.evaluation.check().map_err(Error::Invalid)?;
+        self.access_roles().map_err(Error::Invalid)?;
         self.tools.check(&self.tokens).map_err(Error::Invalid)?;
         self.cache.check().map_err(Error::Invalid)?;
         self.memory.check(&self.providers).map_err(Error::Invalid)?;
