@@ -1,15 +1,16 @@
 //! Restoring and verifying backups.
 
-use std::path::Path;
+use std::{path::Path, sync::Arc};
 
 use consensus::{
     Member,
     backup::{Relation, ScrubbedShard, scrub_checkpoint},
 };
 use ids::RegionId;
+use keyring::{Masters, Ring};
 use storage::Identity;
 
-use crate::{Error, Manifest, Shard, Store};
+use crate::{Error, File, Manifest, Shard, Store};
 
 /// Result of verifying a backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -21,16 +22,30 @@ pub struct Verified {
 }
 
 impl Manifest {
-    async fn fetch(&self, store: &Store, to: &Path) -> Result<(), Error> {
+    async fn fetch(&self, store: &Store, to: &Path, is_wanted: fn(&File) -> bool) -> Result<(), Error> {
         for file in &self.files {
             // The store is not trusted: a file name in a manifest must not lead out of the target directory.
             if Path::new(&file.name).file_name() != Some(file.name.as_ref()) {
                 let reason = format!("it contains the invalid file name {:?}", file.name);
                 return Err(Error::Damaged { path: format!("the manifest of backup {}", self.id), reason });
             }
-            store.fetch(file, &to.join(&file.name)).await?;
+            if is_wanted(file) {
+                store.fetch(file, &to.join(&file.name)).await?;
+            }
         }
         Ok(())
+    }
+
+    /// Downloads all files, and returns the ring. That comes first, so that a wrong key wastes no download.
+    async fn fetch_all(
+        &self,
+        store: &Store,
+        to: &Path,
+        masters: &Masters,
+    ) -> Result<Option<Arc<Ring>>, Error> {
+        let ring = self.ring(store, masters).await?;
+        self.fetch(store, to, |_| true).await?;
+        Ok(ring)
     }
 
     fn shard_count(&self) -> u16 {
@@ -42,18 +57,24 @@ impl Manifest {
 ///
 /// # Errors
 ///
-/// The store or the disk fails. Missing and damaged files are not errors, but returned as problems.
-pub async fn verify(store: &Store, manifest: &Manifest, scratch: &Path) -> Result<Verified, Error> {
-    match manifest.fetch(store, scratch).await {
-        Ok(()) => {}
+/// The store or the disk fails, or `masters` cannot decrypt the backup. Missing and damaged files are not errors, but
+/// returned as problems.
+pub async fn verify(
+    store: &Store,
+    manifest: &Manifest,
+    scratch: &Path,
+    masters: &Masters,
+) -> Result<Verified, Error> {
+    let ring = match manifest.fetch_all(store, scratch, masters).await {
+        Ok(ring) => ring,
         // Finding damage is the purpose of this function, not a failure.
         Err(error @ (Error::Damaged { .. } | Error::Store(object_store::Error::NotFound { .. }))) => {
             return Ok(Verified { rows: 0, problems: vec![error.to_string()] });
         }
         Err(error) => return Err(error),
-    }
+    };
     let (path, shards) = (scratch.to_owned(), manifest.shard_count());
-    let read = tokio::task::spawn_blocking(move || scrub_checkpoint(&path, shards, None)).await;
+    let read = tokio::task::spawn_blocking(move || scrub_checkpoint(&path, shards, ring)).await;
     let read = read.map_err(|_| consensus::backup::Error::Panicked)??;
     let (mut rows, mut problems) = (0, Vec::new());
     for (ScrubbedShard { at, rows: found }, expected) in read.into_iter().zip(&manifest.shards) {
@@ -72,11 +93,23 @@ pub async fn verify(store: &Store, manifest: &Manifest, scratch: &Path) -> Resul
 }
 
 /// Creates the data directory of a node that founds a new cluster from a backup, and returns the node's identity.
+/// The keys of an encrypted backup are wrapped anew, by the first of `masters`.
 ///
 /// # Errors
 ///
-/// The directory is not empty, a file is missing or damaged, or the store or the disk fails.
-pub async fn restore(store: &Store, manifest: &Manifest, path: &Path, name: &str) -> Result<Identity, Error> {
+/// The directory is not empty, a file is missing or damaged, or the store or the disk fails. If `masters` cannot
+/// decrypt the backup, nothing is written.
+pub async fn restore(
+    store: &Store,
+    manifest: &Manifest,
+    path: &Path,
+    name: &str,
+    masters: &Masters,
+) -> Result<Identity, Error> {
+    let wrapped = match manifest.ring(store, masters).await? {
+        Some(ring) => Some(ring.wrap_for(masters).await?),
+        None => None,
+    };
     let identity = Identity {
         cluster: random::any(),
         node: consensus::new_node_id(),
@@ -86,9 +119,12 @@ pub async fn restore(store: &Store, manifest: &Manifest, path: &Path, name: &str
     };
     // The node announces its addresses when it starts.
     let member = Member { name: name.to_owned(), ..Member::default() };
-    let fill = async |state: &Path| manifest.fetch(store, state).await;
+    let fill = async |state: &Path| -> Result<(), Error> {
+        manifest.fetch(store, state, |file| !file.is_ring()).await?;
+        Ok(wrapped.as_ref().map_or(Ok(()), |wrapped| wrapped.save(state))?)
+    };
     let new = (identity.clone(), Relation::Successor);
-    consensus::backup::create_cluster(path, new, member, &keyring::Masters::default(), fill).await?;
+    consensus::backup::create_cluster(path, new, member, masters, fill).await?;
     Ok(identity)
 }
 
@@ -105,7 +141,7 @@ pub fn free_bytes(directory: &Path) -> Result<u64, Error> {
 
 #[cfg(test)]
 mod tests {
-    use std::{net::TcpListener, path::PathBuf, sync::Arc};
+    use std::{net::TcpListener, path::PathBuf};
 
     use bytes::Bytes;
     use consensus::{Node, NodeOptions, SystemClock, backup::Checkpoint};
@@ -113,7 +149,7 @@ mod tests {
     use ids::ShardId;
 
     use super::*;
-    use crate::{FORMAT, File, Source, Throttle, create};
+    use crate::{FORMAT, Source, Throttle, create};
 
     struct Files(PathBuf);
 
@@ -176,15 +212,16 @@ mod tests {
             create(&store, &files, describe(checkpoint), &Throttle::new(1 << 30)).await.unwrap();
         let blob = manifest.files.iter().find(|file| file.name.contains(".blob")).unwrap();
         assert!(blob.shared, "every backup would upload it again");
-        let verified = verify(&store, &manifest, &path("sound")).await.unwrap();
+        let masters = Masters::default();
+        let verified = verify(&store, &manifest, &path("sound"), &masters).await.unwrap();
         assert!(verified.problems.is_empty() && verified.rows > 10, "{verified:?}");
 
-        restore(&store, &manifest, &path("restored"), "new").await.unwrap();
+        restore(&store, &manifest, &path("restored"), "new", &masters).await.unwrap();
         let restored = scrub_checkpoint(&path("restored").join("state"), 1, None).unwrap().remove(0);
         assert_eq!(restored.rows.unwrap(), verified.rows);
 
         std::fs::write(path("store").join(&blob.path), "other").unwrap();
-        let problems = verify(&store, &manifest, &path("damaged")).await.unwrap().problems;
+        let problems = verify(&store, &manifest, &path("damaged"), &masters).await.unwrap().problems;
         assert!(problems.iter().any(|problem| problem.contains(&blob.name)), "{problems:?}");
     }
 }

@@ -71,13 +71,14 @@ impl Affected {
         data_dir: &Path,
         manifest: &backup::Manifest,
         (cluster, shards): (u128, u16),
+        ring: Option<Arc<Ring>>,
     ) -> anyhow::Result<Self> {
         Self {
             cause: "restore".to_owned(),
             cluster: format!("{cluster:032x}"),
             old_cluster: manifest.cluster.clone(),
             as_of: Some(manifest.created_at.clone()),
-            sessions: read_sessions(data_dir, shards, &BTreeSet::new(), None)?,
+            sessions: read_sessions(data_dir, shards, &BTreeSet::new(), ring)?,
             data_dir: data_dir.to_owned(),
         }
         .saved()

@@ -10,7 +10,7 @@ use anyhow::{Context as _, anyhow};
 use bytes::Bytes;
 use clap::{Args, Subcommand};
 use futures_util::{Stream, StreamExt as _};
-use keyring::Masters;
+use keyring::{Masters, Ring};
 use serde_json::{Value, json};
 
 use super::{
@@ -210,10 +210,11 @@ async fn restore(
             "this backup is not encrypted, so the new directory is not either until a node with [encryption] rewrites it",
         );
     }
-    let restoring = ::backup::restore(&store, &manifest, data_dir, name, masters);
+    let restoring = Box::pin(::backup::restore(&store, &manifest, data_dir, name, masters));
     let bar = progress::bytes("restoring", Some(manifest.bytes()));
     let identity = progress::show(bar, || store.transferred_bytes(), restoring).await?;
-    let affected = Affected::after_restore(data_dir, &manifest, (identity.cluster, identity.shards))?;
+    let ring = Ring::load(&data_dir.join("state"), masters).await?;
+    let affected = Affected::after_restore(data_dir, &manifest, (identity.cluster, identity.shards), ring)?;
     if output == Format::Json {
         json(&json!({"id": manifest.id, "created_at": manifest.created_at, "old_cluster": manifest.cluster,
             "cluster": format!("{:032x}", identity.cluster), "node": identity.node.0,
@@ -225,7 +226,7 @@ async fn restore(
             identity.node, identity.cluster
         ));
         affected.print(false);
-        let config = if manifest.is_encrypted() { " --config FILE-WITH-ENCRYPTION" } else { "" };
+        let config = if manifest.is_encrypted() { " --config FILE   # with [encryption]" } else { "" };
         line(format!("\nNext:\n  orchestra node --data-dir {directory} --name {name}{config}"));
     }
     affected.notify(notifier.as_ref()).await?;

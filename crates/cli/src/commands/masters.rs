@@ -1,4 +1,4 @@
-//! `--master`: the master keys of commands that read encrypted copies without a node.
+//! `--master`: the master keys of commands that read encrypted data without a node.
 
 use anyhow::anyhow;
 use clap::Args;
@@ -6,13 +6,13 @@ use keyring::Masters;
 
 #[derive(Debug, Args)]
 pub(crate) struct MasterArgs {
-    /// Master key that decrypts the data, written as in [encryption], such as file:PATH; may be repeated.
+    /// Master key that decrypts the data, written like `encryption.master`, such as file:PATH; may be repeated.
     #[arg(long, value_name = "KEY")]
     master: Vec<String>,
 }
 
 impl MasterArgs {
     pub(crate) fn masters(&self) -> anyhow::Result<Masters> {
-        server::masters(&self.master).map_err(|error| anyhow!("--master: {error}"))
+        server::config::masters(&self.master).map_err(|error| anyhow!("--master: {error}"))
     }
 }

@@ -4,10 +4,13 @@ use std::{path::PathBuf, process::ExitCode};
 
 use anyhow::bail;
 use clap::Args;
-use keyring::{Masters, Ring};
+use keyring::Ring;
 use serde_json::{Value, json};
 
-use super::affected::{Affected, WebhookArgs};
+use super::{
+    affected::{Affected, WebhookArgs},
+    masters::MasterArgs,
+};
 use crate::{
     output::{Format, json as print_json, line, table, text},
     progress,
@@ -30,9 +33,8 @@ pub(crate) struct RecoverArgs {
     /// Name of the node.
     #[arg(long, default_value = "node-0")]
     name: String,
-    /// Master key of encrypted survivors, written like `encryption.master`; may be repeated.
-    #[arg(long, value_name = "KEY")]
-    master: Vec<String>,
+    #[command(flatten)]
+    keys: MasterArgs,
     /// Accept that data may be lost. Without this flag, nothing is changed.
     #[arg(long)]
     i_accept_loss: bool,
@@ -51,8 +53,7 @@ pub(crate) async fn recover(args: RecoverArgs) -> anyhow::Result<ExitCode> {
         );
     }
     let notifier = args.webhook.notifier()?;
-    let masters = args.master.iter().map(|text| keyring::master(text)).collect::<Result<Vec<_>, _>>()?;
-    let masters = Masters::new(masters);
+    let masters = args.keys.masters()?;
     let bar = progress::time("reading the data of the survivors");
     let recovering = Box::pin(backup::recover(&args.data_dir, &args.from, &args.name, &masters));
     let report = progress::show(bar, || 0, recovering).await?;

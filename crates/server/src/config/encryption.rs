@@ -1,12 +1,15 @@
 //! `[encryption]`: the master key of a node, and the rotation of its data keys.
 
-use keyring::Masters;
+use std::sync::Arc;
+
+use keyring::{Master, Masters};
 use serde::{Deserialize, Serialize};
 
 use super::Config;
 
 const ROTATE_EVERY_DEFAULT: &str = "30d";
 const REWRITE_MIB_MAX: u64 = 100_000;
+const RECIPIENTS_MAX: usize = 8;
 
 /// Encryption of the data directory. Once a node has started with it, it cannot be turned off for that directory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -19,6 +22,9 @@ pub struct Encryption {
     /// Master keys that may still wrap the data keys. The node replaces them with `master` when it starts.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub former_masters: Vec<String>,
+    /// Up to 8 further master keys, each of which can decrypt the node's backups and archived sessions.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub recipients: Vec<String>,
     /// The age at which a data key is replaced, such as `7d`, or `off`. Default: `30d`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rotate_every: Option<String>,
@@ -31,6 +37,19 @@ fn default_rewrite_mib() -> u64 {
     16
 }
 
+fn master(text: &str) -> Result<Arc<dyn Master>, String> {
+    keyring::master(text).map_err(|error| error.to_string())
+}
+
+/// The master keys of a command line, each written like `encryption.master`. Nothing is read or asked yet.
+///
+/// # Errors
+///
+/// A text does not name a master key.
+pub fn masters(texts: &[String]) -> Result<Masters, String> {
+    texts.iter().map(|text| master(text)).collect::<Result<Vec<_>, _>>().map(Masters::new)
+}
+
 impl Config {
     /// The master keys of the node; none without `[encryption]`. Nothing is read or asked yet.
     ///
@@ -40,15 +59,29 @@ impl Config {
     pub fn masters(&self) -> Result<Masters, String> {
         let Some(encryption) = &self.encryption else { return Ok(Masters::default()) };
         let former = encryption.former_masters.iter().map(|text| ("former_masters", text));
-        let masters = std::iter::once(("master", &encryption.master)).chain(former).map(|(setting, text)| {
-            keyring::master(text).map_err(|error| format!("encryption.{setting}: {error}"))
-        });
+        let masters = std::iter::once(("master", &encryption.master))
+            .chain(former)
+            .map(|(setting, text)| master(text).map_err(|error| format!("encryption.{setting}: {error}")));
         masters.collect::<Result<Vec<_>, _>>().map(Masters::new)
+    }
+
+    /// The further master keys of backups and the archive, each on its own.
+    pub(crate) fn recipients(&self) -> Result<Vec<Masters>, String> {
+        let Some(Encryption { recipients, .. }) = &self.encryption else { return Ok(Vec::new()) };
+        if recipients.len() > RECIPIENTS_MAX {
+            return Err(format!(
+                "encryption.recipients: expected up to {RECIPIENTS_MAX}, found {}",
+                recipients.len()
+            ));
+        }
+        let parsed: Result<Vec<_>, _> = recipients.chunks(1).map(masters).collect();
+        parsed.map_err(|error| format!("encryption.recipients: {error}"))
     }
 
     /// Checks `[encryption]`, and converts it.
     pub(crate) fn encryption_options(&self) -> Result<consensus::encryption::Options, String> {
         let Some(encryption) = &self.encryption else { return Ok(consensus::encryption::Options::off()) };
+        self.recipients()?;
         let rate = encryption.rewrite_mib_per_second;
         if !(1..=REWRITE_MIB_MAX).contains(&rate) {
             return Err(format!(
@@ -78,6 +111,7 @@ mod tests {
         for (lines, expected) in [
             ("master = \"c2VjcmV0\"", "encryption.master: "),
             ("master = \"file:k\"\nformer_masters = [\"file:\"]", "encryption.former_masters: "),
+            ("master = \"file:k\"\nrecipients = [\"c2VjcmV0\"]", "encryption.recipients: "),
             ("master = \"file:k\"\nrotate_every = \"30\"", "encryption.rotate_every: expected"),
             ("master = \"file:k\"\nrewrite_mib_per_second = 0", "must be 1 to 100000; found 0"),
         ] {

@@ -50,7 +50,7 @@ pub use backup::Backup;
 pub use cache::{Cache, RoleCache};
 pub use capacity::Capacity;
 pub use draft::Origins;
-pub use encryption::Encryption;
+pub use encryption::{Encryption, masters};
 pub use evaluation::Evaluation;
 pub use http::Http;
 pub use kind::FileKind;
