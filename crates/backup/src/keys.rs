@@ -60,7 +60,8 @@ impl Manifest {
     /// The ring of the backup; `None` if it is not encrypted. One intact copy that `masters` can unwrap is enough.
     pub(crate) async fn ring(&self, store: &Store, masters: &Masters) -> Result<Option<Arc<Ring>>, Error> {
         let (mut copies, mut failure) = (Vec::new(), None);
-        for file in self.files.iter().filter(|file| file.is_ring()) {
+        let files: Vec<&File> = self.files.iter().filter(|file| file.is_ring()).collect();
+        for file in files {
             match read(store, file).await {
                 Ok(wrapped) => copies.push(wrapped),
                 Err(error) => failure = failure.or(Some(error)),

@@ -10,7 +10,7 @@ use ids::RegionId;
 use keyring::{Masters, Ring};
 use storage::Identity;
 
-use crate::{Error, File, Manifest, Shard, Store};
+use crate::{Error, Manifest, Shard, Store};
 
 /// Result of verifying a backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -22,14 +22,14 @@ pub struct Verified {
 }
 
 impl Manifest {
-    async fn fetch(&self, store: &Store, to: &Path, is_wanted: fn(&File) -> bool) -> Result<(), Error> {
+    async fn fetch(&self, store: &Store, to: &Path, with_rings: bool) -> Result<(), Error> {
         for file in &self.files {
             // The store is not trusted: a file name in a manifest must not lead out of the target directory.
             if Path::new(&file.name).file_name() != Some(file.name.as_ref()) {
                 let reason = format!("it contains the invalid file name {:?}", file.name);
                 return Err(Error::Damaged { path: format!("the manifest of backup {}", self.id), reason });
             }
-            if is_wanted(file) {
+            if with_rings || !file.is_ring() {
                 store.fetch(file, &to.join(&file.name)).await?;
             }
         }
@@ -44,7 +44,7 @@ impl Manifest {
         masters: &Masters,
     ) -> Result<Option<Arc<Ring>>, Error> {
         let ring = self.ring(store, masters).await?;
-        self.fetch(store, to, |_| true).await?;
+        self.fetch(store, to, true).await?;
         Ok(ring)
     }
 
@@ -120,7 +120,8 @@ pub async fn restore(
     // The node announces its addresses when it starts.
     let member = Member { name: name.to_owned(), ..Member::default() };
     let fill = async |state: &Path| -> Result<(), Error> {
-        manifest.fetch(store, state, |file| !file.is_ring()).await?;
+        // Without the rings of the backup: only the new master key is to open the directory.
+        manifest.fetch(store, state, false).await?;
         Ok(wrapped.as_ref().map_or(Ok(()), |wrapped| wrapped.save(state))?)
     };
     let new = (identity.clone(), Relation::Successor);
@@ -149,7 +150,7 @@ mod tests {
     use ids::ShardId;
 
     use super::*;
-    use crate::{FORMAT, Source, Throttle, create};
+    use crate::{FORMAT, File, Source, Throttle, create};
 
     struct Files(PathBuf);
 

@@ -33,6 +33,8 @@ const WRAPPED_BYTES_MAX: usize = 2_048;
 
 /// A ring, and its wrapped form as JSON.
 type OwnRing = Option<(Arc<Ring>, Vec<u8>)>;
+/// A ring, or when it could not be unwrapped.
+type Unwrapped = Result<Arc<Ring>, Instant>;
 
 /// A [`SharedStore`] that encrypts the values of another one.
 #[derive(Debug)]
@@ -49,8 +51,8 @@ pub struct EncryptedStore {
 #[derive(Debug)]
 struct Rings {
     masters: Masters,
-    /// By wrapped form: the ring, or when it could not be unwrapped.
-    known: Mutex<HashMap<Vec<u8>, Result<Arc<Ring>, Instant>>>,
+    /// By their wrapped form.
+    known: Mutex<HashMap<Vec<u8>, Unwrapped>>,
 }
 
 impl EncryptedStore {
@@ -80,7 +82,7 @@ impl EncryptedStore {
 }
 
 impl Rings {
-    fn get(&self, wrapped: &[u8]) -> Option<Result<Arc<Ring>, Instant>> {
+    fn get(&self, wrapped: &[u8]) -> Option<Unwrapped> {
         let known = self.known.lock().unwrap_or_else(PoisonError::into_inner).get(wrapped).cloned();
         known.filter(|known| !matches!(known, Err(at) if at.elapsed() >= RETRY_AFTER))
     }

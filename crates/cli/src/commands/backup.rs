@@ -206,9 +206,7 @@ async fn restore(
     let notifier = webhook.notifier()?;
     let (store, manifest) = which.open_trusted().await?;
     if !masters.is_empty() && !manifest.is_encrypted() {
-        warn(
-            "this backup is not encrypted, so the new directory is not either until a node with [encryption] rewrites it",
-        );
+        warn("the backup is not encrypted, nor is its copy until a node with [encryption] rewrites it");
     }
     let restoring = Box::pin(::backup::restore(&store, &manifest, data_dir, name, masters));
     let bar = progress::bytes("restoring", Some(manifest.bytes()));
