@@ -5,18 +5,22 @@ use std::{
     process::ExitCode,
 };
 
-use ::backup::{Manifest, Source, Store, Throttle};
-use anyhow::Context as _;
+use ::backup::{Manifest, Signer, SigningKey, Source, Store, Throttle};
+use anyhow::{Context as _, anyhow};
 use bytes::Bytes;
 use clap::{Args, Subcommand};
 use futures_util::{Stream, StreamExt as _};
+use keyring::{Masters, Ring};
 use serde_json::{Value, json};
 
-use super::affected::{Affected, WebhookArgs};
+use super::{
+    affected::{Affected, WebhookArgs},
+    masters::MasterArgs,
+};
 use crate::{
     Remote,
     client::{Client, checked},
-    output::{Format, json, line, table, text},
+    output::{Format, json, line, table, text, warn},
     progress,
 };
 
@@ -35,6 +39,9 @@ pub(crate) enum Command {
         /// Maximum rate in MiB per second, to leave disk and network capacity for clients.
         #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u64).range(1..=100_000))]
         mib_per_second: u64,
+        /// Environment variable with an Ed25519 private key in PEM, which signs the manifest.
+        #[arg(long, value_name = "NAME")]
+        signing_key_env: Option<String>,
         #[command(flatten)]
         remote: Remote,
     },
@@ -52,6 +59,8 @@ pub(crate) enum Command {
     Verify {
         #[command(flatten)]
         which: Which,
+        #[command(flatten)]
+        keys: MasterArgs,
         /// Output format.
         #[arg(long, value_enum, default_value_t = Format::Table)]
         output: Format,
@@ -64,10 +73,13 @@ pub(crate) enum Command {
     /// Restore a backup into a new data directory, for the first node of a new cluster.
     ///
     /// Start it with `orchestra node --data-dir DIR`. Further nodes can join it, so the new cluster may have any
-    /// size. Lists the sessions that were unfinished when the backup was taken.
+    /// size. Lists the sessions that were unfinished when the backup was taken. The first --master is the one that
+    /// the new node needs.
     Restore {
         #[command(flatten)]
         which: Which,
+        #[command(flatten)]
+        keys: MasterArgs,
         /// Data directory; must be new or empty.
         #[arg(long)]
         data_dir: PathBuf,
@@ -101,22 +113,76 @@ pub(crate) struct Which {
     /// Id of the backup; by default the newest.
     #[arg(long)]
     id: Option<String>,
+    /// Accept only a manifest that is signed for this Ed25519 public key in PEM; may be repeated. A signed backup
+    /// needs it.
+    #[arg(long, value_name = "FILE")]
+    signer: Vec<PathBuf>,
+    /// Do not check the signature of the manifest.
+    #[arg(long, conflicts_with = "signer")]
+    insecure_manifest: bool,
+}
+
+impl Which {
+    /// Opens the store, and reads the manifest, which is not to be trusted yet.
+    async fn open(&self) -> anyhow::Result<(Store, Manifest)> {
+        let store = Store::open(&self.from)?;
+        let manifest = store.choose(self.id.as_deref()).await?;
+        Ok((store, manifest))
+    }
+
+    /// Why the signature of a manifest is not good enough, if it is not.
+    fn distrust(&self, manifest: &Manifest) -> anyhow::Result<Option<String>> {
+        if self.insecure_manifest {
+            return Ok(None);
+        }
+        if self.signer.is_empty() && manifest.signature.signer().is_some() {
+            let id = &manifest.id;
+            return Err(anyhow!(
+                "backup {id} is signed: name its public key with --signer, or add --insecure-manifest"
+            ));
+        }
+        let read = |path: &PathBuf| -> anyhow::Result<Signer> {
+            let place = format!("--signer {}", path.display());
+            let pem = std::fs::read_to_string(path).with_context(|| place.clone())?;
+            pem.parse::<Signer>().map_err(|reason| anyhow!("{place}: {reason}"))
+        };
+        let signers = self.signer.iter().map(read).collect::<anyhow::Result<Vec<_>>>()?;
+        Ok(manifest.check_signature(&signers).err().map(|error| error.to_string()))
+    }
+
+    /// Like [`Which::open`], and checks the signature.
+    async fn open_trusted(&self) -> anyhow::Result<(Store, Manifest)> {
+        let (store, manifest) = self.open().await?;
+        match self.distrust(&manifest)? {
+            None => Ok((store, manifest)),
+            Some(problem) => {
+                Err(anyhow!("{problem}; choose another with --id, or accept it with --insecure-manifest"))
+            }
+        }
+    }
+}
+
+fn read_signing_key(variable: &str) -> anyhow::Result<SigningKey> {
+    let pem = server::Secret::from_env(variable).read();
+    let key = pem.and_then(|pem| pem.parse::<SigningKey>().map_err(str::to_owned));
+    key.map_err(|reason| anyhow!("--signing-key-env: {reason}"))
 }
 
 pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
-        Command::Create { to, keep, mib_per_second, remote } => {
-            create(&to, keep, &Throttle::new(mib_per_second << 20), &remote).await
+        Command::Create { to, keep, mib_per_second, signing_key_env, remote } => {
+            let signing_key = signing_key_env.as_deref().map(read_signing_key).transpose()?;
+            create((&to, signing_key), keep, &Throttle::new(mib_per_second << 20), &remote).await
         }
         Command::List { from, output } => list(&from, output).await,
-        Command::Verify { which, output } => verify(&which, output).await,
+        Command::Verify { which, keys, output } => verify(&which, &keys.masters()?, output).await,
         Command::Config { which } => {
-            let manifest = Store::open(&which.from)?.choose(which.id.as_deref()).await?;
+            let (_, manifest) = which.open_trusted().await?;
             line(server::Config::from_backup(&manifest.config).context("cannot print the configuration")?);
             Ok(ExitCode::SUCCESS)
         }
-        Command::Restore { which, data_dir, name, webhook, output } => {
-            restore(&which, (&data_dir, &name), &webhook, output).await
+        Command::Restore { which, keys, data_dir, name, webhook, output } => {
+            restore(&which, &keys.masters()?, (&data_dir, &name), &webhook, output).await
         }
         Command::Affected { data_dir, webhook, output } => {
             let (notifier, affected) = (webhook.notifier()?, Affected::load(&data_dir)?);
@@ -132,16 +198,21 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
 
 async fn restore(
     which: &Which,
+    masters: &Masters,
     (data_dir, name): (&Path, &str),
     webhook: &WebhookArgs,
     output: Format,
 ) -> anyhow::Result<ExitCode> {
-    let (notifier, store) = (webhook.notifier()?, Store::open(&which.from)?);
-    let manifest = store.choose(which.id.as_deref()).await?;
-    let restoring = ::backup::restore(&store, &manifest, data_dir, name);
+    let notifier = webhook.notifier()?;
+    let (store, manifest) = which.open_trusted().await?;
+    if !masters.is_empty() && !manifest.is_encrypted() {
+        warn("the backup is not encrypted, nor is its copy until a node with [encryption] rewrites it");
+    }
+    let restoring = Box::pin(::backup::restore(&store, &manifest, data_dir, name, masters));
     let bar = progress::bytes("restoring", Some(manifest.bytes()));
     let identity = progress::show(bar, || store.transferred_bytes(), restoring).await?;
-    let affected = Affected::after_restore(data_dir, &manifest, (identity.cluster, identity.shards))?;
+    let ring = Ring::load(&data_dir.join("state"), masters).await?;
+    let affected = Affected::after_restore(data_dir, &manifest, (identity.cluster, identity.shards), ring)?;
     if output == Format::Json {
         json(&json!({"id": manifest.id, "created_at": manifest.created_at, "old_cluster": manifest.cluster,
             "cluster": format!("{:032x}", identity.cluster), "node": identity.node.0,
@@ -153,7 +224,8 @@ async fn restore(
             identity.node, identity.cluster
         ));
         affected.print(false);
-        line(format!("\nNext:\n  orchestra node --data-dir {directory} --name {name}"));
+        let config = if manifest.is_encrypted() { " --config FILE   # with [encryption]" } else { "" };
+        line(format!("\nNext:\n  orchestra node --data-dir {directory} --name {name}{config}"));
     }
     affected.notify(notifier.as_ref()).await?;
     Ok(ExitCode::SUCCESS)
@@ -178,12 +250,21 @@ impl Source for NodeCheckpoint<'_> {
     }
 }
 
-async fn create(to: &str, keep: Option<usize>, pace: &Throttle, remote: &Remote) -> anyhow::Result<ExitCode> {
-    let store = Store::open(to)?;
+async fn create(
+    (to, signing_key): (&str, Option<SigningKey>),
+    keep: Option<usize>,
+    pace: &Throttle,
+    remote: &Remote,
+) -> anyhow::Result<ExitCode> {
+    let is_signed = signing_key.is_some();
+    let store = Store::open(to)?.signing(signing_key);
     let client = remote.client()?;
     let begun = client.call(&api::backups::CREATE).bytes("application/json", "{}").send().await?;
     let manifest: Manifest =
         serde_json::from_value(begun.json).context("cannot read the node's checkpoint")?;
+    if !is_signed && manifest.config["backup"]["signing_key_env"].is_string() {
+        warn("the cluster signs its own backups, but this one is unsigned: add --signing-key-env");
+    }
     let id = manifest.id.clone();
     let node = NodeCheckpoint { client: &client, id: &id };
     let copying = ::backup::create(&store, &node, manifest, pace);
@@ -224,7 +305,8 @@ async fn list(from: &str, output: Format) -> anyhow::Result<ExitCode> {
     let manifests = Store::open(from)?.manifests().await?;
     let shown = |of: &Manifest| {
         json!({"id": of.id, "created_at": of.created_at, "cluster": of.cluster, "bytes": of.bytes(),
-            "version": of.version})
+            "version": of.version, "encrypted": of.is_encrypted(),
+            "signer": of.signature.signer().map(ToString::to_string)})
     };
     let all: Vec<Value> = manifests.iter().map(shown).collect();
     match output {
@@ -244,13 +326,17 @@ async fn list(from: &str, output: Format) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-async fn verify(which: &Which, output: Format) -> anyhow::Result<ExitCode> {
-    let store = Store::open(&which.from)?;
-    let manifest = store.choose(which.id.as_deref()).await?;
-    let scratch = tempfile::tempdir().context("cannot create a temporary directory")?;
-    let verifying = ::backup::verify(&store, &manifest, scratch.path());
-    let bar = progress::bytes("reading", Some(manifest.bytes()));
-    let verified = progress::show(bar, || store.transferred_bytes(), verifying).await?;
+async fn verify(which: &Which, masters: &Masters, output: Format) -> anyhow::Result<ExitCode> {
+    let (store, manifest) = which.open().await?;
+    let verified = match which.distrust(&manifest)? {
+        Some(problem) => ::backup::Verified { rows: 0, problems: vec![problem] },
+        None => {
+            let scratch = tempfile::tempdir().context("cannot create a temporary directory")?;
+            let verifying = ::backup::verify(&store, &manifest, scratch.path(), masters);
+            let bar = progress::bytes("reading", Some(manifest.bytes()));
+            progress::show(bar, || store.transferred_bytes(), verifying).await?
+        }
+    };
     let good = verified.problems.is_empty();
     match output {
         Format::Json => json(&json!({"id": manifest.id, "good": good, "rows": verified.rows,

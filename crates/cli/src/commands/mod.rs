@@ -21,6 +21,7 @@ pub(crate) mod inbox;
 mod inputs;
 pub(crate) mod keys;
 pub(crate) mod lock;
+mod masters;
 mod mcp_servers;
 pub(crate) mod memory;
 mod memory_import;
