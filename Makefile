@@ -116,6 +116,11 @@ s3-test: build ## Installs SeaweedFS (200 MB), and runs backup, restore and arch
 	  BINARY="$(abspath $(TARGET))/debug/orchestra" WEED="$$weed" PYTHONPATH=crates/testkit/python \
 	  python3 -B crates/cli/s3-test/test_s3.py --verbose
 
+secrets-test: build ## Installs Vault and moto (600 MB), and runs nodes whose secrets and master keys are there. Needs micromamba.
+	programs=$$(deploy/dev/secret-stores.sh "$(abspath $(TARGET))") && \
+	  BINARY="$(abspath $(TARGET))/debug/orchestra" PROGRAMS="$$programs" PYTHONPATH=crates/testkit/python \
+	  python3 -B crates/cli/secrets-test/test_secrets.py --verbose
+
 sim: ## Simulates takeovers between regions in virtual time, with 10,000 seeds.
 	SEEDS=10000 cargo test --locked -p geo --test it -- --nocapture
 
@@ -242,5 +247,5 @@ bench-memory: setup ## Compares agent memory with that of OrKa, which needs an e
 .PHONY: help setup build release dist dist-test demo cluster regions test reference docs-test ui-test api-test \
   sdk-test deploy-test compat-test chart-test manifests kube-test model-test balancer-test s3-test sim fuzz lint fix \
   crash cluster-test soak chaos-suite redis-suite region-suite majority dr-drill sizes long-history mutants \
-  vendor-chaos bench bench-regions bench-previous load bench-peers bench-queues bench-memory \
+  secrets-test vendor-chaos bench bench-regions bench-previous load bench-peers bench-queues bench-memory \
   key-rotation bench-encryption

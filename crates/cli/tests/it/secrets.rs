@@ -8,9 +8,11 @@ use std::{
 };
 
 use axum::{body::Bytes, http::StatusCode};
+use base64::{Engine as _, prelude::BASE64_STANDARD};
 use serde_json::json;
+use testkit::wait_until;
 
-use crate::fixture::Fixture;
+use crate::fixture::{Fixture, TIMEOUT};
 
 const CANARIES: [&str; 6] = [
     "canary-key-in-env-4711",
@@ -182,4 +184,101 @@ async fn a_key_in_a_file_is_read_again_for_each_use() {
         node.until(&id, &["failed"]).await;
         assert_eq!(received.try_recv().unwrap(), format!("Bearer {key}"));
     }
+}
+
+/// Starts a vendor that refuses every request and repeats its key, in base64 too.
+async fn key_repeating_vendor() -> (SocketAddr, Arc<Mutex<Vec<String>>>) {
+    let keys: Arc<Mutex<Vec<String>>> = Arc::default();
+    let received = Arc::clone(&keys);
+    let refuse = move |headers: axum::http::HeaderMap| async move {
+        let key = headers["authorization"].to_str().unwrap().trim_start_matches("Bearer ").to_owned();
+        let message = format!("you sent {key}, which is {}", BASE64_STANDARD.encode(&key));
+        received.lock().unwrap().push(key);
+        (StatusCode::BAD_REQUEST, json!({"error": {"message": message}}).to_string())
+    };
+    (serve(axum::Router::new().fallback(refuse)).await, keys)
+}
+
+async fn node_with_key(vendor: SocketAddr, key: &str, extra: &str, env: &[(String, String)]) -> Fixture {
+    let provider = format!(
+        "[providers.keyed]\nwire = 'openai'\nbase_url = 'http://{vendor}/v1/'\napi_key_env = '{key}'\n{extra}"
+    );
+    Fixture::with_table("roles", "keyed = [\"keyed/m\"]\n", &provider, env).await
+}
+
+async fn start_keyed_call(node: &Fixture) -> String {
+    let workflow = json!({"name": "w", "retry": {"max_attempts": 1}, "steps": [
+        {"id": "a", "agent": {"role": "keyed", "prompt": "p"}}]});
+    node.start_inline(&workflow, &json!(null)).await
+}
+
+/// Makes a call, and returns the key that the vendor has got.
+async fn key_of_a_call(node: &Fixture, keys: &Mutex<Vec<String>>) -> String {
+    let id = start_keyed_call(node).await;
+    node.until(&id, &["failed"]).await;
+    keys.lock().unwrap().last().unwrap().clone()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_key_is_replaced_at_its_instant() {
+    let (vendor, keys) = key_repeating_vendor().await;
+    let date = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&date, "2999-01-01").unwrap();
+    let env = [
+        ("TEST_API_KEY", "the-old-key"),
+        ("TEST_API_KEY_NEW", "the-new-key"),
+        ("TEST_KEY_ROTATION_DATE_FILE", date.path().to_str().unwrap()),
+    ];
+    let env = env.map(|(name, value)| (name.to_owned(), value.to_owned()));
+    let node = node_with_key(vendor, "TEST_API_KEY", "", &env).await;
+    assert_eq!(key_of_a_call(&node, &keys).await, "the-old-key");
+
+    let instant = jiff::Timestamp::from_second(jiff::Timestamp::now().as_second() + 2).unwrap();
+    fs::write(&date, instant.to_string()).unwrap();
+    let is_new = async || (key_of_a_call(&node, &keys).await == "the-new-key").then_some(());
+    wait_until("the new key", TIMEOUT, is_new).await.unwrap();
+    assert!(jiff::Timestamp::now() >= instant, "the new key was used too early");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_step_waits_for_the_store_of_its_key_and_follows_a_rotation() {
+    let stored: Arc<Mutex<Option<&str>>> = Arc::default();
+    let current = Arc::clone(&stored);
+    let answer = move || {
+        let key = *current.lock().unwrap();
+        std::future::ready(match key {
+            Some(key) => (StatusCode::OK, json!({"data": {"data": {"key": key}}}).to_string()),
+            None => (StatusCode::SERVICE_UNAVAILABLE, json!({"errors": ["Vault is sealed"]}).to_string()),
+        })
+    };
+    let vault = serve(axum::Router::new().fallback(answer)).await;
+    let (vendor, keys) = key_repeating_vendor().await;
+    let extra = format!("[secrets]\nrefresh_seconds = 1\n[secrets.vault]\nurl = 'http://{vault}'\n");
+    let env = [("VAULT_TOKEN", CANARIES[3]), ("ORCHESTRA_LOG", "debug")];
+    let env = env.map(|(name, value)| (name.to_owned(), value.to_owned()));
+    let node = node_with_key(vendor, "secret://vault/kv/app#key", &extra, &env).await;
+
+    let id = start_keyed_call(&node).await;
+    let events = async || node.get(&format!("/v1/sessions/{id}/events")).await.1.to_string();
+    let deferred = async || Some(events().await).filter(|events| events.contains("step_deferred"));
+    let seen = wait_until("the step to be deferred", TIMEOUT, deferred).await.unwrap();
+    assert!(seen.contains("secret_store_unavailable") && seen.contains("Vault is sealed"), "{seen}");
+    assert!(keys.lock().unwrap().is_empty());
+
+    // The step still has its only attempt.
+    *stored.lock().unwrap() = Some(CANARIES[0]);
+    let session = node.until(&id, &["failed"]).await;
+    let message = session["error"]["message"].as_str().unwrap();
+    assert!(message.contains("you sent [redacted], which is [redacted]"), "{message}");
+    assert_eq!(keys.lock().unwrap()[0], CANARIES[0]);
+
+    *stored.lock().unwrap() = Some(CANARIES[1]);
+    let is_new = async || (key_of_a_call(&node, &keys).await == CANARIES[1]).then_some(());
+    wait_until("the new key", TIMEOUT, is_new).await.unwrap();
+
+    let Fixture { node, temp, .. } = node;
+    assert_eq!(node.stop(TIMEOUT).await.unwrap(), Some(0));
+    let mut found = Vec::new();
+    grep(temp.path(), &mut found);
+    assert!(found.is_empty(), "{found:?}");
 }

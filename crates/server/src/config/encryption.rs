@@ -17,7 +17,7 @@ const RECIPIENTS_MAX: usize = 8;
 #[serde(deny_unknown_fields)]
 pub struct Encryption {
     /// The master key, which wraps the node's data keys: `file:PATH` for a file that `orchestra keys generate` has
-    /// written.
+    /// written, `vault:MOUNT/KEY` for a key of Vault's transit engine, or `kms:aws:KEY` for one of AWS KMS.
     pub master: String,
     /// Master keys that may still wrap the data keys. The node replaces them with `master` when it starts.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -38,7 +38,7 @@ fn default_rewrite_mib() -> u64 {
 }
 
 fn master(text: &str) -> Result<Arc<dyn Master>, String> {
-    keyring::master(text).map_err(|error| error.to_string())
+    secrets::master(text).map_err(|error| error.to_string())
 }
 
 /// The master keys of a command line, each written like `encryption.master`. Nothing is read or asked yet.

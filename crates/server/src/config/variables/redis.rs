@@ -64,6 +64,11 @@ fn cluster_url(environment: &Environment, base: Option<&str>) -> Result<Option<S
         (Some(other), _) => return Err(format!("ignoring {ENABLED}={other:?}: expected true or false")),
         (None, Some(_)) => return Err(format!("ignoring {NODES}: it needs {ENABLED}=true")),
     };
+    if base.is_some_and(secrets::is_reference) {
+        return Err(format!(
+            "ignoring {NODES}: REDIS_URL is a reference, so list the nodes in the URL behind it"
+        ));
+    }
     let (scheme, rest) = base.and_then(|url| url.split_once("://")).unwrap_or(("redis", ""));
     let protocol = scheme.split_once('+').map_or(scheme, |(protocol, _)| protocol);
     let authority = rest.split_once('/').map_or(rest, |(authority, _)| authority);
