@@ -165,7 +165,7 @@ pub async fn create_cluster<E: From<Error>>(
     std::fs::create_dir(&state).map_err(Error::Io)?;
     fill(&state).await?;
     let ring = Ring::load(&state, masters).await.map_err(|error| Error::Storage(error.into()))?;
-    initialize(path, (&state, ring), (identity, relation), member).await.map_err(E::from)
+    initialize(path, (state.as_path(), ring), (identity, relation), member).await.map_err(E::from)
 }
 
 /// Makes whoever holds a shard its owner.

@@ -1,8 +1,8 @@
 //! Encryption at rest: data keys that seal values, and master keys that wrap them.
 //!
-//! A [`Key`] seals a value with AES-256-GCM-SIV, and binds it to a context, such as the key of its row. A [`Ring`] holds
-//! the data keys of a directory, and is stored there, wrapped by a [`Master`]. Rotating the master key therefore touches
-//! no data.
+//! A [`Key`] seals a value with AES-256-GCM-SIV, and binds it to a context, such as the key of its row. A [`Ring`]
+//! holds the data keys of a directory, and is stored there, wrapped by a [`Master`]. Rotating the master key therefore
+//! touches no data.
 //!
 //! - **Invariant:** a data key is durable before it seals anything.
 //! - **Invariant:** a ring is replaced only by one that its master key has been seen to unwrap.

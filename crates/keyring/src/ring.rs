@@ -276,7 +276,7 @@ impl Ring {
         self.change(add).await
     }
 
-    /// Destroys the keys before this one, and records that no plaintext is left. No stored value may need them any more.
+    /// Destroys the keys before this one, and records that no plaintext is left. No stored value may still need them.
     ///
     /// # Errors
     ///

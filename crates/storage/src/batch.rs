@@ -100,7 +100,7 @@ impl Read for Batch<'_> {
         let hash = |bytes: &[u8]| RowDigest::row(&full[self.prefix.len()..], bytes);
         let read = match self.db.db.get_pinned(&full) {
             Ok(Some(bytes)) => {
-                decode(self.db.ring(), (key, &full), &bytes).map(|(row, record)| Some((row, hash(&record))))
+                decode(self.db.ring(), key, &full, &bytes).map(|(row, record)| Some((row, hash(&record))))
             }
             Ok(None) => Ok(None),
             Err(error) => Err(error.into()),

@@ -20,7 +20,8 @@ use crate::{
 /// The row that is stored under a key, whose encoding with its prefix is `full`. Returns its record too.
 pub(crate) fn decode<'a>(
     ring: Option<&Ring>,
-    (key, full): (&Key, &[u8]),
+    key: &Key,
+    full: &[u8],
     stored: &'a [u8],
 ) -> Result<(Row, Cow<'a, [u8]>), Error> {
     let record = open_row(ring, full, stored)?;
@@ -84,7 +85,7 @@ pub(crate) fn decode_stored_key(bytes: &[u8]) -> Result<Key, Error> {
 
 fn decode_stored(ring: Option<&Ring>, full: &[u8], value: &[u8]) -> Result<(Key, Row), Error> {
     let key = decode_stored_key(full)?;
-    let (row, _) = decode(ring, (&key, full), value)?;
+    let (row, _) = decode(ring, &key, full, value)?;
     Ok((key, row))
 }
 

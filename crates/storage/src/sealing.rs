@@ -1,7 +1,7 @@
 //! Encryption of rows and log entries, just above the databases: digests, snapshots and Raft see plaintext.
 //!
-//! A value is bound to its key in the database, which for a row includes shard and incarnation. Keys, applied positions,
-//! digests, votes and node metadata are not encrypted.
+//! A value is bound to its key in the database, which for a row includes shard and incarnation. Keys, applied
+//! positions, digests, votes and node metadata are not encrypted.
 
 use std::{borrow::Cow, path::Path};
 

@@ -75,7 +75,7 @@ impl Read for View<'_> {
         }
         let full = keys::stored_key(self.prefix, key);
         match self.snapshot.get_pinned(&full) {
-            Ok(Some(bytes)) => match decode(self.ring, (key, &full), &bytes) {
+            Ok(Some(bytes)) => match decode(self.ring, key, &full, &bytes) {
                 Ok((row, record)) => {
                     self.memory.read().cache_catalog_row(key, &row, &record, self.version);
                     Some(row)
@@ -151,7 +151,7 @@ impl Read for Latest<'_> {
             (self.db.db.get_pinned(&full), full)
         });
         match read {
-            Ok(Some(bytes)) => match decode(self.db.ring(), (key, &full), &bytes) {
+            Ok(Some(bytes)) => match decode(self.db.ring(), key, &full, &bytes) {
                 Ok((row, record)) => {
                     self.memory.read().cache_catalog_row(key, &row, &record, version);
                     Some(row)
