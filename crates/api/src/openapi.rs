@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use crate::{
     approvals, audit, backups, budgets, cache, calls, cluster, conversations, doctor,
     endpoint::{Describe, Schemas},
-    events, health, history, memory,
+    events, health, history, keys, memory,
     operations::{Operation, Placement},
     queues, router, schedules, sessions, slos, standby, stream, system, tenants, workflows,
 };
@@ -37,6 +37,7 @@ const RESOURCES: &[(&str, &[&dyn Describe])] = &[
     ("Cache", cache::ENDPOINTS),
     ("Service levels", slos::ENDPOINTS),
     ("Clusters", cluster::ENDPOINTS),
+    ("Encryption", keys::ENDPOINTS),
     ("Doctor", doctor::ENDPOINTS),
     ("Audit log", audit::ENDPOINTS),
     ("Backups", backups::ENDPOINTS),

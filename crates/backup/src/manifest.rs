@@ -2,8 +2,12 @@
 
 use serde::{Deserialize, Serialize};
 
-/// Format version of manifests. Newer ones are rejected.
-pub const FORMAT: u32 = 1;
+use crate::Signature;
+
+/// The newest format version of manifests, which encrypted backups have. Newer ones are rejected.
+pub const FORMAT: u32 = 2;
+/// Format version of backups that are not encrypted, so that release 0.3 restores them.
+pub const PLAIN_FORMAT: u32 = 1;
 
 /// Contents of a backup. Later versions may add fields within the same format; unknown ones are ignored.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,6 +32,9 @@ pub struct Manifest {
     pub files: Vec<File>,
     /// Configuration of the node. It contains no secrets: no configuration does.
     pub config: serde_json::Value,
+    /// What the signature said when the manifest was read from a store.
+    #[serde(skip)]
+    pub signature: Signature,
 }
 
 /// A shard in a backup.

@@ -108,6 +108,8 @@ pub enum Feature {
     TenantBudgets,
     /// Tenants have quotas and a status, and a shard can keep tallies of what they have.
     Quotas,
+    /// A node may encrypt the data that it already has. Nothing replicated changes.
+    Encryption,
 }
 
 impl Feature {
@@ -157,6 +159,7 @@ impl Feature {
             | Self::StagedImports
             | Self::TenantBudgets
             | Self::Quotas
+            | Self::Encryption
             | Self::Archive => 4,
         }
     }

@@ -342,6 +342,10 @@ operations! {
         http(GET "/v1/cluster/replicas", Local, Read, Counted);
     VerifyReplicas: Api, ClusterManage,
         http(POST "/v1/cluster/verify", Local, Never, Counted);
+    ListKeys: Api, KeysRead,
+        http(GET "/v1/cluster/keys", Local, Read, Counted);
+    RotateKeys: Api, KeysRotate,
+        http(POST "/v1/cluster/keys/rotate", Local, Never, Counted);
     DiagnoseCluster: Api, ClusterManage,
         http(POST "/v1/cluster/doctor", Local, Never, Counted);
     TransferLeader: Api, ClusterManage,

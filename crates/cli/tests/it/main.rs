@@ -28,6 +28,8 @@ mod dev;
 mod disk;
 mod doctor;
 mod embeddings;
+mod encrypted_copies;
+mod encryption;
 mod evaluation;
 mod fixture;
 mod grpc;

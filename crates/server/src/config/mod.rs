@@ -13,6 +13,7 @@ mod capacity;
 mod certificates;
 mod dashboard;
 mod draft;
+mod encryption;
 mod evaluation;
 mod http;
 mod identity;
@@ -34,6 +35,7 @@ mod router;
 mod scrub;
 mod slos;
 mod sources;
+mod stores;
 mod tenant;
 mod tier;
 mod token;
@@ -58,6 +60,7 @@ pub use capacity::Capacity;
 pub use certificates::{Tls, TlsClients, TlsVersion};
 pub use dashboard::Dashboard;
 pub use draft::Origins;
+pub use encryption::{Encryption, masters};
 pub use evaluation::Evaluation;
 pub use http::{Cors, Http};
 pub(crate) use identity::read_router_secret;
@@ -78,6 +81,7 @@ pub use router::{Region, Router};
 pub use scrub::Scrub;
 pub use slos::{Alerts, Heartbeat, Sla, Webhook};
 pub use sources::is_secret_name;
+pub use stores::{AppRole, Aws, Gcp, Kubernetes, SecretStores, Vault};
 pub use tenant::Tenant;
 pub use tier::Tier;
 pub use token::Token;
@@ -119,6 +123,9 @@ pub struct Config {
     /// Settings of single tenants, by name.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub tenants: BTreeMap<String, Tenant>,
+    /// Stores of secrets and master keys. A store that nothing names is never called.
+    #[serde(skip_serializing_if = "SecretStores::is_default")]
+    pub secrets: SecretStores,
     /// Model providers, by name.
     pub providers: BTreeMap<String, Provider>,
     /// Fallback chain of each role: `provider/model`, first choice first.
@@ -140,6 +147,9 @@ pub struct Config {
     pub redis: Option<Redis>,
     /// The simulated provider that runs if no provider is configured.
     pub simulated: Simulated,
+    /// Encryption of the data directory. By default, it is not encrypted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub encryption: Option<Encryption>,
     /// Scheduled backups.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backup: Option<Backup>,
@@ -315,10 +325,12 @@ impl Config {
         self.archive.as_ref().map_or(Ok(()), Archive::check).map_err(Error::Invalid)?;
         self.audit.as_ref().map_or(Ok(()), Audit::check).map_err(Error::Invalid)?;
         Scrub::interval(self.scrub.as_ref()).map_err(Error::Invalid)?;
+        self.encryption_options().map_err(Error::Invalid)?;
         self.alerts.check().map_err(Error::Invalid)?;
         self.evaluation.check().map_err(Error::Invalid)?;
         self.check_credentials().map_err(Error::Invalid)?;
         self.tools.check(self).map_err(Error::Invalid)?;
+        self.check_secrets().map_err(Error::Invalid)?;
         self.cache.check().map_err(Error::Invalid)?;
         self.memory.check(&self.providers).map_err(Error::Invalid)?;
         self.redis.as_ref().map_or(Ok(()), Redis::check).map_err(Error::Invalid)?;

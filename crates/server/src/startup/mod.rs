@@ -68,10 +68,16 @@ impl Server {
         on_wait: fn(&str),
     ) -> Result<Option<Self>, StartError> {
         config.check()?;
+        config.open_secrets(&redactor).map_err(StartError::Secret)?;
+        if cancel.run_until_cancelled(config.load_secrets()).await.is_none() {
+            return Ok(None);
+        }
         let drain = Duration::from_secs(config.node.drain_seconds);
         let Some(server) = Self::launch(config, redactor, logs, cancel, on_wait).await? else {
             return Ok(None);
         };
+        let clock = server.gateway.node.clock();
+        secrets::set_clock(move || clock.wall().0);
         on_wait("waiting for every shard to have a leader");
         // The last nodes of a cluster that the others have left never get a leader.
         let led = server.restart.run_until_cancelled(until_led(&server.gateway.node));
@@ -122,10 +128,10 @@ impl Server {
         let (metrics, slos) =
             (Arc::new(Metrics::new()), Arc::new(parts::slos(&config, identity.region, http)?));
         let observer = ModelObserver::new(&metrics, Arc::clone(&slos));
-        let redis = parts::start_redis(&config, &redactor)?;
+        let (redis, keys) = (parts::start_redis(&config, &redactor)?, parts::copy_keys(&config)?);
         let router = Arc::new(vendors::router(&config, vendor.as_ref(), redactor, observer, redis.clone())?);
         let mut options =
-            node_options(&config, identity, [http, grpc, peer], (access.tls.clone(), partner.as_deref()));
+            node_options(&config, identity, [http, grpc, peer], (access.tls.clone(), partner.as_deref()))?;
         let traces = parts::start_traces(&config, &options.member.name, &metrics)?;
         options.observer = Arc::new(NodeObserver::new(&metrics, Arc::clone(&slos), traces.clone()));
 
@@ -136,8 +142,18 @@ impl Server {
         let services = parts::services(&config, &node, router, tools, redis.as_ref()).await?;
         let guard_task = tokio::spawn(Arc::clone(&services.guard).report_suspects(node.groups().clone()));
         let ((stop, stopping), grpc_port) = (watch::channel(false), grpc.port());
-        let foundation =
-            Foundation { access: &access, partner, redis, metrics, slos, traces, logs, grpc_port, stopping };
+        let foundation = Foundation {
+            access: &access,
+            partner,
+            redis,
+            keys,
+            metrics,
+            slos,
+            traces,
+            logs,
+            grpc_port,
+            stopping,
+        };
         let gateway = Arc::new(parts::gateway(&config, node, &services, foundation, audit));
         requests::serve(&gateway, Arc::new(Doctor::new(&config)));
 

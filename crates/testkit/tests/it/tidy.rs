@@ -8,10 +8,11 @@ use std::{
 };
 
 /// The crates that each crate may use. The diagram in docs/ARCHITECTURE.md is generated from this table and the next.
-const MAY_USE: [(&str, &[&str]); 36] = [
+const MAY_USE: [(&str, &[&str]); 38] = [
     ("ids", &[]),
     ("random", &[]),
     ("offload", &[]),
+    ("keyring", &["random"]),
     ("machine", &["ids"]),
     ("geo", &["ids", "machine"]),
     ("tls", &[]),
@@ -20,10 +21,11 @@ const MAY_USE: [(&str, &[&str]); 36] = [
     ("proto", &["ids", "machine"]),
     ("workflow", &["ids", "machine"]),
     ("evaluator", &["workflow"]),
-    ("storage", &["ids", "machine", "proto"]),
-    ("providers", &["ids", "machine", "offload"]),
+    ("storage", &["ids", "keyring", "machine", "proto"]),
+    ("secrets", &["keyring", "offload", "random"]),
+    ("providers", &["ids", "machine", "offload", "secrets"]),
     ("tools", &["providers", "workflow"]),
-    ("consensus", &["ids", "machine", "proto", "random", "storage", "tls"]),
+    ("consensus", &["ids", "keyring", "machine", "proto", "random", "storage", "tls"]),
     ("memory", &["consensus", "ids", "machine", "redis-tier", "storage"]),
     ("workers", &["consensus", "ids", "machine", "offload", "proto", "random", "workflow"]),
     (
@@ -58,6 +60,7 @@ const MAY_USE: [(&str, &[&str]); 36] = [
             "engine",
             "evaluator",
             "ids",
+            "keyring",
             "machine",
             "memory",
             "offload",
@@ -127,6 +130,7 @@ const MAY_USE: [(&str, &[&str]); 36] = [
             "evaluator",
             "gateway",
             "ids",
+            "keyring",
             "memory",
             "proto",
             "providers",
@@ -135,6 +139,7 @@ const MAY_USE: [(&str, &[&str]); 36] = [
             "redis-tier",
             "regions",
             "router",
+            "secrets",
             "service",
             "sla",
             "storage",
@@ -147,7 +152,7 @@ const MAY_USE: [(&str, &[&str]); 36] = [
     ("sla", &["ids", "machine", "proto", "workflow"]),
     ("sdk", &["proto", "random"]),
     ("worker", &["sdk"]),
-    ("backup", &["consensus", "ids", "random", "storage"]),
+    ("backup", &["consensus", "ids", "keyring", "random", "storage"]),
     (
         "cli",
         &[
@@ -155,6 +160,7 @@ const MAY_USE: [(&str, &[&str]); 36] = [
             "backup",
             "evaluator",
             "ids",
+            "keyring",
             "machine",
             "random",
             "router",
@@ -176,6 +182,7 @@ const MAY_USE: [(&str, &[&str]); 36] = [
             "engine",
             "evaluator",
             "ids",
+            "keyring",
             "machine",
             "memory",
             "proto",

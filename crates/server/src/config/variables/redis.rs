@@ -41,6 +41,8 @@ fn offer(draft: &mut Draft, source: &str, key: &str, value: &str) {
 fn read_url(environment: &Environment, name: &str) -> Result<Option<String>, String> {
     let url = match (environment.0.get(name), environment.get(&format!("{name}_FILE"))) {
         (Some(url), _) if url.is_empty() => return Ok(None),
+        // The URL behind a reference is checked when the node reads it.
+        (Some(url), _) if secrets::is_reference(url) => return Ok(Some(url.clone())),
         (Some(url), _) => url.clone(),
         (None, Some(path)) => {
             let text = std::fs::read_to_string(path).map_err(|error| format!("{path}: {error}"))?;
@@ -62,6 +64,11 @@ fn cluster_url(environment: &Environment, base: Option<&str>) -> Result<Option<S
         (Some(other), _) => return Err(format!("ignoring {ENABLED}={other:?}: expected true or false")),
         (None, Some(_)) => return Err(format!("ignoring {NODES}: it needs {ENABLED}=true")),
     };
+    if base.is_some_and(secrets::is_reference) {
+        return Err(format!(
+            "ignoring {NODES}: REDIS_URL is a reference, so list the nodes in the URL behind it"
+        ));
+    }
     let (scheme, rest) = base.and_then(|url| url.split_once("://")).unwrap_or(("redis", ""));
     let protocol = scheme.split_once('+').map_or(scheme, |(protocol, _)| protocol);
     let authority = rest.split_once('/').map_or(rest, |(authority, _)| authority);
