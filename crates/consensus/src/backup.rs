@@ -258,12 +258,12 @@ mod tests {
         };
         let (copy, data) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         fill(copy.path()).await.unwrap();
-        assert!(matches!(scrub_checkpoint(copy.path(), 2), Err(Error::Newer(_))));
+        assert!(matches!(scrub_checkpoint(copy.path(), 2, None), Err(Error::Newer(_))));
 
         let node = crate::new_node_id();
         let identity = Identity { cluster: 1, node, region: RegionId(0), shards: 2, joined: false };
-        let created =
-            create_cluster(data.path(), (identity, Relation::Successor), Member::default(), fill).await;
+        let (new, masters) = ((identity, Relation::Successor), Masters::default());
+        let created = create_cluster(data.path(), new, Member::default(), &masters, fill).await;
         assert!(matches!(created, Err(Error::Newer(_))), "{created:?}");
     }
 }

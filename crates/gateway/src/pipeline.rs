@@ -47,7 +47,7 @@ impl Admission {
     }
 
     /// The sender, if its credential is valid.
-    fn sender(&self) -> Option<&Arc<Principal>> {
+    pub(crate) fn sender(&self) -> Option<&Arc<Principal>> {
         self.caller.as_ref().ok().map(|caller| &caller.principal)
     }
 
@@ -59,11 +59,6 @@ impl Admission {
     /// The tenant, if the token is valid.
     pub(crate) fn tenant(&self) -> Option<&str> {
         self.sender().map(|principal| principal.tenant.as_str())
-    }
-
-    /// The principal, if the token is valid.
-    pub(crate) fn caller(&self) -> Option<&Arc<Principal>> {
-        self.principal.as_ref().ok()
     }
 
     /// Decides whether the request may reach its handler, and leaves the principal there for [`principal`].

@@ -28,8 +28,11 @@ async fn every_route_has_the_permission_and_the_rate_limit_of_its_row() {
         assert_eq!(is_limited, operation.surface() == Surface::Api, "{operation:?}");
 
         let status = request().bearer_auth(TOKEN).send().await.unwrap().status();
-        let needs_more =
-            operation.right().is_some_and(|right| right.is_cluster_wide() && right != Right::ClusterRead);
+        let needs_more = operation.right().is_some_and(|right| match right {
+            Right::ClusterRead => false,
+            Right::TokensRead | Right::TokensWrite => true,
+            _ => right.is_cluster_wide(),
+        });
         assert_eq!(status == StatusCode::FORBIDDEN, needs_more, "{operation:?}: {status}");
         assert_ne!(status, StatusCode::UNAUTHORIZED, "{operation:?}");
     }

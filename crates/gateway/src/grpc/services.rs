@@ -77,7 +77,7 @@ impl Services {
         let mut admission = Admission::new(caller, &request, operation, true);
         let admitted = admission.admit(gateway, &mut request, address);
         let mut trail =
-            Trail::new(gateway, &request, (Protocol::Grpc, operation), (admission.caller(), address));
+            Trail::new(gateway, &request, (Protocol::Grpc, operation), (admission.sender(), address));
         let admitted = match &mut trail {
             Some(trail) if admitted.is_ok() => trail.begin(request.extensions_mut(), None).await,
             _ => admitted,

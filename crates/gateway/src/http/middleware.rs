@@ -47,7 +47,7 @@ pub(super) async fn admit_and_measure(
     let admitted =
         gateway.edge.check(&request).and_then(|()| admission.admit(&gateway, &mut request, address));
     let mut trail =
-        Trail::new(&gateway, &request, (Protocol::Http, operation), (admission.caller(), address));
+        Trail::new(&gateway, &request, (Protocol::Http, operation), (admission.sender(), address));
     let admitted = match &mut trail {
         Some(trail) if admitted.is_ok() => trail.begin_with_body(&mut request).await,
         _ => admitted,

@@ -121,7 +121,7 @@ pub(super) fn encode(command: &Command) -> storage::Command {
         }),
         Command::ResumeTenant { tenant } => Kind::ResumeTenant(tenant.clone()),
         Command::Tenant { tenant: name, update } => Kind::UpdateTenant(tenant::encode_update(name, update)),
-        Command::Tally => Kind::Tally(storage::Empty {}),
+        Command::Tally => Kind::Tally(Empty {}),
         Command::Audit(update) => Kind::UpdateAudit(Box::new(audit::encode_update(update))),
         Command::ClearCache { tenant } => Kind::ClearCache(storage::ClearCache { tenant: tenant.clone() }),
         Command::Memory { tenant, namespace, update } => Kind::UpdateMemory(storage::UpdateMemory {
