@@ -84,11 +84,14 @@ impl Admission {
             if let Some(right) = self.right {
                 principal.require(right)?;
             }
-            if self.right.is_none_or(Right::is_regional) {
+            let is_regional = self.right.is_none_or(Right::is_regional);
+            if is_regional {
                 principal.require_region(gateway.node.identity().region.0)?;
-                if let Some(operation) = self.operation {
-                    gateway.quotas.check_status(&principal.tenant, operation)?;
-                }
+            }
+            // Tokens belong to their tenant too, although every region has them.
+            let is_of_tenant = is_regional || self.right == Some(Right::TokensWrite);
+            if let Some(operation) = self.operation.filter(|_| is_of_tenant) {
+                gateway.quotas.check_status(&principal.tenant, operation)?;
             }
             request.extensions_mut().insert(principal);
         }

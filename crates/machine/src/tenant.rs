@@ -12,7 +12,7 @@ use ids::{SessionId, Timestamp};
 use crate::{
     Key, Outcome, Read, Row, Tables,
     apply::{Result, check_len},
-    limits, tally,
+    limits, tally, token,
 };
 
 /// Something of which a tenant may have only so much. Tokens and cost are in its [`crate::TenantBudget`].
@@ -129,7 +129,7 @@ pub enum TenantUpdate {
     SetQuotas(Vec<(Quota, u64)>),
     /// Changes the status, if the present one allows that.
     SetStatus(TenantStatus),
-    /// Removes from any shard what no other command removes: some names of workflows, and a tally that is empty.
+    /// Removes from any shard what no other command removes: some names of workflows and tokens, and an empty tally.
     Forget,
 }
 
@@ -153,7 +153,7 @@ pub fn tenant_rows(tables: &impl Read, limit: usize) -> Vec<(String, TenantRow)>
 
 /// The keys through which a tenant's data in a shard is found, each with a name for people.
 #[must_use]
-pub fn tenant_ranges(tenant: &str) -> [(&'static str, Range<Key>); 7] {
+pub fn tenant_ranges(tenant: &str) -> [(&'static str, Range<Key>); 8] {
     let range = |first: fn(String) -> Key| first(tenant.into())..first(format!("{tenant}\0"));
     [
         ("schedules", range(|tenant| Key::Schedule(tenant, String::new()))),
@@ -162,6 +162,7 @@ pub fn tenant_ranges(tenant: &str) -> [(&'static str, Range<Key>); 7] {
         ("conversations", range(|tenant| Key::Conversation(tenant, String::new()))),
         ("queues", range(|tenant| Key::QueueLimit(tenant, String::new()))),
         ("workflows", range(|tenant| Key::Workflow(tenant, String::new()))),
+        ("tokens", range(token::first_of)),
         ("tallies", range(Key::Tally)),
     ]
 }
@@ -188,6 +189,7 @@ pub(crate) fn update(
             let [from, to] =
                 [tenant.into(), format!("{tenant}\0")].map(|of| Key::Workflow(of, String::new()));
             tables.delete_ranges(core::slice::from_ref(&(from..to)), limits::SWEEP_ROWS_PER_COMMAND);
+            token::remove_some(tables, tenant);
             tally::remove_if_empty(tables, tenant);
             return Ok(Outcome::Done);
         }

@@ -8,7 +8,7 @@ use core::{fmt, str::FromStr};
 
 use ids::{Digest, Timestamp};
 
-use crate::{Key, Outcome, Read, Refusal, Row, Tables, apply::Result};
+use crate::{Key, Outcome, Read, Refusal, Row, Tables, apply::Result, limits};
 
 /// Maximum number of tokens of a tenant. Those that have ended make room for new ones.
 pub const TOKENS_PER_TENANT_MAX: usize = 1_000;
@@ -122,7 +122,7 @@ pub fn read_tokens(tables: &impl Read, tenant: Option<&str>) -> Vec<TokenRow> {
     rows.into_iter().filter_map(token).collect()
 }
 
-fn first_of(tenant: String) -> Key {
+pub(crate) fn first_of(tenant: String) -> Key {
     Key::TenantToken(tenant, TokenId(0))
 }
 
@@ -167,8 +167,7 @@ fn create(tables: &mut impl Tables, now: Timestamp, token: &Token, by: &str) -> 
             let limit = TOKENS_PER_TENANT_MAX as u64;
             return Err(Refusal::TooLarge { what: "the number of the tenant's tokens".into(), limit });
         };
-        tables.delete(&Key::Token(oldest));
-        tables.delete(&Key::TenantToken(token.tenant.clone(), oldest));
+        remove(tables, &token.tenant, oldest);
     }
     let row = TokenRow {
         token: token.clone(),
@@ -180,4 +179,16 @@ fn create(tables: &mut impl Tables, now: Timestamp, token: &Token, by: &str) -> 
     tables.put(Key::Token(id), Row::Token(Box::new(row)));
     tables.put(Key::TenantToken(token.tenant.clone(), id), Row::Present);
     Ok(Outcome::Done)
+}
+
+/// Removes as many tokens of a deleted tenant as one command may.
+pub(crate) fn remove_some(tables: &mut impl Tables, tenant: &str) {
+    for id in ids_of(&*tables, tenant).into_iter().take(limits::SWEEP_ROWS_PER_COMMAND / 2) {
+        remove(tables, tenant, id);
+    }
+}
+
+fn remove(tables: &mut impl Tables, tenant: &str, id: TokenId) {
+    tables.delete(&Key::Token(id));
+    tables.delete(&Key::TenantToken(tenant.into(), id));
 }

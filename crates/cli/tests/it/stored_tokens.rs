@@ -172,6 +172,29 @@ async fn nobody_mints_or_revokes_more_than_they_have() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_suspended_tenant_only_revokes_tokens_and_a_deleted_one_has_none() {
+    let temp = tempfile::tempdir().unwrap();
+    let node = NodeProcess::start_spec(&spec(temp.path(), "node", "[node]\nshards = 1\n")).await.unwrap();
+    let shop = || json!({"name": "n", "tenant": "shop", "roles": ["tenant-admin"]});
+    let (ann, _) = create(&node, ADMIN, shop()).await;
+    let (_, leaked) = create(&node, ADMIN, shop()).await;
+
+    assert_eq!(send(&node, ADMIN, "POST /v1/tenants/shop/suspend", Value::Null).await.0, 200);
+    assert_eq!(send(&node, &ann, "POST /v1/tokens", shop()).await.1["code"], "tenant_suspended");
+    assert_eq!(send(&node, &ann, &format!("DELETE /v1/tokens/{leaked}"), Value::Null).await.0, 200);
+
+    assert_eq!(send(&node, ADMIN, "DELETE /v1/tenants/shop", Value::Null).await.0, 200);
+    let deleted = wait_until("the end of the deletion", TIMEOUT, async || {
+        let (_, list) = send(&node, ADMIN, "GET /v1/tenants?tenant=shop", Value::Null).await;
+        (list["tenants"][0]["status"] == "deleted").then_some(())
+    });
+    deleted.await.unwrap();
+    assert_eq!(send(&node, ADMIN, "POST /v1/tokens", shop()).await.0, 409);
+    assert_eq!(send(&node, ADMIN, "POST /v1/tenants/shop/resume", Value::Null).await.0, 200);
+    until_known(&node, &ann, false).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_accepts_everybody_creates_no_token() {
     let node = Fixture::start("").await;
     let (status, refusal) = node.post("/v1/tokens", &json!({"name": "n", "roles": ["viewer"]})).await;

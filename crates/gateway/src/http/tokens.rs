@@ -40,6 +40,7 @@ pub(super) async fn create(
         expires_at: request.expires_at.map(|Text(at)| at),
     };
     check_rights(&gateway.roles, &caller, &token)?;
+    gateway.quotas.admit_token(&token.tenant)?;
     check_expiry(&gateway, &caller, &token).await?;
     let row = gateway.token_store.rows.create(token, caller.credential.to_string()).await?;
     let created = CreatedToken { token: row.into(), secret };

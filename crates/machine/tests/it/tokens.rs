@@ -2,8 +2,8 @@
 
 use ids::{Digest, Timestamp};
 use machine::{
-    Command, Input, MemoryTables, Outcome, Refusal, TOKENS_PER_TENANT_MAX, Token, TokenId, TokenUpdate,
-    apply, hash, read_token, read_tokens,
+    Command, Input, MemoryTables, Outcome, Refusal, TOKENS_PER_TENANT_MAX, TenantUpdate, Token, TokenId,
+    TokenUpdate, apply, hash, read_token, read_tokens,
 };
 
 const DAY: u64 = 86_400_000_000;
@@ -63,4 +63,16 @@ fn only_ended_tokens_make_room_at_the_limit_of_a_tenant() {
     assert_eq!([expired, revoked].map(|id| read_token(&tables, id).is_some()), [false, true]);
     assert_eq!(read_tokens(&tables, Some("a")).len(), TOKENS_PER_TENANT_MAX);
     assert_eq!(read_tokens(&tables, None).len(), TOKENS_PER_TENANT_MAX + 1);
+}
+
+#[test]
+fn a_forgotten_tenant_loses_its_tokens_and_no_other_does() {
+    let mut tables = MemoryTables::default();
+    for (tenant, number) in [("a", 0), ("a", 1), ("ab", 0)] {
+        create(&mut tables, 1, token(tenant, number));
+    }
+    let command = Command::Tenant { tenant: "a".into(), update: TenantUpdate::Forget };
+    assert_eq!(apply(&mut tables, &Input { now: Timestamp(2), command }).outcome, Outcome::Done);
+    let left: Vec<Token> = read_tokens(&tables, None).into_iter().map(|row| row.token).collect();
+    assert_eq!(left, [token("ab", 0)]);
 }

@@ -76,6 +76,19 @@ impl Quotas {
         check_active(tenant, &row)
     }
 
+    /// Checks that a tenant may get a token. One that outlasted a deletion would admit to the next tenant of that name.
+    ///
+    /// # Errors
+    ///
+    /// The tenant is deleted, or being deleted.
+    pub fn admit_token(&self, tenant: &str) -> Result<()> {
+        if matches!(self.tenant(tenant)?.status, TenantStatus::Active | TenantStatus::Suspended) {
+            return Ok(());
+        }
+        let detail = format!("tenant: {tenant} was deleted; `orchestra tenants resume` frees its name");
+        Err(ApiError::new(error::CONFLICT, detail))
+    }
+
     /// Reserves room for a session that a client or a schedule starts.
     pub(crate) fn admit_session(&self, tenant: &str) -> Result<Reservation> {
         let row = self.tenant(tenant)?;
@@ -225,16 +238,21 @@ fn exceeded(quota: Quota, (used, limit): (u64, u64), reset: &str, retry_after: O
 fn check_active(tenant: &str, row: &TenantRow) -> Result<()> {
     let (state, advice) = match row.status {
         TenantStatus::Active => return Ok(()),
-        TenantStatus::Suspended => ("suspended", "it may only read, and cancel or delete sessions"),
+        TenantStatus::Suspended => {
+            ("suspended", "it may only read, cancel or delete sessions, and revoke tokens")
+        }
         TenantStatus::Deleting | TenantStatus::Deleted => ("deleted", "it may do nothing"),
     };
     let detail = format!("tenant {tenant} was {state} at {}: {advice}. Ask an administrator", row.since);
     Err(ApiError::new(error::TENANT_SUSPENDED, detail))
 }
 
-/// Reading, and what lets its sessions come to an end.
+/// Reading, what lets its sessions come to an end, and what shuts out a leaked token.
 fn is_allowed_in_suspension(operation: Operation) -> bool {
     let policies = [operation.http().map(|route| route.policy), operation.grpc().map(|rpc| rpc.policy)];
     policies.into_iter().flatten().all(|policy| policy.retry == Retry::Read)
-        || matches!(operation, Operation::Work | Operation::CancelSession | Operation::DeleteSession)
+        || matches!(
+            operation,
+            Operation::Work | Operation::CancelSession | Operation::DeleteSession | Operation::RevokeToken
+        )
 }

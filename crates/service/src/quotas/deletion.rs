@@ -141,7 +141,7 @@ fn removal(view: &impl Read, row: (Key, Row)) -> Vec<Command> {
             Command::DeleteConversation { tenant, name, id: row.id }
         }
         (Key::QueueLimit(tenant, queue), _) => Command::LimitQueue { tenant, queue, limit: None },
-        (Key::Workflow(tenant, _) | Key::Tally(tenant), _) => {
+        (Key::Workflow(tenant, _) | Key::TenantToken(tenant, _) | Key::Tally(tenant), _) => {
             Command::Tenant { tenant, update: TenantUpdate::Forget }
         }
         _ => return Vec::new(),
