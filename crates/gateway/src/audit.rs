@@ -16,6 +16,7 @@ use axum::{
     body::{Body, to_bytes},
     http::{Extensions, HeaderMap, HeaderValue, Request, Uri},
 };
+use machine::TokenId;
 use service::audit::Audit;
 use tonic::Code;
 
@@ -179,7 +180,9 @@ impl Trail {
         let Some(operation) = self.operation else { return Some(path.to_owned()) };
         let values: Vec<&str> =
             operation.http()?.parameters().filter_map(|name| path_parameter(path, name)).collect();
-        (!values.is_empty()).then(|| values.join("/"))
+        let object = (!values.is_empty()).then(|| values.join("/"));
+        // What is not the id of a token may be its secret.
+        object.filter(|object| operation != Operation::RevokeToken || object.parse::<TokenId>().is_ok())
     }
 }
 

@@ -184,6 +184,22 @@ async fn every_action_and_denial_leaves_exactly_one_row_in_both_apis() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_token_is_recorded_by_its_id_and_never_by_its_secret() {
+    let node = node_with_tokens().await;
+    let (_, created) = node.post("/v1/tokens", &json!({"name": "n", "roles": ["viewer"]})).await;
+    let (id, secret) = (created["token"]["id"].as_str().unwrap(), created["secret"].as_str().unwrap());
+    for named in [secret, id] {
+        node.send(node.request(Method::DELETE, &format!("/v1/tokens/{named}"))).await;
+    }
+    let (_, page) = node.get("/v1/audit").await;
+    let entries = page["entries"].as_array().unwrap().iter();
+    let entries = entries.filter(|entry| entry["action"].as_str().unwrap().ends_with("Token"));
+    let objects: Vec<_> = entries.map(|entry| entry["object"].as_str()).collect();
+    assert_eq!(objects, [Some(id), None, Some(id)], "{page}");
+    assert!(!page.to_string().contains(secret));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_flood_of_denials_is_counted_in_a_few_rows() {
     let temp = tempfile::tempdir().unwrap();
     let node = node_with_tokens().await;

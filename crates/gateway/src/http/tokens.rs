@@ -9,17 +9,18 @@ use api::{
 use auth::{Principal, Roles};
 use axum::{
     extract::{Path, Query, State, rejection::QueryRejection},
-    http::{StatusCode, header},
+    http::{Extensions, StatusCode, header},
     response::{IntoResponse as _, Response},
 };
 use machine::{Token, TokenId};
 
 use super::{Body, Caller, Json, parse};
-use crate::state::Gateway;
+use crate::{audit, state::Gateway};
 
 pub(super) async fn create(
     State(gateway): State<Arc<Gateway>>,
     Caller(caller): Caller,
+    extensions: Extensions,
     body: Body,
 ) -> Result<Response, ApiError> {
     let mut request: CreateTokenRequest = parse(body)?;
@@ -31,6 +32,7 @@ pub(super) async fn create(
         return Err(ApiError::new(error::CONFLICT, detail));
     }
     let (digest, secret) = request.mint()?;
+    audit::name(&extensions, &TokenId::of(&digest).to_string());
     let token = Token {
         digest,
         name: request.name,
