@@ -16,6 +16,6 @@ pub use config::Config;
 pub use consensus::scheduling::runtime;
 pub use error::StartError;
 pub use providers::{Redactor, Route, Secret};
-pub use secrets::{is_reference, is_stored};
+pub use secrets::{is_reference, is_stored, variables as variables_of_secret};
 pub use startup::Server;
 pub use telemetry::Logs;

@@ -116,7 +116,8 @@ fn plan(world: &World, machine: &Machine, directory: &Path) -> anyhow::Result<Ve
     if let Some(config) = &machine.router {
         // A router passes on the tokens of its clients, and has none of its own.
         secrets.extend(world.witness_token_variable().map(str::to_owned));
-        secrets.retain(|variable| config.secret_env.as_ref() != Some(variable));
+        let own = config.secret_env.as_deref().map(server::variables_of_secret).unwrap_or_default();
+        secrets.retain(|variable| !own.contains(variable));
         all.push(planned(directory, "router", "router", config, vec![config.listen], &secrets)?);
     }
     Ok(all)

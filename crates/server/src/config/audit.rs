@@ -84,6 +84,12 @@ impl Audit {
         Ok(())
     }
 
+    /// The variables with its keys, and with the token of its sink.
+    pub(super) fn secret_variables(&self) -> impl Iterator<Item = &str> {
+        let token = self.https.iter().filter_map(|https| https.token_env.as_ref());
+        std::iter::once(&self.key_env).chain(&self.other_keys_env).chain(token).map(String::as_str)
+    }
+
     /// Reads the keys, which `redactor` learns.
     pub(crate) fn options(&self, redactor: &Redactor) -> Result<Options, String> {
         let read = |setting: &str, variable: &str| -> Result<String, String> {

@@ -173,7 +173,8 @@ fn collect_variables(value: &Value, names: &mut Vec<String>) {
             for (key, value) in settings {
                 match value {
                     Value::String(name) if key.ends_with("_env") => names.push(name.clone()),
-                    Value::Array(list) if key.ends_with("_env") => {
+                    // Not by its ending: the lists in an issuer's `roles` are named by that issuer.
+                    Value::Array(list) if key == "other_keys_env" => {
                         names.extend(list.iter().filter_map(Value::as_str).map(str::to_owned));
                     }
                     // The names in a provider's `body`, `headers` and `models` are the vendor's, however they end.

@@ -7,11 +7,14 @@ use serde_json::Value;
 use crate::{Config, config::is_secret_name};
 
 /// Settings and tables that rightly differ between nodes: addresses, paths, and what depends on the machine.
-const PER_NODE: [&str; 16] = [
+const PER_NODE: [&str; 19] = [
     "alerts.rules",
+    "audit.file",
     "cache.memory_mib",
     "capacity.disk_mib",
     "capacity.memory_mib",
+    "encryption.former_masters",
+    "encryption.master",
     "http.hosts",
     "log",
     "memory.index_mib",
@@ -39,7 +42,7 @@ const SHARED: [&str; 8] = [
 ];
 
 /// The URLs of receivers, whose path is often their only secret.
-const RECEIVERS: [&str; 3] = ["/alerts/webhook/url", "/alerts/heartbeat/url", "/log/url"];
+const RECEIVERS: [&str; 4] = ["/alerts/webhook/url", "/alerts/heartbeat/url", "/audit/https/url", "/log/url"];
 
 /// The configuration as it may be given to others.
 pub(super) fn shown(config: &Config) -> Value {

@@ -85,6 +85,10 @@ impl Site<'_> {
     /// Makes a configuration that of this host's node in the cluster of `hosts`, whose ports begin at `port`.
     fn member(&self, mut config: Config, name: &str, hosts: &[String], port: u16) -> Config {
         config.log = self.log(name);
+        // A host has nodes of several regions, each with an audit log of its own.
+        if let Some(file) = config.audit.as_mut().and_then(|audit| audit.file.as_mut()) {
+            file.directory.push(name);
+        }
         // All requests come from the few addresses of the routers, which apply this limit to their clients.
         config.http.connections_per_address = config.http.connections;
         let node = &mut config.node;

@@ -160,6 +160,8 @@ impl World {
         let found = ["REDIS_URL", "AGENTEXEC_REDIS_URL", "REDIS_CLUSTER_ENABLED", "REDIS_CLUSTER_NODES"];
         let all = tokens.chain(keys).chain(redis).chain(fixed).chain(found);
         let all = all.chain(self.shared.auth.router_secret_env.as_deref());
+        let all = all.chain(self.shared.audit.iter().flat_map(super::Audit::secret_variables));
+        let all = all.chain(self.shared.backup.iter().filter_map(|backup| backup.signing_key_env.as_deref()));
         let all = all.chain(self.shared.secrets.credential_variables());
         let named: Vec<&str> = all.filter(|name| Some(*name) != self.witness_token_variable()).collect();
         // A reference may name a variable, and the value that follows a secret is as confidential as the present one.

@@ -70,6 +70,16 @@ fn the_witness_shares_no_token_with_the_other_clusters() {
 }
 
 #[test]
+fn the_nodes_of_a_host_have_their_own_audit_files_and_only_they_have_the_keys() {
+    let world = world("[audit]\nkey_env = 'KEY'\nother_keys_env = ['FORMER']\nfile.directory = 'audit'");
+    for (name, config) in machine(&world, "eu-1.example.com").nodes {
+        assert_eq!(config.audit.unwrap().file.unwrap().directory, Path::new("audit").join(name));
+    }
+    let hidden = world.session_secrets();
+    assert!(["KEY", "FORMER"].iter().all(|key| hidden.iter().any(|name| name == key)), "{hidden:?}");
+}
+
+#[test]
 fn a_fourth_region_changes_no_existing_node() {
     let (before, after) = (world(""), world(FOURTH));
     assert_ne!(before.hash, after.hash);
