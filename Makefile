@@ -259,4 +259,4 @@ bench-memory: setup ## Compares agent memory with that of OrKa, which needs an e
   sdk-test deploy-test compat-test chart-test manifests kube-test model-test balancer-test s3-test sim fuzz lint fix \
   crash cluster-test soak chaos-suite redis-suite region-suite majority dr-drill sizes long-history mutants \
   secrets-test vendor-chaos bench bench-regions bench-previous load bench-peers bench-queues bench-memory \
-  key-rotation bench-encryption
+  key-rotation bench-encryption oidc-test jwt-bench
