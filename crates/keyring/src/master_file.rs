@@ -63,13 +63,15 @@ impl MasterFile {
 
     fn text(&self) -> Result<Zeroizing<String>, Error> {
         // With room for all of it, so that growing leaves no copy behind.
-        let mut text = Zeroizing::new(String::with_capacity(FILE_BYTES_MAX + 1));
+        let mut bytes = Zeroizing::new(Vec::with_capacity(FILE_BYTES_MAX + 1));
         let read = File::open(&self.path)
-            .and_then(|file| file.take(FILE_BYTES_MAX as u64 + 1).read_to_string(&mut text));
+            .and_then(|file| file.take(FILE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes));
         if read.map_err(|error| self.failure(error))? > FILE_BYTES_MAX {
             return Err(self.failure("the file is larger than 64 KiB, so it is not a file of keys"));
         }
-        Ok(text)
+        textfile::normalize(&mut bytes).map_err(|error| self.failure(error))?;
+        // A comment may have any encoding. Raw bytes instead of base64 are refused with their line.
+        Ok(Zeroizing::new(String::from_utf8_lossy(&bytes).into_owned()))
     }
 
     /// At least one key, each with its id.

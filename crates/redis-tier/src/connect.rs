@@ -175,7 +175,7 @@ fn read(certificates: &Certificates) -> Result<TlsCertificates, Failure> {
     // The client library uses the default of the process. An error means that there is one.
     let _ = aws_lc_rs::default_provider().install_default();
     let read =
-        |path: &PathBuf| std::fs::read(path).map_err(|source| Failure::File { path: path.clone(), source });
+        |path: &PathBuf| textfile::read(path).map_err(|source| Failure::File { path: path.clone(), source });
     let client = certificates.client.as_ref().map(|(certificate, key)| {
         Ok::<_, Failure>(ClientTlsConfig { client_cert: read(certificate)?, client_key: read(key)? })
     });

@@ -1,6 +1,6 @@
 //! Where one value comes from, once the environment has been consulted.
 
-use std::{fs, path::PathBuf};
+use std::path::PathBuf;
 
 use crate::{
     Error,
@@ -69,7 +69,7 @@ impl Source {
     pub(crate) fn read(&self) -> Result<String, Error> {
         match self {
             Self::Text(text) => Ok(text.clone()),
-            Self::File { path, label } => match fs::read_to_string(path) {
+            Self::File { path, label } => match textfile::read_to_string(path) {
                 Ok(text) => Ok(without_line_end(&text)),
                 Err(error) => Err(Error::missing(format!("{label}: {error}"))),
             },

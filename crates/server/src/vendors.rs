@@ -28,7 +28,7 @@ pub(crate) async fn start_simulated(config: &Config) -> Result<Option<simulated:
     let rules = match &config.simulated.replies {
         None => Vec::new(),
         Some(path) => {
-            let text = std::fs::read_to_string(path)
+            let text = textfile::read_to_string(path)
                 .map_err(|source| config::Error::Read { path: path.clone(), source })?;
             serde_json::from_str(&text)
                 .map_err(|error| config::Error::Parse { path: path.clone(), message: error.to_string() })?

@@ -90,7 +90,7 @@ pub enum Error {
 }
 
 fn read(path: &Path) -> Result<Bytes, Error> {
-    let read = std::fs::read(path);
+    let read = textfile::read(path);
     Ok(read.map_err(|source| Error::Read { path: path.to_owned(), source })?.into())
 }
 

@@ -103,7 +103,7 @@ impl Keys {
                 Source::Published { client, url }
             }
             KeySource::File(path) => Source::Local(Box::new(move || {
-                let json = std::fs::read(&path).map_err(|error| error.to_string());
+                let json = textfile::read(&path).map_err(|error| error.to_string());
                 let keys = json.and_then(|json| parse(&json)).and_then(|set| public_keys(&set));
                 keys.map_err(|error| format!("{}: {error}", path.display()))
             })),
@@ -248,7 +248,7 @@ fn client(url: Option<Url>, ca: Option<PathBuf>) -> Result<Client, String> {
     }
     if let Some(path) = ca {
         let invalid = |error: &dyn std::fmt::Display| format!("ca: {}: {error}", path.display());
-        let pem = std::fs::read(&path).map_err(|error| invalid(&error))?;
+        let pem = textfile::read(&path).map_err(|error| invalid(&error))?;
         let authorities = reqwest::Certificate::from_pem_bundle(&pem).map_err(|error| invalid(&error))?;
         if authorities.is_empty() {
             return Err(invalid(&"the file contains no PEM certificate"));

@@ -19,7 +19,7 @@ pub(crate) struct CertificateFiles {
 
 impl CertificateFiles {
     pub(crate) fn read(&self) -> anyhow::Result<Option<ClientCertificate>> {
-        let read = |path: &PathBuf| std::fs::read(path).with_context(|| path.display().to_string());
+        let read = |path: &PathBuf| textfile::read(path).with_context(|| path.display().to_string());
         match (&self.client_cert, &self.client_key) {
             (None, None) => Ok(None),
             (Some(cert), Some(key)) => Ok(Some(ClientCertificate { cert: read(cert)?, key: read(key)? })),

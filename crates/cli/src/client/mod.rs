@@ -72,7 +72,7 @@ impl Client {
             }
             let mut http = route.apply(reqwest::Client::builder()).connect_timeout(Duration::from_secs(5));
             if let Some(path) = ca {
-                let pem = std::fs::read(path).with_context(|| path.display().to_string())?;
+                let pem = textfile::read(path).with_context(|| path.display().to_string())?;
                 let authorities = reqwest::Certificate::from_pem_bundle(&pem);
                 http = http.tls_certs_only(authorities.with_context(|| path.display().to_string())?);
             }

@@ -143,7 +143,7 @@ impl Which {
         }
         let read = |path: &PathBuf| -> anyhow::Result<Signer> {
             let place = format!("--signer {}", path.display());
-            let pem = std::fs::read_to_string(path).with_context(|| place.clone())?;
+            let pem = textfile::read_to_string(path).with_context(|| place.clone())?;
             pem.parse::<Signer>().map_err(|reason| anyhow!("{place}: {reason}"))
         };
         let signers = self.signer.iter().map(read).collect::<anyhow::Result<Vec<_>>>()?;

@@ -218,7 +218,7 @@ pub(crate) async fn run_worker(args: RunWorkerArgs) -> anyhow::Result<ExitCode> 
     let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_else(|_| "worker".into());
     let name = args.name.unwrap_or_else(|| format!("{}-{}", host.trim(), std::process::id()));
     let ca = match &args.ca {
-        Some(path) => Some(std::fs::read(path).with_context(|| path.display().to_string())?),
+        Some(path) => Some(textfile::read(path).with_context(|| path.display().to_string())?),
         None => None,
     };
     let certificate = args.certificate.read()?;

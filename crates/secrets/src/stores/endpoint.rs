@@ -1,6 +1,6 @@
 //! The HTTP client of a store.
 
-use std::{fs, net::IpAddr, path::Path, time::Duration};
+use std::{net::IpAddr, path::Path, time::Duration};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use reqwest::{Certificate, Client, Method, RequestBuilder, StatusCode, Url, header::HeaderValue, redirect};
@@ -67,7 +67,7 @@ impl Endpoint {
         }
         if let Some(path) = ca {
             let unusable = |reason: String| Error::missing(format!("{}: {reason}", path.display()));
-            let pem = fs::read(path).map_err(|error| unusable(error.to_string()))?;
+            let pem = textfile::read(path).map_err(|error| unusable(error.to_string()))?;
             let authorities = Certificate::from_pem_bundle(&pem).ok().filter(|found| !found.is_empty());
             let authorities =
                 authorities.ok_or_else(|| unusable("expected certificates in PEM".to_owned()))?;

@@ -120,7 +120,7 @@ impl Audit {
         }
         if let Some(https) = &self.https {
             let read = |path: &PathBuf| {
-                std::fs::read(path).map_err(|error| format!("audit.https.ca: {}: {error}", path.display()))
+                textfile::read(path).map_err(|error| format!("audit.https.ca: {}: {error}", path.display()))
             };
             let (ca, token) =
                 (https.ca.as_ref().map(read).transpose()?, https.token_env.as_deref().map(Secret::from_env));

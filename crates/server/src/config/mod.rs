@@ -260,7 +260,7 @@ impl Config {
         let mut config = match path {
             None => Self::complete("", &environment).map_err(Error::Invalid)?,
             Some(path) => {
-                let text = std::fs::read_to_string(path)
+                let text = textfile::read_to_string(path)
                     .map_err(|source| Error::Read { path: path.to_owned(), source })?;
                 Self::complete(&text, &environment)
                     .map_err(|message| Error::Parse { path: path.to_owned(), message })?

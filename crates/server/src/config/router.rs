@@ -90,7 +90,7 @@ impl Router {
     /// The file cannot be read, or is invalid; the error says what and where.
     pub fn load(path: &Path) -> Result<Self, Error> {
         let text =
-            std::fs::read_to_string(path).map_err(|source| Error::Read { path: path.to_owned(), source })?;
+            textfile::read_to_string(path).map_err(|source| Error::Read { path: path.to_owned(), source })?;
         let parsed: Result<Self, _> = toml::from_str(&text);
         let config = parsed.map_err(|error| Error::Parse {
             path: path.to_owned(),

@@ -281,7 +281,7 @@ impl super::Config {
 }
 
 fn read(path: &Path) -> Result<String, sla::Error> {
-    std::fs::read_to_string(path).map_err(|error| sla::Error::Form(format!("{}: {error}", path.display())))
+    textfile::read_to_string(path).map_err(|error| sla::Error::Form(format!("{}: {error}", path.display())))
 }
 
 #[cfg(test)]

@@ -267,13 +267,12 @@ fn authority(host: &str, port: u16) -> String {
 
 /// Returns the settings as they were written, what they mean, and whether they are those of a world.
 fn read(path: &Path) -> anyhow::Result<(Table, Config, bool)> {
-    let text = std::fs::read_to_string(path)?;
-    let text = text.trim_start_matches('\u{feff}');
+    let text = textfile::read_to_string(path)?;
     let kind = FileKind::detect(path);
     let config = match kind {
         FileKind::Router => bail!("this is the file of a router; expected that of a node or of a world"),
-        FileKind::World => World::parse(text).map(|world| world.shared().clone()),
-        FileKind::Node => Config::parse(text),
+        FileKind::World => World::parse(&text).map(|world| world.shared().clone()),
+        FileKind::Node => Config::parse(&text),
     };
     let config = config.map_err(anyhow::Error::msg)?;
     ensure!(

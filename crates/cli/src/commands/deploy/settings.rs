@@ -82,7 +82,8 @@ pub(super) fn relocate(settings: &mut Table) -> anyhow::Result<Files> {
     let mut files = Files::new();
     for (setting, name) in COPIED {
         let Some(path) = text(settings, setting) else { continue };
-        let copy = std::fs::read_to_string(path).with_context(|| format!("{}: {path}", setting.join(".")))?;
+        let copy =
+            textfile::read_to_string(path).with_context(|| format!("{}: {path}", setting.join(".")))?;
         if copy.contains("PRIVATE KEY-----") {
             bail!("{}: {path} contains a private key; move that to a file of its own", setting.join("."));
         }

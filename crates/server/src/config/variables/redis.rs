@@ -45,7 +45,7 @@ fn read_url(environment: &Environment, name: &str) -> Result<Option<String>, Str
         (Some(url), _) if secrets::is_reference(url) => return Ok(Some(url.clone())),
         (Some(url), _) => url.clone(),
         (None, Some(path)) => {
-            let text = std::fs::read_to_string(path).map_err(|error| format!("{path}: {error}"))?;
+            let text = textfile::read_to_string(path).map_err(|error| format!("{path}: {error}"))?;
             text.trim_end_matches(['\n', '\r']).to_owned()
         }
         (None, None) => return Ok(None),

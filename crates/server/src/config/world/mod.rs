@@ -57,7 +57,7 @@ impl World {
     /// The file cannot be read, or is invalid; the error says what and where.
     pub fn load(path: &Path) -> Result<Self, Error> {
         let text =
-            std::fs::read_to_string(path).map_err(|source| Error::Read { path: path.to_owned(), source })?;
+            textfile::read_to_string(path).map_err(|source| Error::Read { path: path.to_owned(), source })?;
         Self::complete(&text, &Environment::current())
             .map_err(|message| Error::Parse { path: path.to_owned(), message })
     }

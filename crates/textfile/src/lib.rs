@@ -1,0 +1,84 @@
+//! Reads settings, secrets, keys and certificates as editors and shells save them.
+//!
+//! Notepad may begin a file with a byte order mark, and `>` in Windows PowerShell writes UTF-16. Taken as they are, such
+//! bytes would silently become part of a token.
+
+use std::{fs, io, path::Path};
+
+/// The text of a file, without its byte order mark.
+///
+/// # Errors
+///
+/// The file cannot be read, or is neither UTF-8 nor UTF-16 with a byte order mark.
+pub fn read_to_string(path: impl AsRef<Path>) -> io::Result<String> {
+    String::from_utf8(read(path)?).map_err(|error| {
+        let byte = error.utf8_error().valid_up_to() + 1;
+        invalid(format!("byte {byte} is not UTF-8: save the file as UTF-8"))
+    })
+}
+
+/// The bytes of a file after [`normalize`]. For PEM, whose comments may have any encoding.
+///
+/// # Errors
+///
+/// The file cannot be read, or its byte order mark is wrong.
+pub fn read(path: impl AsRef<Path>) -> io::Result<Vec<u8>> {
+    let mut bytes = fs::read(path)?;
+    normalize(&mut bytes)?;
+    Ok(bytes)
+}
+
+/// Turns a text with a byte order mark into UTF-8 without one, and leaves any other as it is.
+///
+/// # Errors
+///
+/// The mark is that of UTF-16, but the text is not.
+pub fn normalize(bytes: &mut Vec<u8>) -> io::Result<()> {
+    match bytes.as_slice() {
+        [0xef, 0xbb, 0xbf, ..] => drop(bytes.drain(..3)),
+        [0xff, 0xfe, rest @ ..] => *bytes = from_utf16(rest, u16::from_le_bytes)?,
+        [0xfe, 0xff, rest @ ..] => *bytes = from_utf16(rest, u16::from_be_bytes)?,
+        _ => {}
+    }
+    Ok(())
+}
+
+fn from_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> io::Result<Vec<u8>> {
+    let (pairs, odd) = bytes.as_chunks();
+    let text: Result<String, _> = char::decode_utf16(pairs.iter().copied().map(unit)).collect();
+    // UTF-32 begins with the same mark, and would decode to a text full of NUL.
+    let text = text.ok().filter(|text| odd.is_empty() && !text.contains('\0'));
+    text.map(String::into_bytes)
+        .ok_or_else(|| invalid("the file begins like UTF-16, but is not: save it as UTF-8".to_owned()))
+}
+
+fn invalid(message: String) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, message)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn normalized(mut bytes: Vec<u8>) -> Option<Vec<u8>> {
+        normalize(&mut bytes).ok().map(|()| bytes)
+    }
+
+    #[test]
+    fn every_marked_encoding_gives_the_same_text() {
+        let (text, marked) = ("Zoë 😀\r\n", "\u{feff}Zoë 😀\r\n");
+        let utf16 = |bytes: fn(u16) -> [u8; 2]| marked.encode_utf16().flat_map(bytes).collect();
+        for bytes in [text.into(), marked.into(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)] {
+            assert_eq!(normalized(bytes), Some(text.into()));
+        }
+    }
+
+    #[test]
+    fn a_wrong_mark_is_refused_and_a_text_without_one_is_kept() {
+        let utf32 = "\u{feff}a".chars().flat_map(|letter| u32::from(letter).to_le_bytes()).collect();
+        for bytes in [utf32, vec![0xff, 0xfe, b'a'], vec![0xff, 0xfe, 0x00, 0xd8]] {
+            assert_eq!(normalized(bytes), None);
+        }
+        assert_eq!(normalized(b"Zo\xeb".to_vec()), Some(b"Zo\xeb".to_vec()));
+    }
+}
