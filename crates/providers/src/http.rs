@@ -21,7 +21,7 @@ use self::body::Body;
 pub use self::request::check_body;
 use crate::{
     CallError, CallFuture, Completion, Delta, DeltaSink, EmbedFuture, Embeddings, Provider, Redactor,
-    Request, Route, Secret, Settings, Wire,
+    Request, Route, Secret, Settings, Turn, Wire,
     answer::{Answer, Cutting},
     dialect::{Dialect, KnownDialects},
     error,
@@ -169,7 +169,7 @@ impl HttpProvider {
         let (mut last_change, mut is_lasting) = (None, true);
         let result = loop {
             let Rejected { error, refusal } = match self.ask(request, dialect, limit, on_delta).await {
-                Ok(completion) => break Ok(completion),
+                Ok(completion) => break Ok(self.without_keys(completion)),
                 Err(rejected) => rejected,
             };
             let error = self.redacted(error);
@@ -300,6 +300,24 @@ impl HttpProvider {
         CallError::transient("first_token_timeout", message, true)
     }
 
+    /// An answer is stored in events, caches and backups, so it must not keep a key that the vendor has echoed.
+    fn without_keys(&self, mut completion: Completion) -> Completion {
+        let redact = |text: &mut String| self.redactor.redact_keys(text);
+        let has_key = |data: &Value| !data.is_null() && redact(&mut data.to_string());
+        redact(&mut completion.text);
+        if let Some(turn) = &mut completion.tool_calls {
+            let mut had_key = redact(&mut turn.text) | has_key(&turn.vendor_data);
+            for call in &mut turn.calls {
+                had_key |= redact(&mut call.arguments) | has_key(&call.vendor_data);
+            }
+            if had_key {
+                // Signatures, and the lengths of the parts, no longer fit the text.
+                *turn = Turn { parts: Vec::new(), ..turn.without_reasoning() };
+            }
+        }
+        completion
+    }
+
     /// The error to report: redacted first, then truncated, so that no part of a secret remains at its end.
     fn redacted(&self, error: CallError) -> CallError {
         let message = self.redactor.redact(&error.message).chars().take(ERROR_CHARS_MAX).collect();
@@ -427,6 +445,27 @@ mod tests {
             let kept = provider.redacted(CallError::permanent("refused", message)).message;
             assert!(!kept.contains("sesa") && kept.len() <= ERROR_CHARS_MAX, "{kept}");
         }
+    }
+
+    #[test]
+    fn an_answer_loses_keys_but_keeps_words_that_stand_in_for_one() {
+        let (redactor, key) = (Redactor::default(), "sk-0123456789abcdefghij");
+        redactor.learn(key);
+        redactor.learn("ollama");
+        let answer = |key: &str, vendor_data: Value| {
+            let call = crate::ToolCall {
+                id: "1".to_owned(),
+                tool: "search".to_owned(),
+                arguments: format!(r#"{{"for": "{key}"}}"#),
+                vendor_data: Value::Null,
+            };
+            let turn = Turn { text: key.to_owned(), calls: vec![call], vendor_data, ..Turn::default() };
+            Completion { text: format!("ollama {key}"), tool_calls: Some(turn), ..Completion::default() }
+        };
+        let provider = provider(&redactor);
+        assert_eq!(provider.without_keys(answer(key, key.into())), answer("[redacted]", Value::Null));
+        let harmless = answer("ollama", "signed".into());
+        assert_eq!(provider.without_keys(harmless.clone()), harmless);
     }
 
     #[test]

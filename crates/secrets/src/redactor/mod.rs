@@ -9,6 +9,7 @@ use base64::{
     Engine as _,
     engine::general_purpose::{STANDARD_NO_PAD, URL_SAFE_NO_PAD},
 };
+use offload::offload;
 use parking_lot::Mutex;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
@@ -17,6 +18,8 @@ pub use self::json::RedactedObject;
 const REDACTED: &str = "[redacted]";
 /// Minimum length of a secret to redact. Shorter ones would match ordinary text.
 const REDACTED_LEN_MIN: usize = 6;
+/// Minimum length of a secret that is taken for a real key. Local servers get words as keys, such as `ollama`.
+const KEY_LEN_MIN: usize = 20;
 /// How many secrets are remembered. Each rotation adds one.
 const SECRETS_MAX: usize = 10_000;
 /// All but the unreserved characters of RFC 3986.
@@ -62,6 +65,17 @@ impl Redactor {
     #[must_use]
     pub fn redact(&self, text: &str) -> String {
         self.matcher().redact(text).into_owned()
+    }
+
+    /// Removes only secrets that no text has by chance, and returns whether there were any. For a text that a program
+    /// goes on to use, where a word that is replaced by mistake would be a wrong result.
+    pub fn redact_keys(&self, text: &mut String) -> bool {
+        let matcher = self.matcher();
+        let Cow::Owned(redacted) = offload(text.len(), || matcher.redact_from(KEY_LEN_MIN, text)) else {
+            return false;
+        };
+        *text = redacted;
+        true
     }
 
     /// Takes the beginning of a text that goes on, without any known secret. Leaves an end that may become one.
@@ -110,12 +124,16 @@ impl Matcher {
     }
 
     fn redact<'a>(&self, text: &'a str) -> Cow<'a, str> {
-        if self.spellings.is_empty() {
+        self.redact_from(REDACTED_LEN_MIN, text)
+    }
+
+    fn redact_from<'a>(&self, len_min: usize, text: &'a str) -> Cow<'a, str> {
+        if self.len_max < len_min {
             return Cow::Borrowed(text);
         }
         let Some(automaton) = &self.automaton else { return Cow::Borrowed(REDACTED) };
         let (mut redacted, mut from) = (String::new(), 0);
-        for found in automaton.find_iter(text) {
+        for found in automaton.find_iter(text).filter(|found| found.len() >= len_min) {
             redacted.extend([&text[from..found.start()], REDACTED]);
             from = found.end();
         }
