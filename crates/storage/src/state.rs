@@ -116,7 +116,11 @@ impl StateDb {
         ring: Option<Arc<Ring>>,
     ) -> Result<Self, Error> {
         check_unlocked(path, ring.as_deref())?;
-        let db = DB::open_for_read_only(&db_options(&options), path, false)?;
+        let db_options = db_options(&options);
+        // Unless the column family is named, RocksDB opens a fully compacted database with a simpler reader, which
+        // takes every value in a blob file for missing.
+        let families = [(rocksdb::DEFAULT_COLUMN_FAMILY_NAME, db_options.clone())];
+        let db = DB::open_cf_with_opts_for_read_only(&db_options, path, families, false)?;
         Self::from_db(db, options, ring)
     }
 
