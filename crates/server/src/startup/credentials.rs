@@ -84,11 +84,13 @@ impl Source {
             return Ok(digest);
         }
         let value = Secret::from_env(&entry.token_env).read()?;
+        // HTTP drops white space around a token, so nobody could present one that has any.
+        let value = value.trim();
         if value.len() < 16 {
             return Err("expected at least 16 characters".to_owned());
         }
-        self.redactor.learn(&value);
-        Ok(auth::digest(&value))
+        self.redactor.learn(value);
+        Ok(auth::digest(value))
     }
 
     /// Ends only if no token can change.
@@ -110,5 +112,20 @@ impl Source {
             }
             last_error = result.err();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_in_a_file_loses_its_byte_order_mark_and_white_space() {
+        let (file, token) = (tempfile::NamedTempFile::new().unwrap(), "0123456789abcdef");
+        std::fs::write(&file, format!("\u{feff}{token} \r\n \r\n")).unwrap();
+        let entry = format!("[[tokens]]\ntenant = 't'\ntoken_env = 'secret://file{}'", file.path().display());
+        let entries = Config::parse(&entry).unwrap().tokens;
+        let source = Source { entries, directory: Directory::default(), redactor: Redactor::default() };
+        assert!(source.read().unwrap().contains_key(&auth::digest(token)));
     }
 }
