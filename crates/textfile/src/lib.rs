@@ -1,7 +1,7 @@
 //! Reads settings, secrets, keys and certificates as editors and shells save them.
 //!
-//! Notepad may begin a file with a byte order mark, and `>` in Windows PowerShell writes UTF-16. Taken as they are, such
-//! bytes would silently become part of a token.
+//! Notepad may begin a file with a byte order mark, and `>` in Windows PowerShell writes UTF-16. Taken as they are,
+//! such bytes would silently become part of a token.
 
 use std::{fs, io, path::Path};
 

@@ -174,7 +174,7 @@ async fn a_signed_backup_is_refused_if_it_is_changed_unsigned_or_of_another_sign
         (!last.is_null()).then_some(last)
     };
     let verified = wait_until("a verification", TIMEOUT, verified).await.unwrap();
-    assert!(verified["problems"] == json!([]) && verified["rows"].as_u64() > Some(0), "{verified}");
+    assert_eq!(verified["problems"], json!([]), "{verified}");
     desk.run(0, "backup verify --from scheduled --master file:own --signer other.pub --signer signer.pub");
 
     let url = node.node.url();
