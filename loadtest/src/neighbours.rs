@@ -42,7 +42,7 @@ impl Tenant {
     async fn p99(&self, seconds: u32) -> anyhow::Result<f64> {
         let tenant = self.clone();
         let call = move |_: usize| {
-            let request = tenant.post("/v1/sessions").json(&json!({"workflow": "three", "wait_ms": 10_000}));
+            let request = tenant.post("/v1/sessions?wait_ms=10000").json(&json!({"workflow": "three"}));
             async move {
                 let session: Value = request.send().await?.error_for_status()?.json().await?;
                 ensure!(session["status"] == "completed", "a session did not complete: {session}");
