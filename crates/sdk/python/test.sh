@@ -6,7 +6,7 @@ here=$(cd "$(dirname "$0")" && pwd)
 export BINARY
 BINARY=$(realpath "${BINARY:?the orchestra program}")
 tools=$(realpath -m "${TOOLS:?a directory for Python packages}")
-packages="grpcio==1.86.1 protobuf==7.37.1 mypy==2.5.0 ruff==0.17.8"
+packages="grpcio==1.86.1 protobuf==7.37.1 mypy==2.5.0 ruff==0.17.8 pydantic==2.14.4 pytest==9.2.0"
 if [ "$(cat "$tools/installed" 2>/dev/null)" != "$packages" ]; then
   python3 -m venv "$tools"
   # shellcheck disable=SC2086 # each package is a word
@@ -19,6 +19,7 @@ cd "$here"
 "$tools/bin/ruff" format --no-cache --check .
 "$tools/bin/mypy" --cache-dir=/dev/null
 "$tools/bin/python" tests/test_parts.py
+"$tools/bin/python" tests/test_options.py
 "$tools/bin/python" tests/test_values.py
 "$tools/bin/python" tests/test_protocol.py
 "$tools/bin/python" tests/test_sdk.py

@@ -8,9 +8,11 @@ from .client import Client
 from .connection import Error
 from .failure import TaskFailed
 from .files import File
+from .options import Part, Retry, Usage
+from .pump import Suspended
 from .sessions import Budget, Event, Session
 from .stream import StreamItem, StreamText
-from .task import Resources, Task
+from .task import Resources, Task, current_task
 from .worker import Worker
 
 __all__ = [
@@ -19,11 +21,16 @@ __all__ = [
     "Error",
     "Event",
     "File",
+    "Part",
     "Resources",
+    "Retry",
     "Session",
     "StreamItem",
     "StreamText",
+    "Suspended",
     "Task",
     "TaskFailed",
+    "Usage",
     "Worker",
+    "current_task",
 ]

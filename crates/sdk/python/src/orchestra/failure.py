@@ -5,8 +5,9 @@ from __future__ import annotations
 import traceback
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
+from .models import Mismatch, load
 from .values import NotJson, TooLarge, to_json
 
 # The cluster keeps no more of a failure.
@@ -19,6 +20,8 @@ _CAUSES_MAX = 8
 # Divides a stored message into what the handler sees, and what is only for people.
 _DETAILS = "\n\nDetails:\n"
 _PACKAGE = Path(__file__).parent
+
+_E = TypeVar("_E", bound=BaseException)
 
 
 class TaskFailed(Exception):
@@ -42,10 +45,10 @@ class TaskFailed(Exception):
         self._is_decided = permanent is not None
 
 
-async def encode(output: Any, what: str = "the output") -> str:
+async def encode(output: object, what: str = "the output", *, takes_models: bool = True) -> str:
     """The JSON text of an output."""
     try:
-        return await to_json(output)
+        return await to_json(output, takes_models)
     except NotJson as error:
         raise TaskFailed(f"{what} is not JSON: {error}", code="malformed_output", permanent=True) from None
     except TooLarge as error:
@@ -67,15 +70,27 @@ def describe(error: BaseException, code: str = "exception", handled: BaseExcepti
     deciding = [found for found in _chain(error, handled, deciding=True) if isinstance(found, TaskFailed)]
     permanent = next((found for found in deciding if found.permanent), None)
     if isinstance(error, TaskFailed):
-        code, summary = error.code, _text(error)
+        code, summary = error.code, text_of(error)
     else:
         summary = _headline(error)
-        if deciding and (permanent or _members(error)):
+        if deciding and (permanent or members_of(error)):
             code = (permanent or deciding[0]).code
     details = _details(error, handled)
     if details:
         summary = cut(summary, max(_SUMMARY_BYTES_MAX, _MESSAGE_BYTES_MAX - len((_DETAILS + details).encode())))
     return failure(code, summary + _DETAILS + details if details else summary, permanent is not None)
+
+
+def is_permanent(error: BaseException) -> bool:
+    return any(isinstance(found, TaskFailed) and found.permanent for found in _chain(error, None, deciding=True))
+
+
+def build(kind: Any, value: Any, what: str, code: str = "unexpected_result") -> Any:
+    """A JSON value as an instance of `kind`, or as it is for `None`."""
+    try:
+        return value if kind is None else load(kind, value)
+    except Mismatch as error:
+        raise TaskFailed(f"{what} has another type: {error}", code=code, permanent=True) from None
 
 
 def restore(code: str, message: str, permanent: bool, original: BaseException | None = None) -> TaskFailed:
@@ -84,7 +99,7 @@ def restore(code: str, message: str, permanent: bool, original: BaseException | 
     if isinstance(original, TaskFailed):
         failed = original
     else:
-        kind = next((kind for kind in _subclasses(TaskFailed) if details.startswith(_class_line(kind))), TaskFailed)
+        kind = next((kind for kind in subclasses(TaskFailed) if details.startswith(_class_line(kind))), TaskFailed)
         # The arguments of a subclass's constructor are unknown.
         failed = Exception.__new__(kind)
         failed.__cause__ = original
@@ -99,17 +114,21 @@ def cut(text: str, length: int) -> str:
     return str(text).encode(errors="replace")[:length].decode(errors="ignore")
 
 
-def _subclasses(kind: type[TaskFailed]) -> Iterator[type[TaskFailed]]:
+def subclasses(kind: type[_E]) -> Iterator[type[_E]]:
     for subclass in kind.__subclasses__():
         yield subclass
-        yield from _subclasses(subclass)
+        yield from subclasses(subclass)
+
+
+def class_name(kind: type) -> str:
+    return f"{kind.__module__}.{kind.__qualname__}"
 
 
 def _class_line(kind: type[BaseException]) -> str:
-    return f"Class: {kind.__module__}.{kind.__qualname__}\n"
+    return f"Class: {class_name(kind)}\n"
 
 
-def _text(error: BaseException) -> str:
+def text_of(error: BaseException) -> str:
     try:
         return str(error)
     except Exception:
@@ -117,10 +136,10 @@ def _text(error: BaseException) -> str:
 
 
 def _headline(error: BaseException) -> str:
-    return f"{type(error).__name__}: {_text(error)}"
+    return f"{type(error).__name__}: {text_of(error)}"
 
 
-def _members(error: BaseException) -> list[BaseException]:
+def members_of(error: BaseException) -> list[BaseException]:
     """The exceptions in a group. Python 3.10 has groups only from libraries."""
     is_group = any(kind.__name__ == "BaseExceptionGroup" for kind in type(error).__mro__)
     return list(getattr(error, "exceptions", ())) if is_group else []
@@ -140,7 +159,7 @@ def _chain(error: BaseException, handled: BaseException | None, *, deciding: boo
             # A compensation that fails while a permanent failure is handled deserves its retries.
             cause = None if error._is_decided else error.__cause__
         left += [cause] if cause is not None else []
-        left += reversed(_members(error))
+        left += reversed(members_of(error))
 
 
 def _details(error: BaseException, handled: BaseException | None) -> str:

@@ -53,6 +53,7 @@ class Call:
     name: str
     scope: Scope
     is_part: bool
+    may_pass_unsaved: bool = False
     stored: str = ""
     stem: str = ""
     number: int = 1
@@ -207,6 +208,9 @@ class Journal:
         return False
 
     def _fits(self, record: Record, call: Call) -> bool:
+        if call.may_pass_unsaved:
+            # That it has no result may be right, and a similar one that of its repetition.
+            return bool(call.branch) and (record.branch, record.number) == (call.branch, call.number)
         branches = call.scope.branches
         is_unknown = record.branch not in branches.known
         # A branch that was canceled earlier than last time leaves results behind, also those of its children.

@@ -8,11 +8,13 @@ import logging
 import math
 import sys
 from collections.abc import Awaitable, Callable, Coroutine
+from functools import partial
 from typing import Any, NoReturn
 
-from . import branches
-from .failure import TaskFailed, describe, encode, failure, restore
+from . import branches, kept
+from .failure import TaskFailed, build, describe, encode, failure, restore
 from .journal import Call, Journal, Record, Scope
+from .options import Exceptions, Part, with_retries
 from .processes import is_interrupt
 from .pump import Pump, Result, Send, Suspended
 from .values import is_unicode
@@ -55,7 +57,11 @@ class Parts:
             self._pump.close()
             handling.cancel()
 
-    def run(self, name: str, work: Work, data: tuple[Any, ...]) -> Coroutine[Any, Any, Any]:
+    @property
+    def is_in_part(self) -> bool:
+        return self._scope() is not self._pump.root
+
+    def run(self, part: Part, work: Work, data: tuple[Any, ...], returns: Any) -> Coroutine[Any, Any, Any]:
         """`data` is what the part is given. It tells apart the calls of different branches."""
         if not self._is_at_home():
 
@@ -63,16 +69,18 @@ class Parts:
                 # An async function belongs to the loop that awaits the part.
                 loop = asyncio.get_running_loop()
                 there = work if loop is self._loop else lambda: _in_loop(loop, work)
-                return await _in_loop(self._loop, lambda: self.run(name, there, data))
+                return await _in_loop(self._loop, lambda: self.run(part, there, data, returns))
 
             return from_afar()
-        return self._run(self._call(name, data), work)
+        return self._run(self._call(part.name, part, data), part, work, returns)
 
-    def suspend(self, name: str, signal: str | None, seconds: float | None) -> Coroutine[Any, Any, Any]:
+    def suspend(
+        self, name: str, signal: str | None, seconds: float | None, returns: Any = None
+    ) -> Coroutine[Any, Any, Any]:
         """Waits for a signal, and returns its payload, or raises `TimeoutError`. Without a signal, it sleeps."""
         if not self._is_at_home():
-            return _in_loop(self._loop, lambda: self.suspend(name, signal, seconds))
-        return self._suspend(self._call(name, None), signal, seconds)
+            return _in_loop(self._loop, lambda: self.suspend(name, signal, seconds, returns))
+        return self._suspend(self._call(name), signal, seconds, returns)
 
     async def renew(self, input_json: str) -> NoReturn:
         async def give_back() -> None:
@@ -114,10 +122,10 @@ class Parts:
         found = branches.current.get()
         return self._scopes[found] if found is not None and found.owner is self._pump else self._pump.root
 
-    def _call(self, name: str, data: tuple[Any, ...] | None) -> Call:
+    def _call(self, name: str, part: Part | None = None, data: tuple[Any, ...] = ()) -> Call:
         """Names a call when it is made, because asyncio may start the tasks that await calls in any order."""
         scope = self._scope()
-        call = Call(name, scope, is_part=data is not None)
+        call = Call(name, scope, is_part=part is not None, may_pass_unsaved=bool(part and part.unsaved))
         if not isinstance(name, str) or not is_unicode(name):
             text = f"{name!r:.200}: expected a string of Unicode characters as the name"
             call.refusal = TaskFailed(text, code="invalid_name", permanent=True)
@@ -126,9 +134,10 @@ class Parts:
         elif not call.is_part:
             call.refusal = _refuse_wait(call)
         if call.refusal is None:
-            call.branch = scope.branches.current().id
+            by_name = part is not None and part.by_name
+            call.branch = "" if by_name else scope.branches.current().id
             if call.branch or self._pump.journal.has_format:
-                call.data = branches.fingerprint(*data or ())
+                call.data = branches.fingerprint(*() if by_name else data)
             try:
                 self._pump.journal.name(call, is_alone=not scope.branches.may_call())
             except TaskFailed as ambiguous:
@@ -166,11 +175,11 @@ class Parts:
         if self._pump.decided.done():
             raise Suspended
 
-    async def _run(self, call: Call, work: Work) -> Any:
+    async def _run(self, call: Call, part: Part, work: Work, returns: Any) -> Any:
         try:
             if (record := await self._admit(call)) is not None:
-                return _result(call, record.saved)
-            result, error = await self._work(call, work)
+                return self._build(call, returns, _result(call, record.saved, part.raises))
+            result, error = await self._work(call, part, work, returns is not None)
             if self._pump.decided.done() or self._pump.is_closed:
                 raise Suspended if self._pump.decided.done() else asyncio.CancelledError
             self._pump.finished.append((call, {"name": call.stored, **result}))
@@ -182,32 +191,45 @@ class Parts:
                 seconds = round(self._loop.time() - self._began, 3)
                 call.scope.failures.append({"name": call.canceled_as, "output_json": json.dumps(seconds)})
             raise
-        if error is not None:
-            raise restore(**result["failure"], original=error)
-        return _take_output(call)
+        if error is None:
+            return self._build(call, returns, _take_output(call))
+        if _keeps_type(error, part):
+            raise error
+        raise restore(**result["failure"], original=error)
 
-    async def _work(self, call: Call, work: Work) -> tuple[Result, BaseException | None]:
+    def _build(self, call: Call, returns: Any, output: Any) -> Any:
+        try:
+            return build(returns, output, f"the result of {call.name!r}")
+        except TaskFailed as refused:
+            # A framework that caught this would call the function again and again.
+            self._pump.refuse(refused)
+            raise
+
+    async def _work(self, call: Call, part: Part, work: Work, is_typed: bool) -> tuple[Result, BaseException | None]:
         inner, handled = self._enter(call), sys.exc_info()[1]
         # It counts as running until its output is encoded, or a wait could end the handler without it.
         self._pump.running[call] = asyncio.current_task()
         try:
-            try:
-                output = await _within(inner, work)
-            except (asyncio.CancelledError, GeneratorExit, Suspended):
-                raise
-            except BaseException as error:
-                if is_interrupt(error):
-                    raise
-                return describe(error, "failed", handled), error
-            return {"output_json": await encode(output, f"the result of {call.name!r}")}, None
-        except TaskFailed as refused:
-            self._pump.refuse(refused)
+            output = await _within(inner, partial(with_retries, part, part.retry, work) if part.retry else work)
+        except (asyncio.CancelledError, GeneratorExit, Suspended):
             raise
+        except BaseException as error:
+            if is_interrupt(error) or isinstance(error, part.unsaved):
+                raise
+            return describe(error, "failed", handled), error
+        else:
+            try:
+                return {
+                    "output_json": await encode(output, f"the result of {call.name!r}", takes_models=is_typed)
+                }, None
+            except TaskFailed as refused:
+                self._pump.refuse(refused)
+                raise
         finally:
             del self._pump.running[call]
             self._pump.wake()
 
-    async def _suspend(self, call: Call, signal: str | None, seconds: float | None) -> Any:
+    async def _suspend(self, call: Call, signal: str | None, seconds: float | None, returns: Any) -> Any:
         if seconds is not None and not seconds * 1000 < _WAIT_MS_MAX:
             raise ValueError(f"expected a finite number of seconds, got {seconds!r}")
         is_over = signal is None and seconds is not None and seconds <= 0
@@ -219,7 +241,7 @@ class Parts:
             await self._give_back(call, {"wait": {"name": call.stored, "signal": signal or "", "for_ms": for_ms}})
         if record.saved.WhichOneof("result") != "elapsed":
             payload = _result(call, record.saved)
-            return None if signal is None else payload
+            return None if signal is None else build(returns, payload, f"the signal {signal!r}")
         if signal is not None:
             raise TimeoutError(f"no signal {signal!r} within {seconds} seconds")
         return None
@@ -252,12 +274,20 @@ def _take_output(call: Call) -> Any:
     return output
 
 
-def _result(call: Call, saved: Any) -> Any:
+def _keeps_type(error: BaseException, part: Part) -> bool:
+    """`TaskFailed` and its subclasses do so in a way of their own."""
+    return isinstance(error, part.raises) and not isinstance(error, TaskFailed)
+
+
+def _result(call: Call, saved: Any, raises: Exceptions = ()) -> Any:
     kind = saved.WhichOneof("result")
     if kind == "output_json":
         return _take_output(call)
     if kind == "failure":
-        raise restore(saved.failure.code, saved.failure.message, saved.failure.permanent)
+        failed = restore(saved.failure.code, saved.failure.message, saved.failure.permanent)
+        if raises and (copy := kept.unpack("", str(failed), raises)) and not isinstance(copy, TaskFailed):
+            raise copy from failed
+        raise failed
     text = f"the saved result of {call.name!r} is the end of a wait, not what the handler expects"
     raise TaskFailed(text, code="unexpected_result", permanent=True)
 

@@ -5,14 +5,27 @@ from __future__ import annotations
 import asyncio
 import inspect
 from collections.abc import Awaitable, Callable, Coroutine
+from contextvars import ContextVar
 from dataclasses import dataclass, field
-from typing import Any, NoReturn, TypeVar
+from typing import Any, NoReturn, ParamSpec, TypeVar, overload
 
 from . import processes
-from .failure import encode
+from .durations import Duration, to_seconds
+from .failure import build, encode
+from .models import returned_model
+from .options import Part, Usage
 from .parts import Parts
 
 _F = TypeVar("_F", bound=Callable[..., Any])
+_P = ParamSpec("_P")
+_T = TypeVar("_T")
+
+current: ContextVar[Task | None] = ContextVar("orchestra_task", default=None)
+
+
+def current_task() -> Task | None:
+    """The task whose handler has called this, also by way of parts, their threads or asyncio tasks."""
+    return current.get()
 
 
 def _like_async(method: _F) -> _F:
@@ -60,6 +73,19 @@ class Task:
     """What the step declares that it needs. The SDK does not enforce it."""
     _write: Callable[[str], None] = field(default=lambda _: None, repr=False, compare=False)
 
+    @property
+    def in_part(self) -> bool:
+        """Whether the caller is inside a part, where it cannot wait."""
+        return self._parts.is_in_part
+
+    def input_as(self, kind: type[_T]) -> _T:
+        """The input as a dataclass, a Pydantic model or any type made of those. Fails the task if it does not fit."""
+        built: _T = build(kind, self.input, "the input", "malformed_input")
+        return built
+
+    def report_usage(self, usage: Usage) -> None:
+        """Reports what a call of a model has used."""
+
     def progress(self, text: str) -> None:
         """Reports progress as text for people, of at most 1 KiB. It may start with a percentage: `40% indexing`."""
         self._report(self.id, text)
@@ -72,9 +98,23 @@ class Task:
         """
         self._write(str(text))
 
+    @overload
+    def run(
+        self, name: str | Part, function: Callable[_P, Awaitable[_T]], /, *args: _P.args, **kwargs: _P.kwargs
+    ) -> Coroutine[Any, Any, _T]: ...
+
+    @overload
+    def run(
+        self, name: str | Part, function: Callable[_P, _T], /, *args: _P.args, **kwargs: _P.kwargs
+    ) -> Coroutine[Any, Any, _T]: ...
+
     @_like_async
-    def run(self, name: str, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Coroutine[Any, Any, Any]:
-        """Runs a part of the task whose result is needed only once, and returns what `function` returns, as JSON.
+    def run(
+        self, name: str | Part, function: Callable[..., Any], /, *args: Any, **kwargs: Any
+    ) -> Coroutine[Any, Any, Any]:
+        """Runs a part of the task whose result is needed only once, and returns what `function` returns.
+
+        That passes through JSON. Dataclasses and Pydantic models are built again as the function's annotation says.
 
         The result is saved in the cluster. If the task is handed out again, because its worker was lost, an attempt has
         failed, or after a wait, the handler starts from the beginning, and `run` returns the saved results without
@@ -83,33 +123,41 @@ class Task:
         Parts may share a name, run at the same time and contain other parts. They finish in the same order in every
         run. Each result may have 64 MiB, within the limit of its session; one that cannot be saved ends the task.
         A function that is not `async` runs in a thread. An exception counts as the result if the handler goes on after
-        it; every exception arrives as `TaskFailed`. A part cannot wait with `sleep` or `signal`.
+        it; it arrives as `TaskFailed`, unless a :class:`Part` in place of the name says otherwise. A part cannot wait.
 
         A function may be called again if the worker is lost before its result is saved: give what it changes elsewhere
         a key that stays the same, such as `f"{task.session}/{task.step}/charge"`.
         """
+        part = name if isinstance(name, Part) else Part(name)
 
         async def work() -> Any:
             if inspect.iscoroutinefunction(function):
                 return await function(*args, **kwargs)
-            output = await processes.in_thread(name, lambda: function(*args, **kwargs))
+            output = await processes.in_thread(part.name, lambda: function(*args, **kwargs))
             return await output if isinstance(output, Awaitable) else output
 
-        return self._parts.run(name, work, (args, kwargs, function))
+        returns = returned_model(function) if part.returns is None else part.returns
+        return self._parts.run(part, work, (args, kwargs, function), returns)
 
     @_like_async
-    def sleep(self, seconds: float) -> Coroutine[Any, Any, None]:
+    def sleep(self, seconds: Duration) -> Coroutine[Any, Any, None]:
         """Waits without occupying this worker: the handler ends here, and the task is handed out again when the time is
         over, to any worker. Zero or less is over at once. Handlers can wait for one thing at a time."""
-        return self._parts.suspend("sleep", None, seconds)
+        return self._parts.suspend("sleep", None, to_seconds(seconds))
+
+    @overload
+    def signal(self, name: str, timeout: Duration | None = None, *, returns: type[_T]) -> Coroutine[Any, Any, _T]: ...
+
+    @overload
+    def signal(self, name: str, timeout: Duration | None = None) -> Coroutine[Any, Any, Any]: ...
 
     @_like_async
-    def signal(self, name: str, timeout: float | None = None) -> Coroutine[Any, Any, Any]:
+    def signal(self, name: str, timeout: Duration | None = None, *, returns: Any = None) -> Coroutine[Any, Any, Any]:
         """Waits for a signal to the session, and returns its payload. Like :meth:`sleep`, this does not occupy the
         worker. Raises `TimeoutError` if there is none within `timeout` seconds."""
-        return self._parts.suspend(name, name, timeout)
+        return self._parts.suspend(name, name, None if timeout is None else to_seconds(timeout), returns)
 
-    async def renew(self, input: Any) -> NoReturn:
+    async def renew(self, input: object) -> NoReturn:
         """Ends the handler, and lets the task start over with another input, without its saved results and with a new
         idempotency key. The session keeps its signals, and the number of the attempt stays the same."""
         await self._parts.renew(await encode(input, "the new input"))

@@ -12,6 +12,7 @@ from itertools import islice
 from typing import Any
 
 from .files import Binary, File
+from .models import FIELD_TYPES, dump, is_model
 from .processes import in_thread
 
 # Maximum size of a value as JSON. The cluster accepts no more.
@@ -55,27 +56,33 @@ class TooLarge(ValueError):
         return f"has more than {VALUE_BYTES_MAX} bytes as JSON, which is the limit"
 
 
-def _file_object(value: File | Binary) -> dict[str, str]:
-    return (value if isinstance(value, File) else File(value)).to_json()
+_ENCODER = json.JSONEncoder(separators=(",", ":"), ensure_ascii=False, allow_nan=False, default=dump)
 
 
-_ENCODER = json.JSONEncoder(separators=(",", ":"), ensure_ascii=False, allow_nan=False, default=_file_object)
-
-
-async def to_json(value: Any) -> str:
-    """The JSON text of a value. Tuples become arrays, and files and bytes become file objects. Raises `NotJson` for
-    anything else that would change, or `TooLarge`. It suspends only for a large value."""
+async def to_json(value: object, takes_models: bool = True) -> str:
+    """The JSON text of a value. Tuples become arrays, models objects, and files and bytes file objects. Raises
+    `NotJson` for anything else that would change, or `TooLarge`. It suspends only for a large value."""
     try:
-        _Checker(_SMALL_CHARS_MAX, _SMALL_MEMBERS_MAX).check(value)
+        _Checker(_SMALL_CHARS_MAX, _SMALL_MEMBERS_MAX, takes_models).check(value)
     except TooLarge:
         pass
     else:
         return _ENCODER.encode(value)
-    return str(await in_thread("encode", lambda: _encode_large(value)))
+    return str(await in_thread("encode", lambda: _encode_large(value, takes_models)))
 
 
-def _encode_large(value: Any) -> str:
-    checker = _Checker(VALUE_BYTES_MAX, VALUE_BYTES_MAX // 2)
+def is_plain(value: object) -> bool:
+    """Whether a value is small, and made of nothing but JSON's own types and tuples."""
+    checker = _Checker(_SMALL_CHARS_MAX, _SMALL_MEMBERS_MAX, False)
+    try:
+        checker.check(value)
+    except (NotJson, TooLarge):
+        return False
+    return not checker.has_files
+
+
+def _encode_large(value: object, takes_models: bool) -> str:
+    checker = _Checker(VALUE_BYTES_MAX, VALUE_BYTES_MAX // 2, takes_models)
     checker.check(value)
     tokens = iter([_ENCODER.encode(value)]) if checker.members <= _AT_ONCE_MEMBERS_MAX else _ENCODER.iterencode(value)
     texts, size = [], 0
@@ -114,7 +121,9 @@ def is_unicode(text: str) -> bool:
 class _Checker:
     """Goes through one value. Raises `TooLarge` as soon as it has seen more characters or members than it may."""
 
-    def __init__(self, chars_max: int, members_max: int) -> None:
+    def __init__(self, chars_max: int, members_max: int, takes_models: bool) -> None:
+        self._takes_models = takes_models
+        self._is_in_model = self.has_files = False
         self._chars_max, self._members_max = chars_max, members_max
         self.chars = self.members = 0
         self._enclosing: set[int] = set()
@@ -133,15 +142,33 @@ class _Checker:
         elif isinstance(value, (dict, list, tuple)):
             self._check_members(value)
         elif isinstance(value, File):
+            self.has_files = True
             self._count(len(value.data) * 4 // 3)
             self._check_members({"media_type": value.media_type, "name": value.name})
         elif isinstance(value, Binary):
+            self.has_files = True
             self._count(memoryview(value).nbytes * 4 // 3)
             # Its file object is one more level.
             self._check_members({})
+        elif is_model(type(value)) or (self._is_in_model and isinstance(value, FIELD_TYPES)):
+            self._check_model(value)
         elif value is not None:
             kind = type(value).__name__
-            raise NotJson(f"is of type {kind}; expected dict, list, str, int, float, bool, None, bytes or File")
+            raise NotJson(
+                f"is of type {kind}; expected dict, list, str, int, float, bool, None, bytes, File or a model"
+            )
+
+    def _check_model(self, value: object) -> None:
+        if not self._takes_models:
+            kind = type(value).__name__
+            raise NotJson(f"is of type {kind}, which would come back as a dict: annotate what the function returns")
+        try:
+            dumped = dump(value)
+        except (ValueError, TypeError) as error:
+            raise NotJson(f"is a {type(value).__name__} that cannot be serialized: {error}") from None
+        outer, self._is_in_model = self._is_in_model, True
+        self.check(dumped)
+        self._is_in_model = outer
 
     def _count(self, chars: int) -> None:
         self.chars += chars

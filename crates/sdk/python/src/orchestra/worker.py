@@ -30,7 +30,7 @@ from .failure import TaskFailed, cut, describe
 from .journal import Journal
 from .output import Output
 from .parts import Parts
-from .task import Resources
+from .task import Resources, current
 from .task import Task as Task
 from .values import from_json
 
@@ -398,6 +398,7 @@ class Worker:
         return await parts.handle(lambda: self._call(task))
 
     async def _call(self, task: Task) -> Any:
+        current.set(task)
         handler = self._handlers[task.queue]
         if inspect.iscoroutinefunction(handler):
             return await handler(task)

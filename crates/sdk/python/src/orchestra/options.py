@@ -1,0 +1,95 @@
+"""What a handler can say about one part."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import random
+from collections.abc import Awaitable, Callable
+from dataclasses import KW_ONLY, dataclass
+from typing import Any
+
+from .durations import Duration, to_millis, to_seconds
+from .failure import is_permanent
+
+_log = logging.getLogger("orchestra")
+
+Exceptions = tuple[type[BaseException], ...]
+
+
+@dataclass(frozen=True)
+class Retry:
+    """Calls the function of a part again after it has raised one of `on`, unless that is a permanent `TaskFailed`.
+
+    The worker keeps the task meanwhile, and a worker that takes it over counts from 1 again.
+    """
+
+    max_attempts: int = 3
+    """The first call counts."""
+    delay: Duration = 1.0
+    """Before the second call. Each pause is shortened by up to a quarter, at random."""
+    factor: float = 2.0
+    max_delay: Duration = 60.0
+    on: tuple[type[Exception], ...] = (Exception,)
+
+    def __post_init__(self) -> None:
+        for name in ("max_attempts", "factor"):
+            if not getattr(self, name) >= 1:
+                raise ValueError(f"{name}: expected at least 1, got {getattr(self, name)!r}")
+        to_millis("delay", self.delay)
+        to_millis("max_delay", self.max_delay)
+        _check_classes("on", self.on)
+
+
+@dataclass(frozen=True)
+class Part:
+    """The name of a part with its options, for :meth:`Task.run`."""
+
+    name: str
+    _: KW_ONLY
+    retry: Retry | None = None
+    raises: Exceptions = ()
+    """Exceptions that keep their type instead of arriving as `TaskFailed`. Later runs get a copy, with the arguments
+    and public attributes that are JSON."""
+    unsaved: Exceptions = ()
+    """Exceptions that are no result, such as a framework's way to interrupt. They pass as they are, without a retry,
+    and the function is called again in the next run of the handler."""
+    returns: Any = None
+    """The type to build from the result, if the function's annotation does not say."""
+    by_name: bool = False
+    """Whether the name alone finds the result, whichever asyncio task makes the call and whatever its arguments are.
+    Calls that may happen in either order then need different names."""
+
+    def __post_init__(self) -> None:
+        _check_classes("raises", self.raises)
+        _check_classes("unsaved", self.unsaved)
+
+
+@dataclass(frozen=True, kw_only=True)
+class Usage:
+    """What a call of a model has used."""
+
+    model: str = ""
+    input_tokens: int = 0
+    output_tokens: int = 0
+    cost_usd: float | None = None
+
+
+def _check_classes(name: str, kinds: object) -> None:
+    if not isinstance(kinds, tuple) or not all(isinstance(k, type) and issubclass(k, BaseException) for k in kinds):
+        raise TypeError(f"{name}: expected a tuple of exception classes, such as (ValueError,), got {kinds!r}")
+
+
+async def with_retries(part: Part, retry: Retry, work: Callable[[], Awaitable[Any]]) -> Any:
+    pause = to_seconds(retry.delay)
+    for attempt in range(1, retry.max_attempts):
+        try:
+            return await work()
+        except Exception as error:
+            if not isinstance(error, retry.on) or isinstance(error, part.unsaved) or is_permanent(error):
+                raise
+            _log.warning("attempt %d of the part %r failed: %r", attempt, part.name, error)
+        pause = min(pause, to_seconds(retry.max_delay))
+        await asyncio.sleep(pause * random.uniform(0.75, 1))
+        pause *= retry.factor
+    return await work()
