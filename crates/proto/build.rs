@@ -24,6 +24,8 @@ const BOXED: &[&str] = &[
     "ResolveStep.resolution.replied",
     "SessionRow.tree",
     "ResolveStep.resolution.child",
+    "ResolveStep.resolution.opened",
+    "SavedResult.part",
     "Command.kind.put_definition",
     "Command.kind.start_session",
     "Command.kind.import_session",

@@ -25,8 +25,11 @@ pub fn page<T, P: Ord + Copy>(shards: Vec<Scan<T, P>>, limit: usize) -> (Vec<T>,
     found.retain(|(place, _)| until.is_none_or(|until| *place <= until));
     found.sort_by_key(|(place, _)| *place);
     let mut next = until;
-    if found.len() > limit {
-        found.truncate(limit);
+    // The cursor could not tell items of one place apart, such as the questions of a task.
+    let last = found.get(limit.saturating_sub(1)).map(|(place, _)| *place);
+    let len = found.partition_point(|(place, _)| last.is_none_or(|last| *place <= last));
+    if found.len() > len {
+        found.truncate(len);
         next = found.last().map(|(place, _)| *place);
     }
     (found.into_iter().map(|(_, of)| of).collect(), next)

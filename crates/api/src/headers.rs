@@ -39,3 +39,9 @@ pub fn region_in_key(key: &[u8]) -> Option<&str> {
     let (region, _) = std::str::from_utf8(key).ok()?.strip_prefix(NEAREST_KEY_PREFIX)?.split_once('/')?;
     Some(region)
 }
+
+/// In the response to `StartSessions`: the stream takes waits and batches.
+pub const BATCHES: &str = "orchestra-batches";
+
+/// In the refusal of a gRPC call at the HTTP port of a node: the port that serves gRPC.
+pub const GRPC_PORT: &str = "orchestra-grpc-port";

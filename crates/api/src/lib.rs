@@ -14,6 +14,7 @@ pub mod backups;
 pub mod budgets;
 pub mod cache;
 pub mod calls;
+pub mod clock;
 pub mod cluster;
 pub mod conversations;
 pub mod cursor;

@@ -35,6 +35,7 @@ const RESOURCES: &[(&str, &[&dyn Describe])] = &[
     ("Quotas and status of tenants", tenants::ENDPOINTS),
     ("Tokens", crate::tokens::ENDPOINTS),
     ("Cache", cache::ENDPOINTS),
+    ("Tests", crate::clock::ENDPOINTS),
     ("Service levels", slos::ENDPOINTS),
     ("Clusters", cluster::ENDPOINTS),
     ("Encryption", keys::ENDPOINTS),

@@ -10,6 +10,7 @@ pub mod listeners;
 pub mod origin;
 pub mod problem;
 mod proxies;
+pub mod tunnel;
 pub mod upload;
 
 pub use accept::{ConnectionLimits, Endpoints, client_certificate};

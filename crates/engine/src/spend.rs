@@ -10,14 +10,15 @@ use futures_util::FutureExt as _;
 use hashbrown::HashMap;
 use ids::{SessionId, ShardId};
 use machine::{
-    Command, Failure, FailureClass, Feature, Month, OnExceeded, PauseReason, Read as _, TenantBudget, Usage,
-    paused_tenants, tenant_budget, tenant_spend,
+    Command, Failure, Feature, OnExceeded, PauseReason, Read as _, TenantBudget, Usage, paused_tenants,
+    tenant_budget,
 };
 use parking_lot::Mutex;
 use tokio::{
     sync::Notify,
     time::{sleep, timeout},
 };
+use workers::Balance;
 
 use crate::{Services, permits::Permit, work::Job};
 
@@ -68,9 +69,6 @@ pub(crate) enum Verdict {
     Paused,
 }
 
-/// A tenant's budget with what it has spent; `None` if it has none.
-type Balance = Option<(TenantBudget, Usage)>;
-
 impl Account {
     /// Waits until spent and reserved together are below the budget, or until the spend alone has reached it.
     async fn reserve(
@@ -109,17 +107,8 @@ pub(crate) fn budget(services: &Services, tenant: &str) -> Result<Option<TenantB
     view.check().map(|()| budget)
 }
 
-/// The balance in the month in which the shard `led` counts now.
 fn balance(services: &Services, led: &Group, tenant: &str) -> Result<Balance, storage::Error> {
-    let Some(budget) = budget(services, tenant)? else { return Ok(None) };
-    let month = Month::containing(led.now().unwrap_or_else(|| services.clock.wall()));
-    let mut spent = Usage::default();
-    for group in services.groups.values() {
-        let view = group.latest();
-        spent += tenant_spend(&view, month, tenant);
-        view.check()?;
-    }
-    Ok(Some((budget, spent)))
+    workers::balance((&services.groups, &services.clock), led, tenant)
 }
 
 impl Job {
@@ -146,7 +135,7 @@ impl Job {
         match reserved {
             Ok(_) if has_waited && self.root().is_some_and(|(_, is_paused)| is_paused) => {}
             Ok(reservation) => return Verdict::Allowed(reservation.map(Box::new)),
-            Err((OnExceeded::Stop, reason)) => return Verdict::Stopped(failure(&reason)),
+            Err((OnExceeded::Stop, reason)) => return Verdict::Stopped(reason.failure()),
             Err((OnExceeded::Pause, reason)) => self.pause_tree(reason).await,
         }
         while !workers::redispatch(group, &[self.work]).await {}
@@ -174,17 +163,6 @@ impl Job {
             sleep(REPROPOSE_PAUSE).await;
         }
     }
-}
-
-fn failure(reason: &PauseReason) -> Failure {
-    let message = format!(
-        "the tenant's monthly limit of {} {} is reached, with {} spent: retry the session next month, or once an \
-         administrator has raised the budget",
-        reason.limit,
-        reason.unit(),
-        reason.spent
-    );
-    Failure::new(FailureClass::Limit, &format!("limit_{}", reason.code), message)
 }
 
 /// Resumes the sessions of a shard whose tenant's budget no longer pauses them, whenever this node leads it.

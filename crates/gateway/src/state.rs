@@ -66,6 +66,8 @@ pub struct Gateway {
     pub dashboard: dashboard::Dashboard,
     /// The port that gRPC listens on.
     pub grpc_port: u16,
+    /// The node's clock, if it may skip time.
+    pub skipping_clock: Option<Arc<service::sessions::SkippingClock>>,
     /// Becomes true when the node stops, which ends all streams.
     pub stopping: watch::Receiver<bool>,
 }

@@ -20,12 +20,13 @@ use crate::{
 /// Applies a command. Total: every input has an outcome, identical on every replica.
 pub fn apply(tables: &mut impl Tables, input: &Input) -> Output {
     let mut effects = Vec::new();
+    let spent = spend::reported(&*tables, &input.command);
     let result = chunk::lifetime::check_command(&*tables, &input.command)
         .and_then(|()| apply_one(tables, input.now, &input.command, &mut effects));
     debug_assert!(result.is_ok() || effects.is_empty(), "a refused command has effects");
     // Not in `apply_one`, which also replays what was paid for long ago.
-    if result.is_ok() {
-        spend::count(tables, input.now, &input.command);
+    if let (Ok(_), Some(spent)) = (&result, spent) {
+        spend::count(tables, input.now, spent);
     }
     tree::handle_notices(tables, input.now, &mut effects);
     Output { outcome: result.unwrap_or_else(Outcome::Refused), effects }

@@ -416,6 +416,13 @@ pub enum Resolution {
     Child(Box<ChildStart>),
     /// An agent completed, and adds to the conversation of its session. Since feature level 4.
     Replied(Box<crate::Reply>),
+    /// A task opens a wait, and stays ready. Since feature level 4.
+    Opened(Box<crate::Opening>),
+    /// A task waits for its open waits, and no worker has it meanwhile. Since feature level 4.
+    Waiting {
+        /// The names of those that it no longer wants.
+        closed: Vec<String>,
+    },
 }
 
 /// The result of a part of a task. It is computed only once, however often the task is worked on.
@@ -425,6 +432,8 @@ pub struct SavedResult {
     pub name: String,
     /// Its output, or why it failed.
     pub result: Result<Value, Failure>,
+    /// Its details. Since feature level 4.
+    pub part: Option<Box<crate::Part>>,
 }
 
 /// What a task waits for: a span of time, a signal, or whichever comes first.
@@ -456,6 +465,8 @@ pub struct Approval {
     pub by: String,
     /// The person, unless the node authenticates nobody. Since feature level 4.
     pub approver: Option<Box<crate::Approver>>,
+    /// For a task, the event that opened the question. Since feature level 4.
+    pub question: Option<Seq>,
 }
 
 /// What was decided.

@@ -4,7 +4,9 @@ use alloc::{boxed::Box, string::String, vec::Vec};
 
 use ids::{Attempt, Digest, Dispatch, ScopeId, Seq, SessionId, StepId, Timestamp};
 
-use crate::{Approver, PauseReason, Report, SavedResult, SessionLimits, UncleanEnd, Usage, Value};
+use crate::{
+    Approver, NewWait, PauseReason, Report, SavedResult, SessionLimits, UncleanEnd, Usage, Value, WaitKind,
+};
 
 /// A stored fact. Its digest also covers the previous event's digest (see `chain`).
 #[derive(Debug, Clone, PartialEq)]
@@ -122,13 +124,24 @@ pub enum EventData {
     },
     /// A task goes on after a wait. Since feature level 3.
     TaskResumed {
-        /// Event with which the wait began.
+        /// Event with which the wait began, or the end of another wait.
         previous: Seq,
         /// Name of the wait.
         name: String,
-        /// Event of the signal that ended it; `None` if it timed out.
+        /// Event of the signal or the decision that ended it; `None` if it timed out.
         signal: Option<Seq>,
     },
+    /// A task opened a wait. Since feature level 4.
+    WaitOpened(Box<NewWait>),
+    /// A task began to wait for its open waits. No worker has it meanwhile. Since feature level 4.
+    TaskWaiting {
+        /// As in `ResultSaved`.
+        previous: Option<Seq>,
+        /// The names of the waits that it no longer wants.
+        closed: Vec<String>,
+    },
+    /// A task goes on, because one of its children has ended. Since feature level 4.
+    TaskWoken,
     /// A task starts over, without its saved results. Since feature level 3.
     TaskRenewed {
         /// Its input from now on.
@@ -189,6 +202,8 @@ pub enum EventData {
         by: String,
         /// The person, if known. Since feature level 4.
         approver: Option<Box<Approver>>,
+        /// For a task, the event that opened the question. Since feature level 4.
+        question: Option<Seq>,
     },
     /// A person approved a step that still waits for others. Since feature level 4.
     ApprovalGiven {
@@ -315,6 +330,13 @@ impl EventData {
             Self::ResultSaved { .. } => "result_saved",
             Self::TaskSuspended { .. } => "task_suspended",
             Self::TaskResumed { .. } => "task_resumed",
+            Self::WaitOpened(wait) => match wait.kind {
+                WaitKind::Timer | WaitKind::Signal(_) => "wait_started",
+                WaitKind::Question => "approval_requested",
+                WaitKind::Child(_) => "child_started",
+            },
+            Self::TaskWaiting { .. } => "task_waiting",
+            Self::TaskWoken => "task_woken",
             Self::TaskRenewed { .. } => "task_renewed",
             Self::StepSkipped => "step_skipped",
             Self::BranchChosen { .. } => "branch_chosen",
@@ -360,6 +382,7 @@ impl EventData {
             Self::ResultSaved { saved, .. } => saved.result.as_ref().ok(),
             Self::SignalReceived { payload, .. } => Some(payload),
             Self::ApprovalDecided { value, .. } => value.as_ref(),
+            Self::WaitOpened(wait) => wait.value.as_ref(),
             _ => None,
         }
     }
@@ -371,6 +394,7 @@ impl EventData {
             Self::StepCompleted { report, .. }
             | Self::StepFailed { report, .. }
             | Self::ToolsCalled { report, .. } => report.as_deref(),
+            Self::ResultSaved { saved, .. } => saved.report(),
             _ => None,
         }
     }
@@ -396,10 +420,16 @@ impl EventData {
         self.value().into_iter().chain(self.transcript())
     }
 
-    /// Size of its value and of the details of its calls, in bytes: all that may be large.
+    /// Size of its value and of its details, in bytes: all that may be large.
     #[must_use]
     pub fn content_len(&self) -> usize {
-        self.value().map_or(0, Value::len) + self.report().map_or(0, Report::details_len)
+        let details = match self {
+            Self::ResultSaved { saved, .. } => saved.part.as_ref().map_or(0, |part| part.content_len()),
+            Self::WaitOpened(wait) => wait.title.len(),
+            Self::TaskWaiting { closed, .. } => closed.iter().map(String::len).sum(),
+            _ => self.report().map_or(0, Report::details_len),
+        };
+        self.value().map_or(0, Value::len) + details
     }
 
     /// Like [`EventData::value`].
@@ -411,6 +441,7 @@ impl EventData {
             Self::ResultSaved { saved, .. } => saved.result.as_mut().ok(),
             Self::SignalReceived { payload, .. } => Some(payload),
             Self::ApprovalDecided { value, .. } => value.as_mut(),
+            Self::WaitOpened(wait) => wait.value.as_mut(),
             _ => None,
         }
     }

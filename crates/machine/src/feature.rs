@@ -94,6 +94,8 @@ pub enum Feature {
     Conversations,
     /// Sessions that a step of another one starts.
     Children,
+    /// A task waits for several things at once, among them children and people, and saves the details of its parts.
+    TaskWaits,
     /// Limits say what happens when they are reached, and sessions pause.
     Pauses,
     /// Steps and tools that are HTTP requests or calls of MCP servers, and the resources of tasks.
@@ -152,6 +154,7 @@ impl Feature {
             | Self::Approvers
             | Self::Conversations
             | Self::Children
+            | Self::TaskWaits
             | Self::Pauses
             | Self::Calls
             | Self::Corrections

@@ -43,6 +43,10 @@ impl History {
             }
             EventData::StepSuspected { .. } => Some(Feature::Suspects),
             EventData::SessionQueued { .. } | EventData::SessionAdmitted => Some(Feature::Admission),
+            EventData::ResultSaved { saved: SavedResult { part: Some(_), .. }, .. }
+            | EventData::WaitOpened(_)
+            | EventData::TaskWaiting { .. }
+            | EventData::TaskWoken => Some(Feature::TaskWaits),
             EventData::ResultSaved { .. }
             | EventData::TaskSuspended { .. }
             | EventData::TaskRenewed { .. }

@@ -40,6 +40,7 @@ mod memory;
 mod origin;
 mod outcome;
 mod ownership;
+mod part;
 mod queue;
 mod report;
 mod row;
@@ -52,6 +53,7 @@ mod tables;
 mod tally;
 mod tenant;
 mod token;
+mod waits;
 
 pub use alert::{AlertRow, AlertState};
 pub use apply::{apply, pending_effects};
@@ -90,6 +92,7 @@ pub use memory::{
 };
 pub use outcome::{Effect, Outcome, Output, Refusal, Work};
 pub use ownership::OwnershipRow;
+pub use part::Part;
 pub use queue::{QueueLimit, queue_limits};
 pub use report::{CachedAnswer, Call, Report, TokenDetails, Usage, excerpt};
 pub use row::{
@@ -120,6 +123,7 @@ pub use tenant::{
     Quota, QuotaLimits, TenantRow, TenantStatus, TenantUpdate, read_tenant, tenant_ranges, tenant_rows,
 };
 pub use token::{TOKENS_PER_TENANT_MAX, Token, TokenId, TokenRow, TokenUpdate, read_token, read_tokens};
+pub use waits::{NewWait, OpenWait, Opening, WaitKind};
 
 /// JSON text, stored but never parsed by the machine, or the manifest of a large one: see [`is_chunked`].
 pub type Value = bytes::Bytes;

@@ -53,6 +53,10 @@ pub const CALLS_MAX: usize = 32;
 
 /// Bytes of all results that a task has saved, below feature level 4.
 pub const SAVED_BYTES_MAX: usize = 1 << 20;
+/// Maximum number of things that a task waits for at once.
+pub const WAITS_MAX: usize = 1_000;
+/// Maximum size of the input of a part, and of the data of its failure, in bytes.
+pub const PART_DETAIL_BYTES_MAX: usize = 64 * 1024;
 
 /// Bytes per name: of a workflow, a step, a signal, a label's key, a tenant.
 pub const NAME_BYTES_MAX: usize = 128;

@@ -5,7 +5,7 @@ use alloc::{format, string::String, vec::Vec};
 use crate::{Failure, Feature, ShardRow, Value};
 
 /// Model calls and usage of an agent step.
-#[derive(Debug, Clone, PartialEq, Default)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Report {
     /// Provider that answered; empty if none did.
     pub provider: String,

@@ -12,10 +12,12 @@ use core::fmt;
 use ids::{Date, SessionId, Timestamp};
 
 use crate::{
-    Command, Effect, Feature, Key, OnExceeded, Outcome, PauseReason, Read, Row, SessionLimits, Tables, Usage,
+    Command, Effect, Feature, Key, OnExceeded, Outcome, PauseReason, Read, Resolution, Row, SessionLimits,
+    Tables, Usage,
     apply::{Result, check_len},
     limits,
     session::update::Update,
+    steps::unsaved_usage,
 };
 
 /// Number of expired rows that each new row removes.
@@ -133,19 +135,26 @@ fn first_spend(month: Month) -> Key {
     Key::Spend(month, String::new())
 }
 
-/// Counts the report of a command that has been accepted.
-pub(crate) fn count(tables: &mut impl Tables, now: Timestamp, command: &Command) {
-    let Command::ResolveStep(resolve) = command else { return };
-    let Some(report) = resolve.report.as_ref().filter(|report| report.usage != Usage::default()) else {
-        return;
+/// What a command adds to the usage of a session, if it is accepted.
+pub(crate) fn reported(tables: &impl Read, command: &Command) -> Option<(SessionId, Usage)> {
+    let Command::ResolveStep(resolve) = command else { return None };
+    let usage = match &resolve.resolution {
+        Resolution::Saved { after, results } if results.iter().any(|saved| saved.report().is_some()) => {
+            unsaved_usage(&tables.step(resolve.session, resolve.step)?, *after, results)
+        }
+        _ => resolve.report.as_ref()?.usage,
     };
+    (usage != Usage::default()).then_some((resolve.session, usage))
+}
+
+/// Counts what a command has reported that has been accepted.
+pub(crate) fn count(tables: &mut impl Tables, now: Timestamp, (session, mut spent): (SessionId, Usage)) {
     if !tables.shard().has(Feature::TenantBudgets) {
         return;
     }
-    let Some(session) = tables.session(resolve.session) else { return };
+    let Some(session) = tables.session(session) else { return };
     let month = Month::containing(now);
     let key = Key::Spend(month, session.tenant.clone());
-    let mut spent = report.usage;
     if let Some(Row::Spend(before)) = tables.get(&key) {
         spent += before;
     } else {

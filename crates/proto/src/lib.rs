@@ -6,6 +6,7 @@
 //! - **Invariant:** an entry's bytes are kept as received, never decoded and re-encoded.
 //! - **Not here:** storage, networking.
 
+pub mod batches;
 mod codec;
 pub mod envelope;
 pub mod footprint;

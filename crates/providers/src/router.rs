@@ -221,6 +221,12 @@ impl Router {
         self.providers.values().any(|entry| entry.provider.is_simulated())
     }
 
+    /// The prices of models.
+    #[must_use]
+    pub fn prices(&self) -> &Prices {
+        &self.options.prices
+    }
+
     /// Removes secrets from texts.
     #[must_use]
     pub fn redactor(&self) -> &Redactor {

@@ -10,9 +10,9 @@ use api::{
     router::RegionList,
 };
 use axum::{
-    Router,
+    Extension, Router,
     extract::{DefaultBodyLimit, Request, State},
-    http::{HeaderValue, StatusCode, Uri, header, request::Parts},
+    http::{Extensions, HeaderValue, StatusCode, Uri, header, request::Parts},
     middleware::{self, Next},
     response::{IntoResponse as _, Response},
     routing::{MethodFilter, MethodRouter, on, post},
@@ -23,7 +23,8 @@ use edge::{
     origin::{self, Edge},
 };
 use offload::offload;
-use proto::api::worker_service_server::WorkerServiceServer;
+use prost::Message as _;
+use proto::api::{CallHttpRequest, worker_service_server::WorkerServiceServer};
 use tokio::time::Instant;
 use tonic::Status;
 use tower::{ServiceExt as _, util::MapRequestLayer};
@@ -52,8 +53,11 @@ pub(crate) fn routes(shared: Arc<Shared>, edge: Edge, secret: Option<HeaderValue
         grpc = grpc.route(&format!("/{service}/{{method}}"), post(call));
     }
     let http = http.fallback(forward).layer(middleware::from_fn_with_state(edge.clone(), origin::check));
+    let tunnel = Extension(
+        http.clone().layer(DefaultBodyLimit::max(BODY_BYTES_MAX)).with_state::<()>(Arc::clone(&shared)),
+    );
     edge.with_cors(http)
-        .merge(grpc.layer(middleware::from_fn(refuse_pages)))
+        .merge(grpc.layer(tunnel).layer(middleware::from_fn(refuse_pages)))
         .layer(MapRequestLayer::new(move |request: Request| {
             certificates::vouch(edge.name_client(request), secret.as_ref())
         }))
@@ -116,6 +120,7 @@ async fn call(State(router): State<Arc<Shared>>, request: Request) -> Response {
     let path = request.uri().path();
     match Operation::from_grpc(path) {
         Some(Operation::StartSessions) => start_stream::serve(router, request).await,
+        Some(Operation::CallHttp) => Box::pin(call_http(&router, request)).await,
         Some(Operation::Work) => {
             let Ok(response) = WorkerServiceServer::new(relay::Workers(router)).oneshot(request).await;
             response.into_response()
@@ -123,6 +128,20 @@ async fn call(State(router): State<Arc<Shared>>, request: Request) -> Response {
         _ if grpc_policy(path).retry == Retry::Streamed => stream(State(router), request).await,
         _ => Box::pin(single_message(router, request)).await,
     }
+}
+
+/// Routes the request within the call like any other of the HTTP API.
+async fn call_http(router: &Arc<Shared>, request: Request) -> Response {
+    let (mut parts, body) = request.into_parts();
+    let answer = async {
+        let (body, _reservation) =
+            uploads::receive(router, Some(Operation::CallHttp), &parts.headers, body).await?;
+        let call = CallHttpRequest::decode(grpc::message(&body))
+            .map_err(|error| ApiError::invalid(error.to_string()))?;
+        let routes = parts.extensions.remove::<Router>().unwrap_or_default();
+        edge::tunnel::call(routes, (parts.headers, Extensions::new()), call).await
+    };
+    answer.await.map_or_else(|error| Status::from(error).into_http(), |response| grpc::reply(&response))
 }
 
 /// Forwards a gRPC call that has a single request.

@@ -12,13 +12,13 @@ use axum::{
 use bytes::Bytes;
 use edge::upload::Messages;
 use futures_util::{
-    FutureExt as _, StreamExt as _,
+    FutureExt as _, StreamExt as _, TryStreamExt as _,
     future::{AbortHandle, Abortable, BoxFuture},
     stream::{self, Fuse, FuturesUnordered},
 };
 use offload::offload;
 use prost::Message;
-use proto::api::StartError;
+use proto::{api::StartError, batches};
 use tonic::{Code, Status, Streaming};
 
 use crate::{dispatch, grpc, plan::Plan, state::Shared, uploads::Reservation};
@@ -37,6 +37,10 @@ struct TaggedStart {
     traceparent: String,
     #[prost(bool, tag = "4")]
     abandon: bool,
+    #[prost(bytes = "bytes", optional, tag = "5")]
+    wait: Option<Bytes>,
+    #[prost(message, repeated, tag = "6")]
+    batch: Vec<TaggedStart>,
 }
 
 /// `StartSessionsResponse` with the response still encoded.
@@ -48,6 +52,8 @@ struct TaggedResult {
     started: Option<Bytes>,
     #[prost(message, optional, tag = "3")]
     error: Option<StartError>,
+    #[prost(message, repeated, tag = "4")]
+    batch: Vec<TaggedResult>,
 }
 
 pub(crate) async fn serve(router: Arc<Shared>, request: Request) -> Response {
@@ -62,11 +68,16 @@ pub(crate) async fn serve(router: Arc<Shared>, request: Request) -> Response {
             requests: requests.fuse(),
             running: FuturesUnordered::new(),
             aborts: HashMap::new(),
+            takes_batches: false,
         };
         let responses = stream::try_unfold(Box::new(starts), |mut starts| async {
-            Ok::<_, Status>(starts.next().await?.map(|response| (response, starts)))
+            Ok::<_, Status>(
+                starts.next().await?.map(|group| (stream::iter(group).map(Ok::<_, Status>), starts)),
+            )
         });
-        std::future::ready(Ok::<_, Status>(tonic::Response::new(responses.boxed())))
+        let mut response = tonic::Response::new(responses.try_flatten().boxed());
+        response.metadata_mut().insert(headers::BATCHES, 1.into());
+        std::future::ready(Ok::<_, Status>(response))
     });
     let mut server =
         tonic::server::Grpc::new(tonic_prost::ProstCodec::<TaggedResult, TaggedStart>::default())
@@ -82,42 +93,55 @@ struct Starts {
     running: FuturesUnordered<BoxFuture<'static, (u64, Result<Bytes, Status>)>>,
     /// The running starts, by tag.
     aborts: HashMap<u64, AbortHandle>,
+    /// Whether the client has sent a batch.
+    takes_batches: bool,
 }
 
 impl Starts {
-    /// Reads requests until a response is ready.
-    async fn next(&mut self) -> Result<Option<TaggedResult>, Status> {
-        let mut stopping = self.router.stopping.clone();
-        let (tag, result) = loop {
+    /// Reads requests until responses are ready.
+    async fn next(&mut self) -> Result<Option<Vec<TaggedResult>>, Status> {
+        let (mut stopping, mut results) = (self.router.stopping.clone(), Vec::new());
+        while results.is_empty() {
             let is_open = !self.requests.is_done();
             tokio::select! {
                 biased;
                 Some(finished) = self.running.next() => {
-                    self.aborts.remove(&finished.0);
-                    break finished;
+                    results.push(finished);
+                    while self.takes_batches && let Some(Some(finished)) = self.running.next().now_or_never() {
+                        results.push(finished);
+                    }
+                    results.iter().for_each(|(tag, _)| drop(self.aborts.remove(tag)));
                 }
                 _ = stopping.wait_for(|stopping| *stopping).map(drop), if is_open && self.running.is_empty() => {
                     return Err(Status::unavailable("the router is stopping; ask another one"));
                 }
-                request = self.requests.next(), if is_open => {
-                    if let Some(refused) = request.transpose()?.and_then(|request| self.begin(request)) {
-                        break refused;
+                request = self.requests.next(), if is_open => match request.transpose()? {
+                    Some(TaggedStart { batch, .. }) if !batch.is_empty() => {
+                        api::sessions::check_batch(batch.iter().map(|inner| inner.batch.len()))?;
+                        self.takes_batches = true;
+                        results.extend(batch.into_iter().filter_map(|request| self.begin(request)));
                     }
-                }
+                    request => results.extend(request.and_then(|request| self.begin(request))),
+                },
                 else => return Ok(None),
             }
-        };
-        match result {
-            Ok(started) => Ok(Some(TaggedResult { tag, started: Some(started), error: None })),
+        }
+        let responses = results.into_iter().map(|(tag, result)| match result {
+            Ok(started) => Ok(TaggedResult { tag, started: Some(started), ..TaggedResult::default() }),
             // A node would have refused the whole stream.
             Err(status) if status.code() == Code::Unauthenticated => Err(status),
-            Err(status) => Ok(Some(TaggedResult { tag, started: None, error: Some(start_error(&status)) })),
-        }
+            Err(status) => {
+                Ok(TaggedResult { tag, error: Some(start_error(&status)), ..TaggedResult::default() })
+            }
+        });
+        // Without batches, there is only one.
+        let join = |batch| TaggedResult { batch, ..TaggedResult::default() };
+        Ok(Some(batches::pack(responses.collect::<Result<_, _>>()?, join)))
     }
 
     /// Begins or abandons a start. Returns its result if it is refused.
     fn begin(&mut self, request: TaggedStart) -> Option<(u64, Result<Bytes, Status>)> {
-        let TaggedStart { tag, start, traceparent, abandon } = request;
+        let TaggedStart { tag, start, traceparent, abandon, wait, .. } = request;
         if abandon {
             self.aborts.get(&tag)?.abort();
             return None;
@@ -130,7 +154,17 @@ impl Starts {
             };
             return Some((tag, Err(refusal.into())));
         }
-        let path = Operation::StartSession.grpc()?.path;
+        let (operation, start) = match wait {
+            Some(_) if !start.is_empty() => {
+                return Some((
+                    tag,
+                    Err(error::ApiError::invalid("expected either `start` or `wait`").into()),
+                ));
+            }
+            Some(wait) => (Operation::WaitSession, wait),
+            None => (Operation::StartSession, start),
+        };
+        let path = operation.grpc()?.path;
         let (mut parts, ()) = axum::http::Request::new(()).into_parts();
         (parts.method, parts.uri, parts.headers) =
             (Method::POST, axum::http::Uri::from_static(path), self.headers.clone());

@@ -111,7 +111,7 @@ impl Starter {
     ) -> Result<StartSessionResponse> {
         // The longest tag, until the stream assigns one.
         let request =
-            StartSessionsRequest { tag: u64::MAX, start: Some(request), traceparent, abandon: false };
+            StartSessionsRequest { tag: u64::MAX, start: Some(request), traceparent, ..Default::default() };
         if request.encoded_len() > REQUEST_BYTES_MAX {
             let mut call = Request::from_parts(
                 self.metadata.clone(),
@@ -248,7 +248,7 @@ async fn read(
     pending: &Pending,
 ) -> Result<()> {
     let mut responses = client.start_sessions(call).await?.into_inner();
-    while let Some(StartSessionsResponse { tag, result }) = responses.message().await? {
+    while let Some(StartSessionsResponse { tag, result, .. }) = responses.message().await? {
         let caller = pending.lock().as_mut().ok().and_then(|callers| callers.remove(&tag));
         let caller =
             caller.ok_or_else(|| Status::internal(format!("a response has the unknown tag {tag}")))?;

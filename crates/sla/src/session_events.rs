@@ -14,6 +14,8 @@ const CACHED_WORKFLOWS_MAX: usize = 1_024;
 
 /// The sequence number of the first event after the start of a session.
 const FIRST_SEQ: u64 = 1;
+/// The role of the calls that workers report with their parts.
+const WORKER_ROLE: &str = "worker";
 
 /// Derives indicators from the events of sessions.
 #[derive(Debug, Default)]
@@ -103,6 +105,22 @@ impl SessionEvents {
                 } else if is_task(session.definition, step) {
                     self.recorder.record_duration(Indicator::TaskDuration, labels, at, took);
                 }
+            }
+            EventData::ResultSaved { saved, .. } => {
+                let Some(report) = saved.report() else { return };
+                let labels = Labels { role: WORKER_ROLE, provider: &report.provider, ..labels };
+                if saved.result.is_ok() {
+                    let took_ms = report.calls.last().map_or(0, |call| call.latency_ms);
+                    self.recorder.record_duration(
+                        Indicator::AgentResponse,
+                        labels,
+                        at,
+                        took_ms.saturating_mul(1_000),
+                    );
+                } else {
+                    self.recorder.record_outcome(Indicator::AgentResponse, labels, at, false);
+                }
+                self.usage.add(report, WORKER_ROLE);
             }
             EventData::StepFailed { report, .. } => {
                 let Some(step) = event.step else { return };

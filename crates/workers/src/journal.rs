@@ -5,7 +5,9 @@
 use ids::{Digest, Seq, SessionId};
 use machine::{EventData, FailureClass, Key, Read, Row, SavedResult, Value};
 use offload::offload;
+use prost::Message as _;
 use proto::api::{self, saved_result::Result as Saved};
+use serde_json::json;
 
 /// What a result takes in a message beside its texts, at most.
 const RESULT_BYTES: usize = 32;
@@ -54,7 +56,11 @@ pub struct Link {
 #[derive(Debug)]
 enum Stored {
     Output(Value),
-    Other(Saved),
+    /// With the data of the failure.
+    Failure(api::TaskFailure, Option<Value>),
+    /// The other fields of a person's decision as a JSON object, and its value.
+    Decision(String, Value),
+    Elapsed,
 }
 
 impl Link {
@@ -68,30 +74,53 @@ impl Link {
             return Err(Missing(seq));
         };
         let (previous, result) = match &event.data {
-            EventData::ResultSaved { previous, saved: SavedResult { name, result } } => {
+            EventData::ResultSaved { previous, saved: SavedResult { name, result, part } } => {
                 let stored = match result {
                     Ok(output) => Stored::Output(output.clone()),
-                    Err(failure) => Stored::Other(Saved::Failure(api::TaskFailure {
-                        permanent: failure.class != FailureClass::Transient,
-                        code: failure.code.clone(),
-                        message: failure.message.clone(),
-                    })),
+                    Err(failure) => Stored::Failure(
+                        api::TaskFailure {
+                            permanent: failure.class != FailureClass::Transient,
+                            code: failure.code.clone(),
+                            message: failure.message.clone(),
+                        },
+                        part.as_ref().and_then(|part| part.failure_data.clone()),
+                    ),
                 };
                 (*previous, Some((name.clone(), stored)))
             }
             EventData::TaskResumed { previous, name, signal } => {
                 let stored = match *signal {
-                    Some(signal) => Stored::Output(view.value(session, signal).ok_or(Missing(signal))?),
-                    None => Stored::Other(Saved::Elapsed(true)),
+                    Some(signal) => answer(view, session, signal).ok_or(Missing(signal))?,
+                    None => Stored::Elapsed,
                 };
                 (Some(*previous), Some((name.clone(), stored)))
             }
             // The wait has not ended, or its end is the event after this one.
-            EventData::TaskSuspended { previous, .. } => (*previous, None),
+            EventData::TaskSuspended { previous, .. } | EventData::TaskWaiting { previous, .. } => {
+                (*previous, None)
+            }
             EventData::TaskRenewed { .. } => (None, None),
             _ => return Err(Missing(seq)),
         };
         Ok(Self { digest, previous, is_renewal: matches!(event.data, EventData::TaskRenewed { .. }), result })
+    }
+}
+
+/// The result of a wait that a signal or a decision has ended.
+fn answer(view: &impl Read, session: SessionId, seq: Seq) -> Option<Stored> {
+    match view.event(session, seq)?.data {
+        EventData::ApprovalDecided { decision, value, reason, by, approver, question } => {
+            let value = match decision.as_str() {
+                "approve" => view.value(session, question?)?,
+                _ => value.unwrap_or(Value::from_static(b"null")),
+            };
+            let by = approver.map_or(by, |approver| approver.subject);
+            Some(Stored::Decision(
+                json!({"decision": decision, "reason": reason, "by": by}).to_string(),
+                value,
+            ))
+        }
+        data => data.value().cloned().map(Stored::Output),
     }
 }
 
@@ -123,7 +152,9 @@ pub fn read(view: &impl Read, session: SessionId, bounds: Bounds) -> Result<Page
         }
         let len = match &stored {
             Stored::Output(value) => machine::value_len(value),
-            Stored::Other(result) => result.encoded_len(),
+            Stored::Failure(failure, data) => failure.encoded_len() + data.as_ref().map_or(0, Value::len),
+            Stored::Decision(fields, value) => fields.len() + machine::value_len(value),
+            Stored::Elapsed => 0,
         };
         bytes += RESULT_BYTES + name.len() + len;
         let fits = bytes <= bounds.bytes_max || bounds.needs_one && page.results.is_empty();
@@ -131,14 +162,19 @@ pub fn read(view: &impl Read, session: SessionId, bounds: Bounds) -> Result<Page
             page.journal.earlier_mark = mark(seq, link.digest);
             break;
         }
-        let result = match stored {
-            Stored::Output(value) => {
-                let text = offload(len, || String::from_utf8(view.content(&value)?.into()).ok());
-                Saved::OutputJson(text.ok_or(Missing(seq))?)
-            }
-            Stored::Other(result) => result,
+        let text = |value: &Value| {
+            offload(len, || String::from_utf8(view.content(value)?.into()).ok()).ok_or(Missing(seq))
         };
-        page.results.push(api::SavedResult { name, result: Some(result) });
+        let (result, data) = match stored {
+            Stored::Output(value) => (Saved::OutputJson(text(&value)?), None),
+            Stored::Failure(failure, data) => (Saved::Failure(failure), data),
+            Stored::Decision(fields, value) => {
+                (Saved::OutputJson(format!(r#"{{"value":{},{}"#, text(&value)?, &fields[1..])), None)
+            }
+            Stored::Elapsed => (Saved::Elapsed(true), None),
+        };
+        let failure_json = data.map(|data| String::from_utf8_lossy(&data).into_owned()).unwrap_or_default();
+        page.results.push(api::SavedResult { name, result: Some(result), failure_json, part: None });
         page.journal.earlier -= 1;
     }
     page.results.reverse();

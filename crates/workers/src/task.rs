@@ -171,6 +171,7 @@ impl From<Assignment> for api::Task {
             saved: of.saved,
             journal: of.journal,
             resources: of.resources,
+            feature_level: 0,
         }
     }
 }
@@ -191,6 +192,8 @@ pub enum TaskResult {
     },
     /// It waits, and is then assigned again.
     Waits(api::TaskWait),
+    /// It waits for any of several things. Since feature level 4.
+    WaitsForAny(Arc<api::TaskWaits>),
     /// It starts over with this input, which is JSON.
     Renews(Bytes),
 }
@@ -198,7 +201,7 @@ pub enum TaskResult {
 impl TaskResult {
     /// Whether the task is assigned again afterwards, within the same attempt.
     pub(super) fn continues(&self) -> bool {
-        matches!(self, Self::Waits(_) | Self::Renews(_))
+        matches!(self, Self::Waits(_) | Self::WaitsForAny(_) | Self::Renews(_))
     }
 
     pub(super) fn message(&self, id: TaskId, tenant: &str) -> peer::Finished {
@@ -212,6 +215,7 @@ impl TaskResult {
                 })
             }
             Self::Waits(wait) => peer::finished::Result::Wait(wait.clone()),
+            Self::WaitsForAny(waits) => peer::finished::Result::Waits(api::TaskWaits::clone(waits)),
             Self::Renews(input) => peer::finished::Result::Renew(input.clone()),
         };
         peer::Finished { id: Some(id.message()), tenant: tenant.to_owned(), result: Some(result) }
@@ -224,6 +228,7 @@ impl TaskResult {
                 Self::Failed { code: failed.code, message: failed.message, permanent: failed.permanent }
             }
             peer::finished::Result::Wait(wait) => Self::Waits(wait),
+            peer::finished::Result::Waits(waits) => Self::WaitsForAny(waits.into()),
             peer::finished::Result::Renew(input) => Self::Renews(input),
         }
     }

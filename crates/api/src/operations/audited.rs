@@ -43,6 +43,7 @@ impl Operation {
             | Self::ContinueImport
             | Self::WriteRecords
             | Self::DeleteRecord
+            | Self::CallHttp
             | Self::Work => Audited::Denials,
             Self::ExportSession | Self::ExportSessionParts | Self::ListOrphans | Self::VerifyAuditLog => {
                 Audited::Action

@@ -121,6 +121,8 @@ operations! {
     GetSession: Api, SessionsRead,
         http(GET "/v1/sessions/{id}", Session, Read, Timed)
         grpc(SessionService.GetSession, Session, Read, Timed);
+    WaitSession: Api, SessionsRead,
+        grpc(SessionService.WaitSession, Session, Read, Counted);
     DeleteSession: Api, SessionsDelete,
         http(DELETE "/v1/sessions/{id}", Session, Idempotent, Timed)
         grpc(SessionService.DeleteSession, Session, Never, Timed);
@@ -388,6 +390,11 @@ operations! {
         http(GET "/errors/{code}", Nearest, Read, Counted);
     GetRunbook: Site, Public,
         http(GET "/runbooks/{file}", Nearest, Read, Counted);
+    // The request within is admitted, measured and audited by its own row.
+    CallHttp: Site, Public,
+        grpc(SessionService.CallHttp, Receiver, Never, Unmeasured);
+    SkipTime: Api, ClusterManage,
+        http(POST "/v1/clock/skip", Node, Never, Counted);
     GetLogLevels: Api, ClusterInspect,
         http(GET "/v1/log", Node, Read, Counted);
     SetLogLevels: Api, ClusterManage,

@@ -22,7 +22,7 @@ pub use self::{
     },
     start::{
         BATCH_STARTS_MAX, BatchRequest, BatchResult, BatchResults, StartQuery, StartRequest, StartResponse,
-        Started, WAIT_MS_MAX, durability,
+        Started, WAIT_MS_MAX, check_batch, durability,
     },
 };
 use crate::{

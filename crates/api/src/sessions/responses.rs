@@ -297,13 +297,16 @@ impl std::fmt::Display for Approvers {
 /// What a person is to approve.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct Shown {
+    /// What a task asks. Absent for a step of a workflow.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub prompt: Option<String>,
     /// Exactly what is to be approved. Absent if `value_url` is given.
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     pub value: Option<Value>,
     /// Where to read a value that is too large or too deep for this response.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub value_url: Option<String>,
-    /// The SHA-256 of the value's JSON text, for the decision.
+    /// For the decision: the SHA-256 of the value's JSON text. That of a task's question also tells it from others.
     pub digest: Text<Digest>,
 }
 

@@ -144,6 +144,9 @@ pub struct Started {
     /// Where to get an output of more than 127 levels.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub output_url: Option<String>,
+    /// Why the session has failed or was canceled, if the request waited.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<super::Failure>,
     /// `degraded` is a `geo` session whose latest state no other region may have, by an operator's decision.
     #[schemars(extend("enum" = ["local", "geo", "degraded"]))]
     pub durability: Cow<'static, str>,
@@ -152,6 +155,20 @@ pub struct Started {
     /// The roles of the workflow that are not configured, and so use `default`. Absent if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
+}
+
+/// Checks a batch on the stream `StartSessions`, by the length of the batch within each of its requests.
+///
+/// # Errors
+///
+/// It has more requests than a stream may have unanswered starts and their abandonments, or is nested.
+pub fn check_batch(mut inner: impl ExactSizeIterator<Item = usize>) -> Result<()> {
+    const REQUESTS_MAX: usize = 2_048;
+    if inner.len() > REQUESTS_MAX || inner.any(|len| len > 0) {
+        let detail = format!("batch: expected at most {REQUESTS_MAX} requests, none of which is a batch");
+        return Err(ApiError::invalid(detail));
+    }
+    Ok(())
 }
 
 /// Sessions to start.

@@ -83,6 +83,10 @@ const DIFFERENCES: &[(&[Operation], Difference)] = &[
         &[StartSessions],
         GrpcOnly(&["request.start", "request.tag", "request.abandon", "request.traceparent", "response.tag"]),
     ),
+    (&[StartSessions], GrpcOnly(&["request.wait", "request.batch", "response.batch"])),
+    // The type of a failure has this field, which only descriptions fill.
+    (&[StartSession], HttpOnly(&["response.error.answer"])),
+    (&[StartSessions], HttpOnly(&["response.results.body.error.answer"])),
     // Several methods share a message, and these leave some of its fields empty.
     (&[ListWorkflows], GrpcOnly(&["response.workflows.source"])),
     (&[GetWorkflow], GrpcOnly(&["response.version", "response.built_in"])),
@@ -228,7 +232,8 @@ fn message_fields(descriptors: &FileDescriptorSet, type_name: &str) -> Fields {
         message.filter(|message| !message.options.as_ref().is_some_and(|options| options.map_entry()));
     let mut fields = Fields::new();
     for field in message.into_iter().flat_map(|message| &message.field) {
-        let children = message_fields(descriptors, field.type_name());
+        let is_batch = field.type_name() == type_name;
+        let children = if is_batch { Fields::new() } else { message_fields(descriptors, field.type_name()) };
         fields.extend(match field.name().strip_suffix("_json") {
             Some(name) => Fields::from([format!("{name}.json")]),
             None if field.name() == "settings" => children,

@@ -47,7 +47,7 @@ pub(super) async fn follow(client: &Client, id: &str, shown: bool) -> anyhow::Re
             Streamed::Event(event) => {
                 progress.event(event, &held);
                 match &*event.kind {
-                    "wait_started" | "task_suspended" => Change::Waiting,
+                    "wait_started" | "task_suspended" | "task_waiting" => Change::Waiting,
                     "session_paused" => {
                         let hint =
                             format!("the session is paused: `orchestra sessions describe {id}` says why");
@@ -114,6 +114,9 @@ async fn handle_waits(
                         .ok(),
                     None => None,
                 };
+                if let Some(question) = step.shown.as_ref().and_then(|shown| shown.prompt.as_ref()) {
+                    tell(bar, &format!("{} asks: {}", text(&step.path), text(question)));
+                }
                 if value.as_deref().is_some_and(floods) {
                     let save = format!("orchestra sessions save {id} PATH --approval {}", step.number);
                     tell(
@@ -240,7 +243,9 @@ impl Progress {
             "step_failed" if event.data["retry_at"].is_null() => format!("failed  {step}: {}", code()),
             "step_failed" => format!("retry   {step}: {}", code()),
             "step_redispatched" => format!("rerun   {step}"),
-            "wait_started" | "task_suspended" => format!("waiting {step}"),
+            // A task has one such event for each of its waits.
+            "wait_started" if event.data.get("name").is_some() => return,
+            "wait_started" | "task_suspended" | "task_waiting" => format!("waiting {step}"),
             "result_saved" => format!("saved   {step}: {}", text(&event.data["name"])),
             "session_queued" => "queued".to_owned(),
             "session_admitted" => "started".to_owned(),

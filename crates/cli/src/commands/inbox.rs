@@ -46,6 +46,11 @@ pub(crate) async fn inbox(args: InboxArgs) -> anyhow::Result<ExitCode> {
             Some(value) => shortened(value),
         };
         is_shortened |= shown.ends_with('…');
+        let shown = approval
+            .shown
+            .prompt
+            .as_ref()
+            .map_or_else(|| shown.clone(), |prompt| format!("{prompt} {shown}"));
         [
             text(&approval.session),
             text(&approval.step),

@@ -377,6 +377,9 @@ async fn describe(id: &str, remote: &Remote) -> anyhow::Result<()> {
             let Some(shown) = &step.shown else { continue };
             let (name, digest) = (text(&step.path), shown.digest);
             line(format!("\n{name} asks for approval of this value, with the digest {digest}:"));
+            if let Some(prompt) = &shown.prompt {
+                line(text(prompt));
+            }
             let save = format!("{} PATH --approval {}", session.id, step.number);
             line(format!("{}\n", bounded(json_block(whole_value(&client, shown).await?), &save)));
         }

@@ -141,7 +141,7 @@ async fn a_command_that_no_message_could_carry_stays_out_of_the_log() {
     let group = put_workflow(&node).await;
     // Failures are no values, so they are not stored in chunks.
     let failure = Failure::new(FailureClass::Permanent, "broken", "x".repeat(limits::MESSAGE_BYTES_MAX));
-    let results = vec![SavedResult { name: "part".into(), result: Err(failure) }; 10_000];
+    let results = vec![SavedResult { name: "part".into(), result: Err(failure), part: None }; 10_000];
     let save = Command::ResolveStep(ResolveStep {
         session: session(1),
         step: StepId::default(),

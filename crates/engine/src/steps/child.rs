@@ -6,10 +6,10 @@ use std::{pin::pin, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use consensus::Group;
-use ids::{ScopeId, SessionId, ShardId, TRACE_LABEL, TraceContext};
+use ids::{ScopeId, SessionId, ShardId, TRACE_LABEL, Timestamp, TraceContext};
 use machine::{
     ChildStart, Command, Definition, Durability, Failure, FailureClass, Key, NodeKind, Outcome, OutputRef,
-    Read as _, Resolution, Row, SessionStatus, child_of, limits,
+    Read as _, Resolution, Row, SessionStatus, Work, child_of, limits,
 };
 use offload::offload;
 use tokio::task::spawn_blocking;
@@ -26,8 +26,8 @@ use crate::{
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// The session that is about to start a child.
-struct Origin {
-    tenant: String,
+pub(super) struct Origin {
+    pub(super) tenant: String,
     durability: Durability,
     depth: usize,
     /// Number of children in its whole tree.
@@ -35,7 +35,7 @@ struct Origin {
 }
 
 impl Origin {
-    fn read(rows: &StepRows<'_>) -> Self {
+    pub(super) fn read(rows: &StepRows<'_>) -> Self {
         let ancestors = rows.session.ancestors(rows.view);
         let root = ancestors.last().map_or(rows.session, |(_, row)| &**row);
         Self {
@@ -46,7 +46,7 @@ impl Origin {
         }
     }
 
-    fn check(&self, workflow: &str, declared: &Declared) -> Result<(), Failure> {
+    pub(super) fn check(&self, workflow: &str, declared: &Declared) -> Result<(), Failure> {
         let (depth, count) = (limits::CHILD_DEPTH_MAX, limits::DESCENDANTS_MAX);
         if self.depth >= depth {
             return Err(permanent(
@@ -88,7 +88,7 @@ impl Job {
         let origin = match found {
             None => return Ok(Plan::Gone),
             Some((Some((child, row)), _)) if row.status == SessionStatus::Completed => {
-                return self.child_output(child).await.map(Plan::from);
+                return self.child_output(child).await?.map(completed).transpose().map(Plan::from);
             }
             Some((Some(_), _)) => return Ok(Plan::Resolved(Resolution::Entered)),
             Some((None, origin)) => origin,
@@ -106,30 +106,55 @@ impl Job {
                 complete_input(workflow, &declared.inputs, input)?
             }
         };
-        let gate = self.context.services.admission.gate();
-        // It does not wait for room, because parents that wait for their children could take all of it.
-        let _room = gate.as_ref().map(|gate| gate.admit_child(&origin.tenant)).transpose()?;
-        let started_at = self.context.services.clock.wall();
+        let (started_at, child) = self.child_start((workflow, &definition), input, trace);
+        let resolution = Resolution::Child(Box::new(child.clone()));
+        self.propose_child(&origin, (child.session, &definition), started_at, resolution).await?;
+        Ok(Plan::Gone)
+    }
+
+    /// The start of a new child, and the time at which it got its id.
+    pub(super) fn child_start(
+        &self,
+        (workflow, definition): (&str, &Definition),
+        input: Bytes,
+        trace: TraceContext,
+    ) -> (Timestamp, ChildStart) {
+        let (Work { session, step, dispatch, .. }, now) = (self.work, self.context.services.clock.wall());
         let child = ChildStart {
-            session: SessionId::mint(session.region(), session.shard(), started_at, random::any()),
+            session: SessionId::mint(session.region(), session.shard(), now, random::any()),
             workflow: workflow.to_owned(),
             definition: definition.hash,
             input,
-            labels: vec![(TRACE_LABEL.to_owned(), trace.of_step(step, self.work.dispatch).to_string())],
+            labels: vec![(TRACE_LABEL.to_owned(), trace.of_step(step, dispatch).to_string())],
         };
+        (now, child)
+    }
+
+    /// Proposes a resolution that starts a child, if the tenant has room for it.
+    pub(super) async fn propose_child(
+        &self,
+        origin: &Origin,
+        (child, definition): (SessionId, &Arc<Definition>),
+        started_at: Timestamp,
+        resolution: Resolution,
+    ) -> Result<(), Failure> {
+        let gate = self.context.services.admission.gate();
+        // It does not wait for room, because parents that wait for their children could take all of it.
+        let _room = gate.as_ref().map(|gate| gate.admit_child(&origin.tenant)).transpose()?;
+        let exists = || self.context.group.latest().session(child).is_some();
         loop {
-            self.store_definition(&definition).await?;
-            let accepted = self.propose(started_at, Resolution::Child(Box::new(child.clone())), None).await;
+            self.store_definition(definition).await?;
+            let accepted = self.propose(started_at, resolution.clone(), None).await;
             // Otherwise the definition was removed meanwhile, as nothing referred to it yet.
-            if accepted != Some(false) || self.is_gone() {
+            if accepted != Some(false) || self.is_gone() || exists() {
                 break;
             }
             tokio::time::sleep(RETRY_PAUSE).await;
         }
-        if let Some(gate) = gate.filter(|_| self.context.group.latest().session(child.session).is_some()) {
+        if let Some(gate) = gate.filter(|_| exists()) {
             gate.count_child();
         }
-        Ok(Plan::Gone)
+        Ok(())
     }
 
     /// Describes the tools that are workflows and leave that to them. It reads the catalog for every turn.
@@ -159,7 +184,7 @@ impl Job {
     }
 
     /// Resolves a name as a client's start does: a replica that lags may return an earlier version.
-    async fn find_workflow(
+    pub(super) async fn find_workflow(
         &self,
         tenant: &str,
         name: &str,
@@ -204,7 +229,7 @@ impl Job {
     }
 
     /// Joins the output of a completed child; `None` if it is no longer needed.
-    async fn child_output(&self, child: SessionId) -> Result<Option<Resolution>, Failure> {
+    pub(super) async fn child_output(&self, child: SessionId) -> Result<Option<Bytes>, Failure> {
         let read = self.read_large(|rows, bytes_max| {
             let definition = rows.view.session(child).and_then(|row| rows.view.definition(row.definition));
             let Some(definition) = definition else { return Ok(None) };
@@ -214,7 +239,7 @@ impl Job {
         let Some((text, slot)) = read.await? else { return Ok(None) };
         self.keep_slot(slot);
         let removed = || permanent("value_unavailable", format!("child {child} has been removed"));
-        completed(text.ok_or_else(removed)?.into()).map(Some)
+        Ok(Some(text.ok_or_else(removed)?.into()))
     }
 }
 
@@ -229,7 +254,7 @@ fn named(catalog: &Group, tenant: &str, name: &str) -> Result<Option<Arc<Definit
 }
 
 /// Checks an input against what the workflow declares, and adds the defaults. A large one is not parsed.
-fn complete_input(name: &str, inputs: &Inputs, input: Bytes) -> Result<Bytes, Failure> {
+pub(super) fn complete_input(name: &str, inputs: &Inputs, input: Bytes) -> Result<Bytes, Failure> {
     if *inputs == Inputs::default() {
         return Ok(input);
     }
@@ -240,7 +265,7 @@ fn complete_input(name: &str, inputs: &Inputs, input: Bytes) -> Result<Bytes, Fa
     completed.map_err(|why| permanent("child_input", format!("workflow {name}: {why}")))
 }
 
-fn permanent(code: &str, message: String) -> Failure {
+pub(super) fn permanent(code: &str, message: String) -> Failure {
     Failure::new(FailureClass::Permanent, code, message)
 }
 

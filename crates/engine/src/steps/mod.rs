@@ -11,8 +11,9 @@ mod model;
 mod task;
 mod transcript;
 mod value;
+mod waits;
 
-use std::sync::Arc;
+use std::{mem::take, sync::Arc};
 
 use bytes::Bytes;
 use ids::{TRACE_LABEL, TraceContext};
@@ -21,7 +22,11 @@ use workers::{Assignment, Rank};
 use workflow::{Spec, Task, Use};
 
 use self::model::ModelCall;
-use crate::{permits::Permit, values::saved::Journal, work::Job};
+use crate::{
+    permits::Permit,
+    values::saved::Journal,
+    work::{Job, StepRows},
+};
 
 /// What to do for a step, read from one view.
 pub(crate) enum Plan {
@@ -53,6 +58,8 @@ struct StepInfo {
     /// Set if a worker does the work.
     task: Option<TaskInfo>,
     trace: TraceContext,
+    /// The children whose results a task still lacks.
+    ended: Vec<waits::EndedChild>,
 }
 
 /// What a worker needs to know about its task, beside the input.
@@ -68,10 +75,21 @@ struct TaskInfo {
 impl Job {
     /// Decides what to do for the step.
     pub(crate) async fn plan(&self, permit: &mut Permit<'_>) -> Result<Plan, Failure> {
+        let mut info = self.step_info()?;
+        if let Some(ended) = info.as_mut().map(|info| take(&mut info.ended)).filter(|ended| !ended.is_empty())
+        {
+            Box::pin(self.save_children(ended)).await?;
+            info = self.step_info()?;
+        }
+        match info {
+            Some(info) => self.plan_with(info, permit).await,
+            None => Ok(Plan::Gone),
+        }
+    }
+
+    fn step_info(&self) -> Result<Option<StepInfo>, Failure> {
         let step = self.work.step;
-        let info = self.read(|rows| {
-            let parent = rows.session.labels.iter().find(|(key, _)| key == TRACE_LABEL);
-            let parent = parent.and_then(|(_, trace)| trace.parse().ok());
+        self.read(|rows| {
             let spec = self.context.services.specs.get(rows.definition, step.node);
             let text = match spec.as_deref() {
                 Ok(Spec {
@@ -96,12 +114,19 @@ impl Job {
                 spec,
                 definition: Arc::clone(rows.definition),
                 detail: rows.row.detail,
-                trace: TraceContext::of_session(self.work.session, parent),
+                trace: self.trace(rows),
+                ended: self.ended_children(rows),
             })
-        })?;
-        let Some(StepInfo { spec, definition, detail, stored, task, trace }) = info else {
-            return Ok(Plan::Gone);
-        };
+        })
+    }
+
+    fn trace(&self, rows: &StepRows<'_>) -> TraceContext {
+        let parent = rows.session.labels.iter().find(|(key, _)| key == TRACE_LABEL);
+        TraceContext::of_session(self.work.session, parent.and_then(|(_, trace)| trace.parse().ok()))
+    }
+
+    async fn plan_with(&self, info: StepInfo, permit: &mut Permit<'_>) -> Result<Plan, Failure> {
+        let (StepInfo { spec, definition, detail, stored, task, trace, .. }, step) = (info, self.work.step);
         let spec =
             spec.map_err(|error| Failure::new(FailureClass::Permanent, "invalid_spec", error.to_string()))?;
         let node = &definition.nodes[usize::from(step.node)];

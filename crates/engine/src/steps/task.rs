@@ -6,8 +6,8 @@ use bytes::Bytes;
 use ids::{ScopeId, Timestamp, TraceContext};
 use machine::{Failure, FailureClass, Node, NodeKind, Read as _, ScopeKind, ScopeRow, Work};
 use workers::{
-    Assignment, Ended, Lease, OfferResult, QueueKey, Rank, Slot, TaskId, redispatch, resolution, short_text,
-    until_durable,
+    Assignment, Ended, Lease, OfferResult, QueueKey, Rank, Slot, TaskId, TaskResult, redispatch, resolution,
+    short_text, until_durable,
 };
 use workflow::{Resources, Spec, Task};
 
@@ -107,7 +107,13 @@ impl Job {
             |code: &str, message: String| self.failed(Failure::new(FailureClass::Transient, code, message));
         match ended {
             Ok(Ended::Finished(delivery)) => {
-                let accepted = self.propose(started_at, resolution(&delivery.result), None).await;
+                let accepted = match (resolution(&delivery.result), &delivery.result) {
+                    (Some(resolution), _) => self.propose(started_at, resolution, None).await,
+                    (None, TaskResult::WaitsForAny(any)) => {
+                        Box::pin(self.wait_for_any(started_at, &any.waits)).await
+                    }
+                    (None, _) => None,
+                };
                 // Until then, the worker must not forget the result.
                 let is_durable = until_durable(&self.context.group, self.work.session).await;
                 if let Some(accepted) = accepted.filter(|_| is_durable) {
@@ -128,7 +134,7 @@ impl Job {
         }
     }
 
-    async fn redispatch(&self) {
+    pub(super) async fn redispatch(&self) {
         while !Box::pin(redispatch(&self.context.group, &[self.work])).await {}
     }
 

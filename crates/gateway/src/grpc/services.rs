@@ -1,6 +1,10 @@
 //! Admits calls, and routes them to their services.
 
-use std::{net::IpAddr, sync::Arc, time::Duration};
+use std::{
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+    time::Duration,
+};
 
 use api::{ApiError, Operation, sizes};
 use axum::{
@@ -43,6 +47,8 @@ pub(super) struct Services {
     /// The same for the calls that carry a value.
     large_sessions: SessionServiceServer<Service>,
     others: Routes,
+    /// The HTTP API, for `CallHttp`.
+    http: axum::Router,
 }
 
 impl Services {
@@ -62,7 +68,8 @@ impl Services {
             .add_service(gateway.regions.witness())
             .add_service(health.max_decoding_message_size(PUBLIC_MESSAGE_BYTES_MAX))
             .add_service(reflection.max_decoding_message_size(PUBLIC_MESSAGE_BYTES_MAX));
-        Ok(Self { gateway: Arc::clone(gateway), sessions, large_sessions, others: others.prepare() })
+        let http = crate::http::routes(Arc::clone(gateway));
+        Ok(Self { gateway: Arc::clone(gateway), sessions, large_sessions, others: others.prepare(), http })
     }
 
     /// Admits a call before its message is buffered, runs it and measures it. The services for other clusters have no
@@ -89,6 +96,9 @@ impl Services {
             // Both directions: a client that does not read could otherwise go on sending.
             let ending: Ending<Body> = || Err(ApiError::unauthenticated().into());
             request = request.map(|body| Body::new(WhileValid::new(body, &gateway.tokens, caller, ending)));
+        }
+        if operation == Some(Operation::CallHttp) {
+            request.extensions_mut().insert(self.http.clone());
         }
         let carries_value = operation.is_some_and(sizes::carries_value);
         if operation == Some(Operation::StartSessions) {
@@ -141,9 +151,12 @@ pub(super) fn client_address(
     connection: &Extensions,
     headers: &HeaderMap,
 ) -> Option<IpAddr> {
+    remote_address(connection).map(|address| gateway.edge.client(address.ip(), headers))
+}
+
+pub(super) fn remote_address(connection: &Extensions) -> Option<SocketAddr> {
     let plain = connection.get::<TcpConnectInfo>().and_then(TcpConnectInfo::remote_addr);
-    let address = plain.or_else(|| connection.get::<edge::Remote>().map(|remote| remote.address));
-    address.map(|address| gateway.edge.client(address.ip(), headers))
+    plain.or_else(|| connection.get::<edge::Remote>().map(|remote| remote.address))
 }
 
 /// Reports the status of `/health/ready` to the gRPC health service until the node stops.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use ::api::{ApiError, calls::CallsQuery, sessions::parse_id};
+use axum::{extract::ConnectInfo, http::Extensions};
 use futures_util::{
     StreamExt as _, TryStreamExt as _,
     stream::{self, BoxStream},
@@ -19,6 +20,7 @@ use super::{
         to_session, to_stream_item, to_text,
     },
     measure::Call,
+    services::remote_address,
     starts, workflows,
 };
 use crate::{pipeline::Waited, rights};
@@ -49,7 +51,30 @@ impl SessionService for Service {
         request: Request<Streaming<api::StartSessionsRequest>>,
     ) -> Reply<Self::StartSessionsStream> {
         let caller = Arc::clone(self.caller(&request)?);
-        Ok(Response::new(Box::pin(starts::stream(Arc::clone(&self.gateway), caller, request)?)))
+        let mut response = Response::new(starts::stream(Arc::clone(&self.gateway), caller, request)?.boxed());
+        response.metadata_mut().insert(::api::headers::BATCHES, 1.into());
+        Ok(response)
+    }
+
+    async fn wait_session(
+        &self,
+        request: Request<api::WaitSessionRequest>,
+    ) -> Reply<api::StartSessionResponse> {
+        let caller = Arc::clone(self.caller(&request)?);
+        Ok(Response::new(starts::wait(&self.gateway, &caller, request.into_inner()).await?.0))
+    }
+
+    async fn call_http(&self, request: Request<api::CallHttpRequest>) -> Reply<api::CallHttpResponse> {
+        let (metadata, mut outer, call) = request.into_parts();
+        let (Some(routes), Some(client)) = (outer.remove(), remote_address(&outer)) else {
+            return Err(Status::internal("the call has no connection"));
+        };
+        let mut connection = Extensions::new();
+        connection.insert(ConnectInfo(edge::Endpoints { client, local: None }));
+        if let Some(remote) = outer.remove::<edge::Remote>() {
+            connection.insert(remote);
+        }
+        Ok(Response::new(edge::tunnel::call(routes, (metadata.into_headers(), connection), call).await?))
     }
 
     async fn get_session(&self, request: Request<api::GetSessionRequest>) -> Reply<api::Session> {

@@ -2,23 +2,28 @@
 
 use std::{net::IpAddr, sync::Arc};
 
-use api::{ApiError, error, grpc_code};
+use api::{ApiError, Right, error, grpc_code, sessions::parse_id};
 use auth::Principal;
 use edge::accept;
 use futures_util::{
-    Stream, StreamExt as _,
+    Stream, StreamExt as _, TryStreamExt as _,
     future::{AbortHandle, AbortRegistration, Abortable},
     stream::{self, Fuse},
 };
 use hashbrown::HashMap;
 use ids::TraceContext;
-use proto::api::{
-    StartError, StartSessionRequest, StartSessionResponse, StartSessionsRequest, StartSessionsResponse,
-    start_sessions_response::Result as StartResult,
+use prost::Message as _;
+use proto::{
+    api::{
+        SessionError, StartError, StartSessionRequest, StartSessionResponse, StartSessionsRequest,
+        StartSessionsResponse, WaitSessionRequest, start_sessions_response::Result as StartResult,
+    },
+    batches,
+    pieces::PIECE_BYTES_MAX,
 };
 use service::{
     WaitPermit,
-    sessions::{Output, Start},
+    sessions::{self, Output, Start},
 };
 use tokio::task::JoinSet;
 use tonic::{Code, Request, Status, Streaming};
@@ -60,6 +65,25 @@ pub(super) async fn start(
         call.set_session(id, trace);
     };
     let started = gateway.sessions.start_and_wait(&caller.tenant, start, wait_ms, on_commit).await?;
+    Ok(to_response(started))
+}
+
+/// Waits for the end of a session.
+pub(super) async fn wait(
+    gateway: &Gateway,
+    caller: &Principal,
+    request: WaitSessionRequest,
+) -> Result<Started, ApiError> {
+    // A stream is admitted for starts alone.
+    caller.require(Right::SessionsRead)?;
+    gateway
+        .sessions
+        .wait(&caller.tenant, parse_id(&request.id)?, request.wait_ms.into())
+        .await
+        .map(to_response)
+}
+
+fn to_response(started: sessions::Started) -> Started {
     let (output_json, output_url) = match started.output {
         Some(Output::Inline(json)) => (json, String::new()),
         Some(Output::Url(url)) => (String::new(), url),
@@ -67,7 +91,9 @@ pub(super) async fn start(
     };
     let (id, status) = (started.id.to_string(), started.status.name().to_owned());
     let (created, durability) = (started.created, started.durability.to_owned());
-    Ok((StartSessionResponse { id, status, created, output_json, output_url, durability }, started.permit))
+    let error =
+        started.error.map(|of| SessionError { class: of.class.into(), code: of.code, message: of.message });
+    (StartSessionResponse { id, status, created, output_json, output_url, durability, error }, started.permit)
 }
 
 /// Serves a stream of starts. Returns its responses.
@@ -83,10 +109,17 @@ pub(super) fn stream(
         requests: request.into_inner().fuse(),
         running: JoinSet::new(),
         aborts: HashMap::new(),
+        takes_batches: false,
     };
-    Ok(stream::try_unfold(Box::new(starts), |mut starts| async {
-        Ok(starts.next().await?.map(|response| (response, starts)))
-    }))
+    let groups = stream::try_unfold(Box::new(starts), |mut starts| async {
+        let Some(mut responses) = starts.next().await? else { return Ok::<_, Status>(None) };
+        if starts.takes_batches {
+            responses =
+                batches::pack(responses, |batch| StartSessionsResponse { batch, ..Default::default() });
+        }
+        Ok(Some((stream::iter(responses).map(Ok), starts)))
+    });
+    Ok(groups.try_flatten())
 }
 
 /// A queued response keeps the permit of its wait, which limits the outputs that a tenant can leave unread.
@@ -100,12 +133,14 @@ struct Starts {
     running: JoinSet<Finished>,
     /// The running starts, by tag.
     aborts: HashMap<u64, AbortHandle>,
+    /// Whether the client has sent a batch.
+    takes_batches: bool,
     _permit: WaitPermit,
 }
 
 impl Starts {
-    /// Reads requests until a response is ready. Not polled while the client's flow-control window is full.
-    async fn next(&mut self) -> Result<Option<StartSessionsResponse>, Status> {
+    /// Reads requests until responses are ready. Not polled while the client's flow-control window is full.
+    async fn next(&mut self) -> Result<Option<Vec<StartSessionsResponse>>, Status> {
         let finished = loop {
             if let Some(finished) = self.running.try_join_next() {
                 break finished;
@@ -122,17 +157,37 @@ impl Starts {
                     return Err(ApiError::stopping().into());
                 }
                 request = self.requests.next(), if is_open => {
-                    if let Some(refused) = request.transpose()?.and_then(|request| self.handle(request)) {
+                    let Some(request) = request.transpose()? else { continue };
+                    let refused = self.handle_all(request)?;
+                    if !refused.is_empty() {
                         return Ok(Some(refused));
                     }
                 }
                 else => return Ok(None),
             }
         };
-        let (response, _) =
-            finished.map_err(|_| Status::internal("a start failed; see the log of the node"))?;
-        self.aborts.remove(&response.tag);
-        Ok(Some(response))
+        let (mut responses, mut bytes, mut next) = (Vec::new(), 0, Some(finished));
+        while let Some(finished) = next {
+            let (response, _) =
+                finished.map_err(|_| Status::internal("a start failed; see the log of the node"))?;
+            self.aborts.remove(&response.tag);
+            bytes += response.encoded_len();
+            responses.push(response);
+            next = (self.takes_batches && bytes < PIECE_BYTES_MAX)
+                .then(|| self.running.try_join_next())
+                .flatten();
+        }
+        Ok(Some(responses))
+    }
+
+    /// Handles a request, or each one in a batch. Returns the responses of those that are refused.
+    fn handle_all(&mut self, request: StartSessionsRequest) -> Result<Vec<StartSessionsResponse>, ApiError> {
+        if request.batch.is_empty() {
+            return Ok(self.handle(request).into_iter().collect());
+        }
+        api::sessions::check_batch(request.batch.iter().map(|inner| inner.batch.len()))?;
+        self.takes_batches = true;
+        Ok(request.batch.into_iter().filter_map(|request| self.handle(request)).collect())
     }
 
     /// Begins or abandons a start. Returns its response if it is refused.
@@ -174,18 +229,29 @@ struct Caller {
 
 impl Caller {
     async fn run(self: Arc<Self>, request: StartSessionsRequest, abort: AbortRegistration) -> Finished {
-        let StartSessionsRequest { tag, start: request, traceparent, .. } = request;
+        let StartSessionsRequest { tag, start: request, traceparent, wait: waited, .. } = request;
         let trace = optional(traceparent).and_then(|text| text.parse().ok());
         let (measurement, call) =
             (Measurement::begin(&self.gateway, &self.principal.tenant), Call::default());
         // Boxed, because spawning a task copies its future several times.
-        let started =
-            start(&self.gateway, &self.principal, request.unwrap_or_default(), (trace, false), &call);
+        let started = async {
+            match waited {
+                Some(_) if request.is_some() => Err(ApiError::invalid("expected either `start` or `wait`")),
+                Some(waited) => Box::pin(wait(&self.gateway, &self.principal, waited)).await,
+                None => {
+                    start(&self.gateway, &self.principal, request.unwrap_or_default(), (trace, false), &call)
+                        .await
+                }
+            }
+        };
         let started = Box::pin(decoding::scope(started));
         let Ok(started) = Abortable::new(started, abort).await else {
             let message = "the client abandoned the start".to_owned();
             let error = StartError { status: Code::Cancelled.into(), message, ..StartError::default() };
-            return (StartSessionsResponse { tag, result: Some(StartResult::Error(error)) }, None);
+            return (
+                StartSessionsResponse { tag, result: Some(StartResult::Error(error)), batch: Vec::new() },
+                None,
+            );
         };
         finish(tag, started, measurement, &call)
     }
@@ -208,7 +274,7 @@ fn finish(
         Err(error) => (grpc_code(&error), Some(error.code.name), StartResult::Error(to_error(error)), None),
     };
     measurement.end(METHOD.to_owned(), call, &Outcome { code, error, is_timed: permit.is_none() });
-    (StartSessionsResponse { tag, result: Some(result) }, permit)
+    (StartSessionsResponse { tag, result: Some(result), batch: Vec::new() }, permit)
 }
 
 fn to_error(error: ApiError) -> StartError {

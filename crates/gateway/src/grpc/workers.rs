@@ -8,9 +8,10 @@ use std::{
 };
 
 use ::api::error::{self, ApiError};
+use auth::Principal;
 use consensus::{Group, Node};
 use futures_util::{Stream, StreamExt as _, stream};
-use machine::limits;
+use machine::{MACHINE_VERSION, Read as _, limits};
 use offload::offload;
 use prost::Message as _;
 use proto::{
@@ -18,6 +19,7 @@ use proto::{
         self, FromWorker, from_worker, outcome::Result as Reported, to_worker::Message,
         worker_service_server::WorkerService,
     },
+    batches,
     pieces::{self, Joiner, PIECE_BYTES_MAX},
 };
 use tokio::{
@@ -56,7 +58,7 @@ impl WorkerService for Service {
         else {
             return Err(ApiError::invalid("the first message of a worker must be its hello").into());
         };
-        let takes_large = hello.large_values;
+        let (takes_large, takes_batches) = (hello.large_values, hello.batches);
         let hello = check(caller.tenant.clone(), hello, &self.gateway.node)?;
         hello.queues.iter().try_for_each(|queue| caller.require_queue(queue))?;
         if !caller.grant.serves_all() {
@@ -78,15 +80,23 @@ impl WorkerService for Service {
             reconnect_ms: ms(timeouts.reconnect),
             endpoints: endpoints.clone(),
             large_values: true,
+            batches: true,
         };
         // The stream of orders ends with the worker's stream, and vice versa.
         let (alive, ended) = mpsc::channel::<()>(1);
         let connection = Arc::new(connection);
         let old_worker = (!takes_large).then(|| Arc::downgrade(&connection));
-        tokio::spawn(listen(incoming, (connection, capacity), alive, self.gateway.stopping.clone()));
+        tokio::spawn(listen(
+            incoming,
+            Sender { connection, capacity, caller },
+            alive,
+            self.gateway.stopping.clone(),
+        ));
         let outgoing = Outgoing {
             gateway: Arc::clone(&self.gateway),
             old_worker,
+            takes_batches,
+            feature_level: 0,
             orders,
             ended,
             endpoints,
@@ -140,7 +150,7 @@ fn parse(id: &str, node: &Node) -> Result<TaskId, ApiError> {
 /// Reads a worker's messages until it disconnects or the node stops.
 async fn listen(
     mut incoming: Streaming<FromWorker>,
-    (connection, capacity): (Arc<Connection>, u32),
+    sender: Sender,
     _alive: mpsc::Sender<()>,
     mut stopping: tokio::sync::watch::Receiver<bool>,
 ) {
@@ -154,15 +164,39 @@ async fn listen(
         };
         let Ok(Some(message)) = message else { return };
         let Ok(message) = offload(joiner.received(), || joiner.join(message)) else { return };
-        match message.message {
+        if batches::from_worker(message).try_for_each(|message| sender.handle(message)).is_none() {
+            return;
+        }
+    }
+}
+
+/// A connected worker, as the sender of messages.
+struct Sender {
+    connection: Arc<Connection>,
+    /// That of its hello.
+    capacity: u32,
+    caller: Arc<Principal>,
+}
+
+impl Sender {
+    /// Returns `None` if the message is malformed, which ends the connection.
+    fn handle(&self, message: Option<from_worker::Message>) -> Option<()> {
+        let connection = &self.connection;
+        match message {
             Some(from_worker::Message::Outcome(outcome)) => {
-                let Ok(id) = outcome.task.parse() else { return };
+                let id = outcome.task.parse().ok()?;
                 let result = match outcome.result {
                     Some(Reported::OutputJson(output)) => TaskResult::Output(output.into()),
                     Some(Reported::Failure(of)) => {
                         TaskResult::Failed { code: of.code, message: of.message, permanent: of.permanent }
                     }
                     Some(Reported::Wait(wait)) => TaskResult::Waits(wait),
+                    Some(Reported::Waits(waits)) => match self.check_children(&waits) {
+                        Ok(()) => TaskResult::WaitsForAny(waits.into()),
+                        Err(ApiError { code, detail, .. }) => {
+                            TaskResult::Failed { code: code.name.into(), message: detail, permanent: true }
+                        }
+                    },
                     Some(Reported::RenewJson(input)) => TaskResult::Renews(input.into()),
                     None => TaskResult::Failed {
                         code: "no_result".into(),
@@ -173,34 +207,53 @@ async fn listen(
                 connection.finished(id, result);
             }
             Some(from_worker::Message::Progress(progress)) => {
-                let Ok(id) = progress.task.parse() else { return };
+                let id = progress.task.parse().ok()?;
                 let mut text = progress.text;
                 text.truncate(text.floor_char_boundary(PROGRESS_BYTES_MAX));
                 connection.progress(id, text);
             }
             Some(from_worker::Message::Output(output)) => {
-                let Ok(id) = output.task.parse() else { return };
+                let id = output.task.parse().ok()?;
                 connection.output(id, &output.text);
             }
             Some(from_worker::Message::Save(save)) => {
-                let Ok(id) = save.task.parse() else { return };
+                let id = save.task.parse().ok()?;
                 connection.save(id, save);
             }
             Some(from_worker::Message::Fetch(fetch)) => {
-                let Ok(id) = fetch.task.parse() else { return };
+                let id = fetch.task.parse().ok()?;
                 connection.fetch(id, fetch);
             }
             Some(from_worker::Message::Leaving(_)) => connection.leaving(),
-            Some(from_worker::Message::Capacity(slots)) => connection.set_capacity(slots.clamp(1, capacity)),
+            Some(from_worker::Message::Capacity(slots)) => {
+                connection.set_capacity(slots.clamp(1, self.capacity))
+            }
             // A piece, a second hello, or a message of a later version, is at least a sign of life.
             Some(
                 from_worker::Message::Heartbeat(_)
                 | from_worker::Message::Hello(_)
+                | from_worker::Message::Batch(_)
                 | from_worker::Message::Piece(_),
             )
             | None => {
                 connection.keep_alive();
             }
+        }
+        Some(())
+    }
+
+    /// A worker may call the queues that it may serve. Any other child is a session that it starts.
+    fn check_children(&self, waits: &api::TaskWaits) -> Result<(), ApiError> {
+        let is_foreign = |wait: &api::Awaited| match &wait.event {
+            Some(api::awaited::Event::Child(child)) => {
+                child.queue.is_empty() || !self.caller.grant.serves(&child.queue)
+            }
+            _ => false,
+        };
+        if waits.waits.iter().any(is_foreign) {
+            self.caller.require(::api::Right::SessionsStart)
+        } else {
+            Ok(())
         }
     }
 }
@@ -210,6 +263,9 @@ struct Outgoing {
     gateway: Arc<Gateway>,
     /// The connection of a worker that understands neither pieces nor journals.
     old_worker: Option<Weak<Connection>>,
+    takes_batches: bool,
+    /// The lowest of all shards, when a task was last sent.
+    feature_level: u32,
     orders: mpsc::Receiver<ToWorker>,
     ended: mpsc::Receiver<()>,
     /// Node addresses last sent to the worker.
@@ -220,11 +276,12 @@ struct Outgoing {
 impl Outgoing {
     fn into_stream(self, welcome: api::Welcome) -> impl Stream<Item = Result<api::ToWorker, Status>> {
         let whole_max = if self.old_worker.is_some() { usize::MAX } else { PIECE_BYTES_MAX };
-        let batches =
-            stream::unfold(self, |mut outgoing| async move { Some((outgoing.next().await?, outgoing)) });
-        let messages = stream::iter([Message::Welcome(welcome)]).chain(batches.flat_map(stream::iter));
-        let split = move |message: Message| {
-            let message = api::ToWorker { message: Some(message) };
+        let groups = stream::unfold(self, |mut outgoing| async move {
+            Some((batches::to_worker(outgoing.next().await?, outgoing.takes_batches), outgoing))
+        });
+        let welcome = api::ToWorker { message: Some(Message::Welcome(welcome)) };
+        let messages = stream::iter([welcome]).chain(groups.flat_map(stream::iter));
+        let split = move |message: api::ToWorker| {
             stream::iter(offload(message.encoded_len(), || pieces::split(message, whole_max)))
         };
         messages.flat_map(split).map(Ok)
@@ -248,6 +305,11 @@ impl Outgoing {
             // One order is usually followed by more from the same commit. Yielding once per batch, not once per
             // message, lets other tasks run, and what they add goes out in the same packet.
             tokio::task::yield_now().await;
+            if self.feature_level < MACHINE_VERSION {
+                let levels =
+                    self.gateway.node.groups().values().map(|group| group.latest().shard().machine_version);
+                self.feature_level = levels.min().unwrap_or(0);
+            }
             let mut batch = Vec::with_capacity(BATCH_MAX.min(1 + self.orders.len()));
             let mut next = Some(first);
             while let Some(mut order) = next {
@@ -264,7 +326,7 @@ impl Outgoing {
                     }
                     _ => true,
                 };
-                batch.extend(is_sent.then(|| to_message(order)));
+                batch.extend(is_sent.then(|| to_message(order, self.feature_level)));
                 next = if is_last { None } else { self.orders.try_recv().ok() };
             }
             return Some(batch);
@@ -272,9 +334,11 @@ impl Outgoing {
     }
 }
 
-fn to_message(order: ToWorker) -> Message {
+fn to_message(order: ToWorker, feature_level: u32) -> Message {
     match order {
-        ToWorker::Task(assignment) => offload(assignment.input.len(), || Message::Task((*assignment).into())),
+        ToWorker::Task(assignment) => offload(assignment.input.len(), || {
+            Message::Task(api::Task { feature_level, ..(*assignment).into() })
+        }),
         ToWorker::Fetched(fetched, _) => Message::Fetched(*fetched),
         ToWorker::Recorded(id) => Message::Recorded(id.text()),
         ToWorker::Saved(saved) => Message::Saved(saved),

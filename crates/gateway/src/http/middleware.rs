@@ -32,6 +32,9 @@ pub(super) async fn admit_and_measure(
     mut request: Request,
     next: Next,
 ) -> Response {
+    if request.uri().path().starts_with("/orchestra.v1.") {
+        return wrong_port(gateway.grpc_port);
+    }
     let (began, started) = (gateway.node.clock().wall(), Instant::now());
     let route = request.extensions().get::<MatchedPath>().map_or("none", MatchedPath::as_str).to_owned();
     // The row follows from the matched route, so it is that of the handler however the path is spelt.
@@ -86,6 +89,14 @@ pub(super) async fn admit_and_measure(
     }
     gateway.metrics.requests.get_or_create(&RequestLabels { route, method: method.to_owned(), status }).inc();
     response
+}
+
+/// Tells a gRPC client which port it needs, as a status that it can read and does not retry.
+fn wrong_port(grpc_port: u16) -> Response {
+    let detail = format!("this is the node's HTTP port; gRPC is served on port {grpc_port}");
+    let mut status = tonic::Status::from(ApiError::invalid(detail));
+    status.metadata_mut().insert(api::headers::GRPC_PORT, grpc_port.into());
+    status.into_http()
 }
 
 /// Runs the handler, and charges the request for its body.

@@ -8,6 +8,7 @@ mod budgets;
 mod cache;
 mod calls;
 mod changes;
+mod clock;
 mod cluster;
 mod conversations;
 mod doctor;

@@ -11,7 +11,7 @@ use axum::{
 };
 
 use super::{
-    approvals, audit, backups, budgets, cache, calls, changes, cluster, conversations, doctor, events,
+    approvals, audit, backups, budgets, cache, calls, changes, clock, cluster, conversations, doctor, events,
     health, history, large, memory, middleware, schedules, sessions, slos, standby, status, stream, system,
     tenants, tokens, workers, workflows,
 };
@@ -166,10 +166,11 @@ fn handler(operation: Operation, method: MethodFilter) -> Option<MethodRouter<Ar
         Operation::GetOpenapi => on(method, system::openapi),
         Operation::ExplainError => on(method, system::error_page),
         Operation::GetRunbook => on(method, doctor::runbook),
+        Operation::SkipTime => on(method, clock::skip),
         Operation::GetLogLevels => on(method, system::log),
         Operation::SetLogLevels => on(method, system::set_log),
         // These exist only over gRPC.
-        Operation::Work | Operation::ReadValue => return None,
+        Operation::Work | Operation::ReadValue | Operation::WaitSession | Operation::CallHttp => return None,
         // These exist only at routers.
         Operation::ListRegions | Operation::FailOverRegion | Operation::DrainRegion => return None,
     })

@@ -87,6 +87,7 @@ pub(super) async fn start(
         position: started.position,
         output,
         output_url,
+        error: started.error.map(|error| *error),
         durability: started.durability.into(),
         status: started.status.into(),
         warnings: started.warnings.as_deref().unwrap_or_default().to_vec(),

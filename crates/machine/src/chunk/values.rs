@@ -5,7 +5,9 @@ use alloc::{sync::Arc, vec, vec::Vec};
 use ids::SessionId;
 
 use super::manifest::MANIFEST_BYTES_MIN;
-use crate::{Approval, Command, Decision, Reply, Resolution, SavedResult, Value, is_chunked, limits};
+use crate::{
+    Approval, Command, Decision, Opening, Reply, Resolution, SavedResult, Value, is_chunked, limits,
+};
 
 impl Resolution {
     /// The values that a session stores of it.
@@ -15,6 +17,10 @@ impl Resolution {
                 (core::slice::from_ref(value), &[])
             }
             Self::Child(child) => (core::slice::from_ref(&child.input), &[]),
+            Self::Opened(opening) => match &opening.child {
+                Some(child) => (core::slice::from_ref(&child.input), &[]),
+                None => (opening.wait.value.as_slice(), &[]),
+            },
             Self::Replied(reply) => (core::slice::from_ref(&reply.output), &[]),
             Self::Items(items) => (items, &[]),
             Self::Saved { results, .. } => (&[], results),
@@ -23,6 +29,7 @@ impl Resolution {
             | Self::Entered
             | Self::Chosen(_)
             | Self::Again(_)
+            | Self::Waiting { .. }
             | Self::Suspended(_) => (&[], &[]),
         };
         values.iter().chain(results.iter().filter_map(|saved| saved.result.as_ref().ok()))
@@ -32,6 +39,10 @@ impl Resolution {
         match self {
             Self::Completed(value) | Self::Renewed(value) | Self::Called { answer: value, .. } => vec![value],
             Self::Child(child) => vec![&mut child.input],
+            Self::Opened(opening) => {
+                let Opening { wait, child } = &mut **opening;
+                wait.value.iter_mut().chain(child.as_mut().map(|child| &mut child.input)).collect()
+            }
             Self::Replied(reply) => {
                 let Reply { output, exchange, .. } = &mut **reply;
                 vec![output, &mut exchange.question, &mut exchange.answer]
@@ -45,6 +56,7 @@ impl Resolution {
             | Self::Entered
             | Self::Chosen(_)
             | Self::Again(_)
+            | Self::Waiting { .. }
             | Self::Suspended(_) => Vec::new(),
         }
     }

@@ -71,6 +71,8 @@ pub struct StepRow {
     /// Unclean node ends during its evaluation; the step fails once there are [`crate::limits::SUSPICIONS_MAX`].
     /// Since feature level 3.
     pub suspicions: Vec<UncleanEnd>,
+    /// The open waits of a task, oldest first. Since feature level 4.
+    pub waits: Vec<crate::OpenWait>,
 }
 
 /// A run of a node that ended without a clean shutdown: it was killed or crashed.

@@ -1,11 +1,11 @@
 //! A session's place among its parent and children, and the state of its budget. Since feature level 4.
 
-use alloc::{string::String, sync::Arc, vec::Vec};
+use alloc::{format, string::String, sync::Arc, vec::Vec};
 
 use ids::{Seq, SessionId, StepId, Timestamp};
 
 use super::{SessionRow, SessionUsage};
-use crate::{Read, SessionLimits, Usage, limits};
+use crate::{Failure, FailureClass, Read, SessionLimits, Usage, limits};
 
 /// What only those sessions have that are related to others, or that their budget has held back.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -84,6 +84,21 @@ impl PauseReason {
     #[must_use]
     pub fn is_tenant_budget(&self) -> bool {
         [Self::TENANT_COST, Self::TENANT_TOKENS].contains(&self.code.as_str())
+    }
+
+    /// The failure of a session that stops at this limit.
+    #[must_use]
+    pub fn failure(&self) -> Failure {
+        let (limit, unit, spent) = (self.limit, self.unit(), self.spent);
+        let message = if self.is_tenant_budget() {
+            format!(
+                "the tenant's monthly limit of {limit} {unit} is reached, with {spent} spent: retry the session next \
+                 month, or once an administrator has raised the budget"
+            )
+        } else {
+            format!("the session's limit of {limit} {unit} is reached")
+        };
+        Failure::new(FailureClass::Limit, &format!("limit_{}", self.code), message)
     }
 
     /// What its numbers count.

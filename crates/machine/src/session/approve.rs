@@ -2,7 +2,7 @@
 
 use alloc::{boxed::Box, string::String, vec::Vec};
 
-use ids::{SessionId, StepId, Timestamp};
+use ids::{Seq, SessionId, StepId, Timestamp};
 
 use crate::{
     Approval, ApprovalRule, Approver, Decision, Effect, EventData, Failure, FailureClass, Key, NodeKind,
@@ -28,6 +28,14 @@ pub(crate) fn approve<T: Tables>(
     }
     let is_named = step.is_some();
     let mut update = Update::load(tables, now, session, effects)?;
+    if let (Some(step), Some(question)) = (step, approval.question) {
+        let row = update.step(step).filter(|row| row.questions().any(|open| open.opened == question));
+        let row = row.ok_or(Refusal::NotAwaitingApproval { waiting: 0 })?;
+        let decision = record(&mut update, step, approval)?;
+        update.answer(step, row, question, decision);
+        update.finish();
+        return Ok(Outcome::Done);
+    }
     let waiting = waiting_steps(&update);
     let step = match step {
         Some(step) if waiting.contains(&step) => step,
@@ -63,28 +71,15 @@ pub(crate) fn approve<T: Tables>(
         row.detail = StepDetail::None;
     }
 
-    let (by, approver) = (approval.by.clone(), approval.approver.clone());
-    let decided = |decision: &str, value, reason: &str| EventData::ApprovalDecided {
-        decision: decision.into(),
-        value,
-        reason: reason.into(),
-        by,
-        approver,
-    };
+    let seq = record(&mut update, step, approval)?;
     match &approval.decision {
         Decision::Approve => {
-            update.event(Some(step), decided("approve", None, ""));
             let subject = subject.and_then(|node| update.step(StepId::new(step.scope, node)));
             let output = subject.map_or(OutputRef::None, |subject| subject.output);
             update.complete(step, row, output, None, None);
         }
-        Decision::Edit(value) => {
-            update.check_room(core::iter::once(value), 0)?;
-            let seq = update.event(Some(step), decided("edit", Some(value.clone()), ""));
-            update.complete(step, row, OutputRef::Event(seq), None, None);
-        }
+        Decision::Edit(_) => update.complete(step, row, OutputRef::Event(seq), None, None),
         Decision::Reject { reason } => {
-            update.event(Some(step), decided("reject", None, reason));
             let message = if reason.is_empty() { String::from("rejected") } else { reason.clone() };
             update.attempt_failed(
                 step,
@@ -98,6 +93,31 @@ pub(crate) fn approve<T: Tables>(
     }
     update.finish();
     Ok(Outcome::Done)
+}
+
+/// Appends the event of a decision.
+fn record<T: Tables>(
+    update: &mut Update<'_, T>,
+    step: StepId,
+    approval: &Approval,
+) -> core::result::Result<Seq, Refusal> {
+    let (decision, value, reason) = match &approval.decision {
+        Decision::Approve => ("approve", None, ""),
+        Decision::Edit(value) => {
+            update.check_room(core::iter::once(value), 0)?;
+            ("edit", Some(value.clone()), "")
+        }
+        Decision::Reject { reason } => ("reject", None, reason.as_str()),
+    };
+    let decided = EventData::ApprovalDecided {
+        decision: decision.into(),
+        value,
+        reason: reason.into(),
+        by: approval.by.clone(),
+        approver: approval.approver.clone(),
+        question: approval.question,
+    };
+    Ok(update.event(Some(step), decided))
 }
 
 /// The approver of a decision, if it fits a rule. Several people cannot agree on a value that one of them edits.

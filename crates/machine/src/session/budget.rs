@@ -124,9 +124,7 @@ impl<T: Tables> Update<'_, T> {
             self.pause(reason);
             return;
         }
-        let message = format!("the session's limit of {} {} is reached", reason.limit, reason.unit());
-        let failure = Failure::new(FailureClass::Limit, &format!("limit_{}", reason.code), message);
-        self.fail_session(None, failure);
+        self.fail_session(None, reason.failure());
     }
 
     /// Handles the deadline of a session that is paused, or that pauses at its limits.
@@ -168,6 +166,7 @@ impl<T: Tables> Update<'_, T> {
         for (.., child) in self.awaited_children() {
             self.notify(child);
         }
+        self.notify_children_of_tasks();
     }
 
     /// Ends the pause, whose time counts towards no limit. Work is given out when the notices are handled.
@@ -188,6 +187,7 @@ impl<T: Tables> Update<'_, T> {
             self.set_timer(at, TimerKind::Deadline);
         }
         self.notify(self.id);
+        self.notify_children_of_tasks();
         for (step, mut row, child) in self.awaited_children() {
             if let Some(at) = row.timer {
                 self.tables.delete(&Key::Timer(at, self.id, TimerKind::Step(step)));

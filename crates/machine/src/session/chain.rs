@@ -8,10 +8,11 @@
 use alloc::vec::Vec;
 
 use aws_lc_rs::digest::{SHA256, digest};
-use ids::{Digest, StepId, Timestamp};
+use ids::{Digest, SessionId, StepId, Timestamp};
 
 use crate::{
-    Approver, CachedAnswer, Call, Event, EventData, Failure, FailureClass, Report, TokenDetails, Usage,
+    Approver, CachedAnswer, Call, Event, EventData, Failure, FailureClass, NewWait, Part, Report,
+    TokenDetails, Usage, WaitKind,
 };
 
 /// Room for the encoding of a typical event without its value, in bytes.
@@ -93,6 +94,12 @@ impl Hash {
             hash.number(u64::from(step.scope.0));
             hash.number(u64::from(step.node));
         });
+    }
+
+    fn session(&mut self, id: SessionId) {
+        self.number(id.region().0.into());
+        self.number(id.shard().0.into());
+        self.raw(&id.unique().to_be_bytes());
     }
 
     fn failure(&mut self, failure: &Failure) {
@@ -205,7 +212,9 @@ impl Hash {
             EventData::ResultSaved { .. }
             | EventData::TaskSuspended { .. }
             | EventData::TaskRenewed { .. }
+            | EventData::TaskWaiting { .. }
             | EventData::TaskResumed { .. } => self.task_data(data),
+            EventData::WaitOpened(wait) => self.wait(wait),
             EventData::ChildStarted { .. }
             | EventData::SessionPaused { .. }
             | EventData::SessionResumed { .. } => self.tree_data(data),
@@ -231,9 +240,7 @@ impl Hash {
             EventData::SessionCanceled { reason } => self.text(reason),
             EventData::SessionCorrected { definition } => self.raw(&definition.0),
             EventData::SessionImported { origin, events } => {
-                self.number(origin.region().0.into());
-                self.number(origin.shard().0.into());
-                self.raw(&origin.unique().to_be_bytes());
+                self.session(*origin);
                 self.number(*events);
             }
             EventData::SessionQueued { lock, until } => {
@@ -242,6 +249,7 @@ impl Hash {
             }
             EventData::StepSkipped
             | EventData::Forked
+            | EventData::TaskWoken
             | EventData::SessionRetried
             | EventData::SessionAdmitted => {}
         }
@@ -255,7 +263,7 @@ impl Hash {
 
     fn approval_data(&mut self, data: &EventData) {
         match data {
-            EventData::ApprovalDecided { decision, value, reason, by, approver } => {
+            EventData::ApprovalDecided { decision, value, reason, by, approver, question } => {
                 self.text(decision);
                 self.option(value.as_ref(), |hash, value| hash.bytes(value));
                 self.text(reason);
@@ -263,6 +271,9 @@ impl Hash {
                 // Decisions from before feature level 4 end here.
                 if let Some(approver) = approver {
                     self.approver(approver);
+                }
+                if let Some(question) = question {
+                    self.number(question.0);
                 }
             }
             EventData::ApprovalGiven { approver, previous } => {
@@ -277,9 +288,7 @@ impl Hash {
     fn tree_data(&mut self, data: &EventData) {
         match data {
             EventData::ChildStarted { child, workflow, again } => {
-                self.number(child.region().0.into());
-                self.number(child.shard().0.into());
-                self.raw(&child.unique().to_be_bytes());
+                self.session(*child);
                 self.text(workflow);
                 self.raw(&[u8::from(*again)]);
             }
@@ -300,6 +309,33 @@ impl Hash {
         }
     }
 
+    fn part(&mut self, part: &Part) {
+        self.text(&part.kind);
+        self.option(part.input.as_ref(), |hash, input| hash.bytes(input));
+        self.number(part.duration_ms);
+        self.option(part.failure_data.as_ref(), |hash, data| hash.bytes(data));
+        self.option(part.report.as_ref(), |hash, report| hash.report(report));
+    }
+
+    fn wait(&mut self, wait: &NewWait) {
+        self.text(&wait.name);
+        match &wait.kind {
+            WaitKind::Timer => self.raw(&[0]),
+            WaitKind::Signal(name) => {
+                self.raw(&[1]);
+                self.text(name);
+            }
+            WaitKind::Question => self.raw(&[2]),
+            WaitKind::Child(child) => {
+                self.raw(&[3]);
+                self.session(*child);
+            }
+        }
+        self.number(wait.for_ms);
+        self.text(&wait.title);
+        self.option(wait.value.as_ref(), |hash, value| hash.bytes(value));
+    }
+
     /// What happened while workers had a task.
     fn task_data(&mut self, data: &EventData) {
         match data {
@@ -316,12 +352,21 @@ impl Hash {
                         self.failure(failure);
                     }
                 }
+                // Results from before feature level 4 end here.
+                if let Some(part) = &saved.part {
+                    self.part(part);
+                }
             }
             EventData::TaskSuspended { previous, name, signal, until } => {
                 self.option(*previous, |hash, previous| hash.number(previous.0));
                 self.text(name);
                 self.option(signal.as_ref(), |hash, signal| hash.text(signal));
                 self.option(*until, Self::time);
+            }
+            EventData::TaskWaiting { previous, closed } => {
+                self.option(*previous, |hash, previous| hash.number(previous.0));
+                self.number(closed.len() as u64);
+                closed.iter().for_each(|name| self.text(name));
             }
             EventData::TaskRenewed { input } => self.bytes(input),
             EventData::TaskResumed { previous, name, signal } => {

@@ -165,7 +165,13 @@ fn is_done(row: &StepRow) -> bool {
 
 /// The row of a step that starts over. Its scopes no longer count.
 fn emptied(row: StepRow) -> StepRow {
-    StepRow { status: StepStatus::Canceled, detail: StepDetail::None, started_at: None, ..row }
+    StepRow {
+        status: StepStatus::Canceled,
+        detail: StepDetail::None,
+        started_at: None,
+        waits: Vec::new(),
+        ..row
+    }
 }
 
 fn refusal(path: &str, reason: &str) -> Refusal {

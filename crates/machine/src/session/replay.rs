@@ -10,9 +10,9 @@ use ids::{Seq, SessionId, StepId, Timestamp};
 
 use crate::{
     Admission, Approval, Command, Decision, Definition, Event, EventData, Failure, Feature, HistoryPart,
-    IfLocked, Key, Lock, MemoryTables, NodeKind, Pause, Read as _, Refusal, Resolution, ResolveStep, Row,
-    SessionLimits, SessionRow, ShardRow, StartSession, StepDetail, StepRow, StepStatus, Tables, TaskWait,
-    TimerKind, Value, Wait,
+    IfLocked, Key, Lock, MemoryTables, NodeKind, Opening, Pause, Read as _, Refusal, Resolution, ResolveStep,
+    Row, SessionLimits, SessionRow, ShardRow, StartSession, StepDetail, StepRow, StepStatus, Tables,
+    TaskWait, TimerKind, Value, Wait,
     apply::{apply_one, check_len},
     limits::IMPORT_ROWS_MAX,
     session::{
@@ -182,7 +182,7 @@ impl<T: Tables> Replay<'_, T> {
             EventData::SignalReceived { name, payload, id } => {
                 Command::Signal { session, name: name.clone(), payload: payload.clone(), id: *id }
             }
-            EventData::ApprovalDecided { decision, value, reason, by, approver } => {
+            EventData::ApprovalDecided { decision, value, reason, by, approver, question } => {
                 let decision = match (decision.as_str(), value) {
                     ("approve", None) => Decision::Approve,
                     ("edit", Some(value)) => Decision::Edit(value.clone()),
@@ -192,12 +192,17 @@ impl<T: Tables> Replay<'_, T> {
                 Command::Approve {
                     session,
                     step: event.step,
-                    approval: Approval { decision, by: by.clone(), approver: approver.clone() },
+                    approval: Approval {
+                        decision,
+                        by: by.clone(),
+                        approver: approver.clone(),
+                        question: *question,
+                    },
                 }
             }
             EventData::ApprovalGiven { approver, .. } => {
                 let (by, approver) = (String::new(), Some(approver.clone()));
-                let approval = Approval { decision: Decision::Approve, by, approver };
+                let approval = Approval { decision: Decision::Approve, by, approver, question: None };
                 Command::Approve { session, step: event.step, approval }
             }
             EventData::SessionCanceled { reason } => Command::Cancel { session, reason: reason.clone() },
@@ -314,6 +319,10 @@ impl<T: Tables> Replay<'_, T> {
                 let (name, signal) = (name.clone(), signal.clone());
                 Resolution::Suspended(TaskWait { name, signal, for_ms: u64::try_from(for_ms).ok()? })
             }
+            EventData::WaitOpened(wait) => {
+                Resolution::Opened(Box::new(Opening { wait: (**wait).clone(), child: None }))
+            }
+            EventData::TaskWaiting { closed, .. } => Resolution::Waiting { closed: closed.clone() },
             EventData::TaskRenewed { input } => Resolution::Renewed(input.clone()),
             EventData::StepSkipped => Resolution::Skipped,
             EventData::Forked | EventData::WaitStarted { .. } => Resolution::Entered,

@@ -6,6 +6,7 @@ use ids::{Dispatch, Timestamp};
 
 use crate::{
     Effect, Outcome, OutputRef, Refusal, Report, Resolution, ResolveStep, StepRow, StepStatus, Tables,
+    WaitKind,
     apply::{Result, check_len, check_value},
     limits,
     session::update::Update,
@@ -34,6 +35,8 @@ pub(crate) fn resolve<T: Tables>(
         Resolution::Saved { after, results } => update.check_room_for_results(&row, *after, results)?,
         // The child stores its input, and its parent does not.
         Resolution::Child(_) => {}
+        // It is checked when it turns out to be no repetition.
+        Resolution::Opened(_) => {}
         _ => update.check_room(resolution.values(), 0)?,
     }
     if let Resolution::Replied(reply) = resolution {
@@ -74,6 +77,11 @@ pub(crate) fn resolve<T: Tables>(
         Resolution::Saved { after, results } => update.save_results(*step, row, *after, results),
         Resolution::Suspended(wait) => update.suspend(*step, row, wait),
         Resolution::Renewed(input) => update.renew(*step, row, input),
+        Resolution::Opened(opening) => return update.open_wait(*step, row, opening),
+        Resolution::Waiting { closed } => {
+            update.wait_for_any(*step, row, closed);
+            return Ok(Outcome::Done);
+        }
     }
     update.finish();
     Ok(Outcome::Done)
@@ -119,6 +127,16 @@ fn check_size(
             check_len("name", wait.name.len(), limits::NAME_BYTES_MAX)?;
             check_len("signal name", wait.signal.as_ref().map_or(0, String::len), limits::NAME_BYTES_MAX)
         }
+        Resolution::Opened(opening) => {
+            let wait = &opening.wait;
+            check_len("name", wait.name.len(), limits::NAME_BYTES_MAX)?;
+            if let WaitKind::Signal(name) = &wait.kind {
+                check_len("signal name", name.len(), limits::NAME_BYTES_MAX)?;
+            }
+            check_len("prompt", wait.title.len(), limits::MESSAGE_BYTES_MAX)?;
+            wait.value.iter().try_for_each(|value| check_value("value", value))
+        }
+        Resolution::Waiting { closed } => check_len("closed waits", closed.len(), row.waits.len()),
         _ => Ok(()),
     }
 }

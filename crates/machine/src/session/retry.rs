@@ -117,6 +117,7 @@ fn restart_step<T: Tables>(update: &mut Update<'_, T>, step: StepId, mut row: St
     row.attempt = Attempt(1);
     row.dispatch = Dispatch(row.dispatch.0 + 1);
     row.suspicions.clear();
+    update.rejoin_children(&mut row);
     let goes_on = matches!(
         row.detail,
         StepDetail::Iteration { .. }

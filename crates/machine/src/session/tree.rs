@@ -102,11 +102,22 @@ fn follow_ancestors<T: Tables>(tables: &mut T, now: Timestamp, id: SessionId, ef
 /// The row of the step that has started a session, unless it has gone on to another attempt or a recovery.
 fn parent_step(tables: &impl Read, id: SessionId, row: &SessionRow) -> Option<StepRow> {
     let parent = row.parent()?;
-    tables.step(parent.session, parent.step).filter(|step| step.detail == StepDetail::Child { child: id })
+    tables.step(parent.session, parent.step).filter(|step| {
+        step.detail == StepDetail::Child { child: id }
+            || step.waits.iter().any(|wait| wait.child() == Some(id))
+    })
 }
 
 fn is_awaited(tables: &impl Read, id: SessionId, row: &SessionRow) -> bool {
-    parent_step(tables, id, row).is_some_and(|step| step.status == StepStatus::Waiting)
+    parent_step(tables, id, row).is_some_and(|step| {
+        // A task keeps its children while it runs.
+        let is_open = step.waits.iter().any(|wait| wait.awaited_child() == Some(id));
+        if step.waits.is_empty() {
+            step.status == StepStatus::Waiting
+        } else {
+            is_open && step.status.is_pending()
+        }
+    })
 }
 
 /// The parent of an ended session, if it has yet to read the output, or if a retry would go on with the session.
@@ -170,6 +181,7 @@ pub(crate) fn replay_event<T: Tables>(tables: &mut T, id: SessionId, event: &Eve
         {
             update.await_child(step, row, (*child, workflow), *again);
         }
+        (EventData::TaskWoken, Some((step, row))) if !row.waits.is_empty() => update.wake(step, row),
         // The child has ended, or its time was over. Either is replayed as an outcome from the leader.
         (_, Some((step, row))) if row.status == StepStatus::Waiting && row.detail.child().is_some() => {
             update.ask_leader(step, row);
@@ -207,6 +219,11 @@ impl<T: Tables> Update<'_, T> {
         self.end_pause();
         for (step, row, _) in self.awaited_children() {
             self.ask_leader(step, row);
+        }
+        for (step, _) in self.tasks_with_children() {
+            // The one before may have ended the session at a limit.
+            let Some(row) = self.step(step) else { continue };
+            self.wake(step, row);
         }
         self.set_timer(self.now, TimerKind::Notice);
     }

@@ -6,7 +6,7 @@ use ids::{Attempt, Dispatch, ScopeId, Seq, SessionId, StepId, Timestamp};
 
 use crate::{
     Definition, Effect, Event, EventData, Failure, FailureClass, Key, Node, NodeKind, Observation,
-    ObservedSession, OutputRef, PendingRow, Refusal, Row, SessionError, SessionRow, SessionStatus,
+    ObservedSession, OpenWait, OutputRef, PendingRow, Refusal, Row, SessionError, SessionRow, SessionStatus,
     SessionUsage, StepDetail, StepRow, StepStatus, Tables, TimerKind, Value, Wait, Work, event_digest,
     session::admission::pass_on, tally,
 };
@@ -163,7 +163,11 @@ impl<'a, T: Tables> Update<'a, T> {
         self.tables.step(self.id, step)
     }
 
-    pub(crate) fn put_step(&mut self, step: StepId, row: StepRow) {
+    pub(crate) fn put_step(&mut self, step: StepId, mut row: StepRow) {
+        // Here, because a task can end in many ways.
+        if !row.waits.is_empty() && !row.status.is_pending() {
+            self.leave_waits(step, &mut row);
+        }
         self.tables.put(Key::Step(self.id, step), Row::Step(Box::new(row)));
     }
 
@@ -237,6 +241,9 @@ impl<'a, T: Tables> Update<'a, T> {
             self.row.waiting -= 1;
             if let Some(name) = self.awaited_signal(step, row) {
                 self.tables.delete(&Key::Listener(self.id, name, step));
+            }
+            for name in row.waits.iter().filter_map(OpenWait::signal) {
+                self.tables.delete(&Key::Listener(self.id, name.into(), step));
             }
             if let Some(key) = self.inbox_key(step, row) {
                 self.tables.delete(&key);
@@ -424,6 +431,7 @@ impl StepRow {
             timer: None,
             detail: StepDetail::None,
             suspicions: Vec::new(),
+            waits: Vec::new(),
         }
     }
 }

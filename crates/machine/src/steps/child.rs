@@ -47,7 +47,7 @@ fn stored_output(tables: &impl Read, id: SessionId, row: &SessionRow) -> Option<
 }
 
 /// Creates a child whose start has been checked.
-fn create<T: Tables>(
+pub(super) fn create<T: Tables>(
     tables: &mut T,
     now: Timestamp,
     (parent, child): (Parent, &StartSession),
@@ -65,8 +65,8 @@ fn create<T: Tables>(
 }
 
 impl<T: Tables> Update<'_, T> {
-    /// Lets a step wait for a new child. Ends the update, because the child changes its parent's row.
-    pub(crate) fn start_child(mut self, step: StepId, row: StepRow, child: &ChildStart) -> Result {
+    /// Checks that the session may have this child, and returns its start.
+    pub(super) fn check_child(&self, child: &ChildStart) -> core::result::Result<StartSession, Refusal> {
         let ancestors = self.row.ancestors(&*self.tables);
         check_len("depth of children", ancestors.len() + 1, limits::CHILD_DEPTH_MAX)?;
         let root = ancestors.last().map_or(&self.row, |(_, row)| &**row);
@@ -93,6 +93,12 @@ impl<T: Tables> Update<'_, T> {
             self.tables.definition(child.definition).ok_or(Refusal::UnknownDefinition(child.definition))?;
         // Whatever would refuse the start must do so before the step waits for it.
         check_room(&*self.tables, (child.session, &definition.limits, 0), core::iter::once(&child.input))?;
+        Ok(start)
+    }
+
+    /// Lets a step wait for a new child. Ends the update, because the child changes its parent's row.
+    pub(crate) fn start_child(mut self, step: StepId, row: StepRow, child: &ChildStart) -> Result {
+        let start = self.check_child(child)?;
         self.await_child(step, row, (child.session, &child.workflow), false);
         if self.row.paused().is_some() {
             self.notify(child.session);
@@ -140,6 +146,9 @@ impl<T: Tables> Update<'_, T> {
     /// Ends the wait of a step for its child, which has ended.
     pub(crate) fn child_ended(&mut self, step: StepId, id: SessionId, child: &SessionRow) {
         let Some(row) = self.step(step) else { return };
+        if !row.waits.is_empty() {
+            return self.wake(step, row);
+        }
         let Some(error) = &child.error else {
             let fits = |output: &Value| self.check_room(core::iter::once(output), 0).is_ok();
             match stored_output(&*self.tables, id, child).filter(fits) {

@@ -12,14 +12,17 @@ mod map;
 mod repeat;
 mod task;
 mod wait;
+mod waits;
 
 use alloc::sync::Arc;
 
 use ids::StepId;
 
 pub use self::child::child_of;
-pub(crate) use self::task::check_results;
-use crate::{Node, NodeKind, Resolution, StepDetail, StepRow, Tables, session::update::Update};
+pub(crate) use self::task::{check_results, unsaved_usage};
+use crate::{
+    Node, NodeKind, Opening, Resolution, StepDetail, StepRow, Tables, WaitKind, session::update::Update,
+};
 
 impl<T: Tables> Update<'_, T> {
     /// Dispatches a step's work, or starts the step at once if the leader has nothing to evaluate.
@@ -64,6 +67,13 @@ pub(crate) fn accepts(node: &Node, row: &StepRow, resolution: &Resolution) -> bo
             Resolution::Completed(_) | Resolution::Renewed(_) => true,
             Resolution::Saved { after, .. } => *after <= task::saved(row).0,
             Resolution::Suspended(wait) => wait.signal.is_some() || wait.for_ms > 0,
+            Resolution::Opened(opening) => {
+                let Opening { wait, child } = &**opening;
+                (wait.kind != WaitKind::Timer || wait.for_ms > 0)
+                    && wait.value.is_some() == (wait.kind == WaitKind::Question)
+                    && child.as_ref().is_none_or(|child| wait.kind == WaitKind::Child(child.session))
+            }
+            Resolution::Waiting { closed } => row.waits.iter().any(|wait| !closed.contains(&wait.name)),
             _ => false,
         },
         NodeKind::Agent { tools, .. } => match resolution {

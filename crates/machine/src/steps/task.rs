@@ -8,9 +8,10 @@ use alloc::string::String;
 use ids::{Dispatch, Seq, StepId};
 
 use crate::{
-    EventData, Feature, Read, Refusal, SavedResult, StepDetail, StepRow, Tables, TaskWait, Value,
+    EventData, Feature, OpenWait, Read, Refusal, SavedResult, StepDetail, StepRow, Tables, TaskWait, Usage,
+    Value,
     apply::{check_len, check_value},
-    limits,
+    limits, part,
     session::update::Update,
     value_len,
 };
@@ -32,13 +33,18 @@ fn size(saved: &SavedResult) -> usize {
 
 fn size_without_output(saved: &SavedResult) -> usize {
     let failure = saved.result.as_ref().err().map_or(0, |failure| failure.code.len() + failure.message.len());
-    RESULT_BYTES + saved.name.len() + failure
+    RESULT_BYTES + saved.name.len() + failure + saved.part.as_ref().map_or(0, |part| part.content_len())
 }
 
 /// Those results of a request that are not saved yet: workers repeat a request that was not answered.
 fn new_results<'a>(row: &StepRow, after: u32, results: &'a [SavedResult]) -> &'a [SavedResult] {
     let known = saved(row).0.saturating_sub(after) as usize;
     results.get(known..).unwrap_or_default()
+}
+
+/// What the parts of a request have used, unless they are saved already.
+pub(crate) fn unsaved_usage(row: &StepRow, after: u32, results: &[SavedResult]) -> Usage {
+    part::usage(new_results(row, after, results))
 }
 
 /// Checks that a task may save these results too.
@@ -53,6 +59,13 @@ pub(crate) fn check_results(
         check_len("name", saved.name.len(), limits::NAME_BYTES_MAX)?;
         if let Ok(output) = &saved.result {
             check_value("result", output)?;
+        }
+        let Some(part) = &saved.part else { continue };
+        for value in part.input.iter().chain(&part.failure_data) {
+            check_len("details of a part", value.len(), limits::PART_DETAIL_BYTES_MAX)?;
+        }
+        if part.report.as_ref().is_some_and(|report| report.transcript.is_some()) {
+            return Err(Refusal::WrongResolution);
         }
     }
     // The limit of the session applies instead.
@@ -84,11 +97,16 @@ impl<T: Tables> Update<'_, T> {
         after: u32,
         results: &[SavedResult],
     ) {
+        self.row.usage.models += unsaved_usage(&row, after, results);
         for result in new_results(&row, after, results) {
             let (_, _, previous) = saved(&row);
             let event = self.event(Some(step), EventData::ResultSaved { previous, saved: result.clone() });
             self.count_bytes(size_without_output(result));
             add_result(&mut row, size(result), event);
+            let is_for = |wait: &&mut OpenWait| wait.child().is_some() && wait.name == result.name;
+            if let Some(wait) = row.waits.iter_mut().find(is_for) {
+                wait.answered = Some(event);
+            }
         }
         self.put_step(step, row);
     }
@@ -96,6 +114,7 @@ impl<T: Tables> Update<'_, T> {
     /// Takes a task from its worker until a wait is over.
     pub(crate) fn suspend(&mut self, step: StepId, mut row: StepRow, wait: &TaskWait) {
         self.clear_pending(step, &mut row);
+        self.close_waits(step, &mut row, |_| true);
         let until = (wait.for_ms > 0).then(|| self.now.plus_millis(wait.for_ms));
         let (results, bytes, previous) = saved(&row);
         let (name, signal) = (wait.name.clone(), wait.signal.clone());
@@ -109,23 +128,39 @@ impl<T: Tables> Update<'_, T> {
 
     /// Gives a task to a worker again after a wait, which a signal ended or which took its time.
     pub(crate) fn resume(&mut self, step: StepId, mut row: StepRow, signal: Option<Seq>) {
+        if !row.waits.is_empty() {
+            return self.end_waits(step, row, signal);
+        }
         self.clear_pending(step, &mut row);
         let (_, _, Some(previous)) = saved(&row) else { return };
         let name = match self.tables.event(self.id, previous).map(|event| event.data) {
             Some(EventData::TaskSuspended { name, .. }) => name,
             _ => String::new(),
         };
+        self.add_resumption(step, &mut row, name, signal);
+        self.dispatch_again(step, row);
+    }
+
+    /// Adds the result of a wait, which the event `signal` has ended or which took its time.
+    pub(super) fn add_resumption(
+        &mut self,
+        step: StepId,
+        row: &mut StepRow,
+        name: String,
+        signal: Option<Seq>,
+    ) {
+        let (_, _, Some(previous)) = saved(row) else { return };
         let payload = signal.and_then(|seq| self.tables.event(self.id, seq));
         let payload = payload.as_ref().and_then(|event| event.data.value()).map_or(0, value_len);
         let bytes = RESULT_BYTES + name.len() + payload;
         let event = self.event(Some(step), EventData::TaskResumed { previous, name, signal });
-        add_result(&mut row, bytes, event);
-        self.dispatch_again(step, row);
+        add_result(row, bytes, event);
     }
 
     /// Lets a task start over with another input.
     pub(crate) fn renew(&mut self, step: StepId, mut row: StepRow, input: &Value) {
         self.clear_pending(step, &mut row);
+        self.close_waits(step, &mut row, |_| true);
         let last = self.event(Some(step), EventData::TaskRenewed { input: input.clone() });
         row.detail = StepDetail::Saved { results: 0, bytes: 0, last };
         // It counts as a step, so that a budget ends a handler that renews itself forever.
@@ -137,7 +172,7 @@ impl<T: Tables> Update<'_, T> {
         self.dispatch_again(step, row);
     }
 
-    fn dispatch_again(&mut self, step: StepId, mut row: StepRow) {
+    pub(super) fn dispatch_again(&mut self, step: StepId, mut row: StepRow) {
         if let Some(failure) = self.limit_reached(false) {
             self.fail_step_and_session(step, row, failure);
             return;

@@ -80,17 +80,24 @@ impl<T: Tables> Update<'_, T> {
 
     /// Consumes the oldest buffered signal of that name.
     pub(super) fn take_buffered_signal(&mut self, name: &str) -> Option<Seq> {
+        let (key, seq) = self.buffered_signal(name)?;
+        Some(self.take_signal(&key, seq))
+    }
+
+    /// The oldest buffered signal of that name, and its event.
+    pub(super) fn buffered_signal(&self, name: &str) -> Option<(Key, Seq)> {
         if self.row.buffered_signals == 0 {
             return None;
         }
         let from = Key::Signal(self.id, name.into(), Seq(0));
         let to = Key::Signal(self.id, name.into(), Seq(u64::MAX));
         let (key, _) = self.tables.scan(&from, &to, 1).into_iter().next()?;
-        self.tables.delete(&key);
+        if let Key::Signal(_, _, seq) = key { Some((key, seq)) } else { None }
+    }
+
+    pub(super) fn take_signal(&mut self, key: &Key, seq: Seq) -> Seq {
+        self.tables.delete(key);
         self.row.buffered_signals -= 1;
-        match key {
-            Key::Signal(_, _, seq) => Some(seq),
-            _ => None,
-        }
+        seq
     }
 }

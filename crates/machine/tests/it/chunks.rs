@@ -262,7 +262,7 @@ fn only_the_session_limits_what_a_task_saves() {
         let result = Ok(shard.store(text(after.into(), 2 * MIB)));
         shard.resolve(Resolution::Saved {
             after,
-            results: vec![SavedResult { name: after.to_string(), result }],
+            results: vec![SavedResult { name: after.to_string(), result, part: None }],
         })
     };
     assert_eq!([0, 1, 1].map(|after| save(after).is_ok()), [true; 3], "a repetition takes no room");

@@ -19,6 +19,7 @@ mod schedules;
 mod script;
 mod spend;
 mod stages;
+mod task_waits;
 mod tasks;
 mod tenants;
 mod tokens;

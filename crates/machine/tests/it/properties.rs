@@ -140,7 +140,7 @@ impl World {
                 Command::Approve {
                     session: session(*id),
                     step: None,
-                    approval: Approval { decision, by: "p".into(), approver: None },
+                    approval: Approval { decision, by: "p".into(), approver: None, question: None },
                 }
             }
             Op::Cancel(id) => Command::Cancel { session: session(*id), reason: "enough".into() },
@@ -230,7 +230,11 @@ impl World {
                     for_ms: u64::from(how % 3) * 100,
                 }),
                 NodeKind::Task { .. } if how > 90 => {
-                    let saved = SavedResult { name: how.to_string(), result: Ok(Value::from_static(b"6")) };
+                    let saved = SavedResult {
+                        name: how.to_string(),
+                        result: Ok(Value::from_static(b"6")),
+                        part: None,
+                    };
                     Resolution::Saved {
                         after: u32::from(how % 3),
                         results: vec![saved; usize::from(how % 4)],

@@ -7,10 +7,10 @@ use ids::{
 };
 use machine::{
     Admission, Approval, ChildStart, Command, Decision, Definition, DefinitionSearch, Durability, Effect,
-    Event, EventData, Failure, FailureClass, Idempotency, IfLocked, Input, Key, Lock, MemoryTables, Outcome,
-    Pause, Priority, Read as _, Report, Resolution, ResolveStep, Resume, Row, SavedResult, ScheduleUpdate,
-    SessionLimits, ShardRow, SlotAction, StartSession, Tables as _, TaskWait, UncleanEnd, Usage, Value,
-    apply,
+    Event, EventData, Failure, FailureClass, Idempotency, IfLocked, Input, Key, Lock, MemoryTables, NewWait,
+    Opening, Outcome, Part, Pause, Priority, Read as _, Report, Resolution, ResolveStep, Resume, Row,
+    SavedResult, ScheduleUpdate, SessionLimits, ShardRow, SlotAction, StartSession, Tables as _, TaskWait,
+    UncleanEnd, Usage, Value, WaitKind, apply,
 };
 
 use crate::schedules::{at, schedule};
@@ -159,13 +159,18 @@ impl Script {
                 answer: json("{}"),
                 calls: rest[2].split(',').map(|tool| tool.parse().unwrap()).collect(),
             }),
-            // save SESSION STEP NAME VALUE [after=NUMBER]; `failed` as the value is a failure.
+            // save SESSION STEP NAME VALUE [after=NUMBER] [kind=KIND] [used=TOKENS]; the value `failed` is a failure.
             "save" => {
                 let failure = || Failure::new(FailureClass::Permanent, "broken", "it broke");
                 let result = if rest[3] == "failed" { Err(failure()) } else { Ok(json(rest[3])) };
+                let usage = Usage { tokens_in: number("used="), ..Usage::default() };
+                let report = option("used=").map(|_| Report { usage, ..Report::default() });
+                let part =
+                    Part { kind: option("kind=").unwrap_or_default().into(), report, ..Part::default() };
+                let part = (part != Part::default()).then(|| part.into());
                 resolve(Resolution::Saved {
                     after: u32::try_from(number("after=")).unwrap(),
-                    results: vec![SavedResult { name: rest[2].into(), result }],
+                    results: vec![SavedResult { name: rest[2].into(), result, part }],
                 })
             }
             // suspend SESSION STEP NAME [signal=NAME] [for=MS]
@@ -174,15 +179,39 @@ impl Script {
                 signal: option("signal=").map(Into::into),
                 for_ms: number("for="),
             })),
+            // open SESSION STEP NAME [signal=NAME | question | child=SESSION] [for=MS]
+            "open" => {
+                let child = option("child=").map(|id| self.child(session(id)));
+                let value = rest.contains(&"question").then(|| json("1"));
+                let kind = match (&child, option("signal="), &value) {
+                    (Some(child), ..) => WaitKind::Child(child.session),
+                    (_, Some(name), _) => WaitKind::Signal(name.into()),
+                    (.., Some(_)) => WaitKind::Question,
+                    _ => WaitKind::Timer,
+                };
+                let wait = NewWait {
+                    name: rest[2].into(),
+                    kind,
+                    for_ms: number("for="),
+                    title: String::new(),
+                    value,
+                };
+                resolve(Resolution::Opened(Box::new(Opening { wait, child })))
+            }
+            // wait SESSION STEP CLOSED…
+            "wait" => {
+                resolve(Resolution::Waiting { closed: rest[2..].iter().map(|&name| name.into()).collect() })
+            }
+            // answer SESSION STEP EVENT
+            "answer" => {
+                let question = Some(Seq(rest[2].parse().unwrap()));
+                let approval =
+                    Approval { decision: Decision::Approve, by: "ann".into(), approver: None, question };
+                Command::Approve { session: id, step: rest[1].parse().ok(), approval }
+            }
             "renew" => resolve(Resolution::Renewed(json(rest[2]))),
             // child SESSION STEP CHILD, which runs the workflow that was defined last.
-            "child" => resolve(Resolution::Child(Box::new(ChildStart {
-                session: session(rest[2]),
-                workflow: "script".into(),
-                definition: self.definition.as_ref().unwrap().hash,
-                input: json("null"),
-                labels: vec![],
-            }))),
+            "child" => resolve(Resolution::Child(Box::new(self.child(session(rest[2]))))),
             "resume" => {
                 let raise = SessionLimits { tokens: number("tokens="), ..SessionLimits::default() };
                 Command::Resume(Box::new(Resume { session: id, pause: None, raise, by: "ann".into() }))
@@ -216,6 +245,11 @@ impl Script {
             }
             _ => panic!("unknown command {name}"),
         }
+    }
+
+    fn child(&self, session: SessionId) -> ChildStart {
+        let definition = self.definition.as_ref().unwrap().hash;
+        ChildStart { session, workflow: "script".into(), definition, input: json("null"), labels: vec![] }
     }
 
     pub(crate) fn apply(&mut self, command: Command) -> String {
@@ -316,7 +350,7 @@ fn approve(session: SessionId, decision: Decision) -> Command {
     Command::Approve {
         session,
         step: None,
-        approval: Approval { decision, by: "ann".into(), approver: None },
+        approval: Approval { decision, by: "ann".into(), approver: None, question: None },
     }
 }
 
@@ -351,6 +385,7 @@ fn describe(event: &Event) -> String {
             format!(" {}{}{previous}", saved.name, if saved.result.is_ok() { "" } else { " failed" })
         }
         EventData::TaskSuspended { name, .. } => format!(" {name}"),
+        EventData::WaitOpened(wait) => format!(" {}", wait.name),
         EventData::TaskResumed { name, signal, previous } => {
             let by = if signal.is_some() { " by a signal" } else { "" };
             format!(" {name}{by} after {previous}")

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use ids::Timestamp;
+use ids::{Seq, Timestamp};
 use machine::{
-    Command, Durability, Key, MemoryTables, Month, Outcome, PauseReason, RESUMED_PER_COMMAND, Read as _,
-    Refusal, Resolution, Resume, Row, SessionLimits, SessionStatus, StartSession, Tables as _, Value,
-    paused_tenants, tenant_spend,
+    Command, Durability, EventData, Key, MemoryTables, Month, Outcome, PauseReason, RESUMED_PER_COMMAND,
+    Read as _, Refusal, Resolution, Resume, Row, SessionLimits, SessionStatus, StartSession, Tables as _,
+    Value, paused_tenants, tenant_spend,
 };
 
 use crate::{
@@ -20,6 +20,14 @@ pub(crate) fn spend_only_grows_in_a_month(change: &Change<'_>) {
     let mut expected = tenant_spend(change.before, month, "t");
     if let (Command::ResolveStep(resolve), Outcome::Done) = (&change.input.command, &change.output.outcome) {
         expected += resolve.report.as_ref().map(|report| report.usage).unwrap_or_default();
+        // A repeated save adds no event.
+        let next = |tables: &MemoryTables| tables.session(resolve.session).map_or(0, |row| row.next_seq.0);
+        for seq in next(change.before)..next(change.after) {
+            let event = change.after.event(resolve.session, Seq(seq)).unwrap();
+            if let EventData::ResultSaved { saved, .. } = event.data {
+                expected += saved.report().map(|report| report.usage).unwrap_or_default();
+            }
+        }
     }
     assert_eq!(tenant_spend(change.after, month, "t"), expected);
 }

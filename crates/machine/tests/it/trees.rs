@@ -16,10 +16,11 @@ use crate::{
     invariants::Change,
     spend::{spend_only_grows_in_a_month, the_index_is_what_waits_for_the_tenant},
     stages::{check_stages_equal_one_command, history},
+    task_waits::{only_waiting_tasks_listen, questions},
     tenants::check_tallies,
 };
 
-const WORKFLOWS: [&str; 7] = [
+const WORKFLOWS: [&str; 8] = [
     "name: a\nlimits: {tokens: 30, duration: 6s, on_exceeded: pause, decide_within: 5s}\nsteps:\n  \
      - {id: m, map: {items: '[1]', parallel: 2, steps: [{id: c, child: {workflow: w}, timeout: 3s}]}}\n  \
      - {id: z, value: '1'}\n",
@@ -34,11 +35,15 @@ const WORKFLOWS: [&str; 7] = [
     "name: one\nsteps: [{id: c, child: {workflow: w}}]\n",
     "name: wide\nsteps:\n  - id: m\n    map:\n      items: '[1]'\n      parallel: 2\n      steps:\n        \
      - {id: n, map: {items: '[1]', parallel: 256, steps: [{id: c, child: {workflow: w}}]}}\n",
+    "name: tasks\nlimits: {tokens: 60, on_exceeded: pause}\nretry: {max_attempts: 2, delay: 10ms}\nsteps:\n  \
+     - {id: a, task: {queue: q}}\n  \
+     - {id: b, after: [], task: {queue: q}, recover: {max_attempts: 1, steps: [{id: r, value: '1'}]}}\n",
 ];
 pub(crate) const PAUSING: usize = 2;
 pub(crate) const LEAF: usize = 4;
 pub(crate) const ONE: usize = 5;
 const WIDE: usize = 6;
+pub(crate) const TASKS: usize = 7;
 
 pub(crate) fn session(number: u128) -> SessionId {
     SessionId::new(RegionId(0), ShardId(0), number)
@@ -75,7 +80,15 @@ fn a_child_ends_before_or_with_its_parent(change: &Change<'_>) {
     for (id, row) in sessions(change.after) {
         let Some(parent) = row.parent() else { continue };
         let step = change.after.step(parent.session, parent.step).unwrap();
-        let is_awaited = step.status == StepStatus::Waiting && step.detail.child() == Some(id);
+        if matches!(step.status, StepStatus::Ready | StepStatus::Backoff)
+            && step.waits.iter().any(|wait| wait.awaited_child() == Some(id))
+        {
+            // A task learns of the end when it waits again.
+            continue;
+        }
+        let is_named =
+            step.waits.iter().any(|wait| wait.awaited_child() == Some(id)) || step.detail.child() == Some(id);
+        let is_awaited = step.status == StepStatus::Waiting && is_named;
         assert_eq!(is_awaited, !row.status.is_ended(), "{id}: {step:?}");
     }
 }
@@ -134,7 +147,7 @@ fn the_inbox_is_what_waits(change: &Change<'_>) {
         Some(InboxEntry { since, session, step: InboxEntry::PAUSE })
     });
     let listed = machine::inbox(change.after, "t", None, 1_000);
-    assert_eq!(BTreeSet::from_iter(listed), waiting.collect());
+    assert_eq!(BTreeSet::from_iter(listed), waiting.chain(questions(change.after)).collect());
 }
 
 fn refused_commands_change_nothing(change: &Change<'_>) {
@@ -143,7 +156,8 @@ fn refused_commands_change_nothing(change: &Change<'_>) {
     }
 }
 
-const INVARIANTS: [fn(&Change<'_>); 9] = [
+const INVARIANTS: [fn(&Change<'_>); 10] = [
+    only_waiting_tasks_listen,
     spend_only_grows_in_a_month,
     the_index_is_what_waits_for_the_tenant,
     a_child_ends_before_or_with_its_parent,
@@ -160,7 +174,7 @@ pub(crate) struct World {
     pub(crate) definitions: Vec<Arc<Definition>>,
     pub(crate) now: Timestamp,
     /// Number of sessions so far. The first is the root.
-    count: u128,
+    pub(crate) count: u128,
 }
 
 impl World {
@@ -283,6 +297,8 @@ impl World {
             13 => self.fail(work?, FailureClass::Permanent),
             14 => Command::ResumeTenant { tenant: "t".into() },
             15 => Command::Tally,
+            16..37 if self.is_task(work?) => self.task_command(work?, kind, how)?,
+            40.. => self.answer(session, how)?,
             _ => self.succeed(work?, 3, usize::from(how) % 6),
         })
     }
@@ -292,7 +308,7 @@ impl World {
     }
 
     /// Each session follows from its own events, whatever its relatives did.
-    fn check_replays(&self) {
+    pub(crate) fn check_replays(&self) {
         for (id, row) in sessions(&self.tables) {
             let History { limits, events, items, .. } = self.history(id);
             let definition = self.tables.definition(row.definition).unwrap();
@@ -307,12 +323,12 @@ impl World {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 200, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 300, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
     fn random_commands_keep_the_invariants_of_trees(
-        root in 0usize..2,
-        ops in prop::collection::vec((0u8..40, any::<u8>(), any::<u8>()), 1..100),
+        root in prop::sample::select(&[0, 1, TASKS, TASKS][..]),
+        ops in prop::collection::vec((0u8..44, any::<u8>(), any::<u8>()), 1..100),
     ) {
         let mut world = World::new(root);
         for op in ops {

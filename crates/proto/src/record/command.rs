@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use ids::{Dispatch, Epoch, Position, SessionId, StepId, Timestamp};
+use ids::{Dispatch, Epoch, Position, Seq, SessionId, StepId, Timestamp};
 use machine::{
     Approval, Command, Decision, Pause, QueueLimit, Resolution, ResolveStep, Revision, StartSession, TaskWait,
 };
@@ -16,7 +16,7 @@ use super::{
         to_digest, to_durability, to_failure, to_idempotency, to_labels, to_limits, to_ownership, to_report,
         to_saved_result, to_session, to_step, to_step_option, to_u16, to_u128, to_unclean_end, unclean_end,
     },
-    conversation, definition, history, import, memory, missing, schedule, spend, tenant, token, tree,
+    conversation, definition, history, import, memory, missing, schedule, spend, tenant, token, tree, waits,
 };
 use crate::{
     envelope::Error,
@@ -59,6 +59,7 @@ pub(super) fn encode(command: &Command) -> storage::Command {
             step: of.map(step),
             by: approval.by.clone(),
             approver: approval.approver.as_deref().map(encode_approver),
+            question: approval.question.map(|seq| seq.0),
             decision: Some(match &approval.decision {
                 Decision::Approve => approve::Decision::Approve(Empty {}),
                 Decision::Edit(value) => approve::Decision::Edit(value.clone()),
@@ -238,6 +239,10 @@ fn encode_resolve(resolve: &ResolveStep) -> storage::ResolveStep {
             Resolution::Child(child) => Message::Child(tree::encode_child(child)),
             Resolution::Replied(reply) => Message::Replied(Box::new(conversation::encode_reply(reply))),
             Resolution::Renewed(input) => Message::Renewed(input.clone()),
+            Resolution::Opened(opening) => Message::Opened(waits::encode_opening(opening)),
+            Resolution::Waiting { closed } => {
+                Message::Waiting(storage::TaskWaiting { previous: None, closed: closed.clone() })
+            }
             Resolution::Suspended(TaskWait { name, signal, for_ms }) => {
                 Message::Suspended(storage::TaskWait {
                     name: name.clone(),
@@ -282,6 +287,7 @@ pub(super) fn decode(command: storage::Command) -> Result<Command, Error> {
             approval: Approval {
                 by: approve.by,
                 approver: approve.approver.map(|of| decode_approver(*of)),
+                question: approve.question.map(Seq),
                 decision: match approve.decision.ok_or_else(|| missing("a decision"))? {
                     approve::Decision::Approve(_) => Decision::Approve,
                     approve::Decision::Edit(value) => Decision::Edit(value),
@@ -399,6 +405,8 @@ fn decode_resolve(resolve: storage::ResolveStep) -> Result<ResolveStep, Error> {
             Message::Child(child) => Resolution::Child(tree::decode_child(*child)?),
             Message::Replied(reply) => Resolution::Replied(Box::new(conversation::decode_reply(*reply)?)),
             Message::Renewed(input) => Resolution::Renewed(input),
+            Message::Opened(opening) => Resolution::Opened(waits::decode_opening(*opening)?),
+            Message::Waiting(of) => Resolution::Waiting { closed: of.closed },
             Message::Suspended(of) => {
                 Resolution::Suspended(TaskWait { name: of.name, signal: of.signal, for_ms: of.for_ms })
             }

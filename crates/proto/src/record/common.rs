@@ -6,7 +6,7 @@ use machine::{
     SavedResult, SessionLimits, TokenDetails, UncleanEnd, Usage,
 };
 
-use super::missing;
+use super::{missing, waits};
 use crate::{envelope::Error, storage};
 use bytes::Bytes;
 
@@ -93,16 +93,17 @@ pub(super) fn saved_result(saved: &SavedResult) -> storage::SavedResult {
         Ok(output) => storage::saved_result::Result::Output(output.clone()),
         Err(why) => storage::saved_result::Result::Failure(failure(why)),
     };
-    storage::SavedResult { name: saved.name.clone(), result: Some(result) }
+    let part = saved.part.as_deref().map(waits::encode_part);
+    storage::SavedResult { name: saved.name.clone(), result: Some(result), part }
 }
 
 pub(super) fn to_saved_result(saved: Option<storage::SavedResult>) -> Result<SavedResult, Error> {
-    let storage::SavedResult { name, result } = saved.ok_or_else(|| missing("a saved result"))?;
+    let storage::SavedResult { name, result, part } = saved.ok_or_else(|| missing("a saved result"))?;
     let result = match result.ok_or_else(|| missing("a saved result"))? {
         storage::saved_result::Result::Output(output) => Ok(output),
         storage::saved_result::Result::Failure(why) => Err(to_failure(Some(why))?),
     };
-    Ok(SavedResult { name, result })
+    Ok(SavedResult { name, result, part: part.map(|part| waits::decode_part(*part)).transpose()? })
 }
 
 pub(super) fn usage(usage: Usage) -> storage::Usage {

@@ -13,6 +13,7 @@ use super::{
     definition::{narrow, wide},
     missing,
     tree::{decode_reason, encode_reason},
+    waits,
 };
 use crate::{
     envelope::Error,
@@ -101,6 +102,12 @@ fn encode_data(data: &EventData) -> Data {
             })
         }
         EventData::TaskRenewed { input } => Data::TaskRenewed(input.clone()),
+        EventData::WaitOpened(wait) => Data::WaitOpened(waits::encode_new(wait)),
+        EventData::TaskWaiting { previous, closed } => Data::TaskWaiting(storage::TaskWaiting {
+            previous: previous.map(|seq| seq.0),
+            closed: closed.clone(),
+        }),
+        EventData::TaskWoken => Data::TaskWoken(Empty {}),
         EventData::TaskResumed { previous, name, signal } => Data::TaskResumed(storage::TaskResumed {
             previous: previous.0,
             name: name.clone(),
@@ -123,13 +130,14 @@ fn encode_data(data: &EventData) -> Data {
             payload: payload.clone(),
             id: id.to_be_bytes().to_vec().into(),
         }),
-        EventData::ApprovalDecided { decision, value, reason, by, approver } => {
+        EventData::ApprovalDecided { decision, value, reason, by, approver, question } => {
             Data::ApprovalDecided(storage::ApprovalDecided {
                 decision: decision.clone(),
                 value: value.clone(),
                 reason: reason.clone(),
                 by: by.clone(),
                 approver: approver.as_deref().map(encode_approver),
+                question: question.map(|seq| seq.0),
             })
         }
         EventData::ApprovalGiven { approver, previous } => Data::ApprovalGiven(storage::ApprovalGiven {
@@ -225,6 +233,9 @@ fn decode_data(data: Data) -> Result<EventData, Error> {
             EventData::TaskResumed { previous: Seq(of.previous), name: of.name, signal: of.signal.map(Seq) }
         }
         Data::TaskRenewed(input) => EventData::TaskRenewed { input },
+        Data::WaitOpened(wait) => EventData::WaitOpened(Box::new(waits::decode_new(wait)?)),
+        Data::TaskWaiting(of) => EventData::TaskWaiting { previous: of.previous.map(Seq), closed: of.closed },
+        Data::TaskWoken(_) => EventData::TaskWoken,
         Data::StepSkipped(_) => EventData::StepSkipped,
         Data::BranchChosen(case) => EventData::BranchChosen { case: case.value.map(to_u16).transpose()? },
         Data::Forked(_) => EventData::Forked,
@@ -242,6 +253,7 @@ fn decode_data(data: Data) -> Result<EventData, Error> {
             reason: decided.reason,
             by: decided.by,
             approver: decided.approver.map(|of| decode_approver(*of)),
+            question: decided.question.map(Seq),
         },
         Data::ApprovalGiven(given) => EventData::ApprovalGiven {
             approver: decode_approver(*given.approver.ok_or_else(|| missing("an approver"))?),

@@ -21,6 +21,7 @@ mod steps;
 mod tenant;
 mod token;
 mod tree;
+mod waits;
 
 use bytes::Bytes;
 use ids::{Epoch, Position, Timestamp};
@@ -121,7 +122,7 @@ impl Entry {
 fn result_len(saved: &SavedResult) -> usize {
     let result =
         saved.result.as_ref().map_or_else(|failure| failure.code.len() + failure.message.len(), Bytes::len);
-    saved.name.len() + result + 8
+    saved.name.len() + result + saved.part.as_ref().map_or(0, |part| part.content_len() + 64) + 8
 }
 
 /// Approximate encoded size of a command: its values and texts, plus an allowance for the rest.
@@ -143,6 +144,11 @@ pub fn command_len(command: &Command) -> usize {
                     Resolution::Failed { failure, .. } => failure.message.len(),
                     Resolution::Saved { results, .. } => results.iter().map(result_len).sum(),
                     Resolution::Suspended(wait) => wait.name.len(),
+                    Resolution::Opened(opening) => {
+                        let values: usize = resolve.resolution.values().map(Bytes::len).sum();
+                        4 * BASE + opening.wait.title.len() + values
+                    }
+                    Resolution::Waiting { closed } => closed.iter().map(|name| name.len() + 3).sum(),
                     Resolution::Replied(reply) => {
                         reply.output.len() + reply.exchange.question.len() + reply.exchange.answer.len()
                     }

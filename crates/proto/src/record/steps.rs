@@ -76,6 +76,7 @@ pub(super) fn encode_step(row: &StepRow) -> storage::StepRow {
         timer: row.timer.map(|at| at.0),
         detail: encode_detail(row.detail),
         suspicions: row.suspicions.iter().copied().map(unclean_end).collect(),
+        waits: row.waits.iter().map(super::waits::encode_open).collect(),
     }
 }
 
@@ -190,5 +191,6 @@ pub(super) fn decode_step(row: &storage::StepRow) -> Result<StepRow, Error> {
             }
         },
         suspicions: row.suspicions.iter().copied().map(to_unclean_end).collect(),
+        waits: row.waits.iter().map(super::waits::decode_open).collect::<Result<_, _>>()?,
     })
 }

@@ -12,7 +12,8 @@ use crate::values::{definition, session};
 /// The bytes of each value, which are checked to decode to it.
 pub(crate) fn encodings() -> Vec<(&'static str, Vec<u8>)> {
     let ann = Box::new(Approver { subject: "ann".into(), role: "finance".into(), credential: "t1".into() });
-    let approval = Approval { decision: Decision::Approve, by: "t".into(), approver: Some(ann.clone()) };
+    let approval =
+        Approval { decision: Decision::Approve, by: "t".into(), approver: Some(ann.clone()), question: None };
     let mut definition = definition();
     let by = Some(Box::new(ApprovalRule { role: Some("finance".into()), excludes_starter: true, count: 2 }));
     definition.nodes[0].kind = NodeKind::Wait(Wait::Approval { subject: None, by, timeout_ms: 0 });
@@ -26,6 +27,7 @@ pub(crate) fn encodings() -> Vec<(&'static str, Vec<u8>)> {
         reason: String::new(),
         by: "t".into(),
         approver: Some(ann.clone()),
+        question: None,
     };
     let given = EventData::ApprovalGiven { approver: ann, previous: Some(Seq(3)) };
 

@@ -52,6 +52,7 @@ pub(crate) fn events() -> Vec<Event> {
             reason: "why".into(),
             by: "t".into(),
             approver: None,
+            question: None,
         },
         EventData::StepRedispatched { dispatch: Dispatch(46) },
         EventData::SessionCompleted { usage: usage() },
@@ -72,8 +73,9 @@ pub(crate) fn cached() -> Option<CachedAnswer> {
 }
 
 pub(crate) fn saved_results() -> Vec<SavedResult> {
-    let failed = SavedResult { name: "mail".into(), result: Err(failure(FailureClass::Transient)) };
-    vec![SavedResult { name: "charge".into(), result: Ok("7".into()) }, failed]
+    let failed =
+        SavedResult { name: "mail".into(), result: Err(failure(FailureClass::Transient)), part: None };
+    vec![SavedResult { name: "charge".into(), result: Ok("7".into()), part: None }, failed]
 }
 
 pub(crate) fn newer_events() -> Vec<Event> {

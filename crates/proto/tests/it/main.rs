@@ -22,6 +22,7 @@ mod tenants;
 mod tokens;
 mod trees;
 mod values;
+mod waits;
 
 use std::{fmt::Write as _, fs, path::PathBuf};
 
@@ -63,7 +64,7 @@ fn stored_encodings_match_the_golden_file() {
     for event in events::events().into_iter().chain(events::newer_events()).chain(trees::events()) {
         line(&format!("digest of event {}", event.data.kind()), &event_digest(Digest([9; 32]), &event).0);
     }
-    for (name, bytes) in approvals::encodings() {
+    for (name, bytes) in approvals::encodings().into_iter().chain(waits::encodings()) {
         line(name, &bytes);
     }
     let history = values::history();

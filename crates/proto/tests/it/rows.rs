@@ -58,6 +58,7 @@ pub(crate) fn rows() -> Vec<(String, Key, Row)> {
         timer: Some(Timestamp(70)),
         detail,
         suspicions: Vec::new(),
+        waits: Vec::new(),
     };
     let alert = |state| AlertRow {
         state,

@@ -184,7 +184,7 @@ pub(crate) fn commands() -> Vec<(String, Command)> {
     all.extend(decisions.into_iter().map(|decision| Command::Approve {
         session: session(),
         step: Some(step()),
-        approval: Approval { decision, by: "t".into(), approver: None },
+        approval: Approval { decision, by: "t".into(), approver: None, question: None },
     }));
     all.extend(changes.into_iter().map(|change| Command::Alert { name: "a".into(), change }));
     all.push(Command::Suspect { end: end(), steps: vec![(session(), step())] });

@@ -21,6 +21,7 @@ use proto::{
         FromWorker, Hello, Leave, Leaving, ToWorker, Welcome, from_worker, to_worker,
         worker_service_server::WorkerService,
     },
+    batches,
     pieces::{self, Joiner, PIECE_BYTES_MAX},
 };
 use tokio::{
@@ -40,6 +41,8 @@ use crate::{callers::Caller, catalog, forward::RETRY_TIMEOUT, regions::Region, s
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// Number of messages that may wait in a channel, besides those for each task.
 const SPARE_MESSAGES: usize = 1_024;
+/// Maximum number of messages that a worker gets together.
+const BATCH_MAX: usize = 256;
 
 /// The gRPC service of workers at a router.
 pub(crate) struct Workers(pub(crate) Arc<Shared>);
@@ -73,12 +76,15 @@ impl WorkerService for Workers {
         let (relay, welcome) = connected.map_err(|_| Status::unavailable("no region takes workers"))??;
         let (sender, outgoing) = mpsc::channel(SPARE_MESSAGES);
         let whole_max = if relay.hello.large_values { PIECE_BYTES_MAX } else { usize::MAX };
-        tokio::spawn(relay.run(welcome, incoming, sender));
-        let split = move |message: to_worker::Message| {
-            let message = ToWorker { message: Some(message) };
+        let takes_batches = relay.hello.batches;
+        let first = ToWorker { message: Some(to_worker::Message::Welcome(welcome.clone())) };
+        tokio::spawn(relay.run(welcome.lease_ms, incoming, sender));
+        let split = move |message: ToWorker| {
             stream::iter(offload(message.encoded_len(), || pieces::split(message, whole_max)))
         };
-        Ok(Response::new(ReceiverStream::new(outgoing).flat_map(split).map(Ok).boxed()))
+        let groups = ReceiverStream::new(outgoing).ready_chunks(if takes_batches { BATCH_MAX } else { 1 });
+        let messages = groups.flat_map(move |group| stream::iter(batches::to_worker(group, takes_batches)));
+        Ok(Response::new(stream::iter([first]).chain(messages).flat_map(split).map(Ok).boxed()))
     }
 }
 
@@ -124,7 +130,9 @@ impl Relay {
                 _ = self.checks.tick() => self.follow_owners(),
                 Some(event) = self.events.1.recv() => match event.message {
                     // A worker that knew the nodes would stay with them.
-                    Ok(to_worker::Message::Welcome(welcome)) => return Ok(Welcome { endpoints: Vec::new(), ..welcome }),
+                    Ok(to_worker::Message::Welcome(welcome)) => {
+                        return Ok(Welcome { endpoints: Vec::new(), batches: true, ..welcome });
+                    }
                     _ => self.handle_node(event)?,
                 },
             }
@@ -134,14 +142,13 @@ impl Relay {
     /// Relays messages until the worker disconnects or falls silent, a node refuses it, or the router stops.
     async fn run(
         mut self,
-        welcome: Welcome,
+        lease_ms: u32,
         mut incoming: Streaming<FromWorker>,
         worker: mpsc::Sender<to_worker::Message>,
     ) {
-        let lease = Duration::from_millis(welcome.lease_ms.into());
+        let lease = Duration::from_millis(lease_ms.into());
         let (mut heard_at, mut stopping) = (Instant::now(), self.router.stopping.clone());
         let mut joiner = Joiner::default();
-        self.outbox.insert(0, to_worker::Message::Welcome(welcome));
         loop {
             while !self.is_leaving
                 && let Some(task) = self.ledger.next()
@@ -160,7 +167,7 @@ impl Relay {
                     heard_at = Instant::now();
                     let len = joiner.received();
                     let Ok(received) = offload(len, || joiner.join(received)) else { return };
-                    offload(len, || self.handle_worker(received.message));
+                    offload(len, || batches::from_worker(received).for_each(|message| self.handle_worker(message)));
                 }
                 // The worker learns the reason of a refusal when it connects again.
                 Some(event) = self.events.1.recv() => if self.handle_node(event).is_err() { return },
@@ -222,7 +229,10 @@ impl Relay {
             Link::open((&self.router, &self.caller), (region, node), queue_len, self.events.0.clone());
         link.capacity = self.hello.capacity;
         self.links.insert(region.number, link);
-        self.send(region.number, from_worker::Message::Hello(Hello { in_hand, ..self.hello.clone() }));
+        self.send(
+            region.number,
+            from_worker::Message::Hello(Hello { in_hand, batches: false, ..self.hello.clone() }),
+        );
         unanswered.into_iter().for_each(|message| self.send(region.number, message));
     }
 
@@ -271,7 +281,8 @@ impl Relay {
             Some(Message::Capacity(capacity)) => {
                 return self.ledger.set_capacity((*capacity).min(self.hello.capacity));
             }
-            Some(Message::Heartbeat(_) | Message::Hello(_) | Message::Piece(_)) | None => {
+            Some(Message::Heartbeat(_) | Message::Hello(_) | Message::Piece(_) | Message::Batch(_))
+            | None => {
                 return self.links.retain(|_, link| link.send(Message::Heartbeat(proto::api::Heartbeat {})));
             }
         };

@@ -78,7 +78,8 @@ impl Cache {
         } else if entry.task != save.task || entry.results.len() != save.after as usize {
             return;
         }
-        entry.extend(save.results);
+        // No worker needs the descriptions again.
+        entry.extend(save.results.into_iter().map(|saved| SavedResult { part: None, ..saved }).collect());
         entry.mark = journal.mark;
         self.put(journal.key, entry);
     }
@@ -164,7 +165,7 @@ mod tests {
 
     /// A page of a history in which each result is a letter, and a mark is all letters so far.
     fn position(history: &str, earlier: usize, count: usize) -> (Vec<SavedResult>, Journal) {
-        let result = |name: char| SavedResult { name: name.into(), result: None };
+        let result = |name: char| SavedResult { name: name.into(), ..SavedResult::default() };
         let journal = Journal {
             key: "key".into(),
             mark: history[..count].into(),

@@ -1,6 +1,6 @@
 //! Connections of a worker to the cluster, one after the other, and its tasks, which outlive them.
 
-use std::{any::Any, future::Future, panic::AssertUnwindSafe, sync::Arc, time::Duration};
+use std::{future::Future, panic::AssertUnwindSafe, sync::Arc, time::Duration};
 
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use hashbrown::{HashMap, HashSet};
@@ -35,9 +35,6 @@ const BACKOFF_MAX: Duration = Duration::from_secs(1);
 const OUTGOING_LEN: usize = 1024;
 /// Maximum size of a task's output as JSON, in bytes. The cluster accepts no more.
 pub(super) const OUTPUT_BYTES_MAX: usize = pieces::VALUE_BYTES_MAX;
-/// Maximum size of a failure's code and message. The cluster keeps no more.
-const CODE_BYTES_MAX: usize = 128;
-const MESSAGE_BYTES_MAX: usize = 4 << 10;
 /// Minimum interval between log messages about the same unreachable endpoint.
 const LOG_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -327,6 +324,8 @@ where
             capacity: self.options.capacity,
             in_hand: tasks.into_iter().cloned().collect(),
             large_values: true,
+            // Tonic already writes the messages that are ready together.
+            batches: false,
         };
         // The channel is empty, so this does not block.
         let _ = send.send(message(from_worker::Message::Hello(hello))).await;
@@ -392,7 +391,7 @@ where
             }
             to_worker::Message::Leave(_) => return Some(End::Closed),
             to_worker::Message::Endpoints(all) => self.update_endpoints(endpoint, &all.endpoints),
-            to_worker::Message::Welcome(_) | to_worker::Message::Piece(_) => {}
+            to_worker::Message::Welcome(_) | to_worker::Message::Piece(_) | to_worker::Message::Batch(_) => {}
         }
         None
     }
@@ -405,7 +404,8 @@ where
             return;
         }
         let timeout = (task.timeout_ms > 0).then(|| Duration::from_millis(task.timeout_ms));
-        let parts = Arc::new(Parts::new(id.clone(), task.saved, timeout, self.sender.clone()));
+        let parts = Parts::new(id.clone(), task.saved, timeout, self.sender.clone());
+        let parts = Arc::new(parts.at_level(task.feature_level));
         let input_json = task.input_json;
         let mut task = Box::new(Task {
             id: task.id,
@@ -465,34 +465,4 @@ impl<H> Drop for Worker<H> {
 
 fn message(message: from_worker::Message) -> FromWorker {
     FromWorker { message: Some(message) }
-}
-
-impl Failure {
-    /// The part that the cluster keeps.
-    pub(super) fn truncated(mut self) -> Self {
-        self.code.truncate(self.code.floor_char_boundary(CODE_BYTES_MAX));
-        self.message.truncate(self.message.floor_char_boundary(MESSAGE_BYTES_MAX));
-        self
-    }
-
-    pub(super) fn into_outcome(self) -> outcome::Result {
-        outcome::Result::Failure(self.truncated().into())
-    }
-
-    pub(super) fn too_large(what: &str, len: usize) -> Self {
-        let message = format!("{what} has {len} bytes as JSON, the limit is {OUTPUT_BYTES_MAX}");
-        Self::permanent("output_too_large", message)
-    }
-
-    fn panicked(panic: &(dyn Any + Send)) -> Self {
-        if let Some(failure) = panic.downcast_ref::<Self>() {
-            return failure.clone();
-        }
-        let text = panic.downcast_ref::<String>().map(String::as_str);
-        let message = match text.or_else(|| panic.downcast_ref::<&str>().copied()) {
-            Some(text) => format!("the handler panicked: {text}"),
-            None => "the handler panicked".to_owned(),
-        };
-        Self { code: "panicked".into(), message, permanent: false }
-    }
 }

@@ -10,7 +10,9 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use proto::api::{Save, SavedResult, outcome::Result as Outcome, saved_result::Result as Saved};
+use proto::api::{
+    Awaited, ModelUsage, Part, Save, SavedResult, outcome::Result as Outcome, saved_result::Result as Saved,
+};
 use tokio::{
     sync::{mpsc, oneshot},
     time::{Instant, sleep_until},
@@ -23,6 +25,8 @@ use super::{
 
 /// A turn ends after this many polls even if the handler keeps waking itself.
 const TURN_POLLS_MAX: usize = 64;
+/// The feature level that brought several waits at once, and the details of parts.
+const WAITS_LEVEL: u32 = 4;
 
 tokio::task_local! {
     /// The address of the [`Parts`] whose handler is being polled, and the scope within it.
@@ -37,6 +41,8 @@ pub(super) struct Parts {
     pub(super) sender: mpsc::Sender<HandlerMessage>,
     /// Number of the results that came with the task.
     count: usize,
+    /// Whether the cluster takes several waits at once, and the details of parts.
+    pub(super) has_waits: bool,
     replay: Mutex<Replay>,
     pub(super) output: Mutex<super::output::Unsent>,
 }
@@ -100,9 +106,15 @@ impl Parts {
             task,
             sender,
             count: saved.len(),
+            has_waits: false,
             replay: Mutex::new(Replay::new(saved, timeout)),
             output: Mutex::default(),
         }
+    }
+
+    /// Uses what a cluster at this feature level offers.
+    pub(super) fn at_level(self, level: u32) -> Self {
+        Self { has_waits: level >= WAITS_LEVEL, ..self }
     }
 
     /// Runs a handler until it returns, or until the outcome no longer depends on it.
@@ -229,12 +241,38 @@ impl Parts {
         self.replay.lock().calls[call].saved.take()
     }
 
-    /// Runs the function of a part.
-    pub(super) async fn work<F: Future>(&self, call: usize, work: impl FnOnce() -> F) -> F::Output {
+    /// The data of the saved failure that a call has received, as JSON.
+    pub(super) fn failure_data(&self, call: usize) -> Option<String> {
+        self.replay.lock().failure_data(call)
+    }
+
+    /// Sets the usage of the part whose function is being polled. Returns whether there is one that had none.
+    pub(super) fn set_usage(&self, usage: ModelUsage) -> bool {
+        let Some(scope) = self.scope().filter(|scope| *scope != HANDLER) else { return false };
+        let reported = &mut self.replay.lock().scopes[scope].usage;
+        let is_first = reported.is_none();
+        reported.get_or_insert(usage);
+        is_first
+    }
+
+    /// Sets what is saved beside the result of a part.
+    pub(super) fn describe(&self, call: usize, part: Option<Part>, failure_json: String) {
+        if self.has_waits && (part.is_some() || !failure_json.is_empty()) {
+            self.replay.lock().calls[call].details = Some(Box::new((part, failure_json)));
+        }
+    }
+
+    /// Runs the function of a part. Also returns the usage that it has reported.
+    pub(super) async fn work<F: Future>(
+        &self,
+        call: usize,
+        work: impl FnOnce() -> F,
+    ) -> (F::Output, Option<ModelUsage>) {
         let scope = self.change(|replay| replay.enter(Some(call)));
         let _running = OnDrop(|| self.change(|replay| replay.leave(scope)));
         let mut work = pin!(async { work().await });
-        poll_fn(|context| self.poll_scope(scope, work.as_mut(), context)).await
+        let output = poll_fn(|context| self.poll_scope(scope, work.as_mut(), context)).await;
+        (output, self.replay.lock().scopes[scope].usage.take())
     }
 
     /// Waits until the result that a part has just got is delivered.
@@ -266,6 +304,13 @@ impl Parts {
             let message = format!("{part} cannot wait for {name:?}: wait in the handler, between two parts");
             Err(Failure::permanent("wait_in_part", message))
         })
+    }
+
+    /// Adds a wait to those for which the worker gives the task back, for as long as this future exists.
+    pub(super) async fn add_wait<T>(&self, call: usize, wait: Awaited) -> T {
+        self.change(|replay| replay.waits.insert(call, wait));
+        let _waiting = OnDrop(|| drop(self.change(|replay| replay.waits.remove(&call))));
+        pending().await
     }
 
     /// Has the worker give the task back. Returns only if that is impossible.

@@ -21,6 +21,8 @@ const HASH_BYTES: usize = 18;
 pub(super) struct Journal {
     /// `None` once a result has been claimed.
     results: Vec<Option<Saved>>,
+    /// The data of failures as JSON, by position.
+    pub(super) failure_data: HashMap<usize, String>,
     /// Position of the first result that does not have a name of release 0.3.
     divider: usize,
     positions: HashMap<String, usize>,
@@ -43,8 +45,11 @@ impl Journal {
     pub(super) fn new(saved: Vec<SavedResult>) -> Self {
         let divider = saved.iter().position(|result| result.name == FORMAT).unwrap_or(saved.len());
         let mut journal = Self { divider, has_format: divider < saved.len(), ..Self::default() };
-        for (position, SavedResult { name, result }) in saved.into_iter().enumerate() {
+        for (position, SavedResult { name, result, failure_json, .. }) in saved.into_iter().enumerate() {
             journal.results.push(result);
+            if !failure_json.is_empty() {
+                journal.failure_data.insert(position, failure_json);
+            }
             let prefix = if position < divider {
                 journal.old.insert(name.clone(), position);
                 journal.old_last.insert(without_number(&name).to_owned(), position);
@@ -127,7 +132,11 @@ impl Journal {
     pub(super) fn take_format(&mut self) -> Option<SavedResult> {
         (self.needs_format && !self.has_format).then(|| {
             self.has_format = true;
-            SavedResult { name: FORMAT.into(), result: Some(Saved::OutputJson("2".into())) }
+            SavedResult {
+                name: FORMAT.into(),
+                result: Some(Saved::OutputJson("2".into())),
+                ..SavedResult::default()
+            }
         })
     }
 }

@@ -7,7 +7,7 @@
 //!
 //! - **Invariant:** an outcome is kept and re-sent until the cluster confirms that it is recorded.
 //! - A handler can save results on the way and wait without occupying the worker: [`Task::run`], [`Task::sleep`],
-//!   [`Task::signal`], [`Task::renew`].
+//!   [`Task::signal`], [`Task::call`], [`Task::ask`], [`Task::renew`].
 //! - The handler of a revoked task is dropped. Handlers should pass the idempotency key to the systems they
 //!   change.
 //! - **Not here:** what the tasks do.
@@ -16,6 +16,7 @@ mod cache;
 mod connection;
 mod driver;
 mod endpoint;
+mod failure;
 mod journal;
 mod output;
 mod parts;
@@ -25,6 +26,7 @@ mod replay_tests;
 #[cfg(test)]
 mod tests;
 mod values;
+mod waits;
 
 use std::{future::Future, sync::Arc, time::Duration};
 
@@ -33,6 +35,11 @@ use serde_json::Value;
 use tokio::sync::oneshot;
 
 use self::{connection::Worker, driver::Parts};
+pub use self::{
+    failure::{DetailedFailure, Failure},
+    parts::Part,
+    waits::{Answer, Child, Decision},
+};
 
 /// Maximum size of a progress report. The cluster keeps no more.
 const PROGRESS_BYTES_MAX: usize = 1 << 10;
@@ -133,45 +140,6 @@ impl Task {
         let message = HandlerMessage::Progress(Progress { task: self.id.clone(), text });
         // Best effort: a full queue drops it.
         let _ = self.parts.sender.try_send(message);
-    }
-}
-
-/// Why a task failed.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{message}")]
-pub struct Failure {
-    /// Machine-readable code, at most 128 bytes.
-    pub code: String,
-    /// Human-readable message, at most 4 KiB.
-    pub message: String,
-    /// Whether a retry would fail again. If not, the step's `retry` decides about the next attempt.
-    pub permanent: bool,
-}
-
-impl Failure {
-    /// The failure for an error, with all its causes in the message.
-    ///
-    /// If one of them is a permanent `Failure`, the result is permanent too, and has that code instead of `code`.
-    ///
-    /// ```
-    /// # use sdk::worker::Failure;
-    /// let failure = "x".parse::<u32>().map_err(|error| Failure::from_error("no_number", &error)).unwrap_err();
-    /// assert_eq!((failure.message.as_str(), failure.permanent), ("invalid digit found in string", false));
-    /// ```
-    #[must_use]
-    pub fn from_error(code: &str, error: &(dyn std::error::Error + 'static)) -> Self {
-        let chain = || std::iter::successors(Some(error), |error| error.source());
-        let permanent =
-            chain().filter_map(|error| error.downcast_ref::<Self>()).find(|cause| cause.permanent);
-        Self {
-            code: permanent.map_or(code, |cause| &cause.code).to_owned(),
-            message: chain().map(ToString::to_string).collect::<Vec<_>>().join(": "),
-            permanent: permanent.is_some(),
-        }
-    }
-
-    fn permanent(code: &str, message: String) -> Self {
-        Self { code: code.to_owned(), message, permanent: true }
     }
 }
 

@@ -1,22 +1,49 @@
-//! What a handler calls: parts whose results are saved, and the waits between them.
+//! Parts of a task, whose results are saved.
 
-use std::{fmt::Debug, future::Future, time::Duration};
+use std::{fmt::Debug, future::Future};
 
-use proto::api::{TaskFailure, TaskWait, outcome::Result as Outcome, saved_result::Result as Saved};
+use futures_util::TryFutureExt as _;
+use proto::api::{self, ModelUsage, outcome::Result as Outcome, saved_result::Result as Saved};
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
+use tokio::time::Instant;
 
-use super::{Failure, Task, connection::OUTPUT_BYTES_MAX, replay::Kind, values};
+use super::{DetailedFailure, Failure, Task, connection::OUTPUT_BYTES_MAX, replay::Kind, values};
 
-impl From<TaskFailure> for Failure {
-    fn from(TaskFailure { code, message, permanent }: TaskFailure) -> Self {
-        Self { code, message, permanent }
-    }
+/// Maximum size of a part's input, and of a failure's data, as JSON.
+const DETAIL_BYTES_MAX: usize = 64 << 10;
+
+/// The name of a part, and what events and the dashboard say about it.
+#[derive(Debug, Clone, Copy)]
+pub struct Part<'a> {
+    name: &'a str,
+    kind: &'static str,
+    input: Option<&'a Value>,
 }
 
-impl From<Failure> for TaskFailure {
-    fn from(Failure { code, message, permanent }: Failure) -> Self {
-        Self { code, message, permanent }
+impl<'a> Part<'a> {
+    /// Any part.
+    #[must_use]
+    pub fn new(name: &'a str) -> Self {
+        Self { name, kind: "", input: None }
+    }
+
+    /// A call of a model.
+    #[must_use]
+    pub fn model(name: &'a str) -> Self {
+        Self { kind: "model", ..Self::new(name) }
+    }
+
+    /// A call of a tool.
+    #[must_use]
+    pub fn tool(name: &'a str) -> Self {
+        Self { kind: "tool", ..Self::new(name) }
+    }
+
+    /// Records what the part was given, unless that has more than 64 KiB as JSON.
+    #[must_use]
+    pub fn input(self, input: &'a Value) -> Self {
+        Self { input: Some(input), ..self }
     }
 }
 
@@ -32,7 +59,7 @@ impl Task {
     /// different names if a timer, I/O or the random order of `select!` decides which of them calls `run` first. The
     /// results of a task may have 64 MiB each, and count towards the size of its session.
     ///
-    /// A part cannot wait with [`Task::sleep`] or [`Task::signal`]. The handler should call all three itself: in tasks
+    /// A part cannot wait, as with [`Task::sleep`]. The handler should make all these calls itself: in tasks
     /// that it spawns, every call needs a name of its own.
     ///
     /// `work` may be called again if the worker is lost before its result is saved: what it changes elsewhere should
@@ -61,77 +88,102 @@ impl Task {
         T: Serialize + DeserializeOwned,
         F: Future<Output = Result<T, Failure>>,
     {
-        let call = self.parts.call(name, Kind::Part);
+        let work = || work().err_into::<DetailedFailure>();
+        self.run_part(Part::new(name), work).err_into::<Failure>()
+    }
+
+    /// Like [`Task::run`], for a part that says what it is, or whose failure has data.
+    ///
+    /// ```
+    /// # use {sdk::{api::ModelUsage, worker::{Failure, Part, Task}}, serde_json::{Value, json}};
+    /// # async fn complete(_prompt: &Value) -> Result<(String, u64, u64), Failure> { Ok(Default::default()) }
+    /// async fn answer(task: Task) -> Result<Value, Failure> {
+    ///     let text = task.run_part(Part::model("answer").input(&task.input), || async {
+    ///         let (text, input_tokens, output_tokens) = complete(&task.input).await?;
+    ///         let model = "small".into();
+    ///         task.report_usage(ModelUsage { model, input_tokens, output_tokens, ..Default::default() })?;
+    ///         Ok(text)
+    ///     });
+    ///     Ok(json!(text.await?))
+    /// }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// As for [`Task::run`].
+    pub fn run_part<T, F>(
+        &self,
+        part: Part<'_>,
+        work: impl FnOnce() -> F,
+    ) -> impl Future<Output = Result<T, DetailedFailure>>
+    where
+        T: Serialize + DeserializeOwned,
+        F: Future<Output = Result<T, DetailedFailure>>,
+    {
+        let (Part { name, kind, input }, call) = (part, self.parts.call(part.name, Kind::Part));
         async move {
             if let Some(saved) = self.parts.admit(call).await {
-                return read(name, saved);
+                return self.read(call, name, saved);
             }
+            let began = Instant::now();
+            let (ended, usage) = self.parts.work(call, work).await;
+            let description = (!kind.is_empty() || input.is_some() || usage.is_some()).then(|| api::Part {
+                kind: kind.to_owned(),
+                input_json: detail(input),
+                duration_ms: u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX),
+                usage,
+            });
             // The handler gets the same as in later runs.
-            let ended = self.parts.work(call, work).await.map(|output| values::encode(name, &output));
-            let (saved, result) = match ended {
-                Ok(Ok((json, output))) => (Saved::OutputJson(json), Ok(output)),
+            let (saved, failure_json, result) = match ended.map(|output| values::encode(name, &output)) {
+                Ok(Ok((json, output))) => (Saved::OutputJson(json), String::new(), Ok(output)),
                 Ok(Err(refusal)) => return self.parts.refuse(refusal).await,
-                Err(failure) => {
-                    let failure = failure.truncated();
-                    (Saved::Failure(failure.clone().into()), Err(failure))
+                Err(DetailedFailure { failure, data }) => {
+                    let (failure, json) =
+                        (failure.truncated(), detail(data.as_ref().filter(|_| self.parts.has_waits)));
+                    let data = serde_json::from_str(&json).ok();
+                    (Saved::Failure(failure.clone().into()), json, Err(DetailedFailure { failure, data }))
                 }
             };
+            self.parts.describe(call, description, failure_json);
             self.parts.finish(call, saved).await;
             result
         }
     }
 
-    /// Waits without occupying this worker.
-    ///
-    /// The handler is dropped. When the time is over, the task is handed out again, to any worker; see [`Task::run`].
-    ///
-    /// ```
-    /// # use {sdk::worker::{Failure, Task}, serde_json::{Value, json}};
-    /// # use std::time::Duration;
-    /// async fn remind(task: Task) -> Result<Value, Failure> {
-    ///     task.sleep(Duration::from_secs(24 * 3600)).await?;
-    ///     Ok(json!({"remind": task.input["user"]}))
-    /// }
-    /// ```
+    /// Reports what a call of a model has used. It is saved with the part whose function makes this call, and then
+    /// counts for budgets and service levels. Below feature level 4, it is dropped.
     ///
     /// # Errors
     ///
-    /// The handler already waits for something else, or this is inside a part.
-    pub async fn sleep(&self, duration: Duration) -> Result<(), Failure> {
-        self.parts.check_wait("sleep")?;
-        let call = self.parts.call("sleep", Kind::Sleep);
-        if (duration.is_zero() && !self.parts.is_saved(call)) || self.parts.admit(call).await.is_some() {
-            return Ok(());
-        }
-        Err(self.wait(call, "", duration).await)
+    /// This is not the function of a part, or that has reported a call already.
+    pub fn report_usage(&self, usage: ModelUsage) -> Result<(), Failure> {
+        let message = "each call of a model needs a part of its own, whose function reports its usage";
+        self.parts
+            .set_usage(usage)
+            .then_some(())
+            .ok_or_else(|| Failure::permanent("usage_without_part", message.into()))
     }
 
-    /// Waits for a signal to the session, and returns its payload; `None` if the time is over. Like [`Task::sleep`],
-    /// this does not occupy the worker.
-    ///
-    /// ```
-    /// # use {sdk::worker::{Failure, Task}, serde_json::{Value, json}};
-    /// # use std::time::Duration;
-    /// async fn await_payment(task: Task) -> Result<Value, Failure> {
-    ///     let receipt = task.signal("paid", Some(Duration::from_secs(3600))).await?;
-    ///     Ok(json!({"paid": receipt.is_some()}))
-    /// }
-    /// ```
-    ///
-    /// # Errors
-    ///
-    /// The handler already waits for something else, or this is inside a part.
-    pub async fn signal(&self, name: &str, timeout: Option<Duration>) -> Result<Option<Value>, Failure> {
-        self.parts.check_wait(name)?;
-        let call = self.parts.call(name, Kind::Signal);
-        match self.parts.admit(call).await {
-            Some(Saved::Elapsed(_)) => Ok(None),
-            Some(saved) => read(name, saved).map(Some),
-            // No time at all would mean no limit.
-            None => {
-                let timeout = timeout.map(|timeout| timeout.max(Duration::from_millis(1)));
-                Err(self.wait(call, name, timeout.unwrap_or_default()).await)
+    /// The saved result of a call, as the handler expects it.
+    #[expect(clippy::result_large_err, reason = "handlers get this very type")]
+    pub(super) fn read<T: DeserializeOwned>(
+        &self,
+        call: usize,
+        name: &str,
+        saved: Saved,
+    ) -> Result<T, DetailedFailure> {
+        let unexpected = |problem: &dyn Debug| {
+            let message =
+                format!("the saved result of {name:?} is not what the handler expects: {problem:?}");
+            Failure::permanent("unexpected_result", message).into()
+        };
+        match saved {
+            Saved::OutputJson(json) => serde_json::from_str(&json).map_err(|error| unexpected(&error)),
+            Saved::Failure(failure) => {
+                let data = self.parts.failure_data(call).and_then(|json| serde_json::from_str(&json).ok());
+                Err(DetailedFailure { failure: failure.into(), data })
             }
+            Saved::Elapsed(_) => Err(unexpected(&"the end of a wait")),
         }
     }
 
@@ -151,8 +203,8 @@ impl Task {
     ///
     /// # Errors
     ///
-    /// Returns only if the input has more than 64 MiB as JSON, the handler waits for something, or this is inside a
-    /// part.
+    /// Returns only if the input has more than 64 MiB as JSON, this is inside a part, or the handler waits for
+    /// something in a cluster below feature level 4.
     pub async fn renew(&self, input: &Value) -> Result<Value, Failure> {
         self.parts.check_wait("renew")?;
         match input.to_string() {
@@ -160,23 +212,9 @@ impl Task {
             json => Err(self.parts.give_back("renew", Outcome::RenewJson(json)).await),
         }
     }
-
-    async fn wait(&self, call: usize, signal: &str, duration: Duration) -> Failure {
-        let for_ms = u64::try_from(duration.as_micros().div_ceil(1000)).unwrap_or(u64::MAX);
-        let name = self.parts.stored_name(call);
-        let wait = TaskWait { name: name.clone(), signal: signal.to_owned(), for_ms };
-        self.parts.give_back(&name, Outcome::Wait(wait)).await
-    }
 }
 
-fn read<T: DeserializeOwned>(name: &str, saved: Saved) -> Result<T, Failure> {
-    let unexpected = |problem: &dyn Debug| {
-        let message = format!("the saved result of {name:?} is not what the handler expects: {problem:?}");
-        Failure::permanent("unexpected_result", message)
-    };
-    match saved {
-        Saved::OutputJson(json) => serde_json::from_str(&json).map_err(|error| unexpected(&error)),
-        Saved::Failure(failure) => Err(failure.into()),
-        Saved::Elapsed(_) => Err(unexpected(&"the end of a wait")),
-    }
+/// The JSON of a part's input or of a failure's data; empty if there is none, or if the cluster would not keep it.
+fn detail(value: Option<&Value>) -> String {
+    value.map(Value::to_string).filter(|json| json.len() <= DETAIL_BYTES_MAX).unwrap_or_default()
 }

@@ -6,7 +6,7 @@
 
 use std::{
     cmp::Reverse,
-    collections::{BTreeSet, BinaryHeap, VecDeque},
+    collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque},
     mem,
     sync::{
         Arc,
@@ -18,7 +18,11 @@ use std::{
 
 use futures_util::task::AtomicWaker;
 use hashbrown::HashMap;
-use proto::api::{SavedResult, outcome::Result as Outcome, saved_result::Result as Saved};
+use prost::Message as _;
+use proto::api::{
+    Awaited, ModelUsage, Part, SavedResult, TaskWaits, outcome::Result as Outcome,
+    saved_result::Result as Saved,
+};
 use tokio::time::Instant;
 
 use super::{
@@ -73,6 +77,8 @@ pub(super) struct Scope {
     settled: Option<usize>,
     /// Failures that count only if the function goes on after them.
     failures: Vec<SavedResult>,
+    /// What the function of the part has reported.
+    pub(super) usage: Option<ModelUsage>,
 }
 
 /// Why the handler is polled.
@@ -87,7 +93,7 @@ pub(super) enum Cause {
     Events,
 }
 
-/// One use of `run`, `sleep` or `signal`.
+/// One use of `run`, or one wait.
 #[derive(Debug, Default)]
 pub(super) struct Call {
     pub(super) name: String,
@@ -95,6 +101,8 @@ pub(super) struct Call {
     pub(super) scope: usize,
     pub(super) position: Option<usize>,
     pub(super) saved: Option<Saved>,
+    /// What is saved beside the result of a part: its description, and the data of its failure.
+    pub(super) details: Option<Box<(Option<Part>, String)>>,
     is_part: bool,
     /// The turn in which it was made, and the cause of that. `None` in a task that the handler has spawned.
     turn: Option<(u64, Cause)>,
@@ -113,7 +121,8 @@ pub(super) struct Call {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
     Part,
-    Signal,
+    /// A wait for a signal, a child or a person.
+    Event,
     Sleep,
 }
 
@@ -141,6 +150,8 @@ pub(super) struct Replay {
     recorded: VecDeque<usize>,
     /// The name of the wait, and the outcome with which the worker gives the task back.
     pub(super) wait: Option<(String, Outcome)>,
+    /// From feature level 4 on, the waits are here instead, by their calls.
+    pub(super) waits: BTreeMap<usize, Awaited>,
     /// Ends the task, whatever the handler does.
     pub(super) refusal: Option<Failure>,
     turn: (u64, Cause),
@@ -299,10 +310,8 @@ impl Replay {
         }
         if let Some((call, failure)) = self.finished.pop_front_if(|(_, result)| !is_output(result)) {
             if self.deliver(call) {
-                let Call { stored, scope, .. } = &self.calls[call];
-                self.scopes[*scope]
-                    .failures
-                    .push(SavedResult { name: stored.clone(), result: Some(failure) });
+                let failure = self.saved_result(call, failure);
+                self.scopes[self.calls[call].scope].failures.push(failure);
             }
             return Step::Turn;
         }
@@ -312,7 +321,11 @@ impl Replay {
         if self.running > 0 || !self.active.is_empty() {
             return Step::Pause(self.stalled_since.map(|since| since + self.patience));
         }
-        let Some((_, outcome)) = self.wait.clone() else { return Step::Pause(None) };
+        let outcome = match &self.wait {
+            Some((_, outcome)) => outcome.clone(),
+            None if self.waits.is_empty() => return Step::Pause(None),
+            None => Outcome::Waits(TaskWaits { waits: self.waits.values().cloned().collect() }),
+        };
         let failures = mem::take(&mut self.scopes[HANDLER].failures);
         let results: Vec<_> = self.journal.take_format().into_iter().chain(failures).collect();
         if results.is_empty() { Step::End(outcome) } else { Step::Save(results) }
@@ -372,12 +385,24 @@ impl Replay {
         while bytes < SAVE_BYTES
             && let Some((call, output)) = self.finished.pop_front_if(|(_, result)| is_output(result))
         {
-            bytes += if let Saved::OutputJson(json) = &output { json.len() } else { 0 };
+            let output = self.saved_result(call, output);
+            bytes += output.encoded_len();
             results.append(&mut self.scopes[self.calls[call].scope].failures);
-            results.push(SavedResult { name: self.calls[call].stored.clone(), result: Some(output) });
+            results.push(output);
             self.recorded.push_back(call);
         }
         results
+    }
+
+    fn saved_result(&mut self, call: usize, result: Saved) -> SavedResult {
+        let Call { stored, details, .. } = &mut self.calls[call];
+        let (part, failure_json) = details.take().map(|details| *details).unwrap_or_default();
+        SavedResult { name: stored.clone(), result: Some(result), failure_json, part }
+    }
+
+    /// The data of the saved failure that a call has received.
+    pub(super) fn failure_data(&mut self, call: usize) -> Option<String> {
+        self.journal.failure_data.remove(&self.calls[call].position?)
     }
 
     /// The next outputs to save now that the handler has ended, and so has not gone on from any failure.

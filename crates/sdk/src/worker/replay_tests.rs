@@ -41,7 +41,7 @@ impl Store {
 
     fn append(&mut self, name: String, result: Option<Saved>) {
         assert!(name.len() <= 128 && !self.names().contains(&name.as_str()), "{name}");
-        self.saved.push(SavedResult { name, result });
+        self.saved.push(SavedResult { name, result, ..SavedResult::default() });
     }
 
     async fn serve(&mut self, mut messages: mpsc::Receiver<HandlerMessage>) {

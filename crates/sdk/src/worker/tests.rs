@@ -167,6 +167,7 @@ async fn results_are_sent_again_until_they_are_saved() {
     let saved = |name: &str, json: &str| SavedResult {
         name: name.into(),
         result: Some(saved_result::Result::OutputJson(json.into())),
+        ..SavedResult::default()
     };
     let task = |id: &str, saved| {
         to_worker::Message::Task(proto::api::Task { id: id.into(), saved, ..Default::default() })
@@ -184,7 +185,11 @@ async fn results_are_sent_again_until_they_are_saved() {
     let wait = TaskWait { name: "sleep".into(), signal: String::new(), for_ms: 2 };
     assert_eq!(outcome.result, Some(outcome::Result::Wait(wait)));
 
-    let over = SavedResult { name: "sleep".into(), result: Some(saved_result::Result::Elapsed(true)) };
+    let over = SavedResult {
+        name: "sleep".into(),
+        result: Some(saved_result::Result::Elapsed(true)),
+        ..SavedResult::default()
+    };
     connection.send(task("t2", vec![saved("known", "7"), saved("large", "1"), over])).await;
     let from_worker::Message::Outcome(outcome) = connection.next().await else { panic!("no outcome") };
     assert_eq!(outcome.result, Some(outcome::Result::OutputJson(r#"[7,{"Ok":1}]"#.into())));

@@ -104,6 +104,9 @@ pub struct Config {
     /// Which settings came from variables or from the tier.
     #[serde(skip)]
     pub origins: Origins,
+    /// Whether clients may skip time. No file and no variable can set this: only `orchestra dev` does.
+    #[serde(skip)]
+    pub skips_time: bool,
     /// The node's addresses, data directory and cluster membership.
     pub node: Node,
     /// The other cluster of a pair, if there is one.

@@ -20,6 +20,7 @@ use edge::{
 use gateway::{Gateway, http};
 use providers::{Redactor, simulated};
 use regions::Partner;
+use service::sessions::SkippingClock;
 use telemetry::{Logs, Metrics, ModelObserver, NodeObserver, alerts::Notifier};
 use tls::Tls;
 use tokio::{sync::watch, task::JoinHandle};
@@ -136,7 +137,8 @@ impl Server {
         options.observer = Arc::new(NodeObserver::new(&metrics, Arc::clone(&slos), traces.clone()));
 
         let name = options.member.name.clone();
-        let node = Arc::new(Node::start(options, peer_listener, Arc::new(SystemClock)).await?);
+        let skipping_clock = config.skips_time.then(Arc::<SkippingClock>::default);
+        let node = Arc::new(Node::start(options, peer_listener, parts::clock(skipping_clock.clone())).await?);
         let audit = audit::open(&config, &node, name, audit_options)?;
         traces.iter().for_each(|traces| traces.start(&node));
         let services = parts::services(&config, &node, router, tools, redis.as_ref()).await?;
@@ -152,6 +154,7 @@ impl Server {
             traces,
             logs,
             grpc_port,
+            skipping_clock,
             stopping,
         };
         let gateway = Arc::new(parts::gateway(&config, node, &services, foundation, audit));

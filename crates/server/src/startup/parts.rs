@@ -34,10 +34,12 @@ pub(super) struct Foundation<'a> {
     pub(super) traces: Option<Arc<Traces>>,
     pub(super) logs: Logs,
     pub(super) grpc_port: u16,
+    pub(super) skipping_clock: Option<Arc<sessions::SkippingClock>>,
     pub(super) stopping: watch::Receiver<bool>,
 }
 
 /// Starts the engines of a running node, and builds everything that its handlers call.
+#[expect(clippy::too_many_lines, reason = "a few lines for every part")]
 pub(super) fn gateway(
     config: &Config,
     node: Arc<Node>,
@@ -45,8 +47,19 @@ pub(super) fn gateway(
     foundation: Foundation<'_>,
     audit: Option<Arc<service::audit::Audit>>,
 ) -> Gateway {
-    let Foundation { access, partner, redis, keys, metrics, slos, traces, logs, grpc_port, stopping } =
-        foundation;
+    let Foundation {
+        access,
+        partner,
+        redis,
+        keys,
+        metrics,
+        slos,
+        traces,
+        logs,
+        grpc_port,
+        skipping_clock,
+        stopping,
+    } = foundation;
     let engines = node.groups().iter().map(|(shard, group)| (*shard, Engine::start(group.clone(), services)));
     let shards = Shards::new(Arc::clone(&node));
     let wait_limit = WaitLimit::new(config.http.waiting_per_tenant);
@@ -140,7 +153,15 @@ pub(super) fn gateway(
         edge: access.edge.clone(),
         dashboard: config.served_dashboard(),
         grpc_port,
+        skipping_clock,
         stopping,
+    }
+}
+
+pub(super) fn clock(skipping: Option<Arc<sessions::SkippingClock>>) -> Arc<dyn consensus::Clock> {
+    match skipping {
+        Some(clock) => clock,
+        None => Arc::new(consensus::SystemClock),
     }
 }
 
@@ -195,6 +216,18 @@ pub(super) async fn services(
     let workers = Arc::new(Workers::start(node.peers(), groups, node.clock(), timeouts));
     let redactor = router.redactor().clone();
     workers.streams().redact_with(move |text| redactor.take_redacted(text));
+    let prices = router.prices().clone();
+    workers.matching.price_with(move |call| {
+        let tokens = providers::Usage {
+            tokens_in: call.input_tokens,
+            tokens_out: call.output_tokens,
+            cached: call.cached_tokens,
+            cache_written: call.cache_written_tokens,
+            reasoning: call.reasoning_tokens,
+            estimated: false,
+        };
+        prices.usage(&call.provider, &call.model, &tokens).cost_microusd
+    });
     let evaluator = Arc::new(Evaluator::new(config.evaluation.options()));
     let result = evaluator.evaluate(&EvalRequest::Value("1 + 1".to_owned()), b"{}", || ()).await;
     result.map_err(StartError::Evaluation)?;

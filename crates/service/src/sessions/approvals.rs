@@ -9,11 +9,12 @@ use api::{
     cursor::{Scan, inbox_cursor, page, parse_inbox_cursor},
     error,
 };
+use consensus::Group;
 use engine::values::Values;
 use ids::{Digest, Seq, SessionId, StepId, Timestamp};
 use machine::{
-    Approval, Approver, Command, Decision, Durability, Event, EventData, Feature, InboxEntry, Key, Read,
-    Refusal, Row, StepStatus,
+    Approval, Approver, Command, Decision, Durability, Event, EventData, Feature, InboxEntry, Key, NodeKind,
+    Read, Refusal, Row, StepRow, StepStatus,
 };
 use offload::offload;
 use tokio::task::block_in_place;
@@ -21,7 +22,7 @@ use tokio::task::block_in_place;
 use super::{
     Sessions,
     approvers::{self, Decider},
-    fingerprint, pending, show,
+    fingerprint, pending, questions, show,
     shown::read_shown,
     steer::Request,
 };
@@ -63,7 +64,7 @@ impl Sessions {
     }
 
     fn inbox_page(&self, tenant: &str, limit: usize, after: Option<InboxEntry>) -> Result<Inbox> {
-        let views: Vec<_> = self.shards.node().groups().values().map(consensus::Group::view).collect();
+        let views: Vec<_> = self.shards.node().groups().values().map(Group::view).collect();
         let scans = views.iter().map(|view| {
             let found = machine::inbox(view, tenant, after, limit + 1);
             Scan { found: found.into_iter().map(|entry| (entry, (entry, view))).collect(), until: None }
@@ -90,18 +91,30 @@ impl Sessions {
                 continue;
             }
             let (values, mut room) = (Values::new(view, session, &definition), SHOWN_BYTES_MAX);
-            let shown = read_shown(view, (session, &definition), step, &mut room)?;
-            bytes += if shown.value_url.is_some() { LINKED_BYTES } else { 0 };
-            approvals.push(WaitingApproval {
-                session: Text(session),
-                workflow: row.workflow.clone(),
-                step: values.path(step),
-                number: Text(step),
-                since: Text(since),
-                until: view.step(session, step).and_then(|row| row.timer).map(Text),
-                by: approvers::show(view, (session, &definition), step),
-                shown,
-            });
+            let (path, step_row) = (values.path(step), view.step(session, step));
+            // The questions of a task share its entry, and so its page.
+            let mut asked = Vec::new();
+            for question in step_row.iter().flat_map(StepRow::questions) {
+                let shown = questions::read_question(view, (session, &definition), question, &mut room)?;
+                asked.push((questions::path(&path, &question.name), question.until, shown));
+            }
+            if asked.is_empty() {
+                let shown = read_shown(view, (session, &definition), step, &mut room)?;
+                asked.push((path, step_row.and_then(|row| row.timer), shown));
+            }
+            for (path, until, shown) in asked {
+                bytes += if shown.value_url.is_some() { LINKED_BYTES } else { 0 };
+                approvals.push(WaitingApproval {
+                    session: Text(session),
+                    workflow: row.workflow.clone(),
+                    step: path,
+                    number: Text(step),
+                    since: Text(since),
+                    until: until.map(Text),
+                    by: approvers::show(view, (session, &definition), step),
+                    shown,
+                });
+            }
             (bytes, last) = (bytes + SHOWN_BYTES_MAX - room, Some(entry));
         }
         views.iter().try_for_each(|view| view.check()).map_err(errors::storage)?;
@@ -131,8 +144,10 @@ impl Sessions {
         let parts = ["approve", target.step.unwrap_or_default(), &text];
         let parts = parts.into_iter().chain(target.digest).chain(person);
         let request = Request { tenant, key, parts: &parts.collect::<Vec<_>>() };
-        let (mut step, mut role) = (None, None);
-        if target.step.is_some() || digest.is_some() || has_rules {
+        let (mut step, question) =
+            self.find_question(group, id, &request, (target.step, digest)).await?.unzip();
+        let mut role = None;
+        if question.is_none() && (target.step.is_some() || digest.is_some() || has_rules) {
             self.shards.read(group).await?;
             let view = group.view();
             let found = block_in_place(|| self.find_approval(&view, (tenant, id), target.step, digest));
@@ -156,7 +171,7 @@ impl Sessions {
         let approver = decider.as_ref().filter(|_| is_recorded).map(|Decider { approver, .. }| {
             Box::new(Approver { role: role.unwrap_or_else(|| approver.role.clone()), ..approver.clone() })
         });
-        let approval = Approval { decision, by: tenant.into(), approver };
+        let approval = Approval { decision, by: tenant.into(), approver, question };
         let command = Command::Approve { session: id, step, approval };
         let Err(refused) = self.propose_once(group, id, &request, command).await else { return Ok(()) };
         let may_be_late = [error::NOT_FOUND, error::NOT_AWAITING_APPROVAL, error::ALREADY_ENDED];
@@ -165,6 +180,33 @@ impl Sessions {
         }
         let is_meant = |decided, _: &str| step.is_none_or(|step| step == decided);
         Err(self.decided_before(&group.view(), (tenant, id), is_meant).map_or(refused, |(_, before)| before))
+    }
+
+    /// The question of a task that a decision is meant for, if there is one.
+    async fn find_question(
+        &self,
+        group: &Group,
+        id: SessionId,
+        request: &Request<'_>,
+        (name, digest): (Option<&str>, Option<Digest>),
+    ) -> Result<Option<(StepId, Seq)>> {
+        let (_, definition) = self.owned(&group.latest(), request.tenant, id)?;
+        if !definition.nodes.iter().any(|node| matches!(node.kind, NodeKind::Task { .. })) {
+            return Ok(None);
+        }
+        self.shards.read(group).await?;
+        let found = block_in_place(|| {
+            let view = group.view();
+            let found = match request.was_applied(&view, id) {
+                true => Ok(None),
+                false => questions::find(&view, (id, &definition), name, digest),
+            };
+            view.check().map_err(errors::storage).and(found)
+        });
+        if found.is_err() {
+            self.until_durable(id).await?;
+        }
+        found
     }
 
     /// The step that a decision is meant for, by its path (`files[0]/review`) or number (`3.5`), its digest, or both.
@@ -236,13 +278,15 @@ impl Sessions {
             let Event {
                 at,
                 step: Some(step),
-                data: EventData::ApprovalDecided { decision, by, approver, .. },
+                data: EventData::ApprovalDecided { decision, by, approver, question, .. },
                 ..
             } = view.event(id, Seq(seq))?
             else {
                 return None;
             };
             let (path, by) = (values.path(step), approver.map_or(by, |approver| approver.subject));
+            let asked = question.and_then(|seq| questions::opened_by(view, id, seq));
+            let path = asked.map_or_else(|| path.clone(), |(name, _)| questions::path(&path, &name));
             let detail = format!("step {path} has already been decided: {decision:?}, by {by}, at {at}");
             is_meant(step, &path).then(|| (step, ApiError::new(error::ALREADY_DECIDED, detail)))
         })

@@ -10,7 +10,7 @@ use engine::values::Values;
 use ids::{ScopeId, Seq, SessionId};
 use machine::{Event, EventData, Read, Report};
 use providers::{Redactor, Turn};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::{Sessions, show, whole::read_in_turn};
 use crate::errors;
@@ -88,16 +88,28 @@ impl<R: Read> Reader<'_, R> {
         let field = |name: &str| transcript[name].as_str().map(str::to_owned);
         let (correction, reasoning, mut answer) = (field("correction"), field("reasoning"), field("answer"));
         let (mut tool_calls, mut error) = (Vec::new(), None);
+        let mut step = event.step.map(|step| self.values.path(step)).unwrap_or_default();
         let attempt = match &event.data {
             EventData::StepCompleted { attempt, output, .. } => {
                 if let (None, Some(output)) = (&answer, output) {
-                    let json = self.content(output)?;
-                    let text: Option<String> = serde_json::from_slice(&json).ok();
-                    answer = Some(
-                        self.shown(&text.unwrap_or_else(|| String::from_utf8_lossy(&json).into_owned())),
-                    );
+                    answer = Some(self.answer(output)?);
                 }
                 attempt.0
+            }
+            EventData::ResultSaved { saved, .. } => {
+                match &saved.result {
+                    Ok(output) => answer = Some(self.answer(output)?),
+                    Err(failure) => error = Some(show::to_failure(failure)),
+                }
+                if let Some(input) = saved.part.as_ref().and_then(|part| part.input.as_ref()) {
+                    let input = self.redactor.redact(&String::from_utf8_lossy(input));
+                    self.bytes += input.len();
+                    transcript =
+                        json!({"prompt": "", "messages": serde_json::from_str::<Value>(&input).ok()});
+                    shorten(&mut transcript, self.text_bytes_max);
+                }
+                step = format!("{step}/{}", saved.name);
+                1
             }
             EventData::ToolsCalled { attempt, answer: turn, first, .. } => {
                 let turn: Turn = serde_json::from_slice(&self.content(turn)?).unwrap_or_default();
@@ -118,7 +130,7 @@ impl<R: Read> Reader<'_, R> {
         Ok(ModelCall {
             seq: event.seq.0,
             at: Text(event.at),
-            step: event.step.map(|step| self.values.path(step)).unwrap_or_default(),
+            step,
             attempt,
             has_transcript: report.transcript.is_some(),
             request: request.and_then(|request| serde_json::from_value(request).ok()),
@@ -133,6 +145,13 @@ impl<R: Read> Reader<'_, R> {
             usage: show::tokens(report),
             cost_microusd: report.usage.cost_microusd,
         })
+    }
+
+    /// An output as a text: a string itself, and anything else as JSON.
+    fn answer(&mut self, output: &Bytes) -> Result<String> {
+        let json = self.content(output)?;
+        let text: Option<String> = serde_json::from_slice(&json).ok();
+        Ok(self.shown(&text.unwrap_or_else(|| String::from_utf8_lossy(&json).into_owned())))
     }
 
     fn tool_calls(&mut self, turn: &Turn, first: ScopeId) -> Vec<ToolUse> {

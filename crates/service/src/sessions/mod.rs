@@ -18,10 +18,12 @@ mod links;
 mod outline;
 mod output;
 mod progress;
+mod questions;
 mod read;
 mod retry;
 mod show;
 mod shown;
+mod skipping;
 mod stages;
 mod start;
 mod steer;
@@ -51,6 +53,7 @@ pub use self::{
     large::{Chunks, INLINE_BYTES_MAX, Rendered, output_placeholder},
     links::{link_session, linked_event},
     output::Output,
+    skipping::SkippingClock,
     stream::SessionStream,
     types::{Start, Started},
     updates::EventStream,

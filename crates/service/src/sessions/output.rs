@@ -171,6 +171,11 @@ impl Sessions {
             let values = Values::new(&view, id, &definition);
             let has_waited = view.step(id, step).is_some_and(|row| row.started_at.is_some());
             let output = (has_waited && values.is_approval(step)).then(|| values.to_approve(step));
+            // Each of several questions has a `value_url` of its own.
+            let output = output.or_else(|| match view.step(id, step)?.questions().collect::<Vec<_>>()[..] {
+                [question] => Some(OutputRef::Event(question.opened)),
+                _ => None,
+            });
             view.check().map_err(errors::storage)?;
             output
         };

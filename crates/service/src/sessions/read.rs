@@ -22,7 +22,7 @@ use workflow::SpecCache;
 use super::{
     Filter, Sessions, admission,
     approvals::SHOWN_BYTES_MAX,
-    approvers, large, outline, output, pending, progress,
+    approvers, large, outline, output, pending, progress, questions,
     show::{self, failure_of, kind, needs, unusable_answer, waits_for},
     shown::read_shown,
 };
@@ -291,6 +291,7 @@ impl Sessions {
                 }
                 _ => match step_row.detail.child() {
                     Some(child) => format!("its child, session {child}"),
+                    None if !step_row.waits.is_empty() => show::waits_for_any(&step_row),
                     None => waits_for((signal.as_deref(), approval), step_row.timer),
                 },
             };
@@ -302,7 +303,7 @@ impl Sessions {
             let shown = approval
                 .then(|| block_in_place(|| read_shown(&view, (id, &definition), step, &mut room)))
                 .transpose()?;
-            pending_steps.push(PendingStep {
+            let pending_step = PendingStep {
                 shown,
                 signal,
                 approval,
@@ -313,7 +314,14 @@ impl Sessions {
                 attempt: step_row.attempt.0,
                 waits_for,
                 last_error: step_row.failed.and_then(|seq| failure_of(&view, id, seq)),
-            });
+            };
+            pending_steps.extend(questions::describe(
+                &view,
+                (id, &definition),
+                pending_step,
+                &step_row,
+                &mut room,
+            )?);
         }
         let providers = self.providers.status().into_iter().map(|provider| Circuit {
             provider: provider.name,

@@ -10,8 +10,8 @@ use api::{
 use bytes::Bytes;
 use ids::{Digest, Seq, SessionId, StepId, Timestamp};
 use machine::{
-    Approver, Definition, EventData, FailureClass, NodeKind, Read, Report, SessionRow, StepDetail, StepRow,
-    StepStatus, TokenDetails, Wait,
+    Approver, Definition, EventData, FailureClass, NewWait, NodeKind, Read, Report, SavedResult, SessionRow,
+    StepDetail, StepRow, StepStatus, TokenDetails, Wait, WaitKind,
 };
 use serde_json::{Value, json};
 use workflow::{Spec, SpecCache, Task};
@@ -28,6 +28,21 @@ pub(super) fn waits_for((signal, approval): (Option<&str>, bool), until: Option<
     until.map_or_else(|| what.clone(), |until| format!("{what}, until {until}"))
 }
 
+/// What a task with several waits is waiting for.
+pub(super) fn waits_for_any(row: &StepRow) -> String {
+    /// Number of waits that are named.
+    const NAMED_MAX: usize = 5;
+    let open: Vec<_> = row.waits.iter().filter(|wait| wait.answered.is_none()).collect();
+    let named = open.iter().take(NAMED_MAX).map(|wait| match &wait.kind {
+        WaitKind::Timer => waits_for((None, false), wait.until),
+        WaitKind::Signal(name) => waits_for((Some(name), false), wait.until),
+        WaitKind::Question => waits_for((None, true), wait.until),
+        WaitKind::Child(child) => format!("its child, session {child}"),
+    });
+    let others = (open.len() > NAMED_MAX).then(|| format!("any of {} more", open.len() - NAMED_MAX));
+    named.chain(others).collect::<Vec<_>>().join("; or ")
+}
+
 /// The signal that a step waits for, and whether it waits for an approval.
 pub(super) fn needs(
     view: &impl Read,
@@ -42,7 +57,12 @@ pub(super) fn needs(
             let StepDetail::Saved { last, .. } = row.detail else { return (None, false) };
             match view.event(id, last).map(|event| event.data) {
                 Some(EventData::TaskSuspended { signal, .. }) => (signal, false),
-                _ => (None, false),
+                _ => {
+                    let signal = |kind: &WaitKind| {
+                        if let WaitKind::Signal(name) = kind { Some(name.clone()) } else { None }
+                    };
+                    (row.waits.iter().find_map(|wait| signal(&wait.kind)), false)
+                }
             }
         }
         _ => (None, false),
@@ -166,7 +186,7 @@ fn report_json(report: &Report) -> Value {
 /// `path` is that of the step that the event is about. A large value is left as a placeholder.
 pub(super) fn event(event: &machine::Event, hash: Digest, path: Option<String>) -> Event {
     let (seq, at, kind) = (event.seq.0, Text(event.at), event.data.kind().into());
-    Event { seq, at, kind, step: path, data: data_json(&event.data, event.seq), hash: Text(hash) }
+    Event { seq, at, kind, step: path, data: data_json(event), hash: Text(hash) }
 }
 
 fn with_approver(mut data: Value, approver: Option<&Approver>) -> Value {
@@ -178,12 +198,45 @@ fn with_approver(mut data: Value, approver: Option<&Approver>) -> Value {
     data
 }
 
-fn data_json(data: &EventData, seq: Seq) -> Value {
-    let parsed = |value: &Bytes| match machine::is_chunked(value) {
+/// A value of the event `seq`.
+fn parse_stored(value: &Bytes, seq: Seq) -> Value {
+    match machine::is_chunked(value) {
         true => large::placeholder(seq),
         false => serde_json::from_slice::<Value>(value).unwrap_or(Value::Null),
+    }
+}
+
+fn result_json(saved: &SavedResult, seq: Seq) -> Value {
+    let parsed = |value: Option<&Bytes>| value.map(|value| parse_stored(value, seq));
+    let error = saved.result.as_ref().err().map(to_failure);
+    let mut json = json!({"name": saved.name, "output": parsed(saved.result.as_ref().ok()), "error": error});
+    if let Some(part) = &saved.part {
+        json["kind"] = Some(part.kind.as_str()).filter(|kind| !kind.is_empty()).into();
+        json["input"] = parsed(part.input.as_ref()).into();
+        json["duration_ms"] = part.duration_ms.into();
+        json["error_data"] = parsed(part.failure_data.as_ref()).into();
+        json["report"] = part.report.as_ref().map(report_json).into();
+    }
+    json
+}
+
+fn wait_json(wait: &NewWait, event: &machine::Event) -> Value {
+    let mut json = match &wait.kind {
+        WaitKind::Timer => json!({}),
+        WaitKind::Signal(signal) => json!({"signal": signal}),
+        WaitKind::Question => {
+            json!({"prompt": wait.title, "value": wait.value.as_ref().map(|value| parse_stored(value, event.seq))})
+        }
+        WaitKind::Child(child) => json!({"child": child.to_string(), "workflow": wait.title, "again": false}),
     };
-    match data {
+    json["name"] = wait.name.as_str().into();
+    json["until"] = wait.until(event.at).map(|at| at.to_string()).into();
+    json
+}
+
+fn data_json(event: &machine::Event) -> Value {
+    let parsed = |value: &Bytes| parse_stored(value, event.seq);
+    match &event.data {
         EventData::SessionStarted { tenant, workflow, definition, input } => json!({"tenant": tenant,
             "workflow": workflow, "definition": definition.to_string(), "input": parsed(input)}),
         EventData::SessionQueued { lock, until } => {
@@ -209,10 +262,9 @@ fn data_json(data: &EventData, seq: Seq) -> Value {
                 "turn": turn, "text": answer.text, "calls": calls.collect::<Vec<_>>(),
                 "report": report.as_deref().map(report_json)})
         }
-        EventData::ResultSaved { saved, .. } => {
-            let error = saved.result.as_ref().err().map(to_failure);
-            json!({"name": saved.name, "output": saved.result.as_ref().ok().map(parsed), "error": error})
-        }
+        EventData::ResultSaved { saved, .. } => result_json(saved, event.seq),
+        EventData::WaitOpened(wait) => wait_json(wait, event),
+        EventData::TaskWaiting { closed, .. } => json!({"closed": closed}),
         EventData::TaskSuspended { name, signal, until, .. } => {
             json!({"name": name, "signal": signal, "until": until.map(|at| at.to_string())})
         }
@@ -227,8 +279,12 @@ fn data_json(data: &EventData, seq: Seq) -> Value {
         EventData::ItemFailed { index } => json!({"index": index}),
         EventData::WaitStarted { until } => json!({"until": until.map(|at| at.to_string())}),
         EventData::SignalReceived { name, payload, .. } => json!({"name": name, "payload": parsed(payload)}),
-        EventData::ApprovalDecided { decision, value, reason, by, approver } => {
-            let data = json!({"decision": decision, "value": value.as_ref().map(parsed), "reason": reason, "by": by});
+        EventData::ApprovalDecided { decision, value, reason, by, approver, question } => {
+            let value = value.as_ref().map(parsed);
+            let mut data = json!({"decision": decision, "value": value, "reason": reason, "by": by});
+            if let Some(question) = question {
+                data["question_seq"] = question.0.into();
+            }
             with_approver(data, approver.as_deref())
         }
         EventData::ApprovalGiven { approver, .. } => with_approver(json!({}), Some(&**approver)),
@@ -252,6 +308,7 @@ fn data_json(data: &EventData, seq: Seq) -> Value {
         }
         EventData::StepSkipped
         | EventData::Forked
+        | EventData::TaskWoken
         | EventData::SessionRetried
         | EventData::SessionAdmitted => json!({}),
     }

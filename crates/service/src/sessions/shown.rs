@@ -26,11 +26,28 @@ pub(super) fn read_shown(
     room: &mut usize,
 ) -> Result<Shown> {
     let output = Values::new(rows, session, definition).to_approve(step);
+    read_output(
+        rows,
+        (session, definition),
+        output,
+        || format!("/v1/sessions/{session}/approvals/{step}"),
+        room,
+    )
+}
+
+/// Like [`read_shown`], for any output.
+pub(super) fn read_output(
+    rows: &impl Read,
+    (session, definition): (SessionId, &Definition),
+    output: OutputRef,
+    url: impl FnOnce() -> String,
+    room: &mut usize,
+) -> Result<Shown> {
     let (json, digest) = read(rows, (session, definition), output, *room)?;
     *room = room.saturating_sub(json.as_ref().map_or(0, Vec::len));
     let value = json.and_then(|json| serde_json::from_slice(&json).ok());
-    let value_url = value.is_none().then(|| format!("/v1/sessions/{session}/approvals/{step}"));
-    Ok(Shown { value, value_url, digest: Text(digest) })
+    let value_url = value.is_none().then(url);
+    Ok(Shown { prompt: None, value, value_url, digest: Text(digest) })
 }
 
 /// The text of an output if it fits into `room`, and its digest.

@@ -18,7 +18,7 @@ use super::{
     Sessions, approvers, fingerprint,
     types::{Committed, Start, Started},
 };
-use crate::{errors, quotas::Reservation, workflows::WorkflowRef};
+use crate::{WaitPermit, errors, quotas::Reservation, workflows::WorkflowRef};
 
 /// Waiting commands beyond which a shard led by this node gets no new sessions by preference.
 const LOCAL_WAITING_MAX: usize = 256;
@@ -35,7 +35,7 @@ impl Sessions {
         on_commit: impl FnOnce(SessionId),
     ) -> Result<Started> {
         let permit = (wait_ms > 0).then(|| self.wait_limit.acquire(tenant)).transpose()?;
-        let mut committed = self.start(tenant, &mut start).await?;
+        let committed = self.start(tenant, &mut start).await?;
         // The request may hold the source of a workflow, and the wait may take an hour.
         drop(start);
         on_commit(committed.id);
@@ -43,11 +43,35 @@ impl Sessions {
         if permit.is_none() {
             return Ok(self.response(committed));
         }
+        self.respond_at_end(committed, wait_ms, permit).await
+    }
+
+    /// Waits up to `wait_ms` for the end of a session, and responds as its start would have.
+    pub async fn wait(&self, tenant: &str, id: SessionId, wait_ms: u64) -> Result<Started> {
+        let permit = self.wait_limit.acquire(tenant)?;
+        let group = self.check_owner(tenant, id).await?;
+        // A replica that lags could show the end of a session that has been retried since.
+        self.shards.read(group).await?;
+        let (row, _) = self.owned(&group.latest(), tenant, id)?;
+        let (status, durability, copied) = (row.status, row.durability, self.until_durable(id).await?);
+        let found = Committed { id, created: false, status, position: 0, durability, copied, warnings: None };
+        self.respond_at_end(found, wait_ms, Some(permit)).await
+    }
+
+    async fn respond_at_end(
+        &self,
+        mut committed: Committed,
+        wait_ms: u64,
+        permit: Option<WaitPermit>,
+    ) -> Result<Started> {
         let timeout = Duration::from_millis(wait_ms.min(WAIT_MS_MAX));
         committed.status = self.wait_ended(committed.id, timeout).await?;
         let is_completed = committed.status == SessionStatus::Completed;
         let output = is_completed.then(|| self.output(committed.id)).transpose()?;
-        Ok(Started { output, permit, ..self.response(committed) })
+        let has_error = committed.status.is_ended() && !is_completed;
+        let row = has_error.then(|| self.row_of(committed.id)).flatten();
+        let error = row.and_then(|row| Some(super::show::to_failure(&row.error.as_ref()?.failure).into()));
+        Ok(Started { output, error, permit, ..self.response(committed) })
     }
 
     /// Counts a session once, however often its start is repeated.
@@ -61,7 +85,17 @@ impl Sessions {
     pub(super) fn response(&self, committed: Committed) -> Started {
         let durability = self.durability_of(&committed);
         let Committed { id, created, status, position, warnings, .. } = committed;
-        Started { id, created, status, position, durability, output: None, warnings, permit: None }
+        Started {
+            id,
+            created,
+            status,
+            position,
+            durability,
+            output: None,
+            error: None,
+            warnings,
+            permit: None,
+        }
     }
 
     /// Starts a session, or finds the one that the same request started.

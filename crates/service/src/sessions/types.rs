@@ -52,6 +52,8 @@ pub struct Started {
     pub durability: &'static str,
     /// The output, if the request has waited and the session has completed.
     pub output: Option<Output>,
+    /// Why it has failed or was canceled, if the request has waited.
+    pub error: Option<Box<api::sessions::Failure>>,
     /// Warnings about the roles of the workflow.
     pub warnings: Option<Arc<[String]>>,
     /// The permit of the wait, if there was one. The request counts as waiting until this is dropped.

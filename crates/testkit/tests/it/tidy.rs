@@ -28,7 +28,7 @@ const MAY_USE: [(&str, &[&str]); 39] = [
     ("tools", &["providers", "workflow"]),
     ("consensus", &["ids", "keyring", "machine", "proto", "random", "storage", "tls"]),
     ("memory", &["consensus", "ids", "machine", "redis-tier", "storage"]),
-    ("workers", &["consensus", "ids", "machine", "offload", "proto", "random", "workflow"]),
+    ("workers", &["consensus", "ids", "machine", "offload", "proto", "random", "storage", "workflow"]),
     (
         "engine",
         &[
@@ -49,7 +49,7 @@ const MAY_USE: [(&str, &[&str]); 39] = [
     ),
     ("api", &["ids", "machine", "sla", "workflow"]),
     ("auth", &["api", "ids", "textfile"]),
-    ("edge", &["api", "offload", "quic", "tls", "workflow"]),
+    ("edge", &["api", "offload", "proto", "quic", "tls", "workflow"]),
     ("dashboard", &["api"]),
     ("router", &["api", "edge", "ids", "machine", "offload", "proto", "random", "sla", "tls"]),
     (

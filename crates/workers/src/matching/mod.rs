@@ -8,8 +8,12 @@ mod outcome;
 mod output;
 mod save;
 mod show;
+mod usage;
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, OnceLock},
+};
 
 use consensus::{Clock, Group, Peers};
 use hashbrown::HashMap;
@@ -37,6 +41,7 @@ const LOSSES_MAX: u32 = 3;
 
 pub(crate) use nodes::expire_leases;
 pub use outcome::resolution;
+pub use usage::{Balance, balance};
 
 type Key = (SessionId, StepId);
 
@@ -48,6 +53,7 @@ pub struct Matching {
     clock: Arc<dyn Clock>,
     timeouts: Timeouts,
     state: Mutex<State>,
+    pricing: OnceLock<usage::Pricing>,
     pub(crate) streams: Arc<crate::Streams>,
 }
 
@@ -274,7 +280,16 @@ impl Matching {
         timeouts: Timeouts,
     ) -> Self {
         let groups = groups.into_iter().map(|group| (group.shard(), group)).collect();
-        Self { peers, pool, groups, clock, timeouts, state: Mutex::default(), streams: Arc::default() }
+        Self {
+            peers,
+            pool,
+            groups,
+            clock,
+            timeouts,
+            state: Mutex::default(),
+            pricing: OnceLock::new(),
+            streams: Arc::default(),
+        }
     }
 
     /// Starts assigning the tasks of a shard that this node now leads.

@@ -8,7 +8,8 @@ use consensus::{
     mutants::{self, Mutant},
 };
 use machine::{
-    Command, Failure, FailureClass, Outcome, Pause, Read as _, Refusal, Resolution, ResolveStep, limits,
+    Command, Failure, FailureClass, Outcome, Pause, Read as _, Refusal, Resolution, ResolveStep, StepStatus,
+    limits,
 };
 use offload::offload;
 use proto::{
@@ -119,12 +120,20 @@ impl Matching {
         if current > Some(dispatch) {
             return until_durable(group, id.session).await.then_some(false);
         }
+        let Some(resolution) = resolution(&result) else {
+            // The task gets a job or another dispatch soon, unless it waits already.
+            let is_ready = group
+                .latest()
+                .step(id.session, id.step)
+                .is_some_and(|row| row.status == StepStatus::Ready && row.dispatch == dispatch);
+            return (!is_ready && until_durable(group, id.session).await).then_some(false);
+        };
         let resolve = ResolveStep {
             session: id.session,
             step: id.step,
             dispatch,
             started_at: self.clock.wall(),
-            resolution: resolution(&result),
+            resolution,
             report: None,
         };
         let accepted = match group.propose_here(Command::ResolveStep(resolve)).await {
@@ -141,7 +150,7 @@ impl Matching {
     }
 
     /// Ends the lease of a task that was adopted while its result was being committed.
-    fn end_adopted(&self, id: TaskId, how: Ended) {
+    pub(super) fn end_adopted(&self, id: TaskId, how: Ended) {
         let mut state = self.state.lock();
         let leased = state.leased.get_mut(&(id.session, id.step));
         if let Some(leased) = leased.filter(|leased| leased.dispatch == id.dispatch) {
@@ -158,8 +167,8 @@ pub(super) fn belongs_to(group: &Group, id: TaskId, tenant: &str) -> Option<bool
     Some(session.is_some_and(|session| session.tenant == tenant))
 }
 
-/// Turns a worker's result into a resolution.
-pub fn resolution(result: &TaskResult) -> Resolution {
+/// Turns a worker's result into a resolution. `None` for several waits, which the job of the task has to open.
+pub fn resolution(result: &TaskResult) -> Option<Resolution> {
     let failed = |class, code: &str, message: String| Resolution::Failed {
         failure: Failure::new(class, code, message),
         random: random::within(0..=1000),
@@ -174,7 +183,8 @@ pub fn resolution(result: &TaskResult) -> Resolution {
             }
         }
     };
-    match result {
+    Some(match result {
+        TaskResult::WaitsForAny(_) => return None,
         TaskResult::Output(output) => checked("the output", output, Resolution::Completed),
         TaskResult::Renews(input) => checked("the new input", input, Resolution::Renewed),
         TaskResult::Failed { code, message, permanent } => {
@@ -189,7 +199,7 @@ pub fn resolution(result: &TaskResult) -> Resolution {
             let signal = Some(signal).filter(|signal| !signal.is_empty()).cloned();
             Resolution::Suspended(machine::TaskWait { name: name.clone(), signal, for_ms: *for_ms })
         }
-    }
+    })
 }
 
 /// The code of a worker's failure, as it is stored.

@@ -2,7 +2,7 @@
 
 use consensus::Group;
 use machine::{
-    Command, Failure, FailureClass, Feature, Outcome, Read as _, Refusal, Resolution, ResolveStep,
+    Command, Failure, FailureClass, Feature, Outcome, Part, Read as _, Refusal, Resolution, ResolveStep,
     SavedResult, StepDetail, limits,
 };
 use offload::offload;
@@ -22,14 +22,20 @@ use crate::{
 };
 
 impl Matching {
-    /// Why the cluster can neither save results nor let tasks wait, if so.
-    pub(crate) fn refusal(&self) -> Option<TaskFailure> {
-        let is_finalized = self.groups.values().all(|group| group.latest().shard().has(Feature::SavedParts));
+    /// Why the cluster cannot do what a task asks for, if it lacks the feature.
+    pub(crate) fn refusal(&self, feature: Feature) -> Option<TaskFailure> {
+        let is_finalized = self.groups.values().all(|group| group.latest().shard().has(feature));
+        let what = if feature == Feature::SavedParts {
+            "saving results and waiting"
+        } else {
+            "several waits at once, children, questions and the details of parts"
+        };
         (!is_finalized).then(|| TaskFailure {
             code: "not_finalized".to_owned(),
-            message:
-                "saving results and waiting need release 0.3 on every node, and `orchestra cluster finalize`"
-                    .to_owned(),
+            message: format!(
+                "{what} need release 0.{} on every node, and `orchestra cluster finalize`",
+                feature.level()
+            ),
             permanent: true,
         })
     }
@@ -80,10 +86,11 @@ impl Matching {
             return refused("revoked", "there is no such task".to_owned());
         }
         let count = after as usize + results.len();
-        let results = match results.into_iter().map(result).collect() {
+        let results: Vec<SavedResult> = match results.into_iter().map(|of| self.result(of)).collect() {
             Ok(results) => results,
             Err(problem) => return refused("malformed_result", problem),
         };
+        let has_usage = results.iter().any(|saved| saved.report().is_some());
         let resolve = ResolveStep {
             session: id.session,
             step: id.step,
@@ -100,11 +107,55 @@ impl Matching {
                 refused("revoked", "the task was given to another worker, or has ended".to_owned())
             }
             Ok(_) => {
+                // Before the answer, upon which the worker would call the next model.
+                if has_usage && Box::pin(self.enforce_budgets(group, id, tenant)).await? {
+                    return refused("revoked", "the result is saved, and a budget is used up".to_owned());
+                }
                 let saved = api::Saved { task: task.clone(), refused: None, journal: mark(group, id, count) };
                 until_durable(group, id.session).await.then_some(saved)
             }
             Err(_) => None,
         }
+    }
+
+    /// Checks a result. Its JSON is serialized again without insignificant whitespace, as all stored values are.
+    fn result(&self, of: api::SavedResult) -> Result<SavedResult, String> {
+        let api::SavedResult { name, result, failure_json, part } = of;
+        let json = |what: &str, json: String| {
+            let value = offload(json.len(), || workflow::payload::normalize(json.into()));
+            value.map_err(|error| format!("{what} of {name:?} is not JSON: {error}"))
+        };
+        let result = match result {
+            Some(Saved::OutputJson(_)) if !failure_json.is_empty() => {
+                return Err(format!("{name:?} has an output, and the data of a failure"));
+            }
+            Some(Saved::OutputJson(output)) => Ok(json("the result", output)?),
+            Some(Saved::Failure(TaskFailure { code, message, permanent })) => {
+                let class = if permanent { FailureClass::Permanent } else { FailureClass::Transient };
+                let failure_code = self::code(&code);
+                Err(Failure::new(class, failure_code, message))
+            }
+            Some(Saved::Elapsed(_)) | None => {
+                return Err(format!("{name:?} has neither an output nor a failure"));
+            }
+        };
+        let api::Part { kind, input_json, duration_ms, usage } = part.unwrap_or_default();
+        if !["", Part::MODEL, Part::TOOL].contains(&kind.as_str()) {
+            return Err(format!("the kind of {name:?} must be `model`, `tool` or empty"));
+        }
+        let has_input = (1..=limits::PART_DETAIL_BYTES_MAX).contains(&input_json.len());
+        let input = has_input.then(|| json("the input", input_json)).transpose()?;
+        let failure_data = (!failure_json.is_empty()).then(|| json("the data", failure_json)).transpose()?;
+        let report = usage.map(|usage| self.report(&usage, duration_ms));
+        let part = Part {
+            kind,
+            // Written anew, its numbers may be longer.
+            input: input.filter(|input| input.len() <= limits::PART_DETAIL_BYTES_MAX),
+            duration_ms,
+            failure_data,
+            report,
+        };
+        Ok(SavedResult { name, result, part: (part != Part::default()).then(|| part.into()) })
     }
 }
 
@@ -119,24 +170,4 @@ fn mark(group: &Group, id: TaskId, count: usize) -> Option<api::Journal> {
     let bounds = Bounds { last, count: results, known: results, bytes_max: 0, needs_one: false };
     let mark = journal::read(&view, id.session, bounds).ok()?.journal.mark;
     Some(api::Journal { key: id.journal_key(), mark, ..api::Journal::default() })
-}
-
-/// Checks a result. Its JSON is serialized again without insignificant whitespace, as all stored values are.
-fn result(of: api::SavedResult) -> Result<SavedResult, String> {
-    let name = of.name;
-    let result = match of.result {
-        Some(Saved::OutputJson(json)) => {
-            let value = offload(json.len(), || workflow::payload::normalize(json.into()));
-            Ok(value.map_err(|error| format!("the result of {name:?} is not JSON: {error}"))?)
-        }
-        Some(Saved::Failure(TaskFailure { code, message, permanent })) => {
-            let class = if permanent { FailureClass::Permanent } else { FailureClass::Transient };
-            let failure_code = self::code(&code);
-            Err(Failure::new(class, failure_code, message))
-        }
-        Some(Saved::Elapsed(_)) | None => {
-            return Err(format!("{name:?} has neither an output nor a failure"));
-        }
-    };
-    Ok(SavedResult { name, result })
 }

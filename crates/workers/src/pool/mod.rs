@@ -19,6 +19,7 @@ use std::{
 
 use consensus::Peers;
 use ids::{NodeId, Position, ShardId};
+use machine::Feature;
 use offload::offload;
 use parking_lot::Mutex;
 use proto::{
@@ -197,9 +198,13 @@ impl Pool {
             _ => 0,
         });
         let longest = lengths.max().unwrap_or(0);
+        let has_details =
+            save.results.iter().any(|saved| saved.part.is_some() || !saved.failure_json.is_empty());
+        let feature = if has_details { Feature::TaskWaits } else { Feature::SavedParts };
         let saved = loop {
-            let refusal =
-                self.refusal().or_else(|| self.oversize(id, ("result_too_large", "a result"), longest));
+            let refusal = self
+                .refusal(feature)
+                .or_else(|| self.oversize(id, ("result_too_large", "a result"), longest));
             if let Some(refused) = refusal {
                 break api::Saved { task: save.task.clone(), refused: Some(refused), journal: None };
             }
@@ -215,9 +220,9 @@ impl Pool {
         self.registry.lock().send(Some(worker), ToWorker::Saved(saved));
     }
 
-    /// Why the cluster can neither save results nor let tasks wait, if so.
-    fn refusal(&self) -> Option<TaskFailure> {
-        self.matching.get()?.upgrade()?.refusal()
+    /// Why the cluster cannot do what a task asks for, if it lacks the feature.
+    fn refusal(&self, feature: Feature) -> Option<TaskFailure> {
+        self.matching.get()?.upgrade()?.refusal(feature)
     }
 
     /// The failure for a value that is too large, if it is. Such a value is not sent to the leader.

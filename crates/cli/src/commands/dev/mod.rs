@@ -46,6 +46,9 @@ pub(crate) struct DevArgs {
     /// Restart nodes that exit; by default they stay down.
     #[arg(long)]
     restart: bool,
+    /// Let clients skip time with `POST /v1/clock/skip`, for tests. Needs a single node.
+    #[arg(long, conflicts_with_all = ["nodes", "regions"])]
+    skip_time: bool,
     #[command(flatten)]
     common: CommonArgs,
 }
@@ -87,6 +90,12 @@ async fn run_one(args: DevArgs) -> anyhow::Result<ExitCode> {
     config.node.data_dir = node_directory(&args.data_dir, 0);
     config.node.found = true;
     config.sla.ignores_outages = true;
+    if args.skip_time && (config.partner.is_some() || !config.node.join.is_empty()) {
+        bail!(
+            "--skip-time requires a node on its own: remove `node.join` and `[partner]` from the configuration"
+        );
+    }
+    config.skips_time = args.skip_time;
     serve(&config, async |server| announce(server, &config).await).await
 }
 

@@ -91,7 +91,9 @@ impl Sessions {
             EventData::StepRedispatched { dispatch } => {
                 (Some(Dispatch(dispatch.0.saturating_sub(1))), End::Discarded("restarted"))
             }
-            EventData::TaskSuspended { .. } | EventData::TaskRenewed { .. } => (None, End::Paused),
+            EventData::TaskSuspended { .. }
+            | EventData::TaskWaiting { .. }
+            | EventData::TaskRenewed { .. } => (None, End::Paused),
             _ => return Ok(None),
         };
         Ok(Some((dispatch, format.is_some(), end)))

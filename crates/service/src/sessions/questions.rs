@@ -1,0 +1,102 @@
+//! The questions that tasks ask people. Clients see each as an approval, whose path is that of its task and its name.
+
+use api::{
+    Result, Text,
+    sessions::{PendingStep, Shown},
+};
+use engine::values::Values;
+use ids::{Digest, Seq, SessionId, StepId};
+use machine::{Definition, EventData, Key, OpenWait, OutputRef, Read, Refusal, StepRow, StepStatus};
+use sha2::{Digest as _, Sha256};
+use tokio::task::block_in_place;
+
+use super::{show::waits_for, shown::read_output};
+
+/// The path under which a question is listed and decided.
+pub(super) fn path(task: &str, name: &str) -> String {
+    format!("{task}/{name}")
+}
+
+/// The name and the prompt of the question that an event has opened.
+pub(super) fn opened_by(view: &impl Read, id: SessionId, seq: Seq) -> Option<(String, String)> {
+    let EventData::WaitOpened(wait) = view.event(id, seq)?.data else { return None };
+    Some((wait.name, wait.title))
+}
+
+/// Reads a question. Its value is included if it fits into `room`, which it then reduces.
+pub(super) fn read_question(
+    view: &impl Read,
+    (id, definition): (SessionId, &Definition),
+    question: &OpenWait,
+    room: &mut usize,
+) -> Result<Shown> {
+    let seq = question.opened;
+    let url = || format!("/v1/sessions/{id}/events/{seq}/value");
+    let shown = read_output(view, (id, definition), OutputRef::Event(seq), url, room)?;
+    // A task may ask twice about the same value, and a decision must not pass for the second question.
+    let digest = Sha256::new().chain_update(shown.digest.0.0).chain_update(seq.0.to_be_bytes()).finalize();
+    let prompt = opened_by(view, id, seq).map(|(_, prompt)| prompt);
+    *room = room.saturating_sub(prompt.as_ref().map_or(0, String::len));
+    Ok(Shown { digest: Text(Digest(digest.into())), prompt, ..shown })
+}
+
+/// A pending step, followed by its open questions.
+pub(super) fn describe(
+    view: &impl Read,
+    session: (SessionId, &Definition),
+    task: PendingStep,
+    row: &StepRow,
+    room: &mut usize,
+) -> Result<Vec<PendingStep>> {
+    let mut all = vec![task];
+    for question in row.questions() {
+        all.push(PendingStep {
+            signal: None,
+            approval: true,
+            shown: Some(block_in_place(|| read_question(view, session, question, room))?),
+            path: path(&all[0].path, &question.name),
+            status: Text(StepStatus::Waiting),
+            waits_for: waits_for((None, true), question.until),
+            last_error: None,
+            ..all[0].clone()
+        });
+    }
+    Ok(all)
+}
+
+/// The task and the event of the open question that a decision is meant for, if it is meant for one.
+pub(super) fn find(
+    view: &impl Read,
+    (id, definition): (SessionId, &Definition),
+    name: Option<&str>,
+    digest: Option<Digest>,
+) -> Result<Option<(StepId, Seq)>> {
+    let (values, mut found, mut approvals) = (Values::new(view, id, definition), Vec::new(), 0);
+    let [from, to] = [id, id.successor()].map(|id| Key::Pending(id, StepId::default()));
+    for (key, _) in view.scan(&from, &to, usize::MAX) {
+        let Key::Pending(_, step) = key else { continue };
+        let Some(row) = view.step(id, step) else { continue };
+        let is_any = name.is_none() && digest.is_none();
+        approvals += usize::from(is_any && row.status == StepStatus::Waiting && values.is_approval(step));
+        for question in row.questions() {
+            let task = values.path(step);
+            let is_named =
+                |name: &str| name == task || name == path(&task, &question.name) || name.parse() == Ok(step);
+            if !name.is_none_or(is_named) {
+                continue;
+            }
+            if digest.is_none()
+                || digest == Some(*read_question(view, (id, definition), question, &mut 0)?.digest)
+            {
+                found.push((step, question.opened));
+            }
+        }
+    }
+    match (&found[..], found.len() + approvals) {
+        ([], _) => Ok(None),
+        ([question], 1) => Ok(Some(*question)),
+        (_, count) => {
+            Err(Refusal::NotAwaitingApproval { waiting: count.try_into().unwrap_or(u32::MAX) }.into())
+        }
+    }
+}
