@@ -1,6 +1,6 @@
 //! Rust SDK of Orchestra.
 //!
-//! A [`starter::Starter`] starts sessions, and [`api`] has the generated clients for all other calls.
+//! A [`client::Client`] starts, follows and steers sessions, and [`api`] has the generated clients for all calls.
 //! [`worker::run`] executes the `task` steps of workflows:
 //!
 //! ```no_run
@@ -29,6 +29,7 @@
 //! # }
 //! ```
 
+pub mod client;
 pub mod starter;
 pub mod worker;
 

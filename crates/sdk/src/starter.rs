@@ -49,8 +49,8 @@ const REQUESTS_LEN: usize = 3 * IN_FLIGHT_MAX;
 /// A larger start is a call of its own. On the stream, it would hold up the starts of other callers, and a refusal
 /// would fail them.
 const REQUEST_BYTES_MAX: usize = 4 << 20;
-/// Leaves room for the largest output, of 8 MiB.
-const RESPONSE_BYTES_MAX: usize = 9 << 20;
+/// Leaves room for the largest response, that of `CallHttp` with 16 MiB.
+const RESPONSE_BYTES_MAX: usize = 17 << 20;
 
 /// Starts sessions at a node. Share one between tasks: their starts run concurrently.
 ///
@@ -58,8 +58,8 @@ const RESPONSE_BYTES_MAX: usize = 9 << 20;
 /// towards the node's `http.waiting_per_tenant`.
 #[derive(Debug)]
 pub struct Starter {
-    client: SessionServiceClient<Channel>,
-    metadata: MetadataMap,
+    pub(crate) client: SessionServiceClient<Channel>,
+    pub(crate) metadata: MetadataMap,
     link: Mutex<Option<Link>>,
 }
 

@@ -2,13 +2,12 @@
 
 use std::{
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicU32, Ordering},
     },
     time::Duration,
 };
 
-use futures_util::future::{BoxFuture, try_join_all};
 use sdk::worker::{self, Failure, Options, Task};
 use serde_json::{Value, json};
 use testkit::wait_until;
@@ -31,7 +30,7 @@ fn count(counter: &AtomicU32) -> u32 {
     counter.fetch_add(1, Ordering::Relaxed) + 1
 }
 
-fn failure(code: &str) -> Failure {
+pub(crate) fn failure(code: &str) -> Failure {
     Failure { code: code.into(), message: "as the test wants it".into(), permanent: false }
 }
 
@@ -60,7 +59,7 @@ async fn ship(task: Task, done: Arc<Done>) -> Result<Value, Failure> {
     Ok(json!([receipt, mailed, picked, complained]))
 }
 
-fn options(node: &Fixture, queue: &str) -> Options {
+pub(crate) fn options(node: &Fixture, queue: &str) -> Options {
     let (endpoints, queues) = (vec![format!("http://{}", node.grpc)], vec![queue.into()]);
     Options { endpoints, name: "w".into(), queues, capacity: 1, ca: None, token: None }
 }
@@ -122,94 +121,4 @@ async fn a_task_that_renews_itself_outgrows_the_limit_of_its_results() {
     tokio::spawn(worker::run(options(&node, "q"), handler, std::future::pending()));
     let (_, ended) = node.post("/v1/sessions?wait_ms=60000", &json!({"queue": "q", "input": []})).await;
     assert_eq!(ended["output"], 8, "{ended}");
-}
-
-type Calls = Mutex<Vec<String>>;
-
-/// Runs a program of `conformance.json`.
-fn interpret<'a>(
-    task: &'a Task,
-    program: &'a Value,
-    calls: &'a Calls,
-) -> BoxFuture<'a, Result<Value, Failure>> {
-    Box::pin(async move {
-        let mut results = Vec::new();
-        for op in program.as_array().unwrap() {
-            let ms = |field: &str| op[field].as_u64().map(Duration::from_millis);
-            if op.get("attempt").is_some_and(|attempt| *attempt != task.attempt) {
-                continue;
-            }
-            if let Some(name) = op["run"].as_str() {
-                results.push(match task.run(name, || part(task, op, calls)).await {
-                    Err(failure) if op["catch"] == true => json!(failure.code),
-                    result => result?,
-                });
-            } else if let Some(programs) = op["branches"].as_array() {
-                results.push(branches(task, programs, calls).await?);
-            } else if let Some(name) = op["signal"].as_str() {
-                results.push(json!(task.signal(name, ms("timeout")).await?));
-            } else if let Some(program) = op.get("renew") {
-                return task.renew(program).await;
-            } else {
-                task.sleep(ms("sleep").unwrap()).await?;
-            }
-        }
-        Ok(json!(results))
-    })
-}
-
-async fn part(task: &Task, op: &Value, calls: &Calls) -> Result<Value, Failure> {
-    let number = {
-        let (mut calls, name) = (calls.lock().unwrap(), op["run"].as_str().unwrap());
-        calls.push(name.to_owned());
-        if Some(calls.iter().filter(|call| *call == name).count() as u64) <= op["fails"].as_u64() {
-            return Err(failure("broken"));
-        }
-        calls.len()
-    };
-    tokio::time::sleep(Duration::from_millis(op["takes"].as_u64().unwrap_or(0))).await;
-    match op.get("inside") {
-        Some(program) => interpret(task, program, calls).await,
-        None => Ok(op.get("returns").cloned().unwrap_or_else(|| json!(number))),
-    }
-}
-
-async fn branches(task: &Task, programs: &[Value], calls: &Calls) -> Result<Value, Failure> {
-    let order = &Mutex::new(Vec::new());
-    let branch = |index: usize| async move {
-        let results = interpret(task, &programs[index], calls).await;
-        order.lock().unwrap().push(index);
-        results
-    };
-    let mut results = try_join_all((0..programs.len()).map(branch)).await?;
-    let order = json!(*order.lock().unwrap());
-    results.push(json!(task.run("order", || std::future::ready(Ok(order.clone()))).await? == order));
-    Ok(json!(results))
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn the_rust_sdk_passes_the_conformance_suite() {
-    let suite: Value = serde_json::from_str(include_str!("../../../sdk/conformance.json")).unwrap();
-    let (node, calls) = (Fixture::start("").await, Arc::<Calls>::default());
-    let api = chaos::api::Api::new(&node.node.url()).unwrap();
-    api.apply(suite["workflow"].as_str().unwrap()).await.unwrap();
-    let recorded = Arc::clone(&calls);
-    let handler = move |task: Task| {
-        let calls = Arc::clone(&recorded);
-        async move { interpret(&task, &task.input, &calls).await }
-    };
-    tokio::spawn(worker::run(options(&node, "payments"), handler, std::future::pending()));
-    for case in suite["cases"].as_array().unwrap() {
-        let id = node.start_inline(&json!("case"), &case["program"]).await;
-        for payload in case["signals"].as_array().unwrap() {
-            node.post(&format!("/v1/sessions/{id}/signal"), &json!({"name": "go", "payload": payload})).await;
-        }
-        let ended = node.until(&id, &["completed", "failed"]).await;
-        let mut calls = std::mem::take(&mut *calls.lock().unwrap());
-        if case["sorted"] == true {
-            calls.sort();
-        }
-        let calls = json!(calls);
-        assert_eq!((&ended["output"], &calls), (&case["output"], &case["calls"]), "{}", case["name"]);
-    }
 }
