@@ -57,8 +57,9 @@ test: setup ## Runs every test.
 	$(BUILD)
 	cargo test --locked --workspace
 
-reference: setup ## Generates docs/reference/, openapi.json and rules.yml from the code. `make test` fails while they are out of date.
+reference: setup ## Generates docs/reference/, openapi.json, rules.yml and Python's types from the code. `make test` fails while they are out of date.
 	UPDATE_EXPECT=1 cargo test --locked --workspace --tests the_reference_
+	python3 crates/sdk/python/generate.py
 
 docs-test: setup ## Runs the commands of README.md and of every page in docs/, each in an empty directory: ONLY=part-of-a-path.
 	@deploy/dev/previous.sh

@@ -21,7 +21,7 @@ awk '
   }
   /^```/ { inside = 1; kind = substr($0, 4); next }
   kind == "sh" && inside { print; next }
-  inside == 1 && kind ~ /^(toml|yaml|python|js)$/ && $1 ~ /^(#|\/\/)$/ && $2 ~ /^[a-z-]+\.(toml|yaml|py|mjs)[:,]?$/ {
+  inside == 1 && kind ~ /^(toml|yaml|python|js)$/ && $1 ~ /^(#|\/\/)$/ && $2 ~ /^[a-z_-]+\.(toml|yaml|py|mjs)[:,]?$/ {
     file = $2; sub(/[:,]$/, "", file)
     print "cat > " file " <<\"END\""
   }

@@ -15,6 +15,7 @@ if [ "$(cat "$tools/installed" 2>/dev/null)" != "$packages" ]; then
 fi
 "$tools/bin/pip" install --quiet --disable-pip-version-check "$here"
 cd "$here"
+"$tools/bin/python" generate.py --check
 "$tools/bin/ruff" check --no-cache .
 "$tools/bin/ruff" format --no-cache --check .
 "$tools/bin/mypy" --cache-dir=/dev/null
@@ -24,5 +25,6 @@ cd "$here"
 "$tools/bin/python" tests/test_protocol.py
 "$tools/bin/python" tests/test_sdk.py
 "$tools/bin/python" tests/test_agents.py
+ORCHESTRA_BINARY=$BINARY "$tools/bin/python" -B -m pytest -q -p no:cacheprovider tests/test_api.py
 "$tools/bin/python" tests/test_regions.py
 PATH="$tools/bin:$(dirname "$BINARY"):$PATH" "$here/../../../docs/run-blocks.sh" README.md

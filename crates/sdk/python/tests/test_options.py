@@ -104,9 +104,10 @@ class Options(unittest.TestCase):
         seen = []
 
         async def handler(task):
-            for name in ("plain", Part("other", raises=(KeyError,)), Part("kept", raises=(ValueError,))):
+            kept, declined = Part("kept", raises=(ValueError,)), Declined(status=402)
+            for part, *inner in (("plain",), (kept, task.run, "inner"), (kept,)):
                 try:
-                    await task.run(name, throw, Declined(status=402))
+                    await task.run(part, *inner, throw, declined)
                 except (ValueError, TaskFailed) as error:
                     seen.append((type(error), str(error)))
             await task.sleep(1)
@@ -160,6 +161,13 @@ class Options(unittest.TestCase):
 
             store = Store()
             self.assertEqual((finish(handler, store), "tool#2" in store.names), (1, by_name))
+
+    def test_an_old_node_is_asked_for_nothing_that_it_would_ignore(self):
+        async def both(task):
+            await asyncio.gather(task.signal("x"), task.signal("y"))
+
+        self.assertEqual(finish(both)["code"], "concurrent_waits")
+        self.assertEqual(finish(lambda task: task.ask("?"))["code"], "not_supported")
 
     def test_a_part_has_retries_of_its_own(self):
         def attempts(error, retry):

@@ -15,7 +15,7 @@ import urllib.error
 import urllib.request
 from pathlib import Path
 
-from orchestra import Client, Error, Session, Task, TaskFailed, Worker
+from orchestra import Client, Decision, Error, Session, Task, TaskFailed, Usage, Worker
 
 # Far longer than anything here takes.
 LIMIT = 60
@@ -184,14 +184,16 @@ class Tests(unittest.IsolatedAsyncioTestCase):
         cluster = await self.cluster(1)
         client = await self.client(cluster)
         await client.apply_workflow(SUITE["workflow"])
-        worker = Worker(*cluster.urls)
+        worker = Worker(*cluster.urls, concurrent_waits=True)
         calls: list[str] = []
 
         async def part(task: Task, op: dict) -> object:
             calls.append(op["run"])
             number = len(calls)
             if calls.count(op["run"]) <= op.get("fails", 0):
-                raise TaskFailed("as the case wants it", code="broken")
+                raise TaskFailed("as the case wants it", code="broken", data=op.get("data"))
+            if usage := dict(op.get("usage", {})):
+                task.report_usage(Usage(cost_usd=usage.pop("cost_microusd") / 1e6, **usage))
             await asyncio.sleep(op.get("takes", 0) / 1000)
             return await interpret(task, op["inside"]) if "inside" in op else op.get("returns", number)
 
@@ -206,6 +208,26 @@ class Tests(unittest.IsolatedAsyncioTestCase):
             results = await asyncio.gather(*map(branch, range(len(programs))))
             return [*results, await task.run("order", lambda: order) == order]
 
+        def wait(task: Task, op: dict):
+            timeout = op.get("timeout", 0) / 1000 or None
+            if "signal" in op:
+                return task.signal(op["signal"], timeout)
+            if "call" in op:
+                return task.call(queue="payments", input=op["call"], timeout=timeout)
+            if "ask" in op:
+                return task.ask(op["ask"], op["value"], timeout=timeout)
+            return task.sleep(op["sleep"] / 1000)
+
+        def plain(result: object) -> object:
+            return [result.decision, result.value, result.reason] if isinstance(result, Decision) else result
+
+        async def decide(session: str, prompt: str, decision: str, **rest: object) -> None:
+            while not (
+                found := [one async for one in client.inbox() if (one["session"], one["prompt"]) == (session, prompt)]
+            ):
+                await asyncio.sleep(0.02)
+            await (client.reject if decision == "reject" else client.approve)(session, found[0]["step"], **rest)
+
         async def interpret(task: Task, program: list) -> list[object]:
             results: list[object] = []
             for op in program:
@@ -218,16 +240,19 @@ class Tests(unittest.IsolatedAsyncioTestCase):
                         results.append(await branches(task, op["branches"]))
                     elif "renew" in op:
                         await task.renew(op["renew"])
-                    elif "signal" in op:
-                        results.append(await task.signal(op["signal"], op.get("timeout", 0) / 1000 or None))
+                    elif "any" in op:
+                        index, result = await task.wait_any(*(wait(task, one) for one in op["any"]))
+                        results.append([index, plain(result)])
+                    elif "sleep" in op:
+                        await wait(task, op)
                     else:
-                        await task.sleep(op["sleep"] / 1000)
+                        results.append(plain(await wait(task, op)))
                 except TimeoutError:
                     results.append(None)
                 except TaskFailed as failed:
                     if not op.get("catch"):
                         raise
-                    results.append(failed.code)
+                    results.append(failed.data if "data" in op else failed.code)
             return results
 
         @worker.task("payments")
@@ -240,10 +265,17 @@ class Tests(unittest.IsolatedAsyncioTestCase):
             session = await client.start("case", case["program"])
             for payload in case["signals"]:
                 await client.signal(session, "go", payload)
+            for decision in case.get("decisions", ()):
+                await asyncio.wait_for(decide(session, **decision), LIMIT)
             ended = await client.wait(session, LIMIT)
             if case.get("sorted"):
                 calls.sort()
             self.assertEqual((ended.output, calls), (case["output"], case["calls"]), case["name"])
+            used = [ended.details["usage"][name] for name in ("tokens_in", "tokens_out", "cost_microusd")]
+            wanted = [case.get("usage", {}).get(name, 0) for name in ("input_tokens", "output_tokens", "cost_microusd")]
+            self.assertEqual(used, wanted, case["name"])
+            children = [(await client.wait(child, LIMIT)).status for child in await client.children(session)]
+            self.assertEqual(sorted(children), case.get("children", []), case["name"])
 
     async def test_tasks_go_on_with_what_they_have_saved(self) -> None:
         cluster = await self.cluster(1)

@@ -9,7 +9,7 @@ import hashlib
 import inspect
 import sys
 import types
-from collections import Counter
+from collections import defaultdict
 from collections.abc import Callable, Iterator
 from contextvars import ContextVar
 from itertools import filterfalse, islice
@@ -30,8 +30,8 @@ class Branch:
 
     def __init__(self, id: str) -> None:
         self.id = id
-        self.children: Counter[str] = Counter()
-        self.calls: Counter[str] = Counter()
+        self.children: defaultdict[str, int] = defaultdict(int)
+        self.calls: defaultdict[str, int] = defaultdict(int)
 
 
 class Branches:

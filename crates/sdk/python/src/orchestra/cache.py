@@ -7,9 +7,8 @@ import copy
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass, field
-from typing import Any
 
-from .connection import message
+from . import wire
 from .failure import TaskFailed
 
 # Maximum memory for the results of all tasks. Those that were used longest ago give way.
@@ -25,10 +24,10 @@ class _Entry:
     task: str = ""
     """Id of the latest assignment, which alone may add to them."""
     mark: str = ""
-    results: list[Any] = field(default_factory=list)
+    results: list[wire.SavedResult] = field(default_factory=list)
     size: int = 0
 
-    def extend(self, results: Iterable[Any]) -> None:
+    def extend(self, results: Iterable[wire.SavedResult]) -> None:
         for result in results:
             self.results.append(result)
             self.size += _RESULT_BYTES + result.ByteSize()
@@ -44,7 +43,9 @@ class Cache:
         self._keys: dict[str, str] = {}
         self.size = 0
 
-    async def load(self, task: Any, fetch: Callable[[Any], Awaitable[Any]]) -> list[Any]:
+    async def load(
+        self, task: wire.Task, fetch: Callable[[wire.Fetch], Awaitable[wire.Fetched]]
+    ) -> list[wire.SavedResult]:
         """All saved results of a task. Raises `TaskFailed` if the node cannot read those that are missing."""
         if not task.HasField("journal"):
             return list(task.saved)
@@ -56,7 +57,7 @@ class Cache:
             while count > 0 and mark != entry.mark:
                 # With as many results or more, but another mark, the entry is of another history.
                 known = len(entry.results) if len(entry.results) < count else 0
-                fetched = await fetch(message("Fetch")(task=task.id, count=count, mark=mark, known=known))
+                fetched = await fetch(wire.Fetch(task=task.id, count=count, mark=mark, known=known))
                 if fetched.HasField("refused"):
                     refused = fetched.refused
                     raise TaskFailed(refused.message, code=refused.code, permanent=refused.permanent)
@@ -71,7 +72,7 @@ class Cache:
         self._put(task.journal.key, entry)
         return list(entry.results)
 
-    def append(self, save: Any, journal: Any) -> None:
+    def append(self, save: wire.Save, journal: wire.Journal) -> None:
         """Adds results that the cluster has saved, if those before them are here."""
         entry = self._take(journal.key)
         if save.after == 0:

@@ -3,28 +3,42 @@
 from __future__ import annotations
 
 import asyncio
+import json
+import logging
+import math
 import random
 import time
-from collections.abc import Awaitable, Callable
-from typing import Any
+from collections.abc import AsyncGenerator, Awaitable, Callable
+from typing import Any, TypeVar
 
 import grpc
 import grpc.aio
 
-from .connection import Connector, Error, check_process, check_urls, close, message
+from . import wire
+from .connection import Connector, Error, bind, check_process, check_urls, close, message
+from .errors import NotSupported
+from .messages import encode, to_fields
 from .nearest import NearestKey, header
+from .starter import Request, Starter, rpc_error
 from .values import from_json
 
-_SERVICE = "/orchestra.v1.SessionService/"
+_T = TypeVar("_T")
+
+_log = logging.getLogger("orchestra")
+
 # How long a request is repeated while no node takes it, in seconds: longer than any election or takeover.
 RETRY_TIMEOUT = 20.0
 # A large request gets a second more for this many bytes.
 _BYTES_PER_SECOND_MIN = 1 << 20
 PAUSE_MIN, _PAUSE_MAX = 0.05, 1.0
+# No attempt to connect takes longer than this, in seconds.
+CONNECTED_AFTER = 5.0
+_PAGE_LEN = 100
+_RETRYABLE_HTTP = (421, 429, 503, 507)
 _RETRYABLE = (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.RESOURCE_EXHAUSTED, grpc.StatusCode.DEADLINE_EXCEEDED)
 
 
-class OldRelease(Error):
+class OldRelease(NotSupported):
     """The nodes run a release that lacks a feature."""
 
 
@@ -36,8 +50,32 @@ def is_unknown_method(error: grpc.aio.AioRpcError) -> bool:
     return bool(error.code() == grpc.StatusCode.UNIMPLEMENTED)
 
 
-def _timeout(request: Any) -> float:
+def _was_cut_off(error: grpc.aio.AioRpcError, began: float) -> bool:
+    """Whether a node had taken a long request, and was lost meanwhile."""
+    is_lost = error.code() == grpc.StatusCode.UNAVAILABLE and not header("orchestra-code", error.trailing_metadata())
+    return is_lost and time.monotonic() - began > CONNECTED_AFTER
+
+
+def _timeout(request: wire.Message) -> float:
     return RETRY_TIMEOUT + float(request.ByteSize()) / _BYTES_PER_SECOND_MIN
+
+
+class _Link:
+    """The channel of one event loop to one node."""
+
+    def __init__(self, connector: Connector, url: str) -> None:
+        self._channel = connector.open(url)
+        self._methods: dict[str, Any] = {}
+        self.starter = Starter(self._channel, connector.metadata)
+
+    def method(self, name: str) -> Any:
+        if name not in self._methods:
+            self._methods[name] = bind(self._channel, name)
+        return self._methods[name]
+
+    async def close(self) -> None:
+        await self.starter.close()
+        await close(self._channel)
 
 
 class Caller:
@@ -49,7 +87,7 @@ class Caller:
         self._connector = Connector(token, ca, region)
         self._urls = check_urls(urls)
         # Opened when they are needed, because they belong to the loop that runs then.
-        self._channels: dict[tuple[asyncio.AbstractEventLoop, str], grpc.aio.Channel] = {}
+        self._links: dict[tuple[asyncio.AbstractEventLoop, str], _Link] = {}
         self._current = 0
         # The region that a router has last named as the nearest.
         self._nearest = ""
@@ -58,34 +96,52 @@ class Caller:
 
     async def close(self) -> None:
         """Closes all connections."""
-        while self._channels:
-            (loop, _), channel = self._channels.popitem()
+        while self._links:
+            (loop, _), link = self._links.popitem()
             if loop.is_running() and loop is not asyncio.get_running_loop():
-                asyncio.run_coroutine_threadsafe(close(channel), loop)
+                asyncio.run_coroutine_threadsafe(link.close(), loop)
             else:
-                await close(channel)
+                await link.close()
 
-    async def _start(self, request: Any, key: str | NearestKey, feature: str) -> str:
+    async def _start(
+        self, request: wire.StartSessionRequest, key: str | NearestKey, feature: str
+    ) -> wire.StartSessionResponse:
         """Repeats a start as `_call` would, and follows routers to the nearest region."""
-        timeout = _timeout(request)
-        pause, until = PAUSE_MIN, time.monotonic() + timeout
+        timeout = _timeout(request) + request.wait_ms / 1000
+        pause, until = PAUSE_MIN, 0.0 if request.wait_ms else time.monotonic() + timeout
         while True:
-            node = self._current
+            began, node = time.monotonic(), self._current
             request.idempotency_key = str(key)
             try:
                 await self._check_release(node, feature)
-                method = await self._method(node, "StartSession", "StartSessionResponse")
-                call = method(request, metadata=self._connector.metadata, timeout=timeout)
-                started = await call
-                self._learn_nearest(await call.initial_metadata(), await call.trailing_metadata())
-                return str(started.id)
+                return await self._start_or_wait(node, "StartSession", request, timeout)
             except grpc.aio.AioRpcError as error:
                 nearest = self._learn_nearest(error.initial_metadata(), error.trailing_metadata())
                 code = header("orchestra-code", error.trailing_metadata())
                 if isinstance(key, NearestKey) and key.redirect(code, nearest):
                     continue
+                if not until or (request.wait_ms and _was_cut_off(error, began)):
+                    until = time.monotonic() + _timeout(request)
                 pause = await self._retry(error, pause, until)
                 self._leave(node)
+
+    async def _wait_once(self, session: str, seconds: float) -> wire.StartSessionResponse:
+        """Waits for the end of a session, but no longer than this. Raises `OldRelease` if the nodes cannot."""
+        request = wire.WaitSessionRequest(id=session, wait_ms=math.ceil(seconds * 1000))
+
+        def attempt(node: int) -> Awaitable[wire.StartSessionResponse]:
+            return self._start_or_wait(node, "WaitSession", request, RETRY_TIMEOUT + seconds)
+
+        return await self._repeat(attempt, None, "waiting in one call")
+
+    async def _start_or_wait(self, node: int, name: str, request: Request, timeout: float) -> wire.StartSessionResponse:
+        link = await self._link(node)
+        if (response := await link.starter.ask(request, timeout)) is not None:
+            return response
+        call = link.method(name)(request, metadata=self._connector.metadata, timeout=timeout)
+        called: wire.StartSessionResponse = await call
+        self._learn_nearest(await call.initial_metadata(), await call.trailing_metadata())
+        return called
 
     def _learn_nearest(self, *metadata: Any) -> str:
         """Remembers and returns the region that a response names as the nearest. Only routers name one."""
@@ -96,22 +152,56 @@ class Caller:
     async def _call(self, name: str, /, *, feature: str = "", **fields: Any) -> Any:
         """Calls a method. Every request that changes something has a key, so a repetition has no further effect.
         `feature` names what the request has that release 0.3 lacks, if anything."""
-        response = "Session" if name == "GetSession" else f"{name}Response"
         request = message(f"{name}Request")(**fields)
-        timeout = _timeout(request)
+        timeout = _timeout(request) + fields.get("wait_ms", 0) / 1000
 
         async def attempt(node: int) -> Any:
             await self._check_release(node, feature, fields.get("id", ""))
-            method = await self._method(node, name, response)
+            method = await self._method(node, name)
             return await method(request, metadata=self._connector.metadata, timeout=timeout)
 
         return await self._repeat(attempt, timeout)
+
+    async def _ask(self, name: str, /, **values: Any) -> Any:
+        """Calls a method with values as `types` has them."""
+        return await self._call(name, **await to_fields(f"{name}Request", values))
+
+    async def _pages(self, name: str, /, **fields: Any) -> AsyncGenerator[Any, None]:
+        cursor = ""
+        while True:
+            page = await self._call(name, limit=_PAGE_LEN, cursor=cursor, **fields)
+            if missing := getattr(page, "missing_regions", None):
+                _log.warning("the list lacks the regions %s, which take no requests", ", ".join(missing))
+            yield page
+            if not (cursor := page.next_cursor):
+                return
+
+    async def _call_http(self, verb: str, path: str, body: object, key: str) -> Any:
+        body_json = "" if body is None else await encode(body, "the body")
+        request = wire.CallHttpRequest(method=verb, path=path, body_json=body_json, idempotency_key=key)
+
+        async def attempt(node: int) -> str:
+            method = await self._method(node, "CallHttp")
+            response: wire.CallHttpResponse = await method(
+                request, metadata=self._connector.metadata, timeout=_timeout(request)
+            )
+            if response.status < 400:
+                return response.body_json
+            problem = json.loads(response.body_json or "{}")
+            status = grpc.StatusCode.UNAVAILABLE if response.status in _RETRYABLE_HTTP else grpc.StatusCode.UNKNOWN
+            trailers = (
+                ("orchestra-code", problem.get("code", "unknown")),
+                ("retry-after", str(response.retry_after_ms / 1000)),
+            )
+            raise rpc_error(status, problem.get("detail", f"HTTP status {response.status}"), *trailers)
+
+        return await from_json(await self._repeat(attempt, _timeout(request), f"{verb} {path}") or "null")
 
     async def _read_value(self, session: str, url: str) -> Any:
         """Reads a value that a response has left out."""
 
         async def attempt(node: int) -> bytes:
-            method = await self._method(node, "ReadValue", "ReadValueResponse", streams=True)
+            method = await self._method(node, "ReadValue")
             stream = method(message("ReadValueRequest")(id=session, url=url), metadata=self._connector.metadata)
             try:
                 return b"".join([piece.data async for piece in stream])
@@ -120,17 +210,18 @@ class Caller:
 
         return await from_json(await self._repeat(attempt, None, "reading a large value"))
 
-    async def _repeat(self, attempt: Callable[[int], Awaitable[Any]], timeout: float | None, feature: str = "") -> Any:
+    async def _repeat(self, attempt: Callable[[int], Awaitable[_T]], timeout: float | None, feature: str = "") -> _T:
         """Makes attempts at one node after the other. Without `timeout`, the time counts from the first failure.
         `feature` names a method that only some nodes have during an upgrade."""
         pause, until = PAUSE_MIN, timeout and time.monotonic() + timeout
         asked, has_met_old = set(), False
         while True:
-            node = self._current
+            began, node = time.monotonic(), self._current
             try:
                 return await attempt(node)
             except grpc.aio.AioRpcError as error:
-                until = until or time.monotonic() + RETRY_TIMEOUT
+                if not until or (timeout is None and _was_cut_off(error, began)):
+                    until = time.monotonic() + RETRY_TIMEOUT
                 asked.add(self._url(node))
                 if feature and is_unknown_method(error):
                     has_met_old = True
@@ -145,7 +236,7 @@ class Caller:
         Nodes do not name their release over gRPC, so this asks for a method that came with 0.4."""
         if not feature or self._url(node) in self._upgraded:
             return
-        method = await self._method(node, "ListSessionCalls", "ListSessionCallsResponse")
+        method = await self._method(node, "ListSessionCalls")
         request = message("ListSessionCallsRequest")(id=session, limit=1)
         try:
             await method(request, metadata=self._connector.metadata, timeout=RETRY_TIMEOUT)
@@ -159,22 +250,20 @@ class Caller:
     def _url(self, node: int) -> str:
         return self._urls[node % len(self._urls)]
 
-    async def _method(self, node: int, name: str, response: str, streams: bool = False) -> Any:
+    async def _method(self, node: int, name: str) -> Any:
+        return (await self._link(node)).method(name)
+
+    async def _link(self, node: int) -> _Link:
         check_process()
         key = (asyncio.get_running_loop(), self._url(node))
-        channel = self._channels.get(key)
-        if channel is None:
-            channel = self._channels[key] = self._connector.open(key[1])
+        link = self._links.get(key)
+        if link is None:
+            link = self._links[key] = _Link(self._connector, key[1])
             # Code that calls `asyncio.run` for each request leaves a channel behind every time.
-            for other in list(self._channels):
-                if other[0].is_closed() and (left := self._channels.pop(other, None)):
-                    await close(left)
-        kind = channel.unary_stream if streams else channel.unary_unary
-        return kind(
-            _SERVICE + name,
-            request_serializer=lambda request: request.SerializeToString(),
-            response_deserializer=message(response).FromString,
-        )
+            for other in list(self._links):
+                if other[0].is_closed() and (left := self._links.pop(other, None)):
+                    await left.close()
+        return link
 
     def _leave(self, node: int) -> None:
         """Asks another node from now on, unless another call has seen to that."""

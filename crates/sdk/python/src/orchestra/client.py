@@ -4,47 +4,47 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 import sys
 import time
 import uuid
-from collections.abc import AsyncGenerator, Collection
+from collections.abc import AsyncGenerator, Awaitable, Collection, Iterable
 from types import TracebackType
-from typing import Any, TextIO
+from typing import TYPE_CHECKING, Any, TextIO, TypeVar
+from urllib.parse import quote
 
 import grpc
 import grpc.aio
 
-from .caller import PAUSE_MIN, RETRY_TIMEOUT, Caller, OldRelease, is_unknown_method, old_release
+from . import http_types, types, wire
+from .caller import CONNECTED_AFTER, PAUSE_MIN, RETRY_TIMEOUT, OldRelease, is_unknown_method, old_release
+from .catalog import Catalog
 from .connection import Error, message
+from .durations import Duration, to_seconds
+from .handle import SessionHandle
+from .messages import build, encode, from_message
+from .models import Returned
 from .nearest import NearestKey
-from .sessions import Budget, budget_fields, limit_fields
+from .sessions import ENDED, Budget, SessionFailed, limit_fields, read_session
 from .sessions import Event as Event
 from .sessions import Session as Session
+from .starter import rpc_error
+from .starts import Start, StartOptions, new_feature, start_request
 from .stream import Printer, StreamItem
-from .values import NotJson, TooLarge, from_json, to_json
+from .values import from_json
 
-# No attempt to connect takes longer than this, in seconds.
-_CONNECTED_AFTER = 5.0
-_PAGE_LEN = 500
+if TYPE_CHECKING:
+    from typing_extensions import Unpack
+
+_T = TypeVar("_T")
+
+_STARTS_AT_ONCE = 256
 # An event has its value in one of these fields.
 _VALUE_FIELDS = ("input", "output", "payload", "value")
 _ITEM_FIELDS = frozenset(StreamItem.__dataclass_fields__)
 
 
-class _Unsendable(Error, TypeError, ValueError):
-    """A value would not arrive as it is. Callers may expect the errors of `json.dumps`, or those of the cluster."""
-
-
-async def _encode(value: Any, what: str) -> str:
-    try:
-        return await to_json(value)
-    except NotJson as error:
-        raise _Unsendable(error.code, f"{what} is not JSON: {error}") from None
-    except TooLarge as error:
-        raise Error("too_large", f"{what} {error}") from None
-
-
-class Client(Caller):
+class Client(Catalog):
     """Starts sessions, reads them, and sends them signals and decisions.
 
     `urls` are gRPC URLs of nodes, also of a standby cluster. While one does not respond, the next is asked, for up to
@@ -55,6 +55,9 @@ class Client(Caller):
     a session's `lock` or `key` decides, and one that has neither starts in the nearest region that takes requests.
     """
 
+    # How long a node may hold one request that waits for the end of a session.
+    _wait_seconds_max = 30.0
+
     async def __aenter__(self) -> Client:
         return self
 
@@ -63,37 +66,20 @@ class Client(Caller):
     ) -> None:
         await self.close()
 
-    async def start(
-        self,
-        workflow: str = "",
-        input: Any = None,
-        *,
-        queue: str = "",
-        key: str | None = None,
-        labels: dict[str, str] | None = None,
-        lock: str = "",
-        lock_limit: int = 1,
-        lock_hold: float = 0,
-        if_locked: str = "",
-        priority: str = "normal",
-        fairness_key: str = "",
-        fairness_weight: int = 0,
-        delay: float = 0,
-        durability: str = "",
-        budget: Budget | None = None,
-    ) -> str:
+    async def start(self, workflow: str = "", input: object = None, **options: Unpack[StartOptions]) -> str:
         """Starts a session of a workflow, and returns its id. With `queue` instead of a workflow, the session is a
-        single task for the workers of that queue, and their result is its output.
+        single task for the workers of that queue, and their result is its output. With `source`, it runs the
+        workflow with that text.
 
         Equal starts with the same `key` are one session, for as long as the cluster remembers it: by default until 7
         days after its end. Without a key, only the client's own repetitions are recognized, and a router starts the
         session in the nearest region.
 
         Sessions with the same `lock` run one at a time, or as many at once as `lock_limit` says. Each holds the lock
-        for at least `lock_hold` seconds, so no more of them begin within any such time. `priority` decides who goes
+        for at least `lock_hold`, so no more of them begin within any such time. `priority` decides who goes
         first among those that wait for a lock or a worker: highest, high, normal, low or lowest. While tasks wait for a
         worker, those of sessions with different `fairness_key` take turns, whatever their priority. The session begins
-        after `delay` seconds. `durability` is `local` or `geo`, and by default what the workflow says.
+        after `delay`, or `at` a time. `durability` is `local` or `geo`, and by default what the workflow says.
 
         `if_locked` is `wait` by default, or `refuse`, `replace` (cancels the previous such session) or `replace_queued`
         (only if that has not begun; with `delay`, this debounces).
@@ -102,25 +88,96 @@ class Client(Caller):
 
         `budget` limits what the session and its descendants may use, and says what happens then.
         """
-        request = message("StartSessionRequest")(
-            workflow=workflow,
-            queue=queue,
-            input_json=await _encode(input, "the input"),
-            labels=labels or {},
-            lock_key=lock,
-            lock_limit=lock_limit if lock else 0,
-            lock_hold_ms=round(lock_hold * 1000),
-            if_locked=if_locked,
-            priority=priority,
-            fairness_key=fairness_key,
-            fairness_weight=fairness_weight,
-            delay_ms=round(delay * 1000),
-            durability=durability,
-            budget=budget and budget_fields(budget),
-        )
-        asks = budget is not None and (budget.on_exceeded or budget.decide_within)
-        feature = "a budget with `on_exceeded` or `decide_within`" if asks else ""
-        return await self._start(request, key or NearestKey(self._nearest), feature)
+        return (await self._begin(workflow, input, options)).id
+
+    async def _begin(
+        self, workflow: str, input: object, options: StartOptions, wait: float = 0
+    ) -> wire.StartSessionResponse:
+        request = await start_request(workflow, input, options)
+        request.wait_ms = math.ceil(wait * 1000)
+        return await self._start(request, options.get("key") or NearestKey(self._nearest), new_feature(options))
+
+    async def submit(self, workflow: str = "", input: object = None, **options: Unpack[StartOptions]) -> SessionHandle:
+        """Like :meth:`start`, but returns a handle."""
+        return self.session(await self.start(workflow, input, **options))
+
+    def session(self, id: str) -> SessionHandle:
+        """The handle of a session. This makes no request."""
+        return SessionHandle(self, id)
+
+    async def start_many(self, starts: Iterable[Start]) -> list[str | Error]:
+        """Starts any number of sessions. Returns for each its id, or why it has not started."""
+        results: dict[int, str | Error] = {}
+        left = enumerate(starts)
+
+        async def start_next() -> None:
+            for index, start in left:
+                try:
+                    results[index] = await self.start(start.workflow, start.input, **start.options)
+                except Error as error:
+                    results[index] = error
+
+        starting = [asyncio.create_task(start_next()) for _ in range(_STARTS_AT_ONCE)]
+        try:
+            await asyncio.gather(*starting)
+        finally:
+            for task in starting:
+                task.cancel()
+        return [results[index] for index in range(len(results))]
+
+    async def run(
+        self,
+        workflow: str = "",
+        input: object = None,
+        *,
+        returns: type[Returned] | None = None,
+        timeout: Duration | None = None,
+        **options: Unpack[StartOptions],
+    ) -> Returned:
+        """:meth:`start` and :meth:`result` in one request. `timeout` does not interrupt the start itself."""
+        deadline = _deadline(timeout)
+        started = await self._begin(workflow, input, options, self._wait_seconds(deadline))
+        if started.status not in ENDED:
+            started = await _until(deadline, self._await_end(started.id), started.id, timeout)
+        return await self._output(started, returns)
+
+    async def result(
+        self, session: str, *, returns: type[Returned] | None = None, timeout: Duration | None = None
+    ) -> Returned:
+        """Waits for the output of a session, and with `returns` builds that type from it.
+
+        Raises :class:`SessionFailed` if it fails or is canceled, and `TimeoutError` after `timeout`, while it goes on.
+        """
+        return await self._output(await _until(_deadline(timeout), self._await_end(session), session, timeout), returns)
+
+    def _wait_seconds(self, deadline: float) -> float:
+        return min(max(deadline - time.monotonic(), 0.001), self._wait_seconds_max)
+
+    async def _await_end(self, session: str) -> wire.StartSessionResponse:
+        try:
+            while (ended := await self._wait_once(session, self._wait_seconds_max)).status not in ENDED:
+                pass
+            return ended
+        except OldRelease:
+            while not (found := await self.get(session, large_values=False)).has_ended:
+                async for _ in self.events(session, after=found.details["events"] - 1, large_values=False):
+                    pass
+            return wire.StartSessionResponse(id=session, status=found.status)
+
+    async def _output(self, ended: wire.StartSessionResponse, returns: type[Returned] | None) -> Returned:
+        if ended.HasField("error"):
+            raise SessionFailed(ended.error.code, ended.error.message, ended.id, ended.status)
+        if ended.status == "completed" and ended.output_json:
+            output = await from_json(ended.output_json)
+        else:
+            found = await self.get(ended.id, large_values=False)
+            if ended.status != "completed":
+                code, text = (found.error["code"], found.error["message"]) if found.error else (ended.status, "")
+                raise SessionFailed(code, text, ended.id, ended.status)
+            url = found.details.get("output_url")
+            output = await self._read_value(ended.id, url) if url else found.output
+        built: Returned = build(returns, output, f"the output of session {ended.id}")
+        return built
 
     async def get(self, session: str, *, stale: bool = False, large_values: bool = True) -> Session:
         """Reads a session. With `stale`, from any node that has it, even if that lags behind.
@@ -128,33 +185,44 @@ class Client(Caller):
         An input or output of more than a megabyte takes a further request, which is never stale. To poll a session,
         turn `large_values` off: they are then `None`.
         """
-        found = await self._call("GetSession", id=session, stale=stale)
-        details = await from_json(found.json)
-        read = Session(found.id, found.status, details.get("output"), details.get("error"), details)
+        read = await read_session(await self._call("GetSession", id=session, stale=stale))
         return await self._with_values(read) if large_values else read
 
     async def _with_values(self, found: Session) -> Session:
+        details: Any = found.details
         for name in ("input", "output"):
-            if url := found.details.get(f"{name}_url"):
+            if url := details.get(f"{name}_url"):
                 # Release 0.3 serves an output of more than 8 MiB only over HTTP.
                 with contextlib.suppress(OldRelease):
-                    found.details[name] = await self._read_value(found.id, url)
-                    del found.details[f"{name}_url"]
+                    details[name] = await self._read_value(found.id, url)
+                    del details[f"{name}_url"]
         return Session(found.id, found.status, found.details.get("output"), found.error, found.details)
 
-    async def wait(self, session: str, timeout: float | None = None) -> Session:
-        """Waits until a session has ended. Raises `TimeoutError` after `timeout` seconds."""
-        try:
-            return await asyncio.wait_for(self._wait(session), timeout)
-        except asyncio.TimeoutError:
-            # Another class before Python 3.11.
-            raise TimeoutError(f"session {session} has not ended within {timeout} s") from None
+    async def wait(self, session: str, timeout: Duration | None = None) -> Session:
+        """Waits until a session has ended. Raises `TimeoutError` after `timeout`."""
 
-    async def _wait(self, session: str) -> Session:
-        while not (found := await self.get(session, large_values=False)).has_ended:
-            async for _ in self.events(session, after=found.details["events"] - 1, large_values=False):
-                pass
-        return await self._with_values(found)
+        async def read_end() -> Session:
+            while True:
+                await self._await_end(session)
+                # Somebody may have retried it meanwhile.
+                if (found := await self.get(session)).has_ended:
+                    return found
+
+        return await _until(_deadline(timeout), read_end(), session, timeout)
+
+    async def describe(self, session: str) -> http_types.Description:
+        """Why a session is not progressing: what each active or waiting step waits for, and its last error."""
+        description: http_types.Description = await from_json((await self._call("DescribeSession", id=session)).json)
+        return description
+
+    async def audit(self, session: str) -> types.AuditSessionResponse:
+        """Verifies the hash chain over the events of a session."""
+        return from_message(types.AuditSessionResponse, await self._call("AuditSession", id=session))
+
+    async def fork(self, session: str, *, at: int | None = None, key: str | None = None) -> SessionHandle:
+        """Starts a session with the history of another one, up to the event with the number `at` or else all of it."""
+        forked = await self.request("POST", f"/v1/sessions/{quote(session, '')}/fork", {"at": at}, key=key)
+        return self.session(forked["id"])
 
     async def events(self, session: str, *, after: int = -1, large_values: bool = True) -> AsyncGenerator[Event, None]:
         """The events of a session behind the number `after`, as they happen, until the session ends.
@@ -168,7 +236,7 @@ class Client(Caller):
         pause, until = PAUSE_MIN, time.monotonic() + RETRY_TIMEOUT
         while True:
             began, node = time.monotonic(), self._current
-            stream = (await self._method(node, "StreamEvents", "Event", streams=True))(
+            stream = (await self._method(node, "StreamEvents"))(
                 message("StreamEventsRequest")(id=session, from_seq=after + 1, follow=True),
                 metadata=self._connector.metadata + ([("orchestra-after-hash", after_hash)] if after_hash else []),
             )
@@ -197,7 +265,7 @@ class Client(Caller):
                 self._leave(node)
                 await asyncio.sleep(pause)
             except grpc.aio.AioRpcError as error:
-                if time.monotonic() - began > _CONNECTED_AFTER:
+                if time.monotonic() - began > CONNECTED_AFTER:
                     # It was open, however long ago the last event was.
                     pause, until = PAUSE_MIN, time.monotonic() + RETRY_TIMEOUT
                 pause = await self._retry(error, pause, until)
@@ -216,7 +284,7 @@ class Client(Caller):
         old: set[str] = set()
         while True:
             began, node = time.monotonic(), self._current
-            method = await self._method(node, "StreamSession", "StreamItem", streams=True)
+            method = await self._method(node, "StreamSession")
             items = method(message("StreamSessionRequest")(id=session, after=after), metadata=self._connector.metadata)
             try:
                 async for item in items:
@@ -229,13 +297,12 @@ class Client(Caller):
                 # The stream is empty after the id of `ended`.
                 if given and after == given and (await self.get(session, large_values=False)).has_ended:
                     return
-                empty = grpc.aio.Metadata()
-                error = grpc.aio.AioRpcError(grpc.StatusCode.UNAVAILABLE, empty, empty, "the stream was closed early")
+                error = rpc_error(grpc.StatusCode.UNAVAILABLE, "the stream was closed early")
             except grpc.aio.AioRpcError as broken:
                 error = broken
             finally:
                 items.cancel()
-            if time.monotonic() - began > _CONNECTED_AFTER:
+            if time.monotonic() - began > CONNECTED_AFTER:
                 # It was open, however long ago the last item was.
                 pause, until, old = PAUSE_MIN, time.monotonic() + RETRY_TIMEOUT, set()
             if is_unknown_method(error):
@@ -259,13 +326,13 @@ class Client(Caller):
         finally:
             printer.end_line()
 
-    async def calls(self, session: str, *, full: bool = False) -> AsyncGenerator[dict[str, Any], None]:
+    async def calls(self, session: str, *, full: bool = False) -> AsyncGenerator[http_types.ModelCall, None]:
         """What the models of a session have been asked so far, and what they answered, as in the HTTP API. Texts and
         files above 16 KiB are shortened, unless `full` is set."""
         request = message("ListSessionCallsRequest")(id=session, full=full)
 
         async def attempt(node: int) -> Any:
-            method = await self._method(node, "ListSessionCalls", "ListSessionCallsResponse")
+            method = await self._method(node, "ListSessionCalls")
             # A whole call may be of any size, so no time limit would suit it.
             return await method(request, metadata=self._connector.metadata, timeout=None if full else RETRY_TIMEOUT)
 
@@ -282,37 +349,37 @@ class Client(Caller):
         # Release 0.3 has no children, and would list all sessions instead.
         if not (await self.get(session, large_values=False)).children:
             return []
-        children, cursor = [], ""
-        while True:
-            page = await self._call("ListSessions", parent=session, limit=_PAGE_LEN, cursor=cursor)
-            children += [child.id for child in page.sessions]
-            if not (cursor := page.next_cursor):
-                return children
+        return [child.id async for page in self._pages("ListSessions", parent=session) for child in page.sessions]
 
-    async def signal(self, session: str, name: str, payload: Any = None) -> None:
+    async def signal(self, session: str, name: str, payload: object = None) -> None:
         """Sends a session a named value."""
         await self._call(
             "SignalSession",
             id=session,
             name=name,
-            payload_json=await _encode(payload, "the payload"),
+            payload_json=await encode(payload, "the payload"),
             idempotency_key=uuid.uuid4().hex,
         )
 
-    async def approve(self, session: str, step: str = "", *, value: Any = None, reason: str = "") -> None:
-        """Approves a step, with another value if one is given. `step` may be empty if only one waits."""
+    async def approve(
+        self, session: str, step: str = "", *, value: object = None, reason: str = "", digest: str = ""
+    ) -> None:
+        """Approves a step or a question, with another value if one is given. `step` may be empty if only one waits.
+
+        With the `digest` from the inbox, the decision applies only to the value that was shown there.
+        """
         decision = {"decision": "approve"}
         if value is not None:
-            decision = {"decision": "edit", "value_json": await _encode(value, "the value")}
-        await self._decide(session, step, reason, **decision)
+            decision = {"decision": "edit", "value_json": await encode(value, "the value")}
+        await self._decide(session, step, reason, digest, **decision)
 
-    async def reject(self, session: str, step: str = "", *, reason: str = "") -> None:
+    async def reject(self, session: str, step: str = "", *, reason: str = "", digest: str = "") -> None:
         """Rejects a step that waits for an approval. `step` may be empty if only one waits."""
-        await self._decide(session, step, reason, decision="reject")
+        await self._decide(session, step, reason, digest, decision="reject")
 
-    async def _decide(self, session: str, step: str, reason: str, **decision: str) -> None:
-        key = uuid.uuid4().hex
-        await self._call("ApproveStep", id=session, step=step, reason=reason, idempotency_key=key, **decision)
+    async def _decide(self, session: str, step: str, reason: str, digest: str, **decision: str) -> None:
+        fields = {"reason": reason, "digest": digest, "idempotency_key": uuid.uuid4().hex, **decision}
+        await self._call("ApproveStep", feature="a digest" if digest else "", id=session, step=step, **fields)
 
     async def cancel(self, session: str, reason: str = "") -> None:
         """Cancels a session."""
@@ -326,7 +393,7 @@ class Client(Caller):
         iterations: int = 0,
         tokens: int = 0,
         cost_usd: float = 0,
-        duration: float = 0,
+        duration: Duration = 0,
         pause: int = 0,
     ) -> None:
         """Adds these amounts to the limits of a paused session, and lets it go on. To refuse, cancel the session.
@@ -362,6 +429,16 @@ class Client(Caller):
             if error.code != "not_found":
                 raise
 
-    async def apply_workflow(self, source: str) -> int:
-        """Stores a workflow under the name in its source, and returns its version."""
-        return int((await self._call("ApplyWorkflow", source=source)).version)
+
+def _deadline(timeout: Duration | None) -> float:
+    return math.inf if timeout is None else time.monotonic() + to_seconds(timeout)
+
+
+async def _until(deadline: float, end: Awaitable[_T], session: str, timeout: Duration | None) -> _T:
+    if timeout is None:
+        return await end
+    try:
+        return await asyncio.wait_for(end, deadline - time.monotonic())
+    except asyncio.TimeoutError:
+        # Another class before Python 3.11.
+        raise TimeoutError(f"session {session} has not ended within {to_seconds(timeout)} s") from None

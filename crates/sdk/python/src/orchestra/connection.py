@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import functools
 import os
 import ssl
 import weakref
 from importlib import resources
 from pathlib import Path
-from typing import Any
+from typing import Any, ClassVar
 from urllib.parse import urlsplit
 
 import grpc
@@ -61,12 +62,26 @@ async def close(channel: grpc.aio.Channel) -> None:
 class Error(Exception):
     """The cluster refused a request, or could not be reached.
 
-    `code` is stable, such as `not_found`; the HTTP API documents the codes.
+    `code` is stable, such as `not_found`. For each code of the API, `orchestra.errors` has a subclass.
     """
+
+    code: str
+    _by_code: ClassVar[dict[str, type[Error]]] = {}
+
+    def __init_subclass__(cls) -> None:
+        if cls.__module__ == f"{__package__}.errors":
+            cls._by_code[cls.code] = cls
+
+    def __new__(cls, *args: Any, **kwargs: Any) -> Any:
+        """Like `OSError`, this chooses the subclass by the code."""
+        return super().__new__(cls._by_code.get(args[0], cls) if cls is Error and args else cls, *args)
 
     def __init__(self, code: str, message: str) -> None:
         super().__init__(message)
         self.code = code
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return Error.__new__, (type(self), *self.args), vars(self)
 
 
 def _load() -> descriptor_pool.DescriptorPool:
@@ -81,6 +96,24 @@ def _load() -> descriptor_pool.DescriptorPool:
 _POOL = _load()
 
 
+_METHODS = {
+    method.name: method
+    for service in ("SessionService", "MemoryService", "ScheduleService")
+    for method in _POOL.FindServiceByName(f"orchestra.v1.{service}").methods
+}
+
+
+def bind(channel: grpc.aio.Channel, name: str) -> Any:
+    """What calls a method of the API that takes a single request."""
+    method = _METHODS[name]
+    return (channel.unary_stream if method.server_streaming else channel.unary_unary)(
+        f"/{method.containing_service.full_name}/{name}",
+        request_serializer=lambda request: request.SerializeToString(),
+        response_deserializer=message(method.output_type.name).FromString,
+    )
+
+
+@functools.cache
 def message(name: str) -> Any:
     """The class of a message of the API."""
     return message_factory.GetMessageClass(_POOL.FindMessageTypeByName(f"orchestra.v1.{name}"))

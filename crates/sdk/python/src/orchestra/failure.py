@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from .models import Mismatch, load
-from .values import NotJson, TooLarge, to_json
+from .values import SMALL_BYTES_MAX, NotJson, TooLarge, small_json, to_json
 
 # The cluster keeps no more of a failure.
 _CODE_BYTES_MAX = 128
@@ -19,6 +19,7 @@ _CAUSE_BYTES_MAX = 400
 _CAUSES_MAX = 8
 # Divides a stored message into what the handler sees, and what is only for people.
 _DETAILS = "\n\nDetails:\n"
+_CLASS = "Class: "
 _PACKAGE = Path(__file__).parent
 
 _E = TypeVar("_E", bound=BaseException)
@@ -28,18 +29,24 @@ class TaskFailed(Exception):
     """Raise this in a handler to fail the attempt with a code of your own.
 
     The step's `retry` decides about the next attempt, unless the failure is `permanent`. By default it is permanent
-    only if it is raised `from` a permanent one.
+    only if it is raised `from` a permanent one. `data` is JSON of at most 64 KiB, for the handler that catches the
+    failure of a part.
     """
 
     # Defaults for subclasses that do not call `__init__`.
     code = "failed"
     permanent = False
+    data: Any = None
     _is_decided = False
     # Causes and traceback of a failed part, which may have run in another process.
     _details = ""
 
-    def __init__(self, message: str, *, code: str = "failed", permanent: bool | None = None) -> None:
+    def __init__(self, message: str, *, code: str = "failed", permanent: bool | None = None, data: Any = None) -> None:
         super().__init__(message)
+        if data is not None:
+            if not small_json(data):
+                raise ValueError(f"data: expected JSON of at most {SMALL_BYTES_MAX} bytes, got {data!r:.200}")
+            self.data = data
         self.code = code
         self.permanent = bool(permanent)
         self._is_decided = permanent is not None
@@ -61,11 +68,13 @@ def failure(code: str, message: str, permanent: bool) -> dict[str, Any]:
     return {"failure": {"code": code, "message": message, "permanent": bool(permanent)}}
 
 
-def describe(error: BaseException, code: str = "exception", handled: BaseException | None = None) -> dict[str, Any]:
+def describe(
+    error: BaseException, code: str = "exception", handled: BaseException | None = None, names_class: bool = False
+) -> dict[str, Any]:
     """The field `failure` for an exception, with its causes and traceback.
 
     `code` applies unless a `TaskFailed` has a say. `handled` was being handled before the failed code began, so it is
-    no cause.
+    no cause. With `names_class`, :func:`named_class` can read the exception's class from the failure.
     """
     deciding = [found for found in _chain(error, handled, deciding=True) if isinstance(found, TaskFailed)]
     permanent = next((found for found in deciding if found.permanent), None)
@@ -75,7 +84,7 @@ def describe(error: BaseException, code: str = "exception", handled: BaseExcepti
         summary = _headline(error)
         if deciding and (permanent or members_of(error)):
             code = (permanent or deciding[0]).code
-    details = _details(error, handled)
+    details = (_class_line(type(error)) if names_class else "") + _details(error, handled)
     if details:
         summary = cut(summary, max(_SUMMARY_BYTES_MAX, _MESSAGE_BYTES_MAX - len((_DETAILS + details).encode())))
     return failure(code, summary + _DETAILS + details if details else summary, permanent is not None)
@@ -109,6 +118,11 @@ def restore(code: str, message: str, permanent: bool, original: BaseException | 
     return failed
 
 
+def named_class(failed: TaskFailed) -> str:
+    line = failed._details.partition("\n")[0]
+    return line.removeprefix(_CLASS) if line.startswith(_CLASS) else ""
+
+
 def cut(text: str, length: int) -> str:
     """Cuts a text, and replaces what UTF-8 does not have."""
     return str(text).encode(errors="replace")[:length].decode(errors="ignore")
@@ -125,7 +139,7 @@ def class_name(kind: type) -> str:
 
 
 def _class_line(kind: type[BaseException]) -> str:
-    return f"Class: {class_name(kind)}\n"
+    return f"{_CLASS}{class_name(kind)}\n"
 
 
 def text_of(error: BaseException) -> str:

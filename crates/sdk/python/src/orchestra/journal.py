@@ -7,11 +7,12 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections import Counter, defaultdict, deque
+from collections import defaultdict, deque
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
+from . import wire
 from .branches import BRANCH_DIGITS, DATA_DIGITS, Branches
 from .failure import TaskFailed, cut
 
@@ -34,7 +35,7 @@ class Record:
     """A saved result."""
 
     position: int
-    saved: Any
+    saved: wire.SavedResult
     stem: str = ""
     """Its name without scope, number and origin."""
     number: int = 1
@@ -48,12 +49,14 @@ class Record:
 
 @dataclass(eq=False)
 class Call:
-    """One use of `run`, `sleep` or `signal`."""
+    """One use of `run`, or of a wait."""
 
     name: str
     scope: Scope
     is_part: bool
     may_pass_unsaved: bool = False
+    waits_alone: bool = False
+    """Whether it is a wait that release 0.3 had, and refused beside another."""
     stored: str = ""
     stem: str = ""
     number: int = 1
@@ -82,13 +85,15 @@ class Scope:
     branches: Branches
     expected: deque[Record]
     """Results that have been neither claimed nor passed over."""
-    numbers: Counter[str] = field(default_factory=Counter)
+    numbers: defaultdict[str, int] = field(default_factory=lambda: defaultdict(int))
     claims: list[tuple[int, Call]] = field(default_factory=list)
     """A heap of the calls that wait for a saved result."""
     held: dict[Call, None] = field(default_factory=dict)
     """Calls without a saved result that have not begun, in order."""
     failures: list[dict[str, Any]] = field(default_factory=list)
     """Failures that count only if the function goes on after them."""
+    usages: list[dict[str, Any]] = field(default_factory=list)
+    """What the function has reported about calls of models."""
 
     def next_expected(self) -> Record | None:
         while self.expected and self.expected[0].is_claimed:
@@ -102,18 +107,19 @@ _Named = TypeVar("_Named", Record, Call)
 class Journal:
     """Names calls, and finds their saved results."""
 
-    def __init__(self, saved: Iterable[Any]) -> None:
+    def __init__(self, saved: Iterable[wire.SavedResult]) -> None:
         records = [Record(position, result) for position, result in enumerate(saved)]
         self.count = len(records)
         divider = next((record.position for record in records if record.saved.name == FORMAT["name"]), self.count)
         self.has_format = divider < self.count
         self.needs_format = False
         self._old = {record.saved.name: record for record in records[:divider]}
-        self._old_numbers: Counter[str] = Counter()
+        self._old_numbers: defaultdict[str, int] = defaultdict(int)
         self._old_last = {_NUMBER.sub("", name): record.position for name, record in self._old.items()}
         self._old_received = -1
         self._records = {record.saved.name: record for record in records[divider + 1 :]}
         self._scopes: defaultdict[str, deque[Record]] = defaultdict(deque, {"": deque(records[:divider])})
+        self.unowned_count = len(self._records)
         # Results that belong to no call yet, and calls that have found no result by its name.
         self._unowned: defaultdict[_Key, dict[Record, None]] = defaultdict(dict)
         self._unserved: defaultdict[_Key, deque[Call]] = defaultdict(deque)
@@ -228,6 +234,7 @@ class Journal:
 
     def _assign(self, record: Record, call: Call) -> None:
         call.record, record.call = record, call
+        self.unowned_count -= 1
         for key in _keys(call.scope.prefix, record):
             del self._unowned[key][record]
         if record.data and record.data != call.data:

@@ -15,16 +15,25 @@ from collections.abc import Callable
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from pathlib import PurePath
-from typing import Any, Literal
+from typing import TYPE_CHECKING, Any, Literal
 from uuid import UUID
 
 from .files import Binary, File
+
+if TYPE_CHECKING:
+    from typing_extensions import TypeVar
+
+    Returned = TypeVar("Returned", default=Any)
+else:
+    Returned = typing.TypeVar("Returned")
 
 # What JSON lacks, and the field of a dataclass may hold all the same: its annotation says how to get it back.
 FIELD_TYPES = (enum.Enum, date, time, timedelta, UUID, Decimal, PurePath, set, frozenset)
 UNIONS = (typing.Union, types.UnionType)
 LISTS = (list, set, frozenset, abc.Sequence, abc.MutableSequence, abc.Collection, abc.Iterable, abc.Set)
 OBJECTS = (dict, abc.Mapping, abc.MutableMapping)
+# The usual annotations, which need no closer look.
+_PLAIN = (None, str, int, float, bool, dict, list, Any)
 
 
 class Mismatch(ValueError):
@@ -181,16 +190,19 @@ def returned_model(function: Callable[..., Any]) -> Any:
         function = function.func
     if isinstance(function, type):
         return function if is_model(function) else None
-    if not inspect.isroutine(function) and callable(function):
+    if not hasattr(function, "__qualname__") and callable(function):
         function = type(function).__call__
     # Annotations are not ours, and need not be valid at run time.
     with contextlib.suppress(Exception):
         kind = function.__annotations__.get("return")
         if isinstance(kind, str):
             kind = eval(_compiled(kind), inspect.unwrap(function).__globals__)
-        if typing.get_origin(kind) in (abc.Awaitable, abc.Coroutine):
+        if kind in _PLAIN:
+            return None
+        origin: object = typing.get_origin(kind)
+        if origin in (abc.Awaitable, abc.Coroutine):
             kind = typing.get_args(kind)[-1]
-        if kind is not None and _has_model(kind):
+        if _has_model(kind):
             return kind
     return None
 

@@ -7,14 +7,16 @@ import logging
 import random
 from collections.abc import Awaitable, Callable
 from dataclasses import KW_ONLY, dataclass
-from typing import Any
+from typing import Any, Literal
 
 from .durations import Duration, to_millis, to_seconds
-from .failure import is_permanent
+from .failure import cut, is_permanent
+from .kept import Exceptions
+from .sessions import units
 
 _log = logging.getLogger("orchestra")
 
-Exceptions = tuple[type[BaseException], ...]
+_NAME_BYTES_MAX = 128
 
 
 @dataclass(frozen=True)
@@ -50,7 +52,7 @@ class Part:
     retry: Retry | None = None
     raises: Exceptions = ()
     """Exceptions that keep their type instead of arriving as `TaskFailed`. Later runs get a copy, with the arguments
-    and public attributes that are JSON."""
+    and attributes that are JSON."""
     unsaved: Exceptions = ()
     """Exceptions that are no result, such as a framework's way to interrupt. They pass as they are, without a retry,
     and the function is called again in the next run of the handler."""
@@ -59,8 +61,14 @@ class Part:
     by_name: bool = False
     """Whether the name alone finds the result, whichever asyncio task makes the call and whatever its arguments are.
     Calls that may happen in either order then need different names."""
+    kind: Literal["", "model", "tool"] = ""
+    """What the dashboard shows it as. A part that reports usage is by default the call of a model."""
+    input: object = None
+    """What the part was given, for the dashboard. It is left out if it is not JSON, or has more than 64 KiB."""
 
     def __post_init__(self) -> None:
+        if self.kind not in ("", "model", "tool"):
+            raise ValueError(f'kind: expected "model" or "tool", got {self.kind!r}')
         _check_classes("raises", self.raises)
         _check_classes("unsaved", self.unsaved)
 
@@ -69,10 +77,25 @@ class Part:
 class Usage:
     """What a call of a model has used."""
 
+    provider: str = ""
     model: str = ""
     input_tokens: int = 0
+    """Including cached ones."""
     output_tokens: int = 0
+    """Including reasoning."""
+    cached_tokens: int = 0
+    cache_written_tokens: int = 0
+    reasoning_tokens: int = 0
     cost_usd: float | None = None
+    """By default, the node uses its own price of the model, or else 0."""
+
+
+def usage_fields(usage: Usage) -> dict[str, Any]:
+    """The fields of the message `ModelUsage`."""
+    tokens = {name: units(name, count, 1, 64) for name, count in vars(usage).items() if name.endswith("_tokens")}
+    cost = None if usage.cost_usd is None else units("cost_usd", usage.cost_usd, 1_000_000, 64)
+    names = {"provider": cut(usage.provider, _NAME_BYTES_MAX), "model": cut(usage.model, _NAME_BYTES_MAX)}
+    return {**names, **tokens, "cost_microusd": cost}
 
 
 def _check_classes(name: str, kinds: object) -> None:

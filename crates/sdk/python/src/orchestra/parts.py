@@ -5,25 +5,26 @@ from __future__ import annotations
 import asyncio
 import json
 import logging
-import math
 import sys
 from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial
 from typing import Any, NoReturn
 
-from . import branches, kept
+from . import branches, kept, wire
 from .failure import TaskFailed, build, describe, encode, failure, restore
 from .journal import Call, Journal, Record, Scope
-from .options import Exceptions, Part, with_retries
+from .options import Part, Usage, usage_fields, with_retries
 from .processes import is_interrupt
 from .pump import Pump, Result, Send, Suspended
-from .values import is_unicode
+from .values import is_unicode, small_json
+from .waits import Wait, racing
 
 _log = logging.getLogger("orchestra")
 
 # Seconds that a handler has to end by itself once its outcome is decided: after a wait of its own, and otherwise.
 _CLEANUP, _CLEANUP_BRANCH = 10.0, 1.0
-_WAIT_MS_MAX = 1 << 63
+# From this feature level on, a node takes several waits at once, and what describes a result.
+_EXTENDED_LEVEL = 4
 
 Work = Callable[[], Awaitable[Any]]
 
@@ -31,8 +32,19 @@ Work = Callable[[], Awaitable[Any]]
 class Parts:
     """One run of a handler."""
 
-    def __init__(self, task: str, journal: Journal, send: Send, what: str, timeout: float | None) -> None:
+    def __init__(
+        self,
+        task: str,
+        journal: Journal,
+        send: Send,
+        what: str,
+        timeout: float | None,
+        level: int = 0,
+        concurrent_waits: bool = False,
+    ) -> None:
         self._what = what
+        self._has_concurrent_waits = concurrent_waits
+        self._is_extended = level >= _EXTENDED_LEVEL
         self._loop = asyncio.get_running_loop()
         self._began = self._loop.time()
         self._pump = Pump(task, journal, send, what, timeout)
@@ -74,23 +86,26 @@ class Parts:
             return from_afar()
         return self._run(self._call(part.name, part, data), part, work, returns)
 
-    def suspend(
-        self, name: str, signal: str | None, seconds: float | None, returns: Any = None
-    ) -> Coroutine[Any, Any, Any]:
-        """Waits for a signal, and returns its payload, or raises `TimeoutError`. Without a signal, it sleeps."""
+    def suspend(self, wait: Wait) -> Coroutine[Any, Any, Any]:
+        """Returns the result of a wait, or raises `TimeoutError`."""
         if not self._is_at_home():
-            return _in_loop(self._loop, lambda: self.suspend(name, signal, seconds, returns))
-        return self._suspend(self._call(name), signal, seconds, returns)
+            return _in_loop(self._loop, lambda: self.suspend(wait))
+        return self._suspend(self._call(wait.name), wait)
 
     async def renew(self, input_json: str) -> NoReturn:
         async def give_back() -> None:
             call = Call("renew", self._scope(), is_part=False)
-            call.refusal = _refuse_wait(call)
+            call.refusal, call.waits_alone = _refuse_wait(call), True
             await self._admit(call)
             await self._give_back(call, {"renew_json": input_json})
 
         await _in_loop(self._loop, give_back)
         raise Suspended
+
+    def report_usage(self, usage: Usage) -> None:
+        if not self.is_in_part:
+            raise RuntimeError("report usage inside the part that calls the model, or every replay would count it")
+        self._scope().usages.append(usage_fields(usage))
 
     async def _call_handler(self, handler: Work) -> Result:
         self._pump.root.branches.task = asyncio.current_task()
@@ -114,13 +129,13 @@ class Parts:
         return _running_loop() is self._loop
 
     def _enter(self, part: Call) -> Scope:
-        scope = self._pump.journal.scope(part, branches.Branches(self._pump))
+        scope = self._pump.journal.scope(part, branches.Branches(self._pump.id))
         self._scopes[scope.branches] = scope
         return scope
 
     def _scope(self) -> Scope:
         found = branches.current.get()
-        return self._scopes[found] if found is not None and found.owner is self._pump else self._pump.root
+        return self._scopes[found] if found is not None and found.owner is self._pump.id else self._pump.root
 
     def _call(self, name: str, part: Part | None = None, data: tuple[Any, ...] = ()) -> Call:
         """Names a call when it is made, because asyncio may start the tasks that await calls in any order."""
@@ -153,6 +168,8 @@ class Parts:
             raise call.refusal or (Suspended() if self._pump.decided.done() else asyncio.CancelledError())
         if call.cancellation is not None or call.record is not None:
             self._pump.claim(call)
+        elif call.is_part and self._pump.may_begin_at_once(call):
+            return None
         else:
             call.scope.held[call] = None
         self._pump.active[call.scope] = None
@@ -193,7 +210,7 @@ class Parts:
             raise
         if error is None:
             return self._build(call, returns, _take_output(call))
-        if _keeps_type(error, part):
+        if kept.keeps_type(error, part.raises):
             raise error
         raise restore(**result["failure"], original=error)
 
@@ -206,7 +223,9 @@ class Parts:
             raise
 
     async def _work(self, call: Call, part: Part, work: Work, is_typed: bool) -> tuple[Result, BaseException | None]:
-        inner, handled = self._enter(call), sys.exc_info()[1]
+        inner, handled, began = self._enter(call), sys.exc_info()[1], self._loop.time()
+        input_json = "" if part.input is None else small_json(part.input, takes_objects=True)
+        result: Result = {}
         # It counts as running until its output is encoded, or a wait could end the handler without it.
         self._pump.running[call] = asyncio.current_task()
         try:
@@ -216,45 +235,88 @@ class Parts:
         except BaseException as error:
             if is_interrupt(error) or isinstance(error, part.unsaved):
                 raise
-            return describe(error, "failed", handled), error
+            result = describe(error, "failed", handled, kept.keeps_type(error, part.raises))
+            if self._is_extended:
+                result["failure_json"] = kept.pack(error, part.raises)
+            return result, error
         else:
-            try:
-                return {
-                    "output_json": await encode(output, f"the result of {call.name!r}", takes_models=is_typed)
-                }, None
-            except TaskFailed as refused:
-                self._pump.refuse(refused)
-                raise
+            result = {"output_json": await self._encode(call, output, is_typed)}
+            return result, None
         finally:
+            if self._is_extended and (part.kind or input_json or inner.usages):
+                duration_ms = round((self._loop.time() - began) * 1000)
+                self._describe(result, {"kind": part.kind, "input_json": input_json, "duration_ms": duration_ms}, inner)
             del self._pump.running[call]
             self._pump.wake()
 
-    async def _suspend(self, call: Call, signal: str | None, seconds: float | None, returns: Any) -> Any:
-        if seconds is not None and not seconds * 1000 < _WAIT_MS_MAX:
-            raise ValueError(f"expected a finite number of seconds, got {seconds!r}")
-        is_over = signal is None and seconds is not None and seconds <= 0
-        if is_over and call.record is None and call.refusal is None and not self._pump.decided.done():
+    async def _encode(self, call: Call, output: object, is_typed: bool) -> str:
+        try:
+            return await encode(output, f"the result of {call.name!r}", takes_models=is_typed)
+        except TaskFailed as refused:
+            self._pump.refuse(refused)
+            raise
+
+    def _describe(self, result: Result, described: Result, inner: Scope) -> None:
+        """A result has room for one usage, and a failure may never be saved. So any other usage is saved by itself."""
+        result["part"] = described
+        if inner.usages and "output_json" in result:
+            described.update(kind=described["kind"] or "model", usage=inner.usages.pop())
+        for usage in inner.usages:
+            self._pump.save_usage({"kind": "model", "usage": usage})
+
+    async def _suspend(self, call: Call, wait: Wait) -> Any:
+        wait.check()
+        if wait.is_over_at_once and call.record is None and call.refusal is None and not self._pump.decided.done():
             return await asyncio.sleep(0)
         record = await self._admit(call)
         if record is None:
-            for_ms = 0 if seconds is None else math.ceil(max(seconds * 1000, 1))
-            await self._give_back(call, {"wait": {"name": call.stored, "signal": signal or "", "for_ms": for_ms}})
+            call.waits_alone = wait.event in (None, "signal") and not racing.get()
+            await self._give_back(call, await self._awaited(call, wait))
         if record.saved.WhichOneof("result") != "elapsed":
-            payload = _result(call, record.saved)
-            return None if signal is None else build(returns, payload, f"the signal {signal!r}")
-        if signal is not None:
-            raise TimeoutError(f"no signal {signal!r} within {seconds} seconds")
+            return wait.result(_result(call, record.saved))
+        if wait.event is not None:
+            raise wait.timed_out()
         return None
+
+    async def _awaited(self, call: Call, wait: Wait) -> Result:
+        # While a large value is encoded, the task must not be given back without this wait, which would close it.
+        self._pump.running[call] = asyncio.current_task()
+        try:
+            awaited = await wait.awaited(call.stored)
+        finally:
+            del self._pump.running[call]
+            self._pump.wake()
+        if self._is_extended:
+            return awaited
+        if wait.event in ("child", "question"):
+            text = f"a {wait.event} of a task needs nodes of release 0.4, and `orchestra cluster finalize`"
+            raise TaskFailed(text, code="not_supported", permanent=True)
+        return {"wait": {"signal": "", **awaited}}
 
     async def _give_back(self, call: Call, outcome: Result) -> NoReturn:
         """Ends the handler with this outcome, once its running parts are finished."""
-        if self._pump.wait is not None and self._pump.wait[0].is_awaited:
-            text = f"the handler waits for {self._pump.wait[0].name!r} already; it can wait for one thing at a time"
-            raise TaskFailed(text, code="concurrent_waits", permanent=True)
-        self._pump.wait = (call, outcome)
-        self._cleanup = _CLEANUP if asyncio.current_task() is self._pump.root.branches.task else _CLEANUP_BRANCH
-        await self._answer(call)
+        waits, task = self._pump.waits, asyncio.current_task()
+        if not self._is_extended or (call.waits_alone and not self._has_concurrent_waits):
+            self._check_alone(call)
+        waits[call] = outcome
+        self._cleanup = _CLEANUP if task is self._pump.root.branches.task else _CLEANUP_BRANCH
+        try:
+            await self._answer(call)
+        except Suspended:
+            if task is not None:
+                # The handler may end without awaiting this branch, and asyncio would log that.
+                task.add_done_callback(lambda ended: ended.cancelled() or ended.exception())
+            raise
+        finally:
+            del waits[call]
         raise Suspended
+
+    def _check_alone(self, call: Call) -> None:
+        for other in self._pump.waits:
+            if other.is_awaited and (other.waits_alone or not self._is_extended):
+                how = "`wait_any`, or `Worker(concurrent_waits=True)`" if self._is_extended else "feature level 4"
+                text = f"the handler waits for {other.name!r} already; to also wait for {call.name!r}, it needs {how}"
+                raise TaskFailed(text, code="concurrent_waits", permanent=True)
 
 
 async def _within(scope: Scope, work: Work) -> Any:
@@ -274,20 +336,13 @@ def _take_output(call: Call) -> Any:
     return output
 
 
-def _keeps_type(error: BaseException, part: Part) -> bool:
-    """`TaskFailed` and its subclasses do so in a way of their own."""
-    return isinstance(error, part.raises) and not isinstance(error, TaskFailed)
-
-
-def _result(call: Call, saved: Any, raises: Exceptions = ()) -> Any:
+def _result(call: Call, saved: wire.SavedResult, raises: kept.Exceptions = ()) -> Any:
     kind = saved.WhichOneof("result")
     if kind == "output_json":
         return _take_output(call)
     if kind == "failure":
         failed = restore(saved.failure.code, saved.failure.message, saved.failure.permanent)
-        if raises and (copy := kept.unpack("", str(failed), raises)) and not isinstance(copy, TaskFailed):
-            raise copy from failed
-        raise failed
+        raise kept.unpack(failed, saved.failure_json, raises)
     text = f"the saved result of {call.name!r} is the end of a wait, not what the handler expects"
     raise TaskFailed(text, code="unexpected_result", permanent=True)
 

@@ -3,12 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any
 
-from .connection import message
+from . import wire
 from .values import VALUE_BYTES_MAX
-
-_FromWorker, _ToWorker = message("FromWorker"), message("ToWorker")
 
 _PIECE_BYTES_MAX = 1 << 20
 # A value at its limit, and what is sent with it.
@@ -22,7 +19,7 @@ def split(encoded: bytes) -> Iterator[bytes]:
         return
     for start in range(0, len(encoded), _PIECE_BYTES_MAX):
         piece = {"data": encoded[start : start + _PIECE_BYTES_MAX], "total": len(encoded)}
-        yield _FromWorker(piece=piece).SerializeToString()
+        yield wire.FromWorker(piece=piece).SerializeToString()
 
 
 class Joiner:
@@ -32,7 +29,7 @@ class Joiner:
         self._pieces: list[bytes] = []
         self._size = 0
 
-    def join(self, received: Any) -> Any:
+    def join(self, received: wire.ToWorker) -> wire.ToWorker:
         """The message to handle for one that has arrived. It is empty while pieces are missing."""
         if not received.HasField("piece"):
             return received
@@ -42,6 +39,6 @@ class Joiner:
         if not self._size <= total <= _JOINED_BYTES_MAX:
             raise ConnectionError(f"got {self._size} of {total} bytes; a message may have at most {_JOINED_BYTES_MAX}")
         if self._size < total:
-            return _ToWorker()
+            return wire.ToWorker()
         encoded, self._pieces, self._size = b"".join(self._pieces), [], 0
-        return _ToWorker.FromString(encoded)
+        return wire.ToWorker.FromString(encoded)

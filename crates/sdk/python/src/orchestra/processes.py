@@ -5,10 +5,11 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import contextvars
+import inspect
 import os
 import signal
 import threading
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Any
 
 _STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM)
@@ -62,6 +63,14 @@ def _after_fork_in_child() -> None:
 
 if hasattr(os, "register_at_fork"):
     os.register_at_fork(before=_before_fork, after_in_parent=_after_fork, after_in_child=_after_fork_in_child)
+
+
+async def call(name: str, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+    """Calls a function of the user. One that is not `async` may block, and so gets a thread."""
+    if inspect.iscoroutinefunction(function):
+        return await function(*args, **kwargs)
+    output = await in_thread(name, lambda: function(*args, **kwargs))
+    return await output if isinstance(output, Awaitable) else output
 
 
 async def in_thread(name: str, call: Callable[[], Any]) -> Any:

@@ -12,12 +12,12 @@ import heapq
 import json
 import logging
 import math
+import uuid
 from collections import deque
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-from . import branches
-from .connection import message
+from . import branches, wire
 from .failure import TaskFailed, describe, failure
 from .journal import FORMAT, Call, Journal, Record, Scope
 from .values import from_json
@@ -42,7 +42,7 @@ _QUEUE_LEN_MAX = 256
 _BATCH_CHARS_MAX = 256 << 10
 
 Result = dict[str, Any]
-Send = Callable[[Any], Awaitable[Result | None]]
+Send = Callable[[wire.Save], Awaitable[Result | None]]
 
 
 class Suspended(BaseException):
@@ -60,14 +60,18 @@ class Pump:
         self._patience_max = timeout / 2 if timeout else math.inf
         self._loop = asyncio.get_running_loop()
         self.journal = journal
-        self.root = journal.scope(None, branches.Branches(self))
+        self.id = object()
+        """Marks the branches of this run. If they referred to it, only the garbage collector could free it."""
+        self.root = journal.scope(None, branches.Branches(self.id))
         self.active: dict[Scope, None] = {}
         """Scopes with calls that wait for a saved result, or for their turn to begin."""
         self.awaited: dict[Call, None] = {}
         self.running: dict[Call, asyncio.Task[Any] | None] = {}
         self.finished: deque[tuple[Call, Result]] = deque()
         """Results of this run that are neither saved nor delivered."""
-        self.wait: tuple[Call, Result] | None = None
+        self.waits: dict[Call, Result] = {}
+        """Calls that would give the task back, each with an outcome, or with a member of `waits` in one."""
+        self._usages: list[Result] = []
         self.is_over = self.is_closed = False
         self.decided: asyncio.Future[Result] = self._loop.create_future()
         """The outcome, once it no longer depends on the handler."""
@@ -84,6 +88,7 @@ class Pump:
         for future in {self._delivering, *self.running.values(), *answers}:
             if future is not None:
                 future.cancel()
+        self._delivering = self.root.branches.task = None
 
     def claim(self, call: Call) -> None:
         """Lets a call wait for the delivery of its saved result."""
@@ -92,6 +97,11 @@ class Pump:
             record.is_claimed = True
         call.scope.held.pop(call, None)
         heapq.heappush(call.scope.claims, (records[-1].position, call))
+
+    def save_usage(self, described: Result) -> None:
+        """Saves the usage of a model that has no result to go with, as a result that nobody asks for."""
+        self.journal.needs_format = True
+        self._usages.append({"name": f"#usage#/{uuid.uuid4().hex}", "output_json": "null", "part": described})
 
     def refuse(self, refused: TaskFailed) -> None:
         """Ends the task with a failure, whatever the handler does with it."""
@@ -116,10 +126,9 @@ class Pump:
             for call in self.root.held:
                 if call.answer is not None:
                     call.answer.cancel()
-        if self.root.branches.alive:
+        if self.awaited or self.running or self.finished or self._usages or self.root.branches.alive:
             self.wake()
-        if self._delivering is not None and (self.awaited or self.running or self.finished or self.root.branches.alive):
-            self._changed.set()
+            assert self._delivering is not None, "the run is not closed"
             await self.until(self._delivering, _SIBLINGS if has_failed else None)
             if self.running and not self.decided.done():
                 _log.warning("%s has failed; canceling its parts %s", self._what, self._running_names())
@@ -151,6 +160,8 @@ class Pump:
 
     async def _turn(self) -> None:
         """Waits until the handler can go no further without a timer or I/O."""
+        if self._is_sequential():
+            return
         # The standard loops have this queue of what runs next. Others get a fixed number of rounds.
         queue = getattr(self._loop, "_ready", None)
         for rounds in range(1, _ROUNDS_MAX):
@@ -161,13 +172,23 @@ class Pump:
             elif not any(self._owns(handle) for handle in queue.copy()):
                 return
 
+    def _is_sequential(self) -> bool:
+        """Whether the handler does one thing at a time. Then there is no order to keep, and no turn to wait for."""
+        return not self.root.branches.alive and len(self.awaited) + len(self.running) <= 1
+
+    def may_begin_at_once(self, call: Call) -> bool:
+        """Whether a call without a saved result has nothing to wait for, and could not adopt one."""
+        root = self.root
+        is_alone = call.scope is root and not (root.branches.alive or self.awaited) and self._is_quiet()
+        return is_alone and not (root.failures or self.journal.unowned_count or root.next_expected())
+
     def _owns(self, handle: Any) -> bool:
         found = handle._context.get(branches.current)
-        return found is not None and found.owner is self
+        return found is not None and found.owner is self.id
 
     async def _pause(self) -> None:
         """Waits until there may be something to do."""
-        is_held_up = self.is_over or (self.wait is not None and self.wait[0].is_awaited)
+        is_held_up = self.is_over or self._has_waits()
         timer = None
         if self.active:
             timer = self._loop.call_later(_SETTLE, self._changed.set)
@@ -196,11 +217,16 @@ class Pump:
             await self._deliver_recorded()
         elif self.finished:
             await self._record()
-        elif self.wait is not None and self.wait[0].is_awaited and not self.is_over and self._is_quiet():
-            await self._end_with_wait(*self.wait)
+        elif self._usages:
+            await self._save([])
+        elif not self.is_over and self._is_quiet() and self._has_waits():
+            await self._end_with_waits()
         else:
             return False
         return True
+
+    def _has_waits(self) -> bool:
+        return any(call.is_awaited for call in self.waits)
 
     def _is_quiet(self) -> bool:
         return not (self.running or self.active or self.finished or self._recorded)
@@ -296,24 +322,31 @@ class Pump:
         call, result = self._recorded.popleft()
         await _hand_over(call, result["output_json"])
 
-    async def _end_with_wait(self, call: Call, outcome: Result) -> None:
+    async def _end_with_waits(self) -> None:
         if not self.root.branches.are_idle():
             await asyncio.sleep(_SETTLE)
+        waits = {call: wait for call, wait in self.waits.items() if call.is_awaited}
+        alone = next((wait for wait in waits.values() if "renew_json" in wait or "wait" in wait), None)
+        outcome = alone or {"waits": {"waits": list(waits.values())}}
         if not self._changed.is_set():
-            await self._save(self._take_failures(self.root), before_wait="wait" in outcome)
+            await self._save(self._take_failures(self.root), before_wait="renew_json" not in outcome)
         # Otherwise a branch has done something meanwhile.
-        if not self._changed.is_set():
-            self._decide(outcome, Suspended(), [call])
+        if not self._changed.is_set() and waits and all(call.is_awaited for call in waits):
+            self._decide(outcome, Suspended(), list(waits))
 
     async def _save(self, results: list[Result], before_wait: bool = False) -> None:
+        # They stay listed until they are saved, so that the run does not end before.
+        usages = len(self._usages)
+        results = [*self._usages, *results]
         if (results or before_wait) and self.journal.needs_format and not self.journal.has_format:
             self.journal.has_format = True
             results = [FORMAT, *results]
         if results:
-            refused = await self._send(message("Save")(task=self._task, after=self.journal.count, results=results))
+            refused = await self._send(wire.Save(task=self._task, after=self.journal.count, results=results))
             if refused is not None:
                 raise TaskFailed(refused["message"], code=refused["code"], permanent=refused["permanent"])
             self.journal.count += len(results)
+            del self._usages[:usages]
 
 
 async def _hand_over(call: Call, output_json: str) -> None:

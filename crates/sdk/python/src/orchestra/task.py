@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import functools
 import inspect
 from collections.abc import Awaitable, Callable, Coroutine
 from contextvars import ContextVar
@@ -10,11 +11,14 @@ from dataclasses import dataclass, field
 from typing import Any, NoReturn, ParamSpec, TypeVar, overload
 
 from . import processes
-from .durations import Duration, to_seconds
-from .failure import build, encode
-from .models import returned_model
+from .durations import Duration
+from .failure import build, cut, encode
+from .models import Returned, returned_model
 from .options import Part, Usage
 from .parts import Parts
+from .waits import Decision, Wait, first
+
+_PROMPT_BYTES_MAX = 4096
 
 _F = TypeVar("_F", bound=Callable[..., Any])
 _P = ParamSpec("_P")
@@ -84,7 +88,9 @@ class Task:
         return built
 
     def report_usage(self, usage: Usage) -> None:
-        """Reports what a call of a model has used."""
+        """Reports what a call of a model has used, from inside the part that has made it. It counts once, towards
+        budgets and service levels, even if the part then fails. Below feature level 4, it is not counted."""
+        self._parts.report_usage(usage)
 
     def progress(self, text: str) -> None:
         """Reports progress as text for people, of at most 1 KiB. It may start with a percentage: `40% indexing`."""
@@ -129,33 +135,67 @@ class Task:
         a key that stays the same, such as `f"{task.session}/{task.step}/charge"`.
         """
         part = name if isinstance(name, Part) else Part(name)
-
-        async def work() -> Any:
-            if inspect.iscoroutinefunction(function):
-                return await function(*args, **kwargs)
-            output = await processes.in_thread(part.name, lambda: function(*args, **kwargs))
-            return await output if isinstance(output, Awaitable) else output
-
+        work = functools.partial(processes.call, part.name, function, *args, **kwargs)
         returns = returned_model(function) if part.returns is None else part.returns
         return self._parts.run(part, work, (args, kwargs, function), returns)
 
     @_like_async
     def sleep(self, seconds: Duration) -> Coroutine[Any, Any, None]:
         """Waits without occupying this worker: the handler ends here, and the task is handed out again when the time is
-        over, to any worker. Zero or less is over at once. Handlers can wait for one thing at a time."""
-        return self._parts.suspend("sleep", None, to_seconds(seconds))
-
-    @overload
-    def signal(self, name: str, timeout: Duration | None = None, *, returns: type[_T]) -> Coroutine[Any, Any, _T]: ...
-
-    @overload
-    def signal(self, name: str, timeout: Duration | None = None) -> Coroutine[Any, Any, Any]: ...
+        over, to any worker. Zero or less is over at once."""
+        return self._parts.suspend(Wait("sleep", seconds))
 
     @_like_async
-    def signal(self, name: str, timeout: Duration | None = None, *, returns: Any = None) -> Coroutine[Any, Any, Any]:
+    def signal(
+        self, name: str, timeout: Duration | None = None, *, returns: type[Returned] | None = None
+    ) -> Coroutine[Any, Any, Returned]:
         """Waits for a signal to the session, and returns its payload. Like :meth:`sleep`, this does not occupy the
-        worker. Raises `TimeoutError` if there is none within `timeout` seconds."""
-        return self._parts.suspend(name, name, None if timeout is None else to_seconds(timeout), returns)
+        worker. Raises `TimeoutError` if there is none within `timeout`."""
+        return self._parts.suspend(Wait(name, timeout, "signal", name, returns=returns))
+
+    @_like_async
+    def call(
+        self,
+        workflow: str = "",
+        input: object = None,
+        *,
+        queue: str = "",
+        name: str = "",
+        timeout: Duration | None = None,
+        returns: type[Returned] | None = None,
+    ) -> Coroutine[Any, Any, Returned]:
+        """Runs a child session of a workflow, or with a single task in `queue`, and waits for its output.
+
+        The child counts towards the budget of this session, and is canceled with it. If it fails, this raises
+        `TaskFailed` with the code `child_failed`, whose `data` has its `session`, `status`, `code` and `message`.
+        After `timeout` it is canceled, and this raises `TimeoutError`.
+        """
+        if bool(workflow) == bool(queue):
+            raise TypeError("expected either a workflow or a queue")
+        fields = {"workflow": workflow, "queue": queue}
+        return self._parts.suspend(Wait(name or workflow or queue, timeout, "child", fields, input, returns))
+
+    @_like_async
+    def ask(
+        self,
+        prompt: str,
+        value: object = None,
+        *,
+        name: str = "ask",
+        timeout: Duration | None = None,
+        returns: type[Returned] | None = None,
+    ) -> Coroutine[Any, Any, Decision[Returned]]:
+        """Puts a question into the inbox, and waits until a person approves, edits or rejects `value`. Raises
+        `TimeoutError` after `timeout`. Only the first 4 KiB of `prompt` are shown."""
+        fields = {"prompt": cut(prompt, _PROMPT_BYTES_MAX)}
+        return self._parts.suspend(Wait(name, timeout, "question", fields, value, returns))
+
+    async def wait_any(self, *waits: Awaitable[_T]) -> tuple[int, _T]:
+        """Waits for the first of several calls of :meth:`sleep`, :meth:`signal`, :meth:`call` and :meth:`ask`, and
+        returns its index and its result. The others take no signal, and their children and questions are withdrawn."""
+        if not waits:
+            raise TypeError("expected at least one wait")
+        return await first(waits)
 
     async def renew(self, input: object) -> NoReturn:
         """Ends the handler, and lets the task start over with another input, without its saved results and with a new

@@ -17,6 +17,8 @@ from .processes import in_thread
 
 # Maximum size of a value as JSON. The cluster accepts no more.
 VALUE_BYTES_MAX = 64 << 20
+# The same for what describes a result: the data of a failure, or the input of a part.
+SMALL_BYTES_MAX = 64 << 10
 # Up to this size and this number of members, a conversion takes milliseconds, and stays in the event loop.
 _SMALL_CHARS_MAX, _SMALL_MEMBERS_MAX = 1 << 20, 1 << 14
 # Up to this number of members, the faster encoder in C holds the interpreter's lock for a tenth of a second or so.
@@ -71,14 +73,16 @@ async def to_json(value: object, takes_models: bool = True) -> str:
     return str(await in_thread("encode", lambda: _encode_large(value, takes_models)))
 
 
-def is_plain(value: object) -> bool:
-    """Whether a value is small, and made of nothing but JSON's own types and tuples."""
-    checker = _Checker(_SMALL_CHARS_MAX, _SMALL_MEMBERS_MAX, False)
+def small_json(value: object, takes_objects: bool = False) -> str:
+    """The JSON text of a value, or an empty one if there is none that a node would keep beside a result. Files and
+    models, which do not come back as they were, have one only with `takes_objects`."""
+    checker = _Checker(SMALL_BYTES_MAX, SMALL_BYTES_MAX, takes_objects)
     try:
         checker.check(value)
     except (NotJson, TooLarge):
-        return False
-    return not checker.has_files
+        return ""
+    text = _ENCODER.encode(value)
+    return text if len(text.encode()) <= SMALL_BYTES_MAX and (takes_objects or not checker.has_files) else ""
 
 
 def _encode_large(value: object, takes_models: bool) -> str:

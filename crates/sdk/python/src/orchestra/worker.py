@@ -9,35 +9,35 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import inspect
 import logging
 import os
 import random
 import socket
 import time
 import uuid
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from typing import Any, TypeVar
 from urllib.parse import urlsplit
 
 import grpc
 import grpc.aio
 
-from . import pieces, processes
+from . import pieces, processes, wire
 from .cache import Cache
-from .connection import Connector, Error, check_urls, close, message
+from .connection import Connector, Error, check_urls, close
 from .failure import TaskFailed, cut, describe
 from .journal import Journal
+from .outbox import Outbox
 from .output import Output
 from .parts import Parts
 from .task import Resources, current
 from .task import Task as Task
+from .tools import Tool, Toolbox
 from .values import from_json
-
-_FromWorker, _ToWorker = message("FromWorker"), message("ToWorker")
 
 Handler = Callable[["Task"], Any]
 _H = TypeVar("_H", bound=Handler)
+_F = TypeVar("_F", bound=Callable[..., object])
 
 _log = logging.getLogger("orchestra")
 
@@ -69,6 +69,9 @@ class Worker:
 
     `urls` are gRPC URLs of nodes. One is enough: the worker learns the others. `capacity` is the number of tasks that
     it runs at the same time. `token` is by default `$ORCHESTRA_TOKEN`, and `ca` the certificate in `$ORCHESTRA_CA`.
+
+    With `concurrent_waits`, the branches of a handler may sleep and wait for signals at the same time. Otherwise that
+    raises `TaskFailed`, except in :meth:`Task.wait_any`.
     """
 
     def __init__(
@@ -78,26 +81,26 @@ class Worker:
         name: str | None = None,
         token: str | None = None,
         ca: bytes | None = None,
+        concurrent_waits: bool = False,
     ) -> None:
         self._given = check_urls(urls)
         self.urls = self._given
         """The nodes that the worker knows."""
         self._connector = Connector(token, ca)
         self._capacity = capacity
+        self._concurrent_waits = concurrent_waits
         self._name = name or f"{socket.gethostname()}-{os.getpid()}"
         self._instance = uuid.uuid4().hex
         self._handlers: dict[str, Handler] = {}
+        self._toolboxes: dict[str, Toolbox] = {}
         self._running: dict[str, asyncio.Task[None]] = {}
         # The messages with outcomes that are not recorded yet, by task.
-        self._unrecorded: dict[str, Any] = {}
+        self._unrecorded: dict[str, wire.FromWorker] = {}
         # The `save` or `fetch` of each task that has no answer yet, and who waits for that.
-        self._unanswered: dict[str, tuple[Any, asyncio.Future[Any]]] = {}
+        self._unanswered: dict[str, tuple[wire.FromWorker, asyncio.Future[Any]]] = {}
         self._outputs: dict[str, Output] = {}
         self._cache = Cache()
-        self._takes_large_values = False
-        # Messages, outputs with text, and ids of tasks that have reported progress.
-        self._outgoing: asyncio.Queue[Any] = asyncio.Queue()
-        self._reports: dict[str, str] = {}
+        self._outbox = Outbox()
         self._is_leaving = False
         self._quiet_until: dict[str, float] = {}
         self._finished = asyncio.Event()
@@ -110,16 +113,41 @@ class Worker:
         """
 
         def register(handler: _H) -> _H:
+            if queue in self._toolboxes:
+                raise ValueError(f"the queue {queue!r} has tools: give the handler another queue")
             self._handlers[queue] = handler
             return handler
 
         return register
 
+    def tool(self, queue: str, *, name: str | None = None, description: str | None = None) -> Callable[[_F], _F]:
+        """Offers a function to the agents of workflows, which name it as `mcp: {queue: QUEUE, tools: [NAME]}`.
+
+        The model sees its name and docstring, and a schema made from its annotations. It is told of an exception, and
+        goes on; a `TaskFailed` that is not permanent is retried first. :func:`current_task` gives the call's task.
+        """
+
+        def register(function: _F) -> _F:
+            toolbox = self._toolboxes.get(queue) or Toolbox()
+            if self._handlers.get(queue, toolbox.serve) != toolbox.serve:
+                raise ValueError(f"the queue {queue!r} has a handler: give the tools another queue")
+            toolbox.add(name or function.__name__, Tool(function, description))
+            self._toolboxes[queue], self._handlers[queue] = toolbox, toolbox.serve
+            return function
+
+        return register
+
+    def _copy_for(self, url: str) -> Worker:
+        """A new worker with the same handlers."""
+        copy = Worker(url, capacity=self._capacity, name=self._name, concurrent_waits=self._concurrent_waits)
+        copy._handlers = self._handlers
+        return copy
+
     def stop(self) -> None:
         """Takes no more tasks. :meth:`run` returns once the running ones are finished and recorded."""
         if not self._is_leaving:
             self._is_leaving = True
-            self._outgoing.put_nowait(_FromWorker(leaving={}))
+            self._outbox.put(wire.FromWorker(leaving={}))
             self._check_finished()
 
     async def run(self, *, handle_signals: bool = True) -> None:
@@ -175,14 +203,17 @@ class Worker:
         """Runs one connection, until the node asks for its end or the work is done."""
         channel = self._connector.open(url)
         try:
-            work = channel.stream_stream("/orchestra.v1.WorkerService/Work", response_deserializer=_ToWorker.FromString)
+            work = channel.stream_stream(
+                "/orchestra.v1.WorkerService/Work", response_deserializer=wire.ToWorker.FromString
+            )
             stream = work(metadata=self._connector.metadata)
             try:
-                await self._greet(stream, url)
+                welcome = await self._greet(stream, url)
                 parts = [
                     asyncio.create_task(self._receive(stream, url)),
                     asyncio.create_task(self._finished.wait()),
-                    asyncio.create_task(self._send(stream)),
+                    asyncio.create_task(self._send(stream, welcome)),
+                    asyncio.create_task(self._beat(max(welcome.lease_ms, 100) / 4000)),
                 ]
                 try:
                     done, _ = await asyncio.wait(parts, return_when=asyncio.FIRST_COMPLETED)
@@ -197,7 +228,7 @@ class Worker:
         finally:
             await close(channel)
 
-    async def _greet(self, stream: Any, url: str) -> None:
+    async def _greet(self, stream: Any, url: str) -> wire.Welcome:
         in_hand = [*self._running, *self._unrecorded]
         hello = {
             "name": self._name,
@@ -206,44 +237,47 @@ class Worker:
             "capacity": self._capacity,
             "in_hand": in_hand,
             "large_values": True,
+            "batches": True,
         }
-        await stream.write(_FromWorker(hello=hello).SerializeToString())
+        await stream.write(wire.FromWorker(hello=hello).SerializeToString())
         first = await asyncio.wait_for(stream.read(), _CONNECT_TIMEOUT)
         if first is grpc.aio.EOF or first.WhichOneof("message") != "welcome":
             raise ConnectionError("the node closed the connection")
         _log.info("connected to %s", url)
         self._quiet_until.clear()
-        self._learn(url, first.welcome.endpoints)
-        self._heartbeat = max(first.welcome.lease_ms, 100) / 4000
-        self._takes_large_values = first.welcome.large_values
+        welcome: wire.Welcome = first.welcome
+        self._learn(url, welcome.endpoints)
         # What was on its way to the last node may not have arrived.
-        self._outgoing, self._reports = asyncio.Queue(), {}
+        self._outbox = Outbox()
         requests = [request for request, _ in self._unanswered.values()]
-        for waiting in (*self._outputs.values(), *self._unrecorded.values(), *requests):
-            self._outgoing.put_nowait(waiting)
+        for output in self._outputs.values():
+            self._outbox.put(output)
+        for waiting in (*self._unrecorded.values(), *requests):
+            self._outbox.put(waiting)
         if self._is_leaving:
-            self._outgoing.put_nowait(_FromWorker(leaving={}))
+            self._outbox.put(wire.FromWorker(leaving={}))
+        return welcome
 
-    async def _send(self, stream: Any) -> None:
+    async def _beat(self, interval: float) -> None:
         while True:
-            try:
-                sent = await asyncio.wait_for(self._outgoing.get(), self._heartbeat)
-            except asyncio.TimeoutError:
-                sent = _FromWorker(heartbeat={})
-            if isinstance(sent, str):
-                sent = _FromWorker(progress={"task": sent, "text": self._reports.pop(sent)})
-            elif isinstance(sent, Output):
-                if not (text := sent.take()):
-                    continue
-                sent = _FromWorker(output={"task": sent.task, "text": text})
-            encoded = sent.SerializeToString()
-            if self._takes_large_values:
-                for piece in pieces.split(encoded):
-                    await stream.write(piece)
-            elif len(encoded) <= _OLD_VALUE_BYTES_MAX or not self._refuse_large(sent):
-                await stream.write(encoded)
+            await asyncio.sleep(interval)
+            if self._outbox.is_empty:
+                self._outbox.put(wire.FromWorker(heartbeat={}))
 
-    def _refuse_large(self, sent: Any) -> bool:
+    async def _send(self, stream: Any, welcome: wire.Welcome) -> None:
+        while True:
+            messages = await self._outbox.take()
+            if welcome.batches and len(messages) > 1:
+                messages = [wire.FromWorker(batch={"messages": messages})]
+            for sent in messages:
+                encoded = sent.SerializeToString()
+                if welcome.large_values:
+                    for piece in pieces.split(encoded):
+                        await stream.write(piece)
+                elif len(encoded) <= _OLD_VALUE_BYTES_MAX or not self._refuse_large(sent):
+                    await stream.write(encoded)
+
+    def _refuse_large(self, sent: wire.FromWorker) -> bool:
         """Fails the task of a message if it has a value that the node cannot take. Returns whether it has."""
         texts = [sent.outcome.output_json, sent.outcome.renew_json, *(saved.output_json for saved in sent.save.results)]
         size = max(len(text.encode()) for text in texts)
@@ -255,34 +289,39 @@ class Worker:
         )
         refused = {"code": "output_too_large", "message": text, "permanent": True}
         if sent.HasField("save"):
-            self._answer(message("Saved")(task=sent.save.task, refused=refused))
+            self._answer(wire.Saved(task=sent.save.task, refused=refused))
         elif sent.outcome.task in self._unrecorded:
-            self._report(_FromWorker(outcome={"task": sent.outcome.task, "failure": refused}))
+            self._report(wire.FromWorker(outcome={"task": sent.outcome.task, "failure": refused}))
         return True
 
     async def _receive(self, stream: Any, url: str) -> None:
         joiner = pieces.Joiner()
         while (received := await stream.read()) is not grpc.aio.EOF:
             received = joiner.join(received)
-            kind = received.WhichOneof("message")
-            if kind == "task":
-                self._running[received.task.id] = asyncio.create_task(self._run(received.task))
-            elif kind == "recorded":
-                self._drop(received.recorded)
-            elif kind == "revoked":
-                self._drop(received.revoked)
-            elif kind == "saved":
-                request, _ = self._unanswered.get(received.saved.task, (None, None))
-                if request is not None and received.saved.HasField("journal"):
-                    self._cache.append(request.save, received.saved.journal)
-                self._answer(received.saved)
-            elif kind == "fetched":
-                self._answer(received.fetched)
-            elif kind == "endpoints":
-                self._learn(url, received.endpoints.endpoints)
-            elif kind == "leave":
-                return
+            for one in received.batch.messages or (received,):
+                if not self._take(one, url):
+                    return
         raise ConnectionError("the node closed the connection")
+
+    def _take(self, received: wire.ToWorker, url: str) -> bool:
+        """Handles a message. Returns whether the connection goes on."""
+        kind = received.WhichOneof("message")
+        if kind == "task":
+            self._running[received.task.id] = asyncio.create_task(self._run(received.task))
+        elif kind == "recorded":
+            self._drop(received.recorded)
+        elif kind == "revoked":
+            self._drop(received.revoked)
+        elif kind == "saved":
+            request, _ = self._unanswered.get(received.saved.task, (None, None))
+            if request is not None and received.saved.HasField("journal"):
+                self._cache.append(request.save, received.saved.journal)
+            self._answer(received.saved)
+        elif kind == "fetched":
+            self._answer(received.fetched)
+        elif kind == "endpoints":
+            self._learn(url, received.endpoints.endpoints)
+        return kind != "leave"
 
     def _learn(self, url: str, addresses: list[str]) -> None:
         """Remembers the nodes of the cluster, beside those that the worker was given."""
@@ -299,62 +338,56 @@ class Worker:
             running.cancel()
         self._check_finished()
 
-    def _answer(self, answer: Any) -> None:
+    def _answer(self, answer: wire.Saved | wire.Fetched) -> None:
         if (unanswered := self._unanswered.pop(answer.task, None)) and not unanswered[1].done():
             unanswered[1].set_result(answer)
 
-    def _report(self, sent: Any) -> None:
+    def _report(self, sent: wire.FromWorker) -> None:
         """Sends the message with an outcome, and keeps it until that is recorded."""
         self._unrecorded[sent.outcome.task] = sent
-        self._outgoing.put_nowait(sent)
+        self._outbox.put(sent)
 
     def _check_finished(self) -> None:
         if self._is_leaving and not self._running and not self._unrecorded:
             self._finished.set()
 
-    def _progress(self, task: str, text: str) -> None:
-        # Only the latest report of a task matters.
-        if task not in self._reports:
-            self._outgoing.put_nowait(task)
-        self._reports[task] = cut(text, _PROGRESS_BYTES_MAX)
-
-    async def _ask(self, task: str, request: Any) -> Any:
+    async def _ask(self, task: str, request: wire.FromWorker) -> Any:
         """Sends a request of a task, also to later nodes, and returns the answer."""
         if task not in self._running:
             raise asyncio.CancelledError
         answer: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
         self._unanswered[task] = (request, answer)
-        self._outgoing.put_nowait(request)
+        self._outbox.put(request)
         try:
             return await answer
         finally:
             self._unanswered.pop(task, None)
 
-    async def _save(self, save: Any) -> dict[str, Any] | None:
+    async def _save(self, save: wire.Save) -> dict[str, Any] | None:
         """Saves results of a task, and returns why that is impossible, if so."""
-        saved = await self._ask(save.task, _FromWorker(save=save))
+        saved = await self._ask(save.task, wire.FromWorker(save=save))
         if not saved.HasField("refused"):
             return None
         return {"code": saved.refused.code, "message": saved.refused.message, "permanent": saved.refused.permanent}
 
-    async def _run(self, assigned: Any) -> None:
+    async def _run(self, assigned: wire.Task) -> None:
         loop, id = asyncio.get_running_loop(), assigned.id
 
         def announce(output: Output) -> None:
             # The handler may be in a thread of its own, which may outlive the loop.
             with contextlib.suppress(RuntimeError):
-                loop.call_soon_threadsafe(lambda: self._outgoing.put_nowait(output))
+                loop.call_soon_threadsafe(lambda: self._outbox.put(output))
 
         output = self._outputs[id] = Output(id, announce)
         what = f"task of session {assigned.session}, step {assigned.step},"
         try:
-            sent = _FromWorker(outcome={"task": id, **await self._handle(assigned, output, what)})
+            sent = wire.FromWorker(outcome={"task": id, **await self._handle(assigned, output, what)})
         except (Exception, asyncio.CancelledError) as error:
             if id not in self._running:
                 raise
             # Without an outcome, the task would keep its slot for ever.
             _log.error("%s failed: %s", what, error, exc_info=not isinstance(error, TaskFailed))
-            sent = _FromWorker(outcome={"task": id, **describe(error)})
+            sent = wire.FromWorker(outcome={"task": id, **describe(error)})
         finally:
             self._outputs.pop(id, None)
             has_text = output.close()
@@ -363,23 +396,23 @@ class Worker:
             if sent.outcome.WhichOneof("result") in ("output_json", "renew_json"):
                 self._cache.forget(id)
             if has_text:
-                self._outgoing.put_nowait(output)
+                self._outbox.put(output)
             self._report(sent)
 
-    async def _handle(self, assigned: Any, output: Output, what: str) -> dict[str, Any]:
+    async def _handle(self, assigned: wire.Task, output: Output, what: str) -> dict[str, Any]:
         """Runs the handler of a task with all its saved results, and returns the fields of its outcome."""
         loop = asyncio.get_running_loop()
 
         def report(task: str, text: str) -> None:
             # The handler may be in a thread of its own.
-            loop.call_soon_threadsafe(self._progress, task, text)
+            loop.call_soon_threadsafe(lambda: self._outbox.put_progress(task, cut(text, _PROGRESS_BYTES_MAX)))
 
-        saved = await self._cache.load(assigned, lambda fetch: self._ask(assigned.id, _FromWorker(fetch=fetch)))
+        saved = await self._cache.load(assigned, lambda fetch: self._ask(assigned.id, wire.FromWorker(fetch=fetch)))
         has_few = len(saved) <= _FEW_RESULTS_MAX
         journal = Journal(saved) if has_few else await processes.in_thread("index", lambda: Journal(saved))
         input = await from_json(assigned.input_json or "null")
         timeout = assigned.timeout_ms / 1000 or None
-        parts = Parts(assigned.id, journal, self._save, what, timeout)
+        parts = Parts(assigned.id, journal, self._save, what, timeout, assigned.feature_level, self._concurrent_waits)
         task = Task(
             id=assigned.id,
             session=assigned.session,
@@ -399,11 +432,7 @@ class Worker:
 
     async def _call(self, task: Task) -> Any:
         current.set(task)
-        handler = self._handlers[task.queue]
-        if inspect.iscoroutinefunction(handler):
-            return await handler(task)
-        output = await processes.in_thread(task.id, lambda: handler(task))
-        return await output if isinstance(output, Awaitable) else output
+        return await processes.call(task.id, self._handlers[task.queue], task)
 
 
 def _stop_all() -> None:

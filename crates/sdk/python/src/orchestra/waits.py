@@ -1,0 +1,96 @@
+"""What a handler can wait for, and what the saved result of a wait means."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Awaitable, Iterable
+from contextvars import ContextVar
+from dataclasses import dataclass
+from typing import Any, Generic, Literal, TypeVar
+
+from .durations import Duration, to_seconds
+from .failure import build, encode
+from .models import is_model
+
+_T = TypeVar("_T")
+_WAIT_MS_MAX = 1 << 63
+
+# Set in the asyncio tasks that await the members of `wait_any`.
+racing = ContextVar("orchestra_racing", default=False)
+
+
+@dataclass(frozen=True)
+class Decision(Generic[_T]):
+    """What a person has answered to :meth:`Task.ask`."""
+
+    decision: Literal["approve", "edit", "reject"]
+    value: _T | None
+    """The value that was shown, or the edited one. `None` after a rejection."""
+    reason: str
+    by: str | None
+
+    @property
+    def approved(self) -> bool:
+        """Also after an edit."""
+        return self.decision != "reject"
+
+
+@dataclass(frozen=True)
+class Wait:
+    """A timer, or with `event` something that may happen before."""
+
+    name: str
+    timeout: Duration | None
+    event: Literal["signal", "child", "question"] | None = None
+    fields: Any = None
+    """The field of the message `Awaited` that `event` names, without the value."""
+    value: object = None
+    returns: Any = None
+
+    def check(self) -> None:
+        if self.timeout is not None and not to_seconds(self.timeout) * 1000 < _WAIT_MS_MAX:
+            raise ValueError(f"expected a finite number of seconds, got {self.timeout!r}")
+
+    @property
+    def is_over_at_once(self) -> bool:
+        return self.event is None and self.timeout is not None and to_seconds(self.timeout) <= 0
+
+    async def awaited(self, stored: str) -> dict[str, Any]:
+        """The fields of the message `Awaited`."""
+        for_ms = 0 if self.timeout is None else math.ceil(max(to_seconds(self.timeout) * 1000, 1))
+        fields = self.fields
+        if self.event == "child":
+            fields = {**fields, "input_json": await encode(self.value, f"the input of {self.name!r}")}
+        elif self.event == "question":
+            fields = {**fields, "value_json": await encode(self.value, f"the value of {self.name!r}")}
+        return {"name": stored, "for_ms": for_ms, **({self.event: fields} if self.event else {})}
+
+    def result(self, saved: Any) -> Any:
+        if self.event != "question":
+            return build(self.returns, saved, f"the result of {self.name!r}") if self.event else None
+        # An edited model is a model again.
+        kind = self.returns or (type(self.value) if is_model(type(self.value)) else None)
+        value = None if saved["decision"] == "reject" else build(kind, saved["value"], f"the answer to {self.name!r}")
+        return Decision(saved["decision"], value, saved.get("reason") or "", saved.get("by"))
+
+    def timed_out(self) -> TimeoutError:
+        what = {"child": "end of", "question": "answer to"}.get(self.event or "", "signal")
+        return TimeoutError(f"no {what} {self.name!r} within {to_seconds(self.timeout or 0)} seconds")
+
+
+async def first(waits: Iterable[Awaitable[_T]]) -> tuple[int, _T]:
+    """Results arrive one at a time, and in the same order in every run. So the same wait wins in every run."""
+    token = racing.set(True)
+    try:
+        futures = [asyncio.ensure_future(wait) for wait in waits]
+    finally:
+        racing.reset(token)
+    try:
+        await asyncio.wait(futures, return_when=asyncio.FIRST_COMPLETED)
+        return next((index, future.result()) for index, future in enumerate(futures) if future.done())
+    finally:
+        for future in futures:
+            if not future.cancel() and not future.cancelled():
+                # asyncio would log an exception that nobody has looked at.
+                future.exception()
