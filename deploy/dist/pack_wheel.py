@@ -58,7 +58,9 @@ def main() -> None:
     with zipfile.ZipFile(sdk_wheel) as sdk:
         files = {name: sdk.read(name) for name in sdk.namelist() if name.startswith("orchestra/")}
         files[script] = (tree / "orchestra").read_bytes()
-        files[f"{info}/METADATA"] = metadata(sdk.read(f"{sdk_name}-{version}.dist-info/METADATA").decode()).encode()
+        sdk_info = f"{sdk_name}-{version}.dist-info"
+        files[f"{info}/METADATA"] = metadata(sdk.read(f"{sdk_info}/METADATA").decode()).encode()
+        files[f"{info}/entry_points.txt"] = sdk.read(f"{sdk_info}/entry_points.txt")
     files[f"{info}/WHEEL"] = f"Wheel-Version: 1.0\nGenerator: orchestra\nRoot-Is-Purelib: false\nTag: {tag}\n".encode()
     for licence in ("LICENSE", "LICENSE-THIRD-PARTY"):
         files[f"{info}/licenses/{licence}"] = (tree / licence).read_bytes()

@@ -33,7 +33,11 @@ new_environment() {
   PATH=$PWD/environment/bin:$PATH
 }
 # The README of an SDK starts a node, a worker and a client. Node.js finds packages in the directories above a program.
-run_readme() { isolated "$root/docs/run-blocks.sh" "$root/crates/sdk/$1/README.md"; }
+run_readme() {
+  # The page has a test that uses the package's fixtures.
+  [ "$1" != python ] || pip install pytest==9.2.0
+  isolated "$root/docs/run-blocks.sh" "$root/crates/sdk/$1/README.md"
+}
 commit() { git -C "$root" rev-parse HEAD; }
 
 step_checksums() {
