@@ -102,6 +102,8 @@ pub enum Feature {
     Calls,
     /// A failed session can go on with a corrected workflow.
     Corrections,
+    /// The index of a tenant's sessions has a sketch of each.
+    Sketches,
     /// The audit log.
     Audit,
     /// Imports and forks of any size, in stages.
@@ -158,6 +160,7 @@ impl Feature {
             | Self::Pauses
             | Self::Calls
             | Self::Corrections
+            | Self::Sketches
             | Self::Audit
             | Self::StagedImports
             | Self::TenantBudgets

@@ -46,6 +46,7 @@ mod report;
 mod row;
 mod schedule;
 mod session;
+mod sketch;
 mod spend;
 mod staging;
 mod steps;
@@ -110,6 +111,7 @@ pub use session::{
     once::request_id,
     replay::{limits_at_start, replay},
 };
+pub use sketch::{Sketch, Term};
 pub use spend::{
     Month, RESUMED_PER_COMMAND, TenantBudget, paused_tenants, tenant_budget, tenant_spend,
     tenants_with_budget, tenants_with_spend,

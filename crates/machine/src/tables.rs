@@ -216,6 +216,8 @@ pub enum Row {
     Pending(PendingRow),
     /// Of [`Key::Idempotency`].
     Idempotency(Box<IdempotencyRow>),
+    /// Of [`Key::ByTenant`], since feature level 4.
+    Sketch(crate::Sketch),
     /// Of [`Key::Alert`].
     Alert(Box<AlertRow>),
     /// Of [`Key::Unreferenced`].

@@ -13,8 +13,8 @@ pub use self::{
     budget::{Budget, on_exceeded},
     pauses::{Pause, Raise, ResumeRequest},
     requests::{
-        CancelRequest, ListQuery, ReadQuery, RetryRequest, SessionQuery, SignalRequest, default_limit,
-        is_stale, parse_id,
+        CancelRequest, ListQuery, ReadQuery, RetryRequest, SessionQuery, SignalRequest, TEXT_CHARS_MAX,
+        default_limit, is_stale, parse_id,
     },
     responses::{
         Approvers, Audit, Circuit, Description, Failure, ModelUse, PendingStep, Progress, Session,
@@ -70,7 +70,9 @@ pub const START_BATCH: Endpoint<(), BatchRequest, BatchResults> =
 
 /// Lists sessions.
 pub const LIST: Endpoint<ListQuery, (), SessionPage> = Endpoint::new(Operation::ListSessions, |doc| {
-    doc.summary("List sessions, newest first");
+    doc.summary("List sessions, newest first").description(
+        "A search ends after 0.8 seconds. So a page may be short or empty, and still have a `next_cursor`.",
+    );
 });
 
 /// Reads a session.

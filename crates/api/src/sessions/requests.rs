@@ -13,6 +13,8 @@ use crate::{
     text::Text,
 };
 
+/// Maximum length of the text that a list searches for.
+pub const TEXT_CHARS_MAX: usize = 256;
 pub(crate) const CONSISTENCIES: [&str; 2] = ["linearizable", "stale"];
 
 /// Parses the id of a session in a request.
@@ -94,6 +96,34 @@ pub struct ListQuery {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<Text<SessionId>>")]
     pub parent: Option<String>,
+    /// Only sessions that were started at or after this time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("format" = "date-time"))]
+    pub since: Option<String>,
+    /// Only sessions that were started before this time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("format" = "date-time"))]
+    pub until: Option<String>,
+    /// Only sessions that had not ended before this time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("format" = "date-time"))]
+    pub active_since: Option<String>,
+    /// Only sessions that took at least this long, from their beginning to their end or to now.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(max = u64::MAX))]
+    pub min_duration_ms: Option<u64>,
+    /// Only sessions that took at most this long.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(max = u64::MAX))]
+    pub max_duration_ms: Option<u64>,
+    /// Only sessions with this text, in any case, in their id, workflow, labels, error or the first 64 KiB of their
+    /// input.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = TEXT_CHARS_MAX))]
+    pub text: Option<String>,
+    /// Only sessions that have failed in a task of this queue: its dead letters.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failed_queue: Option<String>,
     /// `linearizable` (the default), or `stale` to read what this node has, which may be out of date.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("enum" = CONSISTENCIES))]
@@ -118,6 +148,13 @@ impl Default for ListQuery {
             workflow: None,
             label: None,
             parent: None,
+            since: None,
+            until: None,
+            active_since: None,
+            min_duration_ms: None,
+            max_duration_ms: None,
+            text: None,
+            failed_queue: None,
             consistency: None,
             orphaned: false,
             progress: false,

@@ -2,7 +2,11 @@
 
 use std::sync::Arc;
 
-use ::api::{ApiError, calls::CallsQuery, sessions::parse_id};
+use ::api::{
+    ApiError,
+    calls::CallsQuery,
+    sessions::{ListQuery, parse_id},
+};
 use axum::{extract::ConnectInfo, http::Extensions};
 use futures_util::{
     StreamExt as _, TryStreamExt as _,
@@ -148,10 +152,21 @@ impl SessionService for Service {
         let tenant = self.tenant(&request)?;
         let request = request.into_inner();
         let limit = page_size(request.limit);
-        let (cursor, status) = (optional(request.cursor), optional(request.status));
-        let (workflow, label) = (optional(request.workflow), optional(request.label));
-        let filter = Filter::new(status.as_deref(), workflow, label.as_deref())?;
-        let filter = filter.children_of(optional(request.parent).as_deref())?;
+        let cursor = optional(request.cursor);
+        let filter = Filter::new(&ListQuery {
+            status: optional(request.status),
+            workflow: optional(request.workflow),
+            label: optional(request.label),
+            parent: optional(request.parent),
+            since: optional(request.since),
+            until: optional(request.until),
+            active_since: optional(request.active_since),
+            min_duration_ms: request.min_duration_ms,
+            max_duration_ms: request.max_duration_ms,
+            text: optional(request.text),
+            failed_queue: optional(request.failed_queue),
+            ..ListQuery::default()
+        })?;
         let page = self.gateway.sessions.list(&tenant, (limit, cursor.as_deref()), &filter, false).await?;
         let sessions = page.sessions.iter().map(|session| Ok(to_session(session, to_json(session)?)));
         Ok(Response::new(api::ListSessionsResponse {

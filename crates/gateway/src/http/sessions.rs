@@ -176,8 +176,7 @@ pub(super) async fn list(
     query: Result<Query<ListQuery>, QueryRejection>,
 ) -> Reply<Json<SessionPage>> {
     let Query(query) = query?;
-    let mut filter = Filter::new(query.status.as_deref(), query.workflow, query.label.as_deref())?;
-    filter = filter.children_of(query.parent.as_deref())?;
+    let mut filter = Filter::new(&query)?;
     if query.orphaned {
         filter = filter.changed_since(gateway.regions.orphaned_since().await?);
     }

@@ -6,13 +6,14 @@ use ids::{Seq, SessionId, Timestamp};
 
 use crate::{
     Admission, Durability, Effect, Event, EventData, Feature, History, Key, Outcome, PendingRow, Refusal,
-    Row, SessionLimits, SessionRow, ShardRow, StartSession, Tables, TimerKind, Work,
+    Row, SessionLimits, ShardRow, StartSession, Tables, TimerKind, Work,
     apply::{Result, check_len, check_value},
     catalog::reference_definition,
     chunk::{holding::check_held, lifetime::add_holder},
     limits::{IMPORT_EVENTS_MAX, IMPORT_RETRIES_MAX},
     replay,
     session::update::Update,
+    sketch::index_key,
     staging::is_staged,
     tally, value_len,
 };
@@ -153,15 +154,16 @@ pub(crate) fn mark_imported<T: Tables>(
     // A lock belongs to the original session.
     update.row.admission = Admission::default();
     if is_live {
-        let index_key = |row: &SessionRow| Key::ByTenant(row.tenant.clone(), u64::MAX - row.created_at.0, id);
-        update.tables.delete(&index_key(&update.row));
+        let listed = index_key(id, &update.row);
+        let sketch = update.tables.get(&listed).unwrap_or(Row::Present);
+        update.tables.delete(&listed);
         if let Some(at) = update.deadline() {
             update.tables.delete(&Key::Timer(at, id, TimerKind::Deadline));
         }
         (update.row.created_at, update.row.admitted_at) = (now, None);
         let limits = if update.row.corrections.is_some() { update.row.unraised_limits() } else { *limits };
         (update.row.limits, update.row.extended_ms) = (limits, 0);
-        update.tables.put(index_key(&update.row), Row::Present);
+        update.tables.put(index_key(id, &update.row), sketch);
         if !update.has_begun() {
             update.begin_session();
         } else if let Some(at) = update.deadline() {

@@ -15,6 +15,7 @@ use crate::{
         admission::{IfLocked, held_by, replace},
         update::Update,
     },
+    sketch,
     staging::is_staged,
 };
 
@@ -106,9 +107,10 @@ pub(crate) fn start_in<T: Tables>(
         let used = IdempotencyRow { session: id, fingerprint: idempotency.fingerprint };
         tables.put(key, Row::Idempotency(Box::new(used)));
     }
-    let index = Key::ByTenant(start.tenant.clone(), u64::MAX - now.0, id);
+    let index = sketch::index_key(id, &row);
     tables.expect_none(&index);
-    tables.put(index, Row::Present);
+    let sketch = sketch::index_row(&*tables, &row);
+    tables.put(index, sketch);
     let mut update = Update::new(tables, now, id, row, definition, effects);
     update.event(
         None,

@@ -8,7 +8,7 @@ use crate::{
     Definition, Effect, Event, EventData, Failure, FailureClass, Key, Node, NodeKind, Observation,
     ObservedSession, OpenWait, OutputRef, PendingRow, Refusal, Row, SessionError, SessionRow, SessionStatus,
     SessionUsage, StepDetail, StepRow, StepStatus, Tables, TimerKind, Value, Wait, Work, event_digest,
-    session::admission::pass_on, tally,
+    session::admission::pass_on, sketch, tally,
 };
 
 /// Changes to one session. Only [`Update::finish`] writes the session's own row, so every refusal must come
@@ -400,6 +400,7 @@ impl<'a, T: Tables> Update<'a, T> {
             self.tables.delete(&Key::Timer(at, self.id, TimerKind::Deadline));
         }
         self.row.status = status;
+        sketch::record_end(self.tables, self.id, &self.row);
         self.row.ended_at = Some(self.now);
         let at = self.now.plus_millis(self.definition.retention_ms);
         self.tables.expect_none(&Key::Timer(at, self.id, TimerKind::Retention));

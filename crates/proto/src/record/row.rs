@@ -76,6 +76,7 @@ pub(super) fn encode(row: &Row, out: &mut Vec<u8>) {
             out,
             &storage::IdempotencyRow { session: session(row.session), fingerprint: digest(row.fingerprint) },
         ),
+        Row::Sketch(sketch) => seal(out, &storage::SketchRow { bits: optional_u128(sketch.0) }),
         Row::Alert(row) => seal(out, &alert::encode_row(row)),
         Row::Unreferenced(row) => seal(out, &storage::UnreferencedRow { since: row.since.0 }),
         Row::QueueLimit(limit) => {
@@ -153,6 +154,10 @@ pub(super) fn decode(key: &Key, bytes: &[u8]) -> Result<Row, Error> {
                 fingerprint: to_digest(&row.fingerprint)?,
             }))
         }
+        Key::ByTenant(..) => match to_optional_u128(&unseal::<storage::SketchRow>(bytes)?.bits)? {
+            0 => Row::Present,
+            bits => Row::Sketch(machine::Sketch(bits)),
+        },
         Key::Alert(_) => Row::Alert(Box::new(alert::decode_row(unseal(bytes)?)?)),
         Key::Unreferenced(_) => {
             let row: storage::UnreferencedRow = unseal(bytes)?;
@@ -204,7 +209,6 @@ pub(super) fn decode(key: &Key, bytes: &[u8]) -> Result<Row, Error> {
         | Key::Signal(..)
         | Key::SignalId(..)
         | Key::Timer(..)
-        | Key::ByTenant(..)
         | Key::MemoryRequest(..)
         | Key::MemoryTimer(..)
         | Key::ScheduleSlot(..)

@@ -205,6 +205,7 @@ pub(crate) fn rows() -> Vec<(String, Key, Row)> {
     all.extend(crate::audit::rows());
     all.extend(crate::conversations::rows(session()));
     all.extend(crate::tenants::rows(session()));
+    all.push((Key::ByTenant("t".into(), 84, id), Row::Sketch(machine::Sketch(701))));
     let named = |(key, row): (Key, Row)| {
         let name = match &row {
             Row::Shard(_) => "Shard".to_owned(),
@@ -215,6 +216,7 @@ pub(crate) fn rows() -> Vec<(String, Key, Row)> {
             Row::Step(row) => format!("Step {}", row.status.name()),
             Row::Item(_) => "Item".to_owned(),
             Row::Event(event, _) => format!("Event {}", event.data.kind()),
+            Row::Sketch(_) => "Sketch".to_owned(),
             Row::Pending(_) => "Pending".to_owned(),
             Row::Idempotency(_) => "Idempotency".to_owned(),
             Row::Alert(row) => format!("Alert {:?}", row.state),

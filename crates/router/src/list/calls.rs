@@ -22,18 +22,23 @@ fn page_size(limit: u32) -> usize {
 pub(super) fn http_target(operation: Option<Operation>, message: &[u8]) -> Result<Option<String>, ApiError> {
     let (limit, mut query) = match operation {
         Some(Operation::ListSessions) => {
-            let messages::ListSessionsRequest { limit, cursor, status, workflow, label, parent } =
-                decode(message)?;
-            (
-                limit,
-                vec![
-                    ("cursor", cursor),
-                    ("status", status),
-                    ("workflow", workflow),
-                    ("label", label),
-                    ("parent", parent),
-                ],
-            )
+            let request: messages::ListSessionsRequest = decode(message)?;
+            let number = |number: Option<u64>| number.map(|number| number.to_string()).unwrap_or_default();
+            let query = vec![
+                ("cursor", request.cursor),
+                ("status", request.status),
+                ("workflow", request.workflow),
+                ("label", request.label),
+                ("parent", request.parent),
+                ("since", request.since),
+                ("until", request.until),
+                ("active_since", request.active_since),
+                ("min_duration_ms", number(request.min_duration_ms)),
+                ("max_duration_ms", number(request.max_duration_ms)),
+                ("text", request.text),
+                ("failed_queue", request.failed_queue),
+            ];
+            (request.limit, query)
         }
         Some(Operation::ListInbox) => {
             let messages::ListInboxRequest { limit, cursor } = decode(message)?;

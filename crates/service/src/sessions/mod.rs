@@ -15,6 +15,7 @@ mod fingerprint;
 mod history;
 mod large;
 mod links;
+mod list;
 mod outline;
 mod output;
 mod progress;

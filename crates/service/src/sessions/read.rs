@@ -4,15 +4,14 @@ use std::sync::Arc;
 
 use api::{
     ApiError, Result, Text,
-    cursor::{Scan, cursor_of, page, parse_cursor},
     events::{EVENTS_PAGE_MAX, EventPage},
-    sessions::{Audit, Circuit, Description, ModelUse, PendingStep, Session, SessionPage, Step, Summary},
+    sessions::{Audit, Circuit, Description, ModelUse, PendingStep, Session, Step, Summary},
 };
 use engine::values::Values;
 use ids::{Digest, Seq, SessionId, StepId, Timestamp};
 use machine::{
-    Definition, Durability, EventData, Key, OutputRef, Read, Report, Row, SessionStatus, StepDetail, StepRow,
-    StepStatus, limits,
+    Definition, EventData, Key, OutputRef, Read, Report, Row, SessionStatus, StepDetail, StepRow, StepStatus,
+    limits,
 };
 use serde_json::{Value, json};
 use tokio::task::block_in_place;
@@ -20,7 +19,7 @@ use workers::Running;
 use workflow::SpecCache;
 
 use super::{
-    Filter, Sessions, admission,
+    Sessions, admission,
     approvals::SHOWN_BYTES_MAX,
     approvers, large, outline, output, pending, progress, questions,
     show::{self, failure_of, kind, needs, unusable_answer, waits_for},
@@ -34,10 +33,6 @@ pub(super) const STEPS_MAX: usize = 1_000;
 const EVENTS_PAGE_BYTES: usize = 1 << 20;
 /// Events read at a time, each with a value of up to 256 KiB.
 const EVENTS_PER_SCAN: usize = 64;
-/// Maximum sessions per page.
-const SESSIONS_PAGE_MAX: usize = 500;
-/// Maximum rows scanned per shard for a page of a filtered list.
-const LIST_ROWS_MAX: usize = 10_000;
 
 impl Sessions {
     /// A session with its steps and output.
@@ -73,73 +68,6 @@ impl Sessions {
         let progress = progress::latest(&running).filter(|_| row.status == SessionStatus::Running);
         let summary = Summary { progress, ..show::summary(id, row) };
         Ok(Session { summary, input, input_url: None, output, output_url, steps, steps_truncated, as_of })
-    }
-
-    /// The tenant's sessions, newest first. Also returns the `geo` sessions on whose state the page depends, and when
-    /// each last changed. That includes those which are left out for their status.
-    pub(super) async fn read_list(
-        &self,
-        tenant: &str,
-        (limit, cursor): (usize, Option<&str>),
-        filter: &Filter,
-        stale: bool,
-    ) -> Result<(SessionPage, Vec<(SessionId, Timestamp)>)> {
-        let limit = limit.clamp(1, SESSIONS_PAGE_MAX);
-        let after = cursor.map(parse_cursor).transpose()?;
-        // Without a filter, every row matches.
-        let rows_max = if filter.is_empty() { limit + 2 } else { LIST_ROWS_MAX };
-        let (mut scans, mut geo) = (Vec::new(), Vec::new());
-        for group in self.shards.node().groups().values() {
-            // Children are in the shard of their parent.
-            if filter.parent.is_some_and(|parent| parent.shard() != group.shard()) {
-                continue;
-            }
-            if !stale {
-                self.shards.read(group).await?;
-            }
-            let view = group.view();
-            let (from_age, from_id) = after.unwrap_or_default();
-            let mut from = Key::ByTenant(tenant.into(), from_age, from_id);
-            let mut to = Key::ByTenant(format!("{tenant}\0"), 0, SessionId::default());
-            // They were started while it ran.
-            if let Some(parent) =
-                filter.parent.and_then(|id| view.session(id)).filter(|row| row.tenant == tenant)
-            {
-                let key = |at: u64| Key::ByTenant(tenant.into(), u64::MAX - at, SessionId::default());
-                from = from.max(key(parent.ended_at.map_or(u64::MAX, |at| at.0)));
-                to = key(parent.created_at.0.saturating_sub(1));
-            }
-            let keys = view.scan(&from, &to, rows_max);
-            let until = match keys.last() {
-                Some((Key::ByTenant(_, age, id), _)) if keys.len() == rows_max => Some((*age, *id)),
-                _ => None,
-            };
-            let mut found = Vec::new();
-            for (key, _) in keys {
-                let Key::ByTenant(_, age, id) = key else { continue };
-                if after.is_some() && (age, id) <= (from_age, from_id) {
-                    continue;
-                }
-                let Some(row) = view.session(id).filter(|row| filter.matches_all_but_status(id, row)) else {
-                    continue;
-                };
-                if row.durability == Durability::Geo {
-                    geo.push(((age, id), row.updated_at));
-                }
-                if filter.matches_status(&row) {
-                    found.push(((age, id), show::summary(id, row)));
-                }
-                if found.len() > limit {
-                    break;
-                }
-            }
-            view.check().map_err(errors::storage)?;
-            scans.push(Scan { found, until });
-        }
-        let (sessions, next) = page(scans, limit);
-        geo.retain(|(place, _)| next.is_none_or(|next| *place <= next));
-        let page = SessionPage { sessions, next_cursor: next.map(cursor_of), ..SessionPage::default() };
-        Ok((page, geo.into_iter().map(|((_, id), changed)| (id, changed)).collect()))
     }
 
     /// Events from a sequence number on, as this node has them.

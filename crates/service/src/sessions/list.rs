@@ -1,0 +1,231 @@
+//! Finding a page of sessions.
+//!
+//! The indexes of all shards are walked side by side, newest first, until the page is full or the time is up. Only
+//! those sessions are read whose [`Sketch`] may match.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use api::{
+    Result,
+    cursor::{Place, Scan, cursor_of, page, parse_cursor},
+    sessions::{SessionPage, Summary},
+};
+use consensus::Group;
+use futures_util::future::try_join_all;
+use ids::{SessionId, StepId, Timestamp};
+use machine::{Durability, Key, Read, Row, SessionStatus, Sketch, Term};
+use storage::View;
+use tokio::{task::block_in_place, time::Instant};
+
+use super::{Filter, Sessions, show};
+use crate::errors;
+
+/// Maximum sessions per page.
+const SESSIONS_PAGE_MAX: usize = 500;
+/// How long a request searches.
+const SEARCH_TIMEOUT: Duration = Duration::from_millis(800);
+/// Number of sessions that a request gets to consider, however busy the node is.
+const ENTRIES_MIN: usize = 10_000;
+/// Maximum number of entries that a shard scans, and of sessions that it reads, before another one has its turn.
+const TURN_ENTRIES_MAX: usize = 4_096;
+const TURN_READS_MAX: usize = 512;
+/// A shard with more pending steps or queued sessions is searched without their help.
+const LIVE_ROWS_MAX: usize = 20_000;
+/// Up to this many live sessions are read first, so that the walk can end with the last one that matches.
+const LIVE_READS_MAX: usize = 500;
+
+/// A `geo` session on whose state a page depends, and when it last changed.
+type Dependency = (SessionId, Timestamp);
+
+impl Sessions {
+    /// The tenant's sessions, newest first. Also returns the `geo` sessions on whose state the page depends. That
+    /// includes those which are left out for their state.
+    pub(super) async fn read_list(
+        &self,
+        tenant: &str,
+        (limit, cursor): (usize, Option<&str>),
+        filter: &Filter,
+        stale: bool,
+    ) -> Result<(SessionPage, Vec<Dependency>)> {
+        let node = self.shards.node();
+        // Children are in the shard of their parent.
+        let is_searched = |group: &&Group| filter.parent.is_none_or(|parent| parent.shard() == group.shard());
+        let groups: Vec<&Group> = node.groups().values().filter(is_searched).collect();
+        let search = Search {
+            tenant,
+            filter,
+            sketch: filter.sketch(),
+            geo: Sketch::from_iter([Term::Geo]),
+            limit: limit.clamp(1, SESSIONS_PAGE_MAX),
+            after: cursor.map(parse_cursor).transpose()?,
+            now: node.clock().wall(),
+        };
+        if !stale {
+            try_join_all(groups.iter().map(|group| self.shards.read(group))).await?;
+        }
+        if filter.is_empty() { search.run(&groups) } else { block_in_place(|| search.run(&groups)) }
+    }
+}
+
+/// What a request looks for.
+struct Search<'a> {
+    tenant: &'a str,
+    filter: &'a Filter,
+    sketch: Sketch,
+    geo: Sketch,
+    limit: usize,
+    after: Option<Place>,
+    now: Timestamp,
+}
+
+/// How far the index of one shard has been searched.
+struct Walk<'a> {
+    view: View<'a>,
+    /// The next place to consider; `None` at the end.
+    next: Option<Place>,
+    end: Key,
+    /// The last place that was considered.
+    reached: Option<Place>,
+    /// Number of entries to scan in the next turn.
+    batch: usize,
+    /// If known, the only sessions ahead that can have the wanted status.
+    live: Option<BTreeSet<SessionId>>,
+    /// Whether the state of `geo` sessions may be unconfirmed, so that it is no reason to pass over them.
+    has_copies: bool,
+    found: Vec<(Place, Summary)>,
+    geo: Vec<(Place, Timestamp)>,
+}
+
+impl Search<'_> {
+    fn run(&self, groups: &[&Group]) -> Result<(SessionPage, Vec<Dependency>)> {
+        let deadline = Instant::now() + SEARCH_TIMEOUT;
+        let mut walks: Vec<Walk<'_>> = groups.iter().map(|group| self.begin(group)).collect();
+        let mut considered = 0;
+        // A page can only reach as far as the walk that is furthest behind.
+        while let Some(last) = (0..walks.len())
+            .filter(|&index| walks[index].next.is_some())
+            .min_by_key(|&index| walks[index].reached)
+        {
+            if let Some(reached) = walks[last].reached {
+                let found =
+                    walks.iter().map(|walk| walk.found.partition_point(|(place, _)| *place <= reached));
+                if found.sum::<usize>() > self.limit
+                    || (considered >= ENTRIES_MIN && Instant::now() >= deadline)
+                {
+                    break;
+                }
+            }
+            considered += self.advance(&mut walks[last]);
+        }
+        let (mut scans, mut geo) = (Vec::new(), Vec::new());
+        for walk in walks {
+            walk.view.check().map_err(errors::storage)?;
+            scans.push(Scan { found: walk.found, until: walk.next.and(walk.reached) });
+            geo.extend(walk.geo);
+        }
+        let (sessions, next) = page(scans, self.limit);
+        geo.retain(|(place, _)| next.is_none_or(|next| *place <= next));
+        let page = SessionPage { sessions, next_cursor: next.map(cursor_of), ..SessionPage::default() };
+        Ok((page, geo.into_iter().map(|((_, id), changed)| (id, changed)).collect()))
+    }
+
+    fn begin<'g>(&self, group: &'g Group) -> Walk<'g> {
+        let (view, Filter { mut since, mut until, parent, .. }) = (group.view(), *self.filter);
+        // Children were started while their parent ran.
+        if let Some(parent) = parent.and_then(|id| view.session(id)).filter(|row| row.tenant == self.tenant) {
+            since = since.max(Some(parent.created_at));
+            until = until.into_iter().chain(parent.ended_at.map(|at| Timestamp(at.0 + 1))).min();
+        }
+        // The first place of the sessions that were started before a time.
+        let before = |at: Timestamp| (u64::MAX - at.0.saturating_sub(1), SessionId::default());
+        let next = until.map(before).max(self.after.map(successor)).unwrap_or_default();
+        let end = match since {
+            Some(since) => self.key(before(since)),
+            None => Key::ByTenant(format!("{}\0", self.tenant), 0, SessionId::default()),
+        };
+        let live = self.filter.status.and_then(|status| self.live_sessions(&view, status));
+        let (has_copies, batch) = (group.has_copies(), self.limit + 2);
+        Walk {
+            view,
+            next: Some(next),
+            end,
+            reached: None,
+            batch,
+            live,
+            has_copies,
+            found: Vec::new(),
+            geo: Vec::new(),
+        }
+    }
+
+    /// Takes a turn in one shard, and returns how many sessions it has considered.
+    fn advance(&self, walk: &mut Walk<'_>) -> usize {
+        let is_exhausted = !walk.has_copies && walk.live.as_ref().is_some_and(BTreeSet::is_empty);
+        let Some(from) = walk.next.take().filter(|_| !is_exhausted) else { return 0 };
+        let entries = walk.view.scan(&self.key(from), &walk.end, walk.batch);
+        let (scanned, mut considered, mut reads) = (entries.len(), 0, 0);
+        for (key, entry) in entries {
+            if walk.found.len() > self.limit || reads == TURN_READS_MAX {
+                break;
+            }
+            considered += 1;
+            let Key::ByTenant(_, age, id) = key else { continue };
+            walk.reached = Some((age, id));
+            let may_have = |wanted| !matches!(entry, Row::Sketch(sketch) if !sketch.may_contain(wanted));
+            let may_be_live = walk.live.as_mut().is_none_or(|live| live.remove(&id));
+            if may_have(self.sketch) && (may_be_live || (walk.has_copies && may_have(self.geo))) {
+                reads += 1;
+                self.read(walk, (age, id));
+            }
+        }
+        if considered < scanned || scanned == walk.batch {
+            walk.next = walk.reached.map(successor);
+        }
+        walk.batch = (2 * considered).clamp(1, TURN_ENTRIES_MAX);
+        considered
+    }
+
+    fn read(&self, walk: &mut Walk<'_>, place @ (_, id): Place) {
+        let Some(row) = walk.view.session(id).filter(|row| self.filter.matches_start(id, row)) else {
+            return;
+        };
+        if row.durability == Durability::Geo {
+            walk.geo.push((place, row.updated_at));
+        }
+        if self.filter.matches_state(&walk.view, id, &row, self.now) {
+            walk.found.push((place, show::summary(id, row)));
+        }
+    }
+
+    /// The sessions that may have a status, if that is not a final one and there are few enough. The sketches cannot
+    /// tell, but a session that has not ended is either queued or has a pending step.
+    fn live_sessions(&self, view: &impl Read, status: SessionStatus) -> Option<BTreeSet<SessionId>> {
+        let (id, step) = (SessionId::default(), StepId::default());
+        let (from, to) = match status {
+            SessionStatus::Queued => (Key::Queued(id), Key::Lock(String::new(), String::new())),
+            _ if status.is_ended() => return None,
+            _ => (Key::Pending(id, step), Key::Listener(id, String::new(), step)),
+        };
+        let rows =
+            Some(view.scan(&from, &to, LIVE_ROWS_MAX + 1)).filter(|rows| rows.len() <= LIVE_ROWS_MAX)?;
+        let session = |(key, _): (Key, Row)| match key {
+            Key::Queued(id) | Key::Pending(id, _) => Some(id),
+            _ => None,
+        };
+        let mut live: BTreeSet<SessionId> = rows.into_iter().filter_map(session).collect();
+        if live.len() <= LIVE_READS_MAX {
+            live.retain(|id| {
+                view.session(*id).is_some_and(|row| row.tenant == self.tenant && row.status == status)
+            });
+        }
+        Some(live)
+    }
+
+    fn key(&self, (age, id): Place) -> Key {
+        Key::ByTenant(self.tenant.to_owned(), age, id)
+    }
+}
+
+fn successor((age, id): Place) -> Place {
+    (age, id.successor())
+}
