@@ -43,6 +43,7 @@ pub mod stream;
 pub mod system;
 pub mod tenants;
 mod text;
+pub mod timeline;
 pub mod tokens;
 #[cfg(feature = "transport")]
 mod transport;

@@ -22,6 +22,7 @@ const INTRODUCTION: &str = "Durable AI-agent sessions. Times are RFC 3339 in UTC
 const RESOURCES: &[(&str, &[&dyn Describe])] = &[
     ("Sessions", sessions::ENDPOINTS),
     ("Events", events::ENDPOINTS),
+    ("Steps and profiles", crate::timeline::ENDPOINTS),
     ("Calls of models", calls::ENDPOINTS),
     ("Conversations", conversations::ENDPOINTS),
     ("Streams", stream::ENDPOINTS),

@@ -49,7 +49,17 @@ pub const RESUME: Endpoint<(), (), ScheduleInfo> = Endpoint::new(Operation::Resu
     doc.summary("Resume a schedule with its next slot from now on").path("name", name::schema());
 });
 
-pub(crate) const ENDPOINTS: &[&dyn Describe] = &[&LIST, &GET, &SET, &DELETE, &PAUSE, &RESUME];
+/// Starts a session of a schedule at once.
+pub const RUN: Endpoint<(), (), ScheduleRun> = Endpoint::new(Operation::RunSchedule, |doc| {
+    doc.summary(
+        "Start a session of a schedule now, even if the schedule is paused or its last session still runs",
+    )
+    .description("Its label `slot` is `manual`. The schedule does not count it, and keeps its next slot.")
+    .path("name", name::schema())
+    .idempotency_key();
+});
+
+pub(crate) const ENDPOINTS: &[&dyn Describe] = &[&LIST, &GET, &SET, &DELETE, &PAUSE, &RESUME, &RUN];
 
 /// Selects a page of schedules.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
@@ -180,6 +190,9 @@ pub struct ScheduleInfo {
     pub paused: bool,
     /// Time of the next session; null if the schedule is paused or has ended.
     pub next_slot: Option<Text<Timestamp>>,
+    /// Its next slots, at most five, beginning with `next_slot`.
+    #[serde(default)]
+    pub next_slots: Vec<Text<Timestamp>>,
     /// What became of its last slot; null before the first.
     pub last_slot: Option<LastSlot>,
     /// Id of the session that it started last.
@@ -191,6 +204,13 @@ pub struct ScheduleInfo {
     /// In a list of a router: the name of the region that has it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub region: Option<String>,
+}
+
+/// A session of a schedule that was started outside its slots.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+pub struct ScheduleRun {
+    /// Id of the session.
+    pub session: Text<SessionId>,
 }
 
 /// What became of a slot.
@@ -275,6 +295,7 @@ impl ScheduleInfo {
             set_at: Text(set_at),
             paused,
             next_slot: next.map(Text),
+            next_slots: next.map(Text).into_iter().collect(),
             last_slot,
             session: session.map(Text),
             started,

@@ -1,8 +1,11 @@
 //! Workflows: the named definitions from which sessions start.
 
+use std::borrow::Cow;
+
 use ids::{Digest, Timestamp};
 use schemars::{JsonSchema, json_schema};
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 use crate::{
     Text,
@@ -23,9 +26,9 @@ pub const APPLY: Endpoint<(), (), AppliedWorkflow> = Endpoint::new(Operation::Ap
         .body_as("application/json", json_schema!({"type": "object", "required": ["name", "steps"]}));
 });
 
-/// Gets the latest version of a workflow.
-pub const GET: Endpoint<(), (), Workflow> = Endpoint::new(Operation::GetWorkflow, |doc| {
-    doc.summary("Get a workflow with its source");
+/// Gets a version of a workflow.
+pub const GET: Endpoint<WorkflowQuery, (), Workflow> = Endpoint::new(Operation::GetWorkflow, |doc| {
+    doc.summary("Get a workflow with its source, its inputs, its graph and its versions");
 });
 
 pub(crate) const ENDPOINTS: &[&dyn Describe] = &[&LIST, &APPLY, &GET];
@@ -73,7 +76,17 @@ pub struct AppliedWorkflow {
     pub warnings: Vec<String>,
 }
 
-/// The latest version of a workflow.
+/// Selects a version of a workflow.
+#[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct WorkflowQuery {
+    /// Number of the version; by default, the latest.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(max = u32::MAX))]
+    pub version: Option<u32>,
+}
+
+/// A version of a workflow.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Workflow {
     /// Name of the workflow.
@@ -82,4 +95,68 @@ pub struct Workflow {
     pub definition: Text<Digest>,
     /// Its source, in YAML or JSON.
     pub source: String,
+    /// Number of this version. Absent if it is built in.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub version: Option<u32>,
+    /// The latest 20 versions, newest first. Those that were replaced below feature level 4 are missing.
+    #[serde(default)]
+    pub versions: Vec<WorkflowVersion>,
+    /// The inputs that it declares; null if it takes any JSON.
+    #[serde(default)]
+    pub inputs: Option<Vec<WorkflowInput>>,
+    /// Its steps.
+    #[serde(default)]
+    pub graph: Vec<GraphNode>,
+}
+
+/// A version of a workflow, without its source.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+pub struct WorkflowVersion {
+    /// Its number.
+    pub version: u32,
+    /// Hash of its definition.
+    pub definition: Text<Digest>,
+    /// When it was applied.
+    pub applied_at: Text<Timestamp>,
+}
+
+/// An input of a workflow.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+pub struct WorkflowInput {
+    /// Its name.
+    pub name: String,
+    /// Its type.
+    #[serde(rename = "type")]
+    #[schemars(extend("enum" = ["string", "integer", "number", "boolean", "list", "object", "any"]))]
+    pub kind: Cow<'static, str>,
+    /// Whether it has no default.
+    pub required: bool,
+    /// Its value if none is given.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub default: Option<Value>,
+    /// What it is for.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub description: Option<String>,
+}
+
+/// A step as its workflow defines it.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+pub struct GraphNode {
+    /// Its number, which is also its index in the graph.
+    pub node: u16,
+    /// Its name.
+    pub name: String,
+    /// The kind of step, as in sessions.
+    pub kind: Cow<'static, str>,
+    /// The nodes that must end first.
+    pub after: Vec<u16>,
+    /// The node that contains it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub inside: Option<u16>,
+    /// The part of that node that it is in: the name of a tool or of a branch, `case 1`, `otherwise` or `recover`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub via: Option<String>,
+    /// The queue of a task.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub queue: Option<String>,
 }

@@ -42,8 +42,12 @@ pub(crate) fn apply_workflow<T: Tables>(
     let row = match before {
         Some(row) if row.definition == definition && row.revision == revision => return Ok(Outcome::Done),
         Some(row) if row.definition == definition => WorkflowRow { revision, ..row },
-        Some(row) => WorkflowRow { definition, version: row.version + 1, applied_at: now, revision },
-        None => WorkflowRow { definition, version: 1, applied_at: now, revision },
+        Some(row) => {
+            let earlier = row.versions().take(limits::WORKFLOW_VERSIONS_MAX - 1);
+            let earlier = tables.shard().has(Feature::WorkflowVersions).then(|| earlier.collect());
+            WorkflowRow { definition, version: row.version + 1, applied_at: now, revision, earlier }
+        }
+        None => WorkflowRow { definition, version: 1, applied_at: now, revision, earlier: None },
     };
     tables.put(key, Row::Workflow(Box::new(row)));
     Ok(Outcome::Done)
@@ -112,7 +116,10 @@ impl DefinitionSearch {
         for entry in page {
             match entry {
                 (Key::Definition(definition), _) => self.unreferenced.insert(definition),
-                (_, Row::Workflow(row)) => self.unreferenced.remove(&row.definition),
+                (_, Row::Workflow(row)) => {
+                    self.keep(row.versions().map(|version| version.definition));
+                    continue;
+                }
                 (_, Row::Session(row)) => {
                     self.keep(row.definitions());
                     continue;

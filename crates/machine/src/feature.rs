@@ -77,6 +77,8 @@ pub enum Feature {
     Origins,
     /// A workflow has a revision, by which regions tell which of them has its latest version.
     WorkflowRevisions,
+    /// A workflow keeps its earlier versions.
+    WorkflowVersions,
     /// Expired sessions can wait for an archive. The retention of an ended session starts over when it is imported.
     Archive,
     /// Large values are stored in chunks, and a session counts the bytes that it stores.
@@ -149,6 +151,7 @@ impl Feature {
             | Self::CronSpellings
             | Self::Origins
             | Self::WorkflowRevisions
+            | Self::WorkflowVersions
             | Self::LargeValues
             | Self::RecoveryErrors
             | Self::DeclaredAdmission

@@ -99,7 +99,7 @@ pub use report::{CachedAnswer, Call, Report, TokenDetails, Usage, excerpt};
 pub use row::{
     Durability, Embedding, IdempotencyRow, MemoryChangeRow, MemoryRow, MemoryUsageRow, NamespaceRow,
     OutputRef, PendingRow, ScopeKind, ScopeRow, SessionError, SessionRow, SessionStatus, SessionUsage,
-    ShardRow, StepDetail, StepRow, StepStatus, UncleanEnd, UnreferencedRow, WorkflowRow,
+    ShardRow, StepDetail, StepRow, StepStatus, UncleanEnd, UnreferencedRow, WorkflowRow, WorkflowVersion,
 };
 pub use row::{OnExceeded, Parent, PauseReason, Paused, Tree};
 pub use schedule::{Fired, Schedule, ScheduleRow, ScheduleSlot, ScheduleUpdate, SlotAction, due_schedules};

@@ -80,6 +80,8 @@ pub const REDISPATCH_PER_COMMAND: usize = 1_024;
 
 /// Definitions per `Unreferenced` command.
 pub const UNREFERENCED_PER_COMMAND: usize = 256;
+/// Number of versions of a named workflow that are kept.
+pub const WORKFLOW_VERSIONS_MAX: usize = 20;
 
 /// Records per update of agent memory.
 pub const MEMORIES_PER_COMMAND: usize = 64;

@@ -40,6 +40,20 @@ pub enum Type {
 }
 
 impl Type {
+    /// Its name in workflows.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::String => "string",
+            Self::Integer => "integer",
+            Self::Number => "number",
+            Self::Boolean => "boolean",
+            Self::List => "list",
+            Self::Object => "object",
+            Self::Any => "any",
+        }
+    }
+
     pub(crate) fn accepts(self, value: &Value) -> bool {
         match self {
             Self::String => value.is_string(),
@@ -80,11 +94,13 @@ pub struct Inputs {
 
 /// An input.
 #[derive(Debug, Clone, PartialEq)]
-struct Input {
-    kind: Type,
+pub struct Input {
+    /// Its type.
+    pub kind: Type,
     /// The value if none is given. Without a default, the input is required.
-    default: Option<Value>,
-    description: Option<String>,
+    pub default: Option<Value>,
+    /// What it is for.
+    pub description: Option<String>,
 }
 
 /// Why a workflow cannot start with the given input.
@@ -93,6 +109,12 @@ struct Input {
 pub struct Mismatch(String);
 
 impl Inputs {
+    /// The inputs by name; `None` if the workflow accepts any JSON.
+    #[must_use]
+    pub fn by_name(&self) -> Option<&BTreeMap<String, Input>> {
+        self.declared.as_ref()
+    }
+
     pub(crate) fn defaults(&self) -> impl Iterator<Item = &Value> {
         self.declared.iter().flat_map(BTreeMap::values).filter_map(|input| input.default.as_ref())
     }

@@ -40,7 +40,7 @@ pub use call::{HttpCall, ListSource, Listing, McpCall, UrlTemplate, Use};
 pub use compile::{Uses, compile, digest, duration_ms, warnings};
 pub use conversation::{ConversationSettings, OnOverflow};
 pub use diagnostics::{Error, Errors};
-pub use inputs::{Declared, Inputs, Mismatch, Type, declared};
+pub use inputs::{Declared, Input, Inputs, Mismatch, Type, declared};
 pub use references::{VARIABLES, steps_used};
 pub use resources::Resources;
 pub use spec::{

@@ -147,6 +147,10 @@ operations! {
     ListSessionCalls: Api, SessionsRead,
         http(GET "/v1/sessions/{id}/calls", Session, Read, Counted)
         grpc(SessionService.ListSessionCalls, Session, Read, Counted);
+    ListSessionSteps: Api, SessionsRead,
+        http(GET "/v1/sessions/{id}/steps", Session, Read, Counted);
+    GetSessionProfile: Api, SessionsRead,
+        http(GET "/v1/sessions/{id}/profile", Session, Read, Counted);
     GetResultFile: Api, SessionsRead,
         http(GET "/v1/sessions/{id}/files/{*path}", Session, Read, Timed);
     SignalSession: Api, SessionsSignal,
@@ -209,6 +213,8 @@ operations! {
     PauseSchedule: Api, SchedulesWrite,
         http(POST "/v1/schedules/{name}/pause", Home, Idempotent, Counted)
         grpc(ScheduleService.PauseSchedule, Home, Never, Unmeasured);
+    RunSchedule: Api, SchedulesWrite,
+        http(POST "/v1/schedules/{name}/run", Home, WithKey, Counted);
     ResumeSchedule: Api, SchedulesWrite,
         http(POST "/v1/schedules/{name}/resume", Home, Idempotent, Counted)
         grpc(ScheduleService.ResumeSchedule, Home, Never, Unmeasured);

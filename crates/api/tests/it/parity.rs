@@ -53,6 +53,7 @@ const DIFFERENCES: &[(&[Operation], Difference)] = &[
     (&[ListSessions], HttpOnly(&["request.orphaned", "request.progress"])),
     (&[AuditSession], HttpOnly(&["response.id"])),
     (&[ListWorkflows], HttpOnly(&["response.workflows.applied_at"])),
+    (&[GetWorkflow], HttpOnly(&["response.versions", "response.inputs", "response.graph"])),
     (&[SearchRecords], HttpOnly(&["response.without_vector"])),
     (&[VerifyNamespace], HttpOnly(&["response.compared", "response.skipped"])),
     // Only routers read it, over HTTP.
@@ -89,7 +90,7 @@ const DIFFERENCES: &[(&[Operation], Difference)] = &[
     (&[StartSessions], HttpOnly(&["response.results.body.error.answer"])),
     // Several methods share a message, and these leave some of its fields empty.
     (&[ListWorkflows], GrpcOnly(&["response.workflows.source"])),
-    (&[GetWorkflow], GrpcOnly(&["response.version", "response.built_in"])),
+    (&[GetWorkflow], GrpcOnly(&["response.built_in"])),
     (&[ListMemory], GrpcOnly(&["response.namespaces.preset"])),
     (&[GetNamespace, ConfigureNamespace], GrpcOnly(&["response.preset"])),
     (&[GetRecord], GrpcOnly(&["response.score"])),

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::{PAGE_SIZE, raw_entries, start::label};
 use crate::{
     Remote,
-    client::Reply,
+    client::{Reply, random_key},
     output::{Format, json, line, message, table, text},
 };
 
@@ -31,6 +31,8 @@ pub(crate) enum Command {
     Pause(Named),
     /// Resume a schedule with its next slot from now on.
     Resume(Named),
+    /// Start a session of a schedule now, and print its id. The schedule keeps its slots.
+    Run(Named),
     /// Delete a schedule. The sessions that it has started remain.
     Delete(Named),
 }
@@ -107,6 +109,11 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
                 Format::Json => json(&schedule.json),
                 Format::Table | Format::Markdown => {
                     table(&COLUMNS, [row(&schedule.body)]);
+                    if let [_, later @ ..] = &schedule.body.next_slots[..]
+                        && !later.is_empty()
+                    {
+                        line(format!("then: {}", later.iter().map(text).collect::<Vec<_>>().join(", ")));
+                    }
                     if let Some(LastSlot { at, reason: Some(reason), .. }) = &schedule.body.last_slot {
                         line(format!("no session at {}: {}", text(at), message(reason)));
                     }
@@ -118,6 +125,15 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
         }
         Command::Resume(Named { name, remote }) => {
             show(&remote, &remote.client()?.call(&schedules::RESUME).path(name).send().await?);
+        }
+        Command::Run(Named { name, remote }) => {
+            let client = remote.client()?;
+            let run = client.call(&schedules::RUN).path(name).idempotency_key(&random_key());
+            let run = run.send_with_retries().await?;
+            match remote.output {
+                Format::Json => json(&run.json),
+                Format::Table | Format::Markdown => line(run.body.session),
+            }
         }
         Command::Delete(Named { name, remote }) => {
             remote.client()?.call(&schedules::DELETE).path(&name).send().await?;

@@ -18,6 +18,7 @@ use super::{
     inbox::whole_value,
     retry::{RetryArgs, retry},
     save::{SaveArgs, save},
+    search::{FilterArgs, search},
     selection::Selection,
 };
 use crate::{
@@ -34,18 +35,8 @@ const ENDED: [&str; 3] = ["completed", "failed", "canceled"];
 pub(crate) enum Command {
     /// List sessions, newest first.
     List {
-        /// Only sessions with this status: queued, running, waiting, completed, failed or canceled.
-        #[arg(long)]
-        status: Option<String>,
-        /// Only sessions of this workflow.
-        #[arg(long)]
-        workflow: Option<String>,
-        /// Only sessions with this label: key=value.
-        #[arg(long)]
-        label: Option<String>,
-        /// Only the children of this session.
-        #[arg(long, value_name = "ID")]
-        parent: Option<String>,
+        #[command(flatten)]
+        filter: Box<FilterArgs>,
         /// Maximum number of sessions.
         #[arg(long, default_value_t = 50)]
         limit: usize,
@@ -55,6 +46,16 @@ pub(crate) enum Command {
         /// Show what workers report about running sessions.
         #[arg(long)]
         progress: bool,
+        #[command(flatten)]
+        remote: Remote,
+    },
+    /// Count sessions by workflow and version, with their durations and their cost.
+    Stats {
+        #[command(flatten)]
+        filter: Box<FilterArgs>,
+        /// Count at most this many, beginning with the newest.
+        #[arg(long, default_value_t = 10_000)]
+        limit: usize,
         #[command(flatten)]
         remote: Remote,
     },
@@ -72,6 +73,13 @@ pub(crate) enum Command {
     Save(SaveArgs),
     /// Explain what a session is waiting for.
     Describe {
+        /// Session id.
+        id: String,
+        #[command(flatten)]
+        remote: Remote,
+    },
+    /// Show where the time and the money of a session and its children went, and flag a step with more than half.
+    Profile {
         /// Session id.
         id: String,
         #[command(flatten)]
@@ -197,19 +205,13 @@ pub(crate) enum Command {
 
 pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
-        Command::List { status, workflow, label, parent, limit, orphaned, progress, remote } => {
-            let query = ListQuery {
-                limit,
-                status,
-                workflow,
-                label,
-                parent,
-                orphaned,
-                progress,
-                ..ListQuery::default()
-            };
-            list(&query, &remote).await?;
+        Command::List { filter, limit, orphaned, progress, remote } => {
+            list(&ListQuery { limit, orphaned, progress, ..filter.into_query() }, &remote).await?;
         }
+        Command::Stats { filter, limit, remote } => {
+            super::stats::run(ListQuery { limit, ..filter.into_query() }, &remote).await?;
+        }
+        Command::Profile { id, remote } => super::profile::run(&id, &remote).await?,
         Command::Get { id, stale, remote } => {
             let query = SessionQuery { consistency: stale.then(|| "stale".to_owned()), links: false };
             let session = remote.client()?.call(&sessions::GET).path(id).query(&query).send().await?;
@@ -271,7 +273,7 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
 }
 
 async fn list(query: &ListQuery, remote: &Remote) -> anyhow::Result<()> {
-    let Reply { body: page, json } = remote.client()?.call(&sessions::LIST).query(query).send().await?;
+    let Reply { body: page, json } = search(&remote.client()?, query).await?;
     if remote.output == Format::Json {
         print_json(&json);
         return Ok(());

@@ -179,12 +179,12 @@ fn minute(at: &str) -> String {
     at.get(11..16).map_or_else(|| at.to_owned(), |time| format!("{time} UTC"))
 }
 
-fn percent(share: f64) -> String {
+pub(super) fn percent(share: f64) -> String {
     format!("{:.2} %", 100.0 * share)
 }
 
 /// Formats milliseconds for display.
-fn duration(ms: f64) -> String {
+pub(super) fn duration(ms: f64) -> String {
     if ms < 1_000.0 {
         format!("{ms:.1} ms")
     } else if ms < 120_000.0 {

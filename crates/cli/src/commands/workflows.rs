@@ -3,7 +3,7 @@
 use std::{path::PathBuf, process::ExitCode};
 
 use anyhow::Context as _;
-use api::workflows::{APPLY, AppliedWorkflow, GET, LIST};
+use api::workflows::{APPLY, AppliedWorkflow, GET, LIST, WorkflowQuery};
 use clap::Subcommand;
 
 use crate::{
@@ -29,6 +29,9 @@ pub(crate) enum Command {
     Show {
         /// Name of the workflow.
         name: String,
+        /// One of its latest 20 versions. Default: the latest.
+        #[arg(long, value_name = "NUMBER")]
+        at_version: Option<u32>,
         #[command(flatten)]
         remote: Remote,
     },
@@ -60,8 +63,9 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
                 }
             }
         }
-        Command::Show { name, remote } => {
-            let shown = remote.client()?.call(&GET).path(name).send().await?;
+        Command::Show { name, at_version, remote } => {
+            let query = WorkflowQuery { version: at_version };
+            let shown = remote.client()?.call(&GET).path(name).query(&query).send().await?;
             match remote.output {
                 Format::Json => json(&shown.json),
                 Format::Table | Format::Markdown => content(&shown.body.source),

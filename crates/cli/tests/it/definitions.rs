@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use ids::{Digest, SessionId, ShardId};
-use machine::{Key, Read as _};
+use machine::{Key, Read as _, limits::WORKFLOW_VERSIONS_MAX};
 use reqwest::{Method, StatusCode};
 use serde_json::json;
 use storage::{StateDb, StateOptions};
@@ -21,9 +21,11 @@ async fn unreferenced_definitions_are_removed() {
     let level = fixture.request(Method::PUT, "/v1/log").json(&json!({"level": "warn,engine=info"}));
     assert_eq!(fixture.send(level).await.0, StatusCode::OK);
     let brief = |name: &str, value: &str| json!({"name": name, "retention": "1s", "steps": [{"id": "a", "value": value}]});
-    for value in ["1", "2"] {
-        let (status, applied) = fixture.post("/v1/workflows", &brief("named", value)).await;
+    let mut versions = Vec::new();
+    for value in (2..=WORKFLOW_VERSIONS_MAX + 2).rev() {
+        let (status, applied) = fixture.post("/v1/workflows", &brief("named", &value.to_string())).await;
         assert!(status.is_success(), "{applied}");
+        versions.push(applied["definition"].clone());
     }
     let of_passing = ShardId(1);
     let start_passing = async |unique: u8| {
@@ -60,10 +62,8 @@ async fn unreferenced_definitions_are_removed() {
     let (status, described) = fixture.get(&format!("/v1/sessions/{waiting}")).await;
     assert_eq!((status, &described["status"]), (StatusCode::OK, &json!("waiting")), "{described}");
     let digest = |text: &serde_json::Value| text.as_str().unwrap().parse::<Digest>().unwrap();
-    let expected = BTreeSet::from([
-        (ShardId(0), digest(&named["definition"])),
-        (of_waiting, digest(&described["definition"])),
-    ]);
+    let mut expected: BTreeSet<_> = versions[1..].iter().map(|kept| (ShardId(0), digest(kept))).collect();
+    expected.insert((of_waiting, digest(&described["definition"])));
 
     let Fixture { temp, node, vendor: _vendor, .. } = fixture;
     assert_eq!(node.stop(TIMEOUT).await.unwrap(), Some(0));

@@ -131,10 +131,10 @@ async fn workflows_and_budgets_over_grpc() {
         (applied.definition.as_str(), 1, false)
     );
     assert!(found("code").built_in);
-    let get = api::GetWorkflowRequest { name: "mine".into() };
+    let get = api::GetWorkflowRequest { name: "mine".into(), version: 0 };
     let fetched = client.get_workflow(get).await.unwrap().into_inner();
     assert_eq!((fetched.source.as_str(), fetched.definition.as_str()), (source, applied.definition.as_str()));
-    let unknown = client.get_workflow(api::GetWorkflowRequest { name: "theirs".into() }).await;
+    let unknown = client.get_workflow(api::GetWorkflowRequest { name: "theirs".into(), version: 0 }).await;
     assert_eq!(unknown.unwrap_err().code(), Code::NotFound);
 
     let start = api::StartSessionRequest {

@@ -49,6 +49,7 @@ fn to_schedule(of: ScheduleInfo) -> api::Schedule {
         set_at: of.set_at.to_string(),
         paused: of.paused,
         next_slot: of.next_slot.map(|at| at.to_string()).unwrap_or_default(),
+        next_slots: of.next_slots.iter().map(ToString::to_string).collect(),
         last_slot: of.last_slot.map(last_slot),
         session: of.session.map(|id| id.to_string()).unwrap_or_default(),
         started: of.started,

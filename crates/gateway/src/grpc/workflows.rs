@@ -37,7 +37,10 @@ pub(super) async fn get(
     tenant: &str,
     request: api::GetWorkflowRequest,
 ) -> Reply<api::Workflow> {
-    let Workflow { name, definition, source } = gateway.workflows.workflow(tenant, &request.name).await?;
-    let definition = definition.to_string();
-    Ok(Response::new(api::Workflow { name, definition, source, ..api::Workflow::default() }))
+    let wanted = Some(request.version).filter(|version| *version > 0);
+    let Workflow { name, definition, source, version, .. } =
+        gateway.workflows.workflow(tenant, &request.name, wanted).await?;
+    let (definition, built_in, version) =
+        (definition.to_string(), version.is_none(), version.unwrap_or_default());
+    Ok(Response::new(api::Workflow { name, definition, version, built_in, source }))
 }

@@ -27,6 +27,7 @@ mod status;
 mod stream;
 mod system;
 mod tenants;
+mod timeline;
 mod tokens;
 mod workers;
 mod workflows;

@@ -13,7 +13,7 @@ use axum::{
 use super::{
     approvals, audit, backups, budgets, cache, calls, changes, clock, cluster, conversations, doctor, events,
     health, history, large, memory, middleware, schedules, sessions, slos, standby, status, stream, system,
-    tenants, tokens, workers, workflows,
+    tenants, timeline, tokens, workers, workflows,
 };
 use crate::state::Gateway;
 
@@ -70,6 +70,8 @@ fn handler(operation: Operation, method: MethodFilter) -> Option<MethodRouter<Ar
         Operation::GetEventValue => on(method, large::event_value),
         Operation::DescribeSession => on(method, sessions::describe),
         Operation::ListSessionCalls => on(method, calls::list),
+        Operation::ListSessionSteps => on(method, timeline::steps),
+        Operation::GetSessionProfile => on(method, timeline::profile),
         Operation::AuditSession => on(method, sessions::audit),
         Operation::GetResultFile => on(method, sessions::file),
         Operation::SignalSession => on(method, sessions::signal),
@@ -98,6 +100,7 @@ fn handler(operation: Operation, method: MethodFilter) -> Option<MethodRouter<Ar
         Operation::SetSchedule => on(method, schedules::set),
         Operation::DeleteSchedule => on(method, schedules::delete),
         Operation::PauseSchedule => on(method, schedules::pause),
+        Operation::RunSchedule => on(method, schedules::run),
         Operation::ResumeSchedule => on(method, schedules::resume),
         Operation::ListMemory => on(method, memory::namespaces),
         Operation::GetNamespace => on(method, memory::namespace),

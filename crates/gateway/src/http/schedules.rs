@@ -4,12 +4,15 @@ use std::sync::Arc;
 
 use api::{
     ApiError, Done,
-    schedules::{ListQuery, ScheduleInfo, SchedulePage, SetBody},
+    schedules::{ListQuery, ScheduleInfo, SchedulePage, ScheduleRun, SetBody},
 };
-use axum::extract::{Path, Query, State, rejection::QueryRejection};
+use axum::{
+    extract::{Path, Query, State, rejection::QueryRejection},
+    http::HeaderMap,
+};
 use machine::Schedule;
 
-use super::{Body, Caller, Json, Tenant, parse};
+use super::{Body, Caller, Json, Tenant, parse, sessions::idempotency_key};
 use crate::{rights, state::Gateway};
 
 type Reply<T> = Result<Json<T>, ApiError>;
@@ -57,6 +60,17 @@ pub(super) async fn resume(
     Path(name): Path<String>,
 ) -> Reply<ScheduleInfo> {
     gateway.schedules.resume_schedule(&tenant, &name).await.map(Json)
+}
+
+pub(super) async fn run(
+    State(gateway): State<Arc<Gateway>>,
+    Caller(caller): Caller,
+    Path(name): Path<String>,
+    headers: HeaderMap,
+) -> Reply<ScheduleRun> {
+    let (starter, key) = (rights::starter(&gateway, &caller), idempotency_key(&headers)?);
+    let session = gateway.schedules.run_schedule((&caller.tenant, &name), starter, key.as_deref()).await?;
+    Ok(Json(ScheduleRun { session: session.into() }))
 }
 
 pub(super) async fn delete(

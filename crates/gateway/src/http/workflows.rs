@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use api::{
     ApiError,
-    workflows::{AppliedWorkflow, Workflow, WorkflowList},
+    workflows::{AppliedWorkflow, Workflow, WorkflowList, WorkflowQuery},
 };
 use axum::{
-    extract::{Path, State},
+    extract::{Path, Query, State, rejection::QueryRejection},
     http::{Extensions, HeaderMap},
 };
 
@@ -24,8 +24,9 @@ pub(super) async fn get(
     State(gateway): State<Arc<Gateway>>,
     Tenant(tenant): Tenant,
     Path(name): Path<String>,
+    query: Result<Query<WorkflowQuery>, QueryRejection>,
 ) -> Reply<Workflow> {
-    gateway.workflows.workflow(&tenant, &name).await.map(Json)
+    gateway.workflows.workflow(&tenant, &name, query?.version).await.map(Json)
 }
 
 /// Applies a workflow. The body is its source, YAML or JSON.

@@ -226,6 +226,28 @@ pub struct WorkflowRow {
     pub applied_at: Timestamp,
     /// Grows whenever a router applies the workflow to all regions; 0 if none has. Since feature level 4.
     pub revision: u64,
+    /// The versions before it, newest first. Their definitions are kept. Since feature level 4.
+    pub earlier: Option<Arc<[WorkflowVersion]>>,
+}
+
+impl WorkflowRow {
+    /// The versions that are kept, newest first.
+    pub fn versions(&self) -> impl Iterator<Item = WorkflowVersion> {
+        let Self { definition, version, applied_at, .. } = *self;
+        let earlier = self.earlier.as_deref().unwrap_or_default().iter().copied();
+        core::iter::once(WorkflowVersion { definition, version, applied_at }).chain(earlier)
+    }
+}
+
+/// A version of a named workflow.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct WorkflowVersion {
+    /// Its definition.
+    pub definition: Digest,
+    /// Its number.
+    pub version: u32,
+    /// When it was applied.
+    pub applied_at: Timestamp,
 }
 
 /// Marks a definition that nothing references. A new reference removes the mark.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use ids::{Attempt, Dispatch, Epoch, NamespaceId, Position, ScopeId, Seq, Timestamp};
 use machine::{
     IdempotencyRow, Key, MemoryChangeRow, PendingRow, QueueLimit, Row, SessionError, SessionRow,
-    SessionStatus, SessionUsage, ShardRow, UnreferencedRow, WorkflowRow,
+    SessionStatus, SessionUsage, ShardRow, UnreferencedRow, WorkflowRow, WorkflowVersion,
 };
 use prost::Message;
 
@@ -49,15 +49,7 @@ pub(super) fn encode(row: &Row, out: &mut Vec<u8>) {
             },
         ),
         Row::Definition(row) => seal(out, &definition::encode(row)),
-        Row::Workflow(row) => seal(
-            out,
-            &storage::WorkflowRow {
-                definition: digest(row.definition),
-                version: row.version,
-                applied_at: row.applied_at.0,
-                revision: row.revision,
-            },
-        ),
+        Row::Workflow(row) => seal(out, &encode_workflow(row)),
         Row::Session(row) => seal(out, &encode_session(row)),
         Row::Scope(row) => seal(out, &steps::encode_scope(row)),
         Row::Step(row) => seal(out, &steps::encode_step(row)),
@@ -118,15 +110,7 @@ pub(super) fn decode(key: &Key, bytes: &[u8]) -> Result<Row, Error> {
     Ok(match key {
         Key::Shard => Row::Shard(Box::new(decode_shard(&unseal(bytes)?)?)),
         Key::Definition(_) => Row::Definition(Arc::new(definition::decode(unseal(bytes)?)?)),
-        Key::Workflow(..) => {
-            let row: storage::WorkflowRow = unseal(bytes)?;
-            Row::Workflow(Box::new(WorkflowRow {
-                definition: to_digest(&row.definition)?,
-                version: row.version,
-                applied_at: Timestamp(row.applied_at),
-                revision: row.revision,
-            }))
-        }
+        Key::Workflow(..) => Row::Workflow(Box::new(decode_workflow(&unseal(bytes)?)?)),
         Key::Session(_) => Row::Session(Arc::new(decode_session(unseal(bytes)?)?)),
         Key::Scope(..) => Row::Scope(steps::decode_scope(&unseal(bytes)?)?),
         Key::Step(..) => Row::Step(Box::new(steps::decode_step(&unseal(bytes)?)?)),
@@ -221,6 +205,36 @@ pub(super) fn decode(key: &Key, bytes: &[u8]) -> Result<Row, Error> {
             unseal::<Empty>(bytes)?;
             Row::Present
         }
+    })
+}
+
+fn encode_workflow(row: &WorkflowRow) -> storage::WorkflowRow {
+    let encode = |WorkflowVersion { definition, version, applied_at }| storage::WorkflowVersion {
+        definition: digest(definition),
+        version,
+        applied_at: applied_at.0,
+    };
+    storage::WorkflowRow {
+        definition: digest(row.definition),
+        version: row.version,
+        applied_at: row.applied_at.0,
+        revision: row.revision,
+        earlier: row.versions().skip(1).map(encode).collect(),
+    }
+}
+
+fn decode_workflow(row: &storage::WorkflowRow) -> Result<WorkflowRow, Error> {
+    let decode = |earlier: &storage::WorkflowVersion| {
+        let (version, applied_at) = (earlier.version, Timestamp(earlier.applied_at));
+        Ok(WorkflowVersion { definition: to_digest(&earlier.definition)?, version, applied_at })
+    };
+    let earlier: Arc<[_]> = row.earlier.iter().map(decode).collect::<Result<_, Error>>()?;
+    Ok(WorkflowRow {
+        definition: to_digest(&row.definition)?,
+        version: row.version,
+        applied_at: Timestamp(row.applied_at),
+        revision: row.revision,
+        earlier: Some(earlier).filter(|earlier| !earlier.is_empty()),
     })
 }
 

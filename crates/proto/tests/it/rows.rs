@@ -88,6 +88,7 @@ pub(crate) fn rows() -> Vec<(String, Key, Row)> {
                 version: 79,
                 applied_at: Timestamp(80),
                 revision: 0,
+                earlier: None,
             })),
         ),
         (Key::Item(id, step(), 81), Row::Item("8".into())),
@@ -188,9 +189,14 @@ pub(crate) fn rows() -> Vec<(String, Key, Row)> {
     };
     all.push((Key::Shard, Row::Shard(Box::new(aged))));
     all.push((Key::Shard, Row::Shard(Box::new(ShardRow { archives: true, ..ShardRow::default() }))));
-    let revised =
-        WorkflowRow { definition: Digest([24; 32]), version: 1, applied_at: Timestamp(80), revision: 304 };
-    all.push((Key::Workflow("t".into(), "w".into()), Row::Workflow(Box::new(revised))));
+    let revised = WorkflowRow {
+        definition: Digest([24; 32]),
+        version: 1,
+        applied_at: Timestamp(80),
+        revision: 304,
+        earlier: None,
+    };
+    all.push((Key::Workflow("t".into(), "w".into()), Row::Workflow(Box::new(revised.clone()))));
     all.extend(memory::rows());
     all.extend(schedules::rows());
     all.extend(admission::rows(&session_row));
@@ -206,6 +212,10 @@ pub(crate) fn rows() -> Vec<(String, Key, Row)> {
     all.extend(crate::conversations::rows(session()));
     all.extend(crate::tenants::rows(session()));
     all.push((Key::ByTenant("t".into(), 84, id), Row::Sketch(machine::Sketch(701))));
+    let earlier =
+        machine::WorkflowVersion { definition: Digest([70; 32]), version: 702, applied_at: Timestamp(703) };
+    let versioned = WorkflowRow { earlier: Some([earlier].into()), ..revised };
+    all.push((Key::Workflow("t".into(), "w".into()), Row::Workflow(Box::new(versioned))));
     let named = |(key, row): (Key, Row)| {
         let name = match &row {
             Row::Shard(_) => "Shard".to_owned(),

@@ -9,7 +9,7 @@ mod firing;
 use std::sync::Arc;
 
 use api::{
-    ApiError, Result, error,
+    ApiError, Result, Text, error,
     schedules::{ScheduleInfo, SchedulePage},
 };
 use consensus::Group;
@@ -31,6 +31,8 @@ use crate::{
 const SCHEDULES_MAX: usize = 100;
 /// Labels of a session that a schedule has started: the name of the schedule, and the slot.
 const LABELS: [&str; 2] = ["schedule", "slot"];
+/// Number of coming slots that a schedule shows.
+const NEXT_SLOTS: usize = 5;
 /// A slot that is this much too late was missed, in microseconds.
 const MISSED_US: u64 = 60_000_000;
 
@@ -53,9 +55,7 @@ impl Schedules {
         let (schedules, next_cursor) = self
             .shards
             .page_by_name(Key::Schedule, tenant, (after, limit), |_, row| match row {
-                (Key::Schedule(_, name), Row::Schedule(row)) => {
-                    Some((name.clone(), ScheduleInfo::new(name, *row)))
-                }
+                (Key::Schedule(_, name), Row::Schedule(row)) => Some((name.clone(), describe(name, *row))),
                 _ => None,
             })
             .await?;
@@ -66,7 +66,7 @@ impl Schedules {
     pub async fn schedule(&self, tenant: &str, name: &str) -> Result<ScheduleInfo> {
         let group = self.group_of_schedule(tenant, name)?;
         self.shards.read(group).await?;
-        Ok(ScheduleInfo::new(name.to_owned(), find(group, tenant, name)?))
+        Ok(describe(name.to_owned(), find(group, tenant, name)?))
     }
 
     /// Creates or replaces a schedule.
@@ -145,6 +145,22 @@ impl Schedules {
         let next = self.next_slot(group, &find(group, tenant, name)?.schedule)?;
         self.update_schedule(tenant, name, ScheduleUpdate::Resume { next }).await?;
         self.schedule(tenant, name).await
+    }
+
+    /// Starts a session of a schedule outside its slots, and leaves the schedule as it is.
+    pub async fn run_schedule(
+        &self,
+        (tenant, name): (&str, &str),
+        starter: Option<Arc<str>>,
+        key: Option<&str>,
+    ) -> Result<SessionId> {
+        let group = self.group_of_schedule(tenant, name)?;
+        self.shards.read(group).await?;
+        let (_, mut start) = self.start_of(tenant, &find(group, tenant, name)?.schedule).await?;
+        start.labels.extend(LABELS.map(str::to_owned).into_iter().zip([name, "manual"].map(str::to_owned)));
+        start.idempotency_key = key.map(|key| format!("schedule/{:032x}", hash(&[name, "manual", key])));
+        start.starter = starter;
+        Ok(Box::pin(self.sessions.start_and_wait(tenant, start, 0, |_| ())).await?.id)
     }
 
     /// Deletes a schedule, if it exists. The sessions that it has started remain.
@@ -283,6 +299,18 @@ impl Schedules {
         memory::check_name("schedule", name).map_err(errors::invalid_memory)?;
         self.shards.group(self.shards.shard_of(hash(&[tenant, name])))
     }
+}
+
+/// A stored schedule with its next slots.
+fn describe(name: String, row: ScheduleRow) -> ScheduleInfo {
+    let cron = Cron::parse(&row.schedule.cron, &row.schedule.time_zone).ok();
+    let runs_left = match row.schedule.max_runs {
+        0 => NEXT_SLOTS,
+        runs => usize::try_from(runs.saturating_sub(row.started)).unwrap_or(NEXT_SLOTS),
+    };
+    let slots = std::iter::successors(row.next, |slot| cron.as_ref()?.next(*slot));
+    let next_slots = slots.take(runs_left.min(NEXT_SLOTS)).map(Text).collect();
+    ScheduleInfo { next_slots, ..ScheduleInfo::new(name, row) }
 }
 
 fn find(group: &Group, tenant: &str, name: &str) -> Result<ScheduleRow> {

@@ -143,7 +143,7 @@ impl Search<'_> {
             Some(since) => self.key(before(since)),
             None => Key::ByTenant(format!("{}\0", self.tenant), 0, SessionId::default()),
         };
-        let live = self.filter.status.and_then(|status| self.live_sessions(&view, status));
+        let live = self.filter.status.and_then(|status| self.live_sessions(&view, status, next));
         let (has_copies, batch) = (group.has_copies(), self.limit + 2);
         Walk {
             view,
@@ -199,23 +199,29 @@ impl Search<'_> {
 
     /// The sessions that may have a status, if that is not a final one and there are few enough. The sketches cannot
     /// tell, but a session that has not ended is either queued or has a pending step.
-    fn live_sessions(&self, view: &impl Read, status: SessionStatus) -> Option<BTreeSet<SessionId>> {
+    fn live_sessions(
+        &self,
+        view: &impl Read,
+        status: SessionStatus,
+        from: Place,
+    ) -> Option<BTreeSet<SessionId>> {
         let (id, step) = (SessionId::default(), StepId::default());
-        let (from, to) = match status {
+        let (first, end) = match status {
             SessionStatus::Queued => (Key::Queued(id), Key::Lock(String::new(), String::new())),
             _ if status.is_ended() => return None,
             _ => (Key::Pending(id, step), Key::Listener(id, String::new(), step)),
         };
         let rows =
-            Some(view.scan(&from, &to, LIVE_ROWS_MAX + 1)).filter(|rows| rows.len() <= LIVE_ROWS_MAX)?;
+            Some(view.scan(&first, &end, LIVE_ROWS_MAX + 1)).filter(|rows| rows.len() <= LIVE_ROWS_MAX)?;
         let session = |(key, _): (Key, Row)| match key {
             Key::Queued(id) | Key::Pending(id, _) => Some(id),
             _ => None,
         };
         let mut live: BTreeSet<SessionId> = rows.into_iter().filter_map(session).collect();
         if live.len() <= LIVE_READS_MAX {
-            live.retain(|id| {
-                view.session(*id).is_some_and(|row| row.tenant == self.tenant && row.status == status)
+            live.retain(|&id| {
+                let row = view.session(id).filter(|row| row.tenant == self.tenant && row.status == status);
+                row.is_some_and(|row| (u64::MAX - row.created_at.0, id) >= from)
             });
         }
         Some(live)

@@ -5,25 +5,21 @@ use std::sync::Arc;
 use api::{
     ApiError, Result, Text,
     events::{EVENTS_PAGE_MAX, EventPage},
-    sessions::{Audit, Circuit, Description, ModelUse, PendingStep, Session, Step, Summary},
+    sessions::{Audit, Circuit, Description, PendingStep, Session, Summary},
 };
 use engine::values::Values;
-use ids::{Digest, Seq, SessionId, StepId, Timestamp};
-use machine::{
-    Definition, EventData, Key, OutputRef, Read, Report, Row, SessionStatus, StepDetail, StepRow, StepStatus,
-    limits,
-};
+use ids::{Digest, Seq, SessionId, StepId};
+use machine::{EventData, Key, Read, Row, SessionStatus, StepStatus, limits};
 use serde_json::{Value, json};
 use tokio::task::block_in_place;
-use workers::Running;
-use workflow::SpecCache;
 
 use super::{
     Sessions, admission,
     approvals::SHOWN_BYTES_MAX,
     approvers, large, outline, output, pending, progress, questions,
-    show::{self, failure_of, kind, needs, unusable_answer, waits_for},
+    show::{self, failure_of, needs, unusable_answer, waits_for},
     shown::read_shown,
+    steps::{build_steps, step_rows},
 };
 use crate::errors;
 
@@ -58,7 +54,8 @@ impl Sessions {
             Some(Ok(None)) => (large::output_placeholder(), None),
             Some(Err(error)) => (unavailable(error), None),
         };
-        let (steps, steps_truncated) = steps(&view, id, &definition, &self.specs, &running);
+        let (rows, more) = step_rows(&view, id, StepId::default(), STEPS_MAX);
+        let steps = build_steps(&view, (id, &definition), &self.specs, &running, rows);
         let input = match view.value(id, Seq(0)) {
             Some(stored) if machine::is_chunked(&stored) => large::placeholder(Seq(0)),
             _ => values.input().unwrap_or_else(unavailable),
@@ -67,7 +64,16 @@ impl Sessions {
         view.check().map_err(errors::storage)?;
         let progress = progress::latest(&running).filter(|_| row.status == SessionStatus::Running);
         let summary = Summary { progress, ..show::summary(id, row) };
-        Ok(Session { summary, input, input_url: None, output, output_url, steps, steps_truncated, as_of })
+        Ok(Session {
+            summary,
+            input,
+            input_url: None,
+            output,
+            output_url,
+            steps,
+            steps_truncated: more.is_some(),
+            as_of,
+        })
     }
 
     /// Events from a sequence number on, as this node has them.
@@ -271,97 +277,6 @@ impl Sessions {
             writes_stopped: self.shards.node().status().writes_stopped,
         })
     }
-}
-
-/// The steps of a session in their order, and whether there are more than fit into a response.
-fn steps(
-    view: &impl Read,
-    id: SessionId,
-    definition: &Definition,
-    specs: &SpecCache,
-    running: &[Running],
-) -> (Vec<Step>, bool) {
-    let values = Values::new(view, id, definition);
-    let from = Key::Step(id, StepId::default());
-    let to = Key::Step(id.successor(), StepId::default());
-    let rows = view.scan(&from, &to, STEPS_MAX + 1);
-    let more = rows.len() > STEPS_MAX;
-    let steps = rows.into_iter().take(STEPS_MAX).filter_map(|(key, row)| match (key, row) {
-        (Key::Step(_, step), Row::Step(row)) => {
-            let is_running = |running: &&Running| running.step == step && running.dispatch == row.dispatch;
-            let started_at = running.iter().find(is_running).and_then(|running| running.started_at);
-            let kind = kind(specs, definition, step);
-            Some(build_step(view, &values, (id, step), definition, kind, started_at, *row))
-        }
-        _ => None,
-    });
-    (steps.collect(), more)
-}
-
-/// `started_at` is when work in flight was started, which the tables do not show.
-fn build_step<R: Read>(
-    view: &R,
-    values: &Values<'_, R>,
-    (id, step): (SessionId, StepId),
-    definition: &Definition,
-    kind: &'static str,
-    started_at: Option<Timestamp>,
-    row: StepRow,
-) -> Step {
-    let before = definition.nodes.get(usize::from(step.node)).map(|node| node.after.as_slice());
-    let before = before.unwrap_or_default().iter().map(|node| values.path(StepId::new(step.scope, *node)));
-    let parent = view.scope(id, step.scope).and_then(|scope| scope.parent);
-    let models = total_usage(view, id, &row).map(|(report, turns)| ModelUse {
-        turns: Some(turns).filter(|turns| *turns > 0),
-        usage: show::tokens(&report),
-        provider: report.provider,
-        model: report.model,
-        cost_microusd: report.usage.cost_microusd,
-        simulated: report.simulated,
-        from_cache: report.cached.is_some(),
-    });
-    Step {
-        id: values.path(step),
-        number: Text(step),
-        after: before.collect(),
-        inside: parent.map(|parent| values.path(parent)),
-        kind: kind.into(),
-        status: Text(row.status),
-        attempt: row.attempt.0,
-        dispatch: row.dispatch.0,
-        ready_at: Text(row.ready_at),
-        started_at: row.started_at.or(started_at).map(Text),
-        ended_at: row.ended_at.map(Text),
-        models,
-        child: row.detail.child().map(Text),
-        error: row.failed.and_then(|seq| failure_of(view, id, seq)),
-    }
-}
-
-/// Total usage of a step's model calls, and the number of agent turns that called tools.
-fn total_usage(view: &impl Read, id: SessionId, row: &StepRow) -> Option<(Box<Report>, u16)> {
-    let mut total = match row.output {
-        OutputRef::Event(seq) => match view.event(id, seq)?.data {
-            EventData::StepCompleted { report, .. } => report,
-            _ => None,
-        },
-        _ => None,
-    };
-    let StepDetail::Turn { turn, answered, .. } = row.detail else { return total.map(|total| (total, 0)) };
-    let mut next = Some(answered);
-    while let Some(seq) = next {
-        let EventData::ToolsCalled { report, previous, .. } = view.event(id, seq)?.data else { break };
-        match (&mut total, report) {
-            (Some(total), Some(report)) => {
-                total.usage += report.usage;
-                total.token_details += report.token_details;
-            }
-            (None, report) => total = report,
-            (Some(_), None) => {}
-        }
-        next = previous;
-    }
-    Some((total?, turn))
 }
 
 const _: () = assert!(STEPS_MAX <= limits::NODES_MAX, "a response need not hold every step");

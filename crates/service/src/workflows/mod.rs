@@ -7,7 +7,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use api::{
     ApiError, Result, Text, error,
-    workflows::{AppliedWorkflow, Workflow, WorkflowList, WorkflowSummary},
+    workflows::{AppliedWorkflow, Workflow, WorkflowInput, WorkflowList, WorkflowSummary, WorkflowVersion},
 };
 use consensus::Group;
 use engine::Services;
@@ -19,7 +19,7 @@ use workflow::{Declared, SpecCache};
 
 use self::roles::Roles;
 pub use self::roles::misspelt_roles;
-use crate::{errors, shards::Shards};
+use crate::{errors, sessions::graph::graph, shards::Shards};
 
 /// A workflow, by name or in full.
 #[derive(Debug, Clone)]
@@ -202,15 +202,49 @@ impl Workflows {
         .collect()
     }
 
-    /// The latest version of a workflow, with its source.
-    pub async fn workflow(&self, tenant: &str, name: &str) -> Result<Workflow> {
+    /// A version of a workflow, by default the latest.
+    pub async fn workflow(&self, tenant: &str, name: &str, version: Option<u32>) -> Result<Workflow> {
         let group = self.shards.group(ShardId(0))?;
         self.shards.read(group).await?;
-        let definition = self.named_or_builtin(group, tenant, name)?;
+        let view = group.latest();
+        let versions: Vec<_> = match view.get(&Key::Workflow(tenant.into(), name.into())) {
+            Some(Row::Workflow(row)) => row.versions().collect(),
+            _ => Vec::new(),
+        };
+        let chosen = versions.iter().find(|kept| version.is_none_or(|version| kept.version == version));
+        let stored = chosen.and_then(|chosen| view.definition(chosen.definition));
+        view.check().map_err(errors::storage)?;
+        let definition = match (stored, version) {
+            (Some(definition), _) => definition,
+            (None, None) => self.named_or_builtin(group, tenant, name)?,
+            (None, Some(version)) => {
+                return Err(ApiError::not_found(format!("version {version} of workflow {name:?}")));
+            }
+        };
+        let input = |(name, input): (&String, &workflow::Input)| WorkflowInput {
+            name: name.clone(),
+            kind: input.kind.name().into(),
+            required: input.default.is_none(),
+            default: input.default.clone(),
+            description: input.description.clone(),
+        };
+        let listed = |kept: &machine::WorkflowVersion| WorkflowVersion {
+            version: kept.version,
+            definition: Text(kept.definition),
+            applied_at: Text(kept.applied_at),
+        };
         Ok(Workflow {
             name: name.into(),
             definition: Text(definition.hash),
             source: definition.source.clone(),
+            version: chosen.map(|chosen| chosen.version),
+            versions: versions.iter().map(listed).collect(),
+            inputs: self
+                .declared(&definition)
+                .inputs
+                .by_name()
+                .map(|inputs| inputs.iter().map(input).collect()),
+            graph: block_in_place(|| graph(&self.specs, &definition)),
         })
     }
 }

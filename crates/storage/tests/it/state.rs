@@ -329,6 +329,7 @@ fn corrupt_row_is_rejected() {
         version: 1,
         applied_at: Timestamp(1),
         revision: 0,
+        earlier: None,
     }));
     let mut bytes = proto::record::encode_row(&row).to_vec();
     assert_eq!(proto::record::decode_row(&key, &bytes), Ok(row));

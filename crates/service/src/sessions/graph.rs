@@ -1,0 +1,45 @@
+//! The steps of a workflow as a graph.
+
+use api::workflows::GraphNode;
+use ids::{ScopeId, StepId};
+use machine::{Definition, NodeKind};
+use workflow::SpecCache;
+
+use super::show::kind;
+
+/// The nodes of a definition, in the order of their numbers.
+pub(crate) fn graph(specs: &SpecCache, definition: &Definition) -> Vec<GraphNode> {
+    let numbered = || (0u16..).zip(&definition.nodes);
+    // The node that runs each block, and what it calls the block.
+    let mut entries = vec![(None, None); definition.blocks.len()];
+    for (number, node) in numbered() {
+        let mut names: Vec<Option<String>> = match &node.kind {
+            NodeKind::Fork { branches: named } | NodeKind::Agent { tools: named, .. } => {
+                named.iter().map(|(name, _)| Some(name.clone())).collect()
+            }
+            NodeKind::Branch { cases, otherwise } => {
+                let cases = (1..=cases.len()).map(|case| format!("case {case}"));
+                cases.chain(otherwise.map(|_| "otherwise".to_owned())).map(Some).collect()
+            }
+            NodeKind::Map { .. } | NodeKind::Loop { .. } => vec![None],
+            _ => Vec::new(),
+        };
+        names.extend(node.recover.map(|_| Some("recover".to_owned())));
+        for (block, via) in definition.blocks_of(number).into_iter().zip(names) {
+            entries[usize::from(block)] = (Some(number), via);
+        }
+    }
+    let nodes = numbered().map(|(number, node)| {
+        let (inside, via) = entries[usize::from(node.block)].clone();
+        GraphNode {
+            node: number,
+            name: node.name.clone(),
+            kind: kind(specs, definition, StepId::new(ScopeId(0), number)).into(),
+            after: node.after.clone(),
+            inside,
+            via,
+            queue: if let NodeKind::Task { queue } = &node.kind { Some(queue.clone()) } else { None },
+        }
+    });
+    nodes.collect()
+}
