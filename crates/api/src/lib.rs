@@ -37,6 +37,7 @@ pub mod schedules;
 pub mod sessions;
 pub mod sizes;
 pub mod slos;
+pub mod spreadsheet;
 pub mod standby;
 pub mod status;
 pub mod stream;

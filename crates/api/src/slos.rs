@@ -1,13 +1,17 @@
 //! Service levels and alerts.
 
-use std::{borrow::Cow, time::Duration};
+use std::borrow::Cow;
 
 use ids::Timestamp;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
-pub use sla::report::{Outcome, Point, State};
-use sla::{Objective, Window, report::Measured};
+use sla::{Indicator, Labels, Objective, Window, report::Measured, trend::Selection};
+pub use sla::{
+    health::Verdict,
+    report::{Outcome, Point, State},
+    trend::{DurationBucket, Grouping, Trend},
+};
 
 use crate::{
     endpoint::{Describe, Endpoint},
@@ -19,10 +23,20 @@ use crate::{
 /// Reports how the objectives are met.
 pub const REPORT: Endpoint<ReportQuery, (), ServiceLevels> =
     Endpoint::new(Operation::GetServiceLevels, |doc| {
-        doc.summary("Get the results of all objectives").description(
-            "An admin sees the sessions and requests of all tenants; any other tenant, its own.",
-        );
+        doc.summary("Get the results of all objectives")
+            .description("An admin sees the sessions and requests of all tenants; any other tenant, its own.")
+            .response::<ServiceLevels>(200, "Success")
+            .media::<String>(200, "text/csv");
     });
+
+/// Reports an indicator over time.
+pub const SERIES: Endpoint<SeriesQuery, (), Trend> = Endpoint::new(Operation::GetServiceLevelSeries, |doc| {
+    doc.summary("Get the percentiles, the error budget and the cost of an indicator over time")
+        .description(
+            "The query has either `objective` or `indicator`. Only `agent_response` has tokens and cost.",
+        )
+        .problem(403, "`tenant` is another tenant, and the caller lacks the right `tenants.read`");
+});
 
 /// Reports how one objective was met over time.
 pub const HISTORY: Endpoint<HistoryQuery, (), ObjectiveHistory> =
@@ -52,7 +66,7 @@ pub const ALERTS: Endpoint<(), (), AlertList> = Endpoint::new(Operation::ListAle
         .description("Needs an admin token.");
 });
 
-pub(crate) const ENDPOINTS: &[&dyn Describe] = &[&REPORT, &HISTORY, &MEASUREMENTS, &RULES, &ALERTS];
+pub(crate) const ENDPOINTS: &[&dyn Describe] = &[&REPORT, &SERIES, &HISTORY, &MEASUREMENTS, &RULES, &ALERTS];
 
 /// Selects the window of a report.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
@@ -62,6 +76,81 @@ pub struct ReportQuery {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(extend("enum" = Window::ALL.map(Window::name)))]
     pub window: Option<String>,
+    /// `csv` gives a table for spreadsheets, with a row for each objective and series. By default, `json`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub format: Option<ReportFormat>,
+}
+
+/// The format of a report.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+#[schemars(inline)]
+#[expect(missing_docs, reason = "with comments, the schema would not be a plain list of names")]
+pub enum ReportFormat {
+    Json,
+    Csv,
+}
+
+/// Selects measurements, and how they are grouped.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct SeriesQuery {
+    /// Name of an objective, whose measurements are compared with its target.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub objective: Option<String>,
+    /// Instead of an objective: an indicator.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("enum" = Indicator::ALL.map(Indicator::name)))]
+    pub indicator: Option<String>,
+    /// The window; by default, that of the objective, or `24h`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("enum" = Window::ALL.map(Window::name)))]
+    pub window: Option<String>,
+    /// The label by which the measurements are grouped.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub by: Option<Grouping>,
+    /// Only the measurements of this tenant.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tenant: Option<String>,
+    /// Only those of this workflow.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub workflow: Option<String>,
+    /// Only those of this provider.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub provider: Option<String>,
+    /// Only those of agents with this role.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub role: Option<String>,
+}
+
+impl SeriesQuery {
+    /// What it selects among these objectives, and in which window.
+    ///
+    /// # Errors
+    ///
+    /// It does not name exactly one objective or indicator that exists, or its window is unknown.
+    pub fn select<'a>(&'a self, objectives: &'a [Objective]) -> Result<(Selection<'a>, Window)> {
+        let (indicator, objective) = match (&self.objective, &self.indicator) {
+            (Some(name), None) => {
+                let objective = objectives.iter().find(|objective| objective.name == *name);
+                let objective =
+                    objective.ok_or_else(|| ApiError::not_found(format!("objective {name:?}")))?;
+                (objective.indicator, Some(objective))
+            }
+            (None, Some(name)) => {
+                let known = Indicator::ALL.map(Indicator::name).join(", ");
+                let unknown =
+                    || ApiError::invalid(format!("indicator: expected one of {known}; found {name:?}"));
+                (Indicator::named(name).ok_or_else(unknown)?, None)
+            }
+            _ => return Err(ApiError::invalid("query: expected exactly one of `objective` and `indicator`")),
+        };
+        let [tenant, workflow, provider, role] = [&self.tenant, &self.workflow, &self.provider, &self.role]
+            .map(|label| label.as_deref().unwrap_or(""));
+        let labels = Labels { tenant, workflow, provider, role, node: "" };
+        let own = objective.map_or(Window::Day, |objective| objective.window);
+        Ok((Selection { indicator, objective, labels }, parse_window(self.window.as_deref())?.unwrap_or(own)))
+    }
 }
 
 /// Selects an objective and a window.
@@ -96,6 +185,9 @@ pub struct ServiceLevels {
     pub at: Text<Timestamp>,
     /// The number of the region of the node or router that has answered.
     pub region: String,
+    /// Whether users suffer now, whatever the window. Nodes of release 0.3 do not send it.
+    #[serde(default)]
+    pub health: Option<Verdict>,
     /// The result of each objective.
     pub objectives: Vec<Outcome>,
     /// The window of `series`: the one that was asked for, or `1h`.
@@ -126,7 +218,7 @@ pub struct RegionLevels {
 }
 
 /// Selects the measurements that a router needs.
-#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct MeasurementsQuery {
     /// The window for all objectives, instead of their own.
@@ -136,6 +228,13 @@ pub struct MeasurementsQuery {
     /// Only the objective with this name, if there is one, and no report.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub objective: Option<String>,
+    /// Instead of objectives: all series of this indicator, and no report.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("enum" = Indicator::ALL.map(Indicator::name)))]
+    pub indicator: Option<String>,
+    /// Only the measurements of this tenant. Another one than the caller's needs the right `tenants.read`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tenant: Option<String>,
 }
 
 /// The measurements of a region, in a form that can be added to those of others.
@@ -181,6 +280,9 @@ pub struct SeriesSummary {
     pub max: Option<f64>,
     /// The mean duration.
     pub mean: Option<f64>,
+    /// The cost of model calls, in millionths of a US dollar.
+    #[serde(default)]
+    pub cost_microusd: u64,
 }
 
 /// A period in which unreachable nodes do not count against the uptime.
@@ -217,28 +319,16 @@ impl ObjectiveHistory {
     #[must_use]
     pub fn new(objective: &Objective, window: Window, measured: &Measured, now: Timestamp) -> Self {
         let (slot_seconds, points) = sla::report::history(objective, window, measured, now);
-        let buckets = measured.for_objective(objective, window, now).buckets().into_iter();
-        let bucket =
-            |(edge, n)| DurationBucket { up_to_ms: Duration::from_micros(edge).as_secs_f64() * 1e3, n };
         Self {
             objective: objective.name.clone(),
             window: window.name().into(),
             slot_seconds,
             points,
-            histogram: buckets.map(bucket).collect(),
+            histogram: DurationBucket::all(&measured.for_objective(objective, window, now)),
             nodes_missing: Vec::new(),
             missing_regions: Vec::new(),
         }
     }
-}
-
-/// A bucket of a histogram of durations.
-#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
-pub struct DurationBucket {
-    /// Its upper bound.
-    pub up_to_ms: f64,
-    /// Number of durations in it.
-    pub n: u64,
 }
 
 /// The alert rules of the cluster.

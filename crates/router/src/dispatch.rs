@@ -101,6 +101,7 @@ async fn route(
         },
         (Subject::Other(Placement::Merged), None) => match request.plan().operation {
             Some(Operation::GetServiceLevels) => Box::pin(levels::report(router, caller, request)).await,
+            Some(Operation::GetServiceLevelSeries) => Box::pin(levels::series(router, caller, request)).await,
             Some(Operation::GetServiceLevelHistory) => {
                 Box::pin(levels::history(router, caller, request)).await
             }

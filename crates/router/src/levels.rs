@@ -3,19 +3,24 @@
 use api::{
     error::{self, ApiError},
     slos::{
-        self, HistoryQuery, Measurements, MeasurementsQuery, ObjectiveHistory, RegionLevels, ReportQuery,
-        parse_window,
+        self, HistoryQuery, Measurements, MeasurementsQuery, ObjectiveHistory, RegionLevels, ReportFormat,
+        ReportQuery, SeriesQuery, Trend, Verdict, parse_window,
     },
+    spreadsheet,
 };
 use axum::{
-    http::Method,
+    http::{Method, header},
     response::{IntoResponse as _, Response},
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use edge::Json;
 use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
-use sla::{export::Total, report};
+use sla::{
+    export::Total,
+    health::{Condition, Reason},
+    report,
+};
 
 use crate::{
     callers::Caller,
@@ -43,9 +48,10 @@ pub(crate) async fn report(
     caller: &Caller,
     request: &Outgoing,
 ) -> Result<Response, ApiError> {
-    let ReportQuery { window: name } = query(request)?;
+    let ReportQuery { window: name, format } = query(request)?;
     let window = parse_window(name.as_deref())?;
-    let collected = collect(router, caller, &MeasurementsQuery { window: name, objective: None }).await?;
+    let collected =
+        collect(router, caller, &MeasurementsQuery { window: name, ..MeasurementsQuery::default() }).await?;
     let nodes_missing = collected.nodes_missing();
     let Collected { total, regions, missing } = collected;
     let reports: Vec<_> =
@@ -61,7 +67,13 @@ pub(crate) async fn report(
     });
     merged.region = router.topology.here.number.0.to_string();
     (merged.series, merged.nodes_missing, merged.missing_regions) = (Vec::new(), nodes_missing, missing);
+    let mut health = Verdict::default();
+    for region in &merged.missing_regions {
+        let (message, region) = ("the region does not answer".to_owned(), Some(region.clone()));
+        health.add(Reason { state: Condition::Failing, message, region, ..Reason::default() });
+    }
     for (region, report) in reports {
+        health.add_region(&region, report.health.unwrap_or_default());
         merged.series.extend(report.series);
         merged.regions.push(RegionLevels {
             region,
@@ -69,7 +81,44 @@ pub(crate) async fn report(
             nodes_missing: report.nodes_missing,
         });
     }
-    Ok(Json(merged).into_response())
+    merged.health = Some(health);
+    Ok(match format {
+        Some(ReportFormat::Csv) => {
+            ([(header::CONTENT_TYPE, spreadsheet::MEDIA_TYPE)], merged.to_csv()).into_response()
+        }
+        Some(ReportFormat::Json) | None => Json(merged).into_response(),
+    })
+}
+
+/// An indicator over time, in all regions together.
+pub(crate) async fn series(
+    router: &Shared,
+    caller: &Caller,
+    request: &Outgoing,
+) -> Result<Response, ApiError> {
+    let query: SeriesQuery = query(request)?;
+    let SeriesQuery { window, objective, indicator, tenant, .. } = query.clone();
+    if objective.is_none() {
+        // A mistake is refused before all regions are asked.
+        query.select(&[])?;
+    }
+    let collected =
+        collect(router, caller, &MeasurementsQuery { window, objective, indicator, tenant }).await?;
+    if collected.regions.is_empty() {
+        return of_one_region(router, caller, request).await;
+    }
+    let (selection, window) = query.select(&collected.total.objectives)?;
+    let trend = tokio::task::block_in_place(|| {
+        let decode = |(name, region): &(String, Measurements)| {
+            let mut total = Total::default();
+            add(&mut total, region).map(|()| (name.clone(), total.measured))
+        };
+        let regions: Vec<_> = collected.regions.iter().filter_map(decode).collect();
+        let regions: Vec<_> = regions.iter().map(|(name, measured)| (name.as_str(), measured)).collect();
+        Trend::new(&selection, query.by, &regions, window, (router.clock)())
+    });
+    let (nodes_missing, missing_regions) = (collected.nodes_missing(), collected.missing);
+    Ok(Json(Trend { nodes_missing, missing_regions, ..trend }).into_response())
 }
 
 /// How one objective was met over time, in all regions together.
@@ -80,8 +129,12 @@ pub(crate) async fn history(
 ) -> Result<Response, ApiError> {
     let HistoryQuery { objective: name, window } = query(request)?;
     let wanted = parse_window(window.as_deref())?;
-    let collected =
-        collect(router, caller, &MeasurementsQuery { window, objective: Some(name.clone()) }).await?;
+    let collected = collect(
+        router,
+        caller,
+        &MeasurementsQuery { window, objective: Some(name.clone()), ..MeasurementsQuery::default() },
+    )
+    .await?;
     if collected.regions.is_empty() {
         return of_one_region(router, caller, request).await;
     }
@@ -104,6 +157,11 @@ async fn of_one_region(router: &Shared, caller: &Caller, request: &Outgoing) -> 
     Ok(Json(answer).into_response())
 }
 
+/// Adds the measurements of a region. `None` if they cannot be read.
+fn add(total: &mut Total, region: &Measurements) -> Option<()> {
+    total.add(&STANDARD.decode(&region.histograms).ok()?)
+}
+
 fn query<T: DeserializeOwned>(request: &Outgoing) -> Result<T, ApiError> {
     let (_, query) = request.target().split_once('?').unwrap_or_default();
     serde_urlencoded::from_str(query).map_err(|error| ApiError::invalid(format!("query: {error}")))
@@ -121,13 +179,10 @@ async fn collect(router: &Shared, caller: &Caller, query: &MeasurementsQuery) ->
     let (answers, mut collected) = (answers.await, Collected::default());
     for (region, answer) in regions.iter().zip(answers) {
         match answer {
-            Ok(measurements) => {
-                let export = STANDARD.decode(&measurements.histograms).ok();
-                match export.and_then(|export| collected.total.add(&export)) {
-                    Some(()) => collected.regions.push((region.name.clone(), measurements)),
-                    None => collected.missing.push(region.name.clone()),
-                }
-            }
+            Ok(measurements) => match add(&mut collected.total, &measurements) {
+                Some(()) => collected.regions.push((region.name.clone(), measurements)),
+                None => collected.missing.push(region.name.clone()),
+            },
             // Release 0.3 has no such route.
             Err(error) if error.code == error::NOT_FOUND || error.code.status >= 500 => {
                 collected.missing.push(region.name.clone())

@@ -1,6 +1,7 @@
 //! The counts of one series in one period.
 
 use hdrhistogram::Histogram;
+use machine::Usage;
 use proto::sla as message;
 
 use crate::{
@@ -21,6 +22,8 @@ pub struct Cell {
     pub bad: u64,
     /// The sum of the durations of successes, in microseconds.
     pub sum: u64,
+    /// What models have used.
+    pub usage: Usage,
     durations: Option<Histogram<u64>>,
 }
 
@@ -32,7 +35,7 @@ impl Cell {
             Kind::Durations => Histogram::new(DIGITS).ok(),
             Kind::Ratio => None,
         };
-        Self { good: 0, bad: 0, sum: 0, durations }
+        Self { good: 0, bad: 0, sum: 0, usage: Usage::default(), durations }
     }
 
     /// Records a success and its duration.
@@ -56,6 +59,7 @@ impl Cell {
         self.good += other.good;
         self.bad += other.bad;
         self.sum = self.sum.saturating_add(other.sum);
+        self.usage += other.usage;
         if let (Some(ours), Some(theirs)) = (&mut self.durations, &other.durations) {
             // Cannot fail: the histogram resizes itself.
             let _ = ours.add(theirs);
@@ -121,6 +125,9 @@ impl Cell {
             good: self.good,
             bad: self.bad,
             sum: self.sum,
+            tokens_in: self.usage.tokens_in,
+            tokens_out: self.usage.tokens_out,
+            cost_microusd: self.usage.cost_microusd,
             durations: self.durations.as_ref().map(packed::pack).unwrap_or_default().into(),
         }
     }
@@ -137,6 +144,8 @@ impl Cell {
         self.good += other.good;
         self.bad += other.bad;
         self.sum = self.sum.saturating_add(other.sum);
+        let message::Series { tokens_in, tokens_out, cost_microusd, .. } = *other;
+        self.usage += Usage { tokens_in, tokens_out, cost_microusd };
         Some(())
     }
 }

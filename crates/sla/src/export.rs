@@ -9,11 +9,19 @@ use crate::{Indicator, Level, Objective, Series, Statistic, Window, message, rep
 /// Encodes objectives with the measurements that they cover, and no others.
 #[must_use]
 pub fn encode(objectives: &[Objective], measured: &Measured) -> Vec<u8> {
-    let is_covered = |series: &Series| objectives.iter().any(|objective| objective.covers(series));
+    encode_series(objectives, measured, |series| objectives.iter().any(|objective| objective.covers(series)))
+}
+
+/// Encodes objectives with the measurements of the selected series.
+pub fn encode_series(
+    objectives: &[Objective],
+    measured: &Measured,
+    is_covered: impl Fn(&Series) -> bool,
+) -> Vec<u8> {
     let mut slots = Vec::new();
     for level in Level::ALL {
         let mut numbered: BTreeMap<u64, Vec<message::Series>> = BTreeMap::new();
-        for (number, packed) in measured.level(level).packed(is_covered) {
+        for (number, packed) in measured.level(level).packed(&is_covered) {
             numbered.entry(number).or_default().push(packed.clone());
         }
         slots.extend(numbered.into_iter().map(|(number, series)| message::Slot {

@@ -157,6 +157,14 @@ pub struct Labels<'a> {
 }
 
 impl Labels<'_> {
+    /// Whether others have all of these labels that are not empty.
+    pub(crate) fn selects(&self, others: Labels<'_>) -> bool {
+        self.texts()
+            .into_iter()
+            .zip(others.texts())
+            .all(|(wanted, label)| wanted.is_empty() || wanted == label)
+    }
+
     fn texts(&self) -> [&str; 5] {
         [self.tenant, self.workflow, self.role, self.provider, self.node]
     }

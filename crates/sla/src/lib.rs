@@ -7,6 +7,7 @@
 //!   counts, because a replica that was down has counted less. What only one node can see, such as the
 //!   latency of its API, is summed.
 //! - An [`Objective`] is a target for an indicator; [`report`] computes whether it was met in a window.
+//! - [`trend`] shows an indicator slot by slot, and [`health`] says whether users suffer now.
 //! - [`outage`] finds the time in which no node was up to measure anything.
 //! - [`export`] adds up the measurements of several regions.
 //! - [`alert`] evaluates alert rules.
@@ -17,6 +18,7 @@ pub mod alert;
 mod aliases;
 mod cell;
 pub mod export;
+pub mod health;
 mod indicator;
 pub mod maintenance;
 mod merge;
@@ -28,6 +30,7 @@ pub mod prometheus;
 mod recorder;
 pub mod report;
 pub mod session_events;
+pub mod trend;
 mod usage;
 mod window;
 

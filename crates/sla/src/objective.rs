@@ -220,19 +220,18 @@ impl Objective {
 
     /// What it covers, as a series. Empty labels match everything.
     pub(crate) fn series(&self) -> Series {
-        let Self { indicator, tenant, workflow, role, provider, .. } = self;
-        Series::of(Key(*indicator, Labels { tenant, workflow, role, provider, node: "" }))
+        Series::of(Key(self.indicator, self.labels()))
+    }
+
+    fn labels(&self) -> Labels<'_> {
+        let Self { tenant, workflow, role, provider, .. } = self;
+        Labels { tenant, workflow, role, provider, node: "" }
     }
 
     /// Whether it covers a series.
     #[must_use]
     pub fn covers(&self, series: &Series) -> bool {
-        let matches = |wanted: &str, label: &str| wanted.is_empty() || wanted == label;
-        self.indicator == series.indicator
-            && matches(&self.tenant, &series.tenant)
-            && matches(&self.workflow, &series.workflow)
-            && matches(&self.role, &series.role)
-            && matches(&self.provider, &series.provider)
+        self.indicator == series.indicator && self.labels().selects(series.labels())
     }
 
     /// The share that may miss the target; `None` for a mean.

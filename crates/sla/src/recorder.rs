@@ -99,6 +99,11 @@ impl Recorder {
         self.record(indicator, labels, at, cell, |totals| totals.record_outcome(success));
     }
 
+    /// Records what a model has used, whether or not its answer was of use.
+    pub(crate) fn record_usage(&self, labels: Labels<'_>, at: Timestamp, usage: machine::Usage) {
+        self.record(Indicator::AgentResponse, labels, at, |cell| cell.usage += usage, |_| ());
+    }
+
     /// Creates a series before its first measurement.
     ///
     /// Otherwise, Prometheus' `rate` would miss a failure that is the first measurement of its series. Does

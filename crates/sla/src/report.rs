@@ -159,14 +159,14 @@ pub struct Outcome {
 
 /// How many measurements missed the target, out of how many.
 #[derive(Clone, Copy)]
-struct Misses {
-    missed: u64,
-    total: u64,
+pub(crate) struct Misses {
+    pub(crate) missed: u64,
+    pub(crate) total: u64,
 }
 
 impl Misses {
     #[allow(clippy::cast_precision_loss, reason = "a share of counts")]
-    fn share(self) -> Option<f64> {
+    pub(crate) fn share(self) -> Option<f64> {
         (self.total > 0).then(|| self.missed as f64 / self.total as f64)
     }
 }
@@ -184,14 +184,7 @@ pub fn evaluate(
     let missed = missed(objective, &cell);
     let value = value_of(objective.statistic, &cell);
     let is_share = objective.statistic == Statistic::Ratio;
-    let state = match value {
-        Some(value) if missed.total >= samples_needed(objective) => match objective.comparator() {
-            Comparator::Below if value < objective.target => State::Met,
-            Comparator::AtLeast if value >= objective.target => State::Met,
-            _ => State::Breached,
-        },
-        _ => State::InsufficientData,
-    };
+    let state = state_of(objective, &cell);
     let compliance = missed.share().map(|share| 1.0 - share);
     let budget_left = objective.budget().zip(missed.share()).map(|(budget, share)| remaining(budget, share));
     let burn = |window| {
@@ -228,6 +221,20 @@ pub fn evaluate(
         burn,
         worst_minute: worst_minute(objective, measured, now),
         exhausted_in_seconds,
+    }
+}
+
+/// Whether these counts meet an objective.
+pub(crate) fn state_of(objective: &Objective, cell: &Cell) -> State {
+    match value_of(objective.statistic, cell) {
+        Some(value) if missed(objective, cell).total >= samples_needed(objective) => {
+            match objective.comparator() {
+                Comparator::Below if value < objective.target => State::Met,
+                Comparator::AtLeast if value >= objective.target => State::Met,
+                _ => State::Breached,
+            }
+        }
+        _ => State::InsufficientData,
     }
 }
 
@@ -279,7 +286,7 @@ pub fn history(
 }
 
 /// The share of an error budget that is left when this share of measurements missed the target.
-fn remaining(budget: f64, share: f64) -> f64 {
+pub(crate) fn remaining(budget: f64, share: f64) -> f64 {
     if budget > 0.0 {
         1.0 - share / budget
     } else if share > 0.0 {
@@ -290,12 +297,12 @@ fn remaining(budget: f64, share: f64) -> f64 {
 }
 
 #[allow(clippy::cast_precision_loss, reason = "durations and counts below 2^53")]
-fn to_f64(number: u64) -> f64 {
+pub(crate) fn to_f64(number: u64) -> f64 {
     number as f64
 }
 
 /// Converts durations to milliseconds, and leaves shares unchanged.
-fn to_unit(is_share: bool, number: f64) -> f64 {
+pub(crate) fn to_unit(is_share: bool, number: f64) -> f64 {
     if is_share { number } else { number / 1_000.0 }
 }
 
@@ -313,7 +320,7 @@ pub(crate) fn share_missed(objective: &Objective, cell: &Cell) -> Option<(f64, u
     Some((missed.share()?, missed.total))
 }
 
-fn missed(objective: &Objective, cell: &Cell) -> Misses {
+pub(crate) fn missed(objective: &Objective, cell: &Cell) -> Misses {
     match objective.statistic {
         Statistic::Ratio => Misses { missed: cell.bad, total: cell.count() },
         Statistic::Percentile(_) | Statistic::Mean => {

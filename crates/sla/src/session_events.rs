@@ -3,7 +3,7 @@
 use std::{collections::HashMap, sync::Arc};
 
 use ids::{Digest, StepId, Timestamp};
-use machine::{Definition, Event, EventData, NodeKind, Observation, ObservedSession, Report};
+use machine::{Definition, Event, EventData, NodeKind, Observation, ObservedSession, Report, Usage};
 use parking_lot::Mutex;
 use workflow::{Spec, Task};
 
@@ -84,6 +84,14 @@ impl SessionEvents {
                 _ => at,
             };
             self.recorder.record_duration(Indicator::SessionInit, labels, at, micros(began_at, started));
+        }
+        if let Some(report) = event.data.report().filter(|report| report.usage != Usage::default()) {
+            let roles = self.roles(session.definition);
+            let role =
+                event.step.and_then(|step| roles.get(usize::from(step.node))).map_or("", String::as_str);
+            // The report of a failed attempt names its provider only in its calls.
+            let provider = report.calls.last().map_or(&report.provider, |call| &call.provider);
+            self.recorder.record_usage(Labels { role, provider, ..labels }, at, report.usage);
         }
         match &event.data {
             EventData::SessionStarted { .. } => {

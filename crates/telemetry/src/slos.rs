@@ -7,7 +7,9 @@ use std::{
     time::Duration,
 };
 
-use api::slos::{self, MaintenancePeriod, ObjectiveHistory, SeriesSummary, ServiceLevels};
+use api::slos::{
+    self, MaintenancePeriod, ObjectiveHistory, SeriesQuery, SeriesSummary, ServiceLevels, Trend,
+};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use consensus::{Node, Observer, Peers};
@@ -21,10 +23,12 @@ use proto::{
 use sla::{
     Indicator, Labels, Level, Maintenance, Objective, Recorder, Series, Window,
     alert::{Gauges, Rule},
+    health::{Condition, Reason, Verdict},
     merge, message,
     metrics::Snapshot,
     outage, report,
     session_events::SessionEvents,
+    trend::Selection,
 };
 use storage::MetadataEntry;
 use tokio::{task::JoinHandle, time::MissedTickBehavior};
@@ -241,16 +245,15 @@ impl Slos {
         tenant: Option<&str>,
     ) -> ServiceLevels {
         let Measurements { measured, missing, .. } = measurements;
-        let visible = |series: &Series| match tenant {
-            Some(tenant) => !series.indicator.is_per_tenant() || series.tenant == tenant,
-            None => true,
-        };
-        let outcomes: Vec<report::Outcome> = self
-            .objectives
-            .iter()
-            .filter_map(|objective| of_tenant(objective, tenant))
-            .map(|objective| report::evaluate(&objective, window, measured, now))
-            .collect();
+        let visible = |series: &Series| is_visible(series, tenant);
+        let objectives = self.objectives_of(tenant);
+        let outcomes =
+            objectives.iter().map(|objective| report::evaluate(objective, window, measured, now)).collect();
+        let mut health = Verdict::new(&objectives, measured, visible, now);
+        for node in missing {
+            let message = format!("node {node} does not respond");
+            health.add(Reason { state: Condition::Degraded, message, ..Reason::default() });
+        }
         let shown = window.unwrap_or(Window::Hour);
         let every: BTreeSet<&Series> =
             measured.days.series().chain(measured.minutes.series()).filter(|of| visible(of)).collect();
@@ -261,7 +264,7 @@ impl Slos {
                 let ms = |micros: Option<u64>| {
                     micros.map(|micros| Duration::from_micros(micros).as_secs_f64() * 1e3)
                 };
-                (cell.count() > 0).then(|| SeriesSummary {
+                (cell.count() > 0 || cell.usage.cost_microusd > 0).then(|| SeriesSummary {
                     indicator: series.indicator.name().into(),
                     region: self.region.clone(),
                     tenant: series.tenant.clone(),
@@ -276,6 +279,7 @@ impl Slos {
                     p99: ms(cell.percentile(99.0)),
                     max: ms(cell.max()),
                     mean: cell.mean().filter(|_| cell.max().is_some()).map(|micros| micros / 1e3),
+                    cost_microusd: cell.usage.cost_microusd,
                 })
             })
             .collect();
@@ -284,6 +288,7 @@ impl Slos {
         ServiceLevels {
             at: now.into(),
             region: self.region.clone(),
+            health: Some(health),
             objectives: outcomes,
             series_window: shown.name().into(),
             series,
@@ -292,6 +297,47 @@ impl Slos {
             regions: Vec::new(),
             missing_regions: Vec::new(),
         }
+    }
+
+    /// An indicator over time. A tenant sees nothing of others' sessions.
+    pub async fn trend(
+        &self,
+        peers: &Peers,
+        now: Timestamp,
+        query: &SeriesQuery,
+        tenant: Option<&str>,
+    ) -> api::Result<Trend> {
+        let objectives = self.objectives_of(tenant);
+        let (selection, window) = query.select(&objectives)?;
+        let selection = within(selection, tenant);
+        let Measurements { measured, missing, .. } = self.collect(peers, now, &[window]).await;
+        let regions = [(self.region.as_str(), &measured)];
+        let trend = tokio::task::block_in_place(|| Trend::new(&selection, query.by, &regions, window, now));
+        Ok(Trend { nodes_missing: missing.iter().map(|node| node.0).collect(), ..trend })
+    }
+
+    /// The histograms of an indicator, for a router that adds up the regions.
+    pub async fn export_indicator(
+        &self,
+        peers: &Peers,
+        now: Timestamp,
+        query: &SeriesQuery,
+        tenant: Option<&str>,
+    ) -> api::Result<slos::Measurements> {
+        let (selection, window) = query.select(&[])?;
+        let selection = within(selection, tenant);
+        let Measurements { measured, missing, .. } = self.collect(peers, now, &[window]).await;
+        let encode = || sla::export::encode_series(&[], &measured, |series| selection.covers(series));
+        let histograms = tokio::task::block_in_place(|| STANDARD.encode(encode()));
+        Ok(slos::Measurements {
+            histograms,
+            report: None,
+            nodes_missing: missing.iter().map(|node| node.0).collect(),
+        })
+    }
+
+    fn objectives_of(&self, tenant: Option<&str>) -> Vec<Objective> {
+        self.objectives.iter().filter_map(|objective| of_tenant(objective, tenant)).collect()
     }
 
     /// How an objective was met, slot by slot. `None` if it does not exist or belongs to another tenant.
@@ -309,6 +355,18 @@ impl Slos {
         let nodes_missing = missing.iter().map(|node| node.0).collect();
         Some(ObjectiveHistory { nodes_missing, ..ObjectiveHistory::new(&objective, window, &measured, now) })
     }
+}
+
+fn is_visible(series: &Series, tenant: Option<&str>) -> bool {
+    tenant.is_none_or(|tenant| !series.indicator.is_per_tenant() || series.tenant == tenant)
+}
+
+/// Restricts a selection to a tenant's sessions and requests.
+fn within<'a>(mut selection: Selection<'a>, tenant: Option<&'a str>) -> Selection<'a> {
+    if let Some(tenant) = tenant.filter(|_| selection.indicator.is_per_tenant()) {
+        selection.labels.tenant = tenant;
+    }
+    selection
 }
 
 /// Restricts an objective to a tenant's sessions and requests. `None` if it belongs to another tenant.

@@ -320,6 +320,8 @@ operations! {
     // Service levels.
     GetServiceLevelHistory: Api, SlaRead,
         http(GET "/v1/sla/history", Merged, Read, Counted);
+    GetServiceLevelSeries: Api, SlaRead,
+        http(GET "/v1/sla/series", Merged, Read, Counted);
     GetPrometheusRules: Api, SlaRead,
         http(GET "/v1/sla/rules", Nearest, Read, Counted);
     ListAlerts: Api, ClusterInspect,

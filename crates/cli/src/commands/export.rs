@@ -251,11 +251,7 @@ fn rows(session: &Summary, events: &[Event]) -> Vec<Vec<String>> {
 
 /// Formats a value as a field; empty for null.
 fn field(value: &impl Serialize) -> String {
-    match &serde_json::to_value(value).unwrap_or_default() {
-        Value::Null => String::new(),
-        Value::String(text) => escape::formula(text),
-        other => other.to_string(),
-    }
+    api::spreadsheet::field(&serde_json::to_value(value).unwrap_or_default())
 }
 
 /// Formats rows as CSV, without the final newline.

@@ -2,7 +2,10 @@
 
 use api::timeline::{PROFILE, StepProfile};
 
-use super::sla::{duration, percent};
+use super::{
+    budget::dollars,
+    sla::{duration, percent},
+};
 use crate::{
     Remote,
     client::Reply,
@@ -50,8 +53,4 @@ pub(super) async fn run(id: &str, remote: &Remote) -> anyhow::Result<()> {
         line("later steps are missing: the sessions have more events than a profile reads");
     }
     Ok(())
-}
-
-pub(super) fn dollars(microusd: u64) -> String {
-    format!("${}.{:06}", microusd / 1_000_000, microusd % 1_000_000)
 }

@@ -9,7 +9,7 @@ use super::merged::{in_region, warn_of_missing};
 use crate::{
     Remote,
     client::Reply,
-    output::{Format, fitted_table, json as print_json, line, table, text},
+    output::{Format, file_content, fitted_table, json as print_json, line, table, text},
 };
 
 #[derive(Debug, Subcommand)]
@@ -23,6 +23,9 @@ pub(crate) enum Command {
         /// the calendar, UTC).
         #[arg(long)]
         window: Option<String>,
+        /// Print the objectives and all series as CSV, for a spreadsheet.
+        #[arg(long, conflicts_with = "output")]
+        csv: bool,
         #[command(flatten)]
         remote: Remote,
     },
@@ -44,8 +47,8 @@ pub(crate) enum Command {
 }
 
 pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
-    let (window, remote) = match command {
-        Command::Report { window, remote } => (window, remote),
+    let (window, csv, remote) = match command {
+        Command::Report { window, csv, remote } => (window, csv, remote),
         Command::Alerts { active, remote } => return alerts(active, &remote).await,
         Command::Rules { remote } => {
             line(remote.client()?.call(&slos::RULES).text().await?.trim_end());
@@ -53,8 +56,10 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
         }
     };
     let Reply { body: report, json } =
-        remote.client()?.call(&slos::REPORT).query(&ReportQuery { window }).send().await?;
-    if remote.output == Format::Json {
+        remote.client()?.call(&slos::REPORT).query(&ReportQuery { window, format: None }).send().await?;
+    if csv {
+        file_content(&report.to_csv());
+    } else if remote.output == Format::Json {
         print_json(&json);
     } else {
         table(&OUTCOME_TITLES, report.objectives.iter().map(outcome_row));
@@ -66,6 +71,13 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
             table(&REGION_TITLES, rows);
         }
         warn_of_missing(&report.missing_regions, "measurements");
+        for reason in report.health.iter().flat_map(|health| &health.reasons) {
+            line(format!(
+                "{}: {}",
+                text(&reason.state),
+                in_region(&reason.message, reason.region.as_deref())
+            ));
+        }
         for period in &report.maintenance {
             let now = if period.now { "maintenance now" } else { "maintenance" };
             line(format!("{now}: {}", text(&period.when)));

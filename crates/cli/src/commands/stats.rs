@@ -12,7 +12,7 @@ use machine::SessionStatus;
 use serde::Serialize;
 use serde_json::json;
 
-use super::{merged::warn_of_missing, profile::dollars, search::search, sla::duration};
+use super::{budget::dollars, merged::warn_of_missing, search::search, sla::duration};
 use crate::{
     Remote,
     client::{Client, Problem},

@@ -81,12 +81,6 @@ pub(super) fn fenced(json: &str) -> String {
     format!("{fence}json\n{json}\n{fence}")
 }
 
-/// Keeps a spreadsheet from evaluating a field of a CSV file as a formula.
-pub(crate) fn formula(field: &str) -> String {
-    let is_formula = field.trim_start().starts_with(['=', '+', '-', '@']) || field.starts_with(['\t', '\r']);
-    if is_formula { format!("'{field}") } else { field.to_owned() }
-}
-
 /// Quotes a name for a command that people copy into their shell, unless it is a plain name or the path of a step.
 pub(crate) fn shell(word: &str) -> String {
     let is_plain = |character: char| character.is_ascii_alphanumeric() || "_-./:@#[]".contains(character);
@@ -128,11 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn formulas_and_shell_words_stay_text() {
-        for field in ["=1+1", "+1", "-A1", "@SUM(A1)", " =1", "\tx"] {
-            assert_eq!(formula(field), format!("'{field}"));
-        }
-        assert_eq!(formula(r#"{"a":"=1"}"#), r#"{"a":"=1"}"#);
+    fn shell_words_stay_text() {
         assert_eq!(shell("desk#1/calls[0].refund/decision"), "desk#1/calls[0].refund/decision");
         assert_eq!(shell("it's $(late)"), r"'it'\''s $(late)'");
     }

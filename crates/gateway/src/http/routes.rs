@@ -133,6 +133,7 @@ fn handler(operation: Operation, method: MethodFilter) -> Option<MethodRouter<Ar
         Operation::CreateToken => on(method, tokens::create),
         Operation::ListTokens => on(method, tokens::list),
         Operation::RevokeToken => on(method, tokens::revoke),
+        Operation::GetServiceLevelSeries => on(method, slos::series),
         Operation::GetServiceLevelHistory => on(method, slos::history),
         Operation::GetPrometheusRules => on(method, slos::rules),
         Operation::ListAlerts => on(method, slos::alerts),

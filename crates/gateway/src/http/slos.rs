@@ -5,10 +5,12 @@ use std::sync::Arc;
 use api::{
     ApiError, Right,
     slos::{
-        AlertList, HistoryQuery, Measurements, MeasurementsQuery, ObjectiveHistory, ReportQuery,
-        ServiceLevels, parse_window,
+        AlertList, HistoryQuery, Measurements, MeasurementsQuery, ObjectiveHistory, ReportFormat,
+        ReportQuery, SeriesQuery, Trend, parse_window,
     },
+    spreadsheet,
 };
+use auth::Principal;
 use axum::{
     extract::{Query, State, rejection::QueryRejection},
     http::header,
@@ -32,12 +34,28 @@ pub(super) async fn report(
     State(gateway): State<Arc<Gateway>>,
     Caller(caller): Caller,
     query: Result<Query<ReportQuery>, QueryRejection>,
-) -> Result<Json<ServiceLevels>, ApiError> {
+) -> Result<Response, ApiError> {
     let Query(query) = query?;
     let window = parse_window(query.window.as_deref())?;
     let node = &gateway.node;
-    let tenant = (!caller.has(Right::TenantsRead)).then_some(caller.tenant.as_str());
-    Ok(Json(gateway.slos.report(&node.peers(), node.clock().wall(), window, tenant).await))
+    let report =
+        gateway.slos.report(&node.peers(), node.clock().wall(), window, shown_tenant(&caller, None)?).await;
+    Ok(match query.format {
+        Some(ReportFormat::Csv) => {
+            ([(header::CONTENT_TYPE, spreadsheet::MEDIA_TYPE)], report.to_csv()).into_response()
+        }
+        Some(ReportFormat::Json) | None => Json(report).into_response(),
+    })
+}
+
+pub(super) async fn series(
+    State(gateway): State<Arc<Gateway>>,
+    Caller(caller): Caller,
+    query: Result<Query<SeriesQuery>, QueryRejection>,
+) -> Result<Json<Trend>, ApiError> {
+    let (Query(query), node) = (query?, &gateway.node);
+    let tenant = shown_tenant(&caller, query.tenant.as_deref())?;
+    gateway.slos.trend(&node.peers(), node.clock().wall(), &query, tenant).await.map(Json)
 }
 
 /// How one objective was met, slot by slot, and how much of its error budget was used.
@@ -49,7 +67,7 @@ pub(super) async fn history(
     let Query(query) = query?;
     let wanted = (query.objective.as_str(), parse_window(query.window.as_deref())?);
     let node = &gateway.node;
-    let tenant = (!caller.has(Right::TenantsRead)).then_some(caller.tenant.as_str());
+    let tenant = shown_tenant(&caller, None)?;
     let history = gateway.slos.history(&node.peers(), node.clock().wall(), wanted, tenant).await;
     history.map(Json).ok_or_else(|| ApiError::not_found(format!("objective {:?}", query.objective)))
 }
@@ -61,8 +79,22 @@ pub(super) async fn measurements(
     query: Result<Query<MeasurementsQuery>, QueryRejection>,
 ) -> Result<Json<Measurements>, ApiError> {
     let Query(query) = query?;
-    let wanted = (query.objective.as_deref(), parse_window(query.window.as_deref())?);
-    let node = &gateway.node;
-    let tenant = (!caller.has(Right::TenantsRead)).then_some(caller.tenant.as_str());
-    Ok(Json(gateway.slos.export(&node.peers(), node.clock().wall(), wanted, tenant).await))
+    let MeasurementsQuery { window, objective, indicator, tenant } = query;
+    let (peers, now) = (gateway.node.peers(), gateway.node.clock().wall());
+    let tenant = shown_tenant(&caller, tenant.as_deref())?;
+    if indicator.is_some() {
+        let query = SeriesQuery { window, objective, indicator, ..SeriesQuery::default() };
+        return gateway.slos.export_indicator(&peers, now, &query, tenant).await.map(Json);
+    }
+    let wanted = (objective.as_deref(), parse_window(window.as_deref())?);
+    Ok(Json(gateway.slos.export(&peers, now, wanted, tenant).await))
+}
+
+/// The tenant whose measurements a caller gets; `None` for all.
+fn shown_tenant<'a>(caller: &'a Principal, wanted: Option<&'a str>) -> Result<Option<&'a str>, ApiError> {
+    match wanted.filter(|wanted| !wanted.is_empty()) {
+        Some(other) if other != caller.tenant => caller.require(Right::TenantsRead).map(|()| Some(other)),
+        None if caller.has(Right::TenantsRead) => Ok(None),
+        _ => Ok(Some(&caller.tenant)),
+    }
 }

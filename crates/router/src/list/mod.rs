@@ -88,7 +88,11 @@ mod tests {
 
     #[test]
     fn every_list_of_all_regions_can_be_merged() {
-        let levels = [Operation::GetServiceLevels, Operation::GetServiceLevelHistory];
+        let levels = [
+            Operation::GetServiceLevels,
+            Operation::GetServiceLevelSeries,
+            Operation::GetServiceLevelHistory,
+        ];
         for (operation, route) in
             Operation::routes().filter(|(_, route)| route.policy.region == Placement::Merged)
         {
