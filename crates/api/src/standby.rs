@@ -2,12 +2,14 @@
 
 use std::borrow::Cow;
 
+use ids::Timestamp;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{
     endpoint::{Describe, Done, Endpoint},
     operations::Operation,
+    text::Text,
 };
 
 /// Gets the role of this cluster, and its lag.
@@ -118,6 +120,27 @@ pub struct Standby {
     pub degraded: bool,
     /// This cluster's copy of every shard.
     pub shards: Vec<StandbyShard>,
+    /// The latest 50 changes of the owner since feature level 4, newest first.
+    #[serde(default)]
+    pub moves: Vec<Move>,
+}
+
+/// A change of the owner of the sessions.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+pub struct Move {
+    /// When it happened.
+    pub at: Text<Timestamp>,
+    /// The epoch that began with it.
+    pub epoch: u64,
+    /// The `partner.location` of the previous owner, or else the id of its cluster.
+    pub from: String,
+    /// The same of the new owner.
+    pub to: String,
+    /// `handover`: an operator asked for it, and the owner agreed. `forced`: an operator did without the owner.
+    /// `failover`: the owner was silent, and the witness agreed. `unknown`: a change was completed after an
+    /// interruption.
+    #[schemars(extend("enum" = ["handover", "forced", "failover", "unknown"]))]
+    pub reason: Cow<'static, str>,
 }
 
 /// The connections to the other clusters and to the witness.

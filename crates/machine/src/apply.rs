@@ -103,8 +103,8 @@ pub(crate) fn apply_one<T: Tables>(
             Ok(Outcome::Done)
         }
         Command::Finalize { machine_version } => finalize(tables, now, *machine_version),
-        Command::BeginEpoch { owner, .. } => {
-            tables.put(Key::Shard, Row::Shard(Box::new(tables.shard().owned_by(*owner))));
+        Command::BeginEpoch { owner, succession, .. } => {
+            crate::ownership::begin_epoch(tables, now, *owner, succession.as_deref());
             Ok(Outcome::Done)
         }
         Command::SetDegraded(degraded) => {

@@ -230,6 +230,8 @@ pub enum Command {
         owner: u128,
         /// Number of the epoch, which must be later than the present one; 0 for the next one.
         epoch: Epoch,
+        /// What the shard remembers of the change; since feature level 4.
+        succession: Option<Box<crate::Succession>>,
     },
     /// Sets whether `geo` sessions go on without waiting for another cluster; since feature level 3.
     SetDegraded(bool),

@@ -75,6 +75,8 @@ pub enum Feature {
     CronSpellings,
     /// A shard records the origin of its history, when it was founded and when its first session started.
     Origins,
+    /// A shard remembers its latest owners, and why each became that.
+    Tenures,
     /// A workflow has a revision, by which regions tell which of them has its latest version.
     WorkflowRevisions,
     /// A workflow keeps its earlier versions.
@@ -150,6 +152,7 @@ impl Feature {
             | Self::Transcripts
             | Self::CronSpellings
             | Self::Origins
+            | Self::Tenures
             | Self::WorkflowRevisions
             | Self::WorkflowVersions
             | Self::LargeValues

@@ -92,7 +92,7 @@ pub use memory::{
     update::{MemoryPolicy, MemoryRequest, MemoryUpdate, NewMemory, NewVector},
 };
 pub use outcome::{Effect, Outcome, Output, Refusal, Work};
-pub use ownership::OwnershipRow;
+pub use ownership::{MoveCause, OwnershipRow, Succession, Tenure, tenures};
 pub use part::Part;
 pub use queue::{QueueLimit, queue_limits};
 pub use report::{CachedAnswer, Call, Report, TokenDetails, Usage, excerpt};

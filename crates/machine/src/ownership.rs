@@ -1,8 +1,78 @@
 //! How the entries of a shard continue its history, and which cluster owns it.
 
+use alloc::{boxed::Box, string::String, vec::Vec};
+
 use ids::{Epoch, Timestamp};
 
-use crate::{Feature, Lineage, Link, ShardRow};
+use crate::{Feature, Key, Lineage, Link, Read, Row, ShardRow, Tables};
+
+/// Number of owners that a shard remembers.
+const TENURES_MAX: usize = 51;
+
+/// Why a cluster becomes the owner of a shard.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum MoveCause {
+    /// It is the first owner, or the cause is not known.
+    Unknown,
+    /// The owner has handed the shard over.
+    Handover,
+    /// An operator has taken it without asking the owner.
+    Forced,
+    /// The owner was silent, and the witness has agreed.
+    Failover,
+}
+
+/// What people need to know about a new owner. Since feature level 4.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Succession {
+    /// Where the cluster runs; empty if it does not say.
+    pub location: String,
+    /// Why it gets the shard.
+    pub cause: MoveCause,
+}
+
+/// The time for which a cluster has owned a shard.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Tenure {
+    /// When it began.
+    pub since: Timestamp,
+    /// The epoch with which it began.
+    pub epoch: Epoch,
+    /// Id of the cluster.
+    pub owner: u128,
+    /// How it began.
+    pub succession: Succession,
+}
+
+/// The latest owners of a shard, newest first.
+pub fn tenures(tables: &impl Read) -> Vec<Tenure> {
+    match tables.get(&Key::Tenures) {
+        Some(Row::Tenures(tenures)) => tenures,
+        _ => Vec::new(),
+    }
+}
+
+/// `BeginEpoch`: makes a cluster the owner. The entry has already set the epoch.
+pub(crate) fn begin_epoch(
+    tables: &mut impl Tables,
+    now: Timestamp,
+    owner: u128,
+    succession: Option<&Succession>,
+) {
+    let row = tables.shard();
+    if let Some(succession) = succession.filter(|_| row.owner != owner).cloned() {
+        let mut tenures = tenures(&*tables);
+        // The owner from before this feature level is known only by its id.
+        if row.owner != 0 && tenures.first().is_none_or(|last| last.owner != row.owner) {
+            let succession = Succession { location: String::new(), cause: MoveCause::Unknown };
+            tenures.insert(0, Tenure { since: Timestamp(0), epoch: Epoch(0), owner: row.owner, succession });
+        }
+        tenures.insert(0, Tenure { since: now, epoch: row.epoch, owner, succession });
+        tenures.truncate(TENURES_MAX);
+        tables.put(Key::Tenures, Row::Tenures(tenures));
+    }
+    tables.put(Key::Shard, Row::Shard(Box::new(row.owned_by(owner))));
+}
 
 /// Who owns the shards of several clusters, as their witness has recorded it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

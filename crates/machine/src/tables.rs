@@ -128,6 +128,8 @@ pub enum Key {
     Audit(u64),
     /// The id of an entry of the audit log, for deduplication.
     AuditId(u128),
+    /// The latest owners of the shard.
+    Tenures,
 }
 
 impl Key {
@@ -236,6 +238,8 @@ pub enum Row {
     MemoryUsage(MemoryUsageRow),
     /// Of [`Key::Ownership`].
     Ownership(Box<OwnershipRow>),
+    /// Of [`Key::Tenures`].
+    Tenures(Vec<crate::Tenure>),
     /// Of [`Key::Schedule`].
     Schedule(Box<ScheduleRow>),
     /// Of [`Key::Queued`].

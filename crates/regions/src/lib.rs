@@ -23,6 +23,7 @@
 
 mod handle;
 mod link;
+mod moves;
 mod partner;
 mod replication;
 mod serve;

@@ -9,7 +9,7 @@ use edge::{
 };
 use futures_util::{Stream, StreamExt as _, future::join_all, stream};
 use ids::{Epoch, Position, ShardId};
-use machine::{Feature, Lineage};
+use machine::{Feature, Lineage, MoveCause, Succession};
 use proto::peer::{
     ClockReading, CopyRequest, DescribeRequest, DescribeResponse, FollowRequest, FollowResponse,
     HandOverRequest, HandOverResponse, ProgressRequest, ProgressResponse, SnapshotPart, describe_response,
@@ -24,6 +24,7 @@ use tonic::{
 use crate::{
     handle::Regions,
     link::{Ancestry, MESSAGE_BYTES_MAX, WAITING_INTERVAL, admit, compare, from_cluster, millis, to_cluster},
+    moves::succession,
     shards::{begin_all, check_level},
 };
 
@@ -99,7 +100,8 @@ impl Service {
             // Restored shards keep their epoch. After an interruption, the rest join the epoch of those already named.
             epoch = epoch.max(Epoch(standing.lineage.epoch.0 + u64::from(!standing.names_owner())));
         }
-        Ok(begin_all(&unnamed, node.identity().cluster, epoch).await?)
+        let first = succession(self.regions.partner.as_deref(), MoveCause::Unknown);
+        Ok(begin_all(&unnamed, node.identity().cluster, epoch, &first).await?)
     }
 
     /// Refuses what only the owner can answer.
@@ -273,7 +275,8 @@ impl PartnerService for Service {
             None => Epoch(0),
         };
         let groups: Vec<&Group> = groups.iter().filter(|group| group.is_owned()).collect();
-        begin_all(&groups, to, epoch).await.map_err(|error| Status::unavailable(error.detail))?;
+        let handover = Succession { location: request.location, cause: MoveCause::Handover };
+        begin_all(&groups, to, epoch, &handover).await.map_err(|error| Status::unavailable(error.detail))?;
         tracing::info!(to = format_args!("{to:032x}"), "handed all shards over to another cluster");
         Ok(Response::new(HandOverResponse {}))
     }

@@ -6,6 +6,7 @@ use api::error::{ApiError, OVERLOADED, UNAVAILABLE, WRITES_STOPPED};
 use consensus::{Group, Node, ProposeError, RequestError, Standing};
 use futures_util::future::join_all;
 use ids::Epoch;
+use machine::Succession;
 use tokio::time::Instant;
 
 /// How long a shard may be without a leader.
@@ -19,16 +20,21 @@ pub(crate) fn epoch(node: &Node) -> Epoch {
 }
 
 /// Makes a cluster the owner of shards, whether or not their owner agrees.
-pub(crate) async fn begin_all(groups: &[&Group], owner: u128, epoch: Epoch) -> Result<(), ApiError> {
-    let begun = join_all(groups.iter().map(|group| begin(group, owner, epoch))).await;
+pub(crate) async fn begin_all(
+    groups: &[&Group],
+    owner: u128,
+    epoch: Epoch,
+    succession: &Succession,
+) -> Result<(), ApiError> {
+    let begun = join_all(groups.iter().map(|group| begin(group, owner, epoch, succession))).await;
     begun.into_iter().collect()
 }
 
-async fn begin(group: &Group, owner: u128, epoch: Epoch) -> Result<(), ApiError> {
+async fn begin(group: &Group, owner: u128, epoch: Epoch, succession: &Succession) -> Result<(), ApiError> {
     let until = Instant::now() + BEGIN_TIMEOUT;
     let has_begun = |now: Standing| now.owner == owner && now.lineage.epoch >= epoch;
     loop {
-        match group.begin_epoch(owner, epoch).await {
+        match group.begin_epoch(owner, epoch, succession).await {
             Ok(()) => return Ok(()),
             Err(_) if has_begun(group.standing()) => return Ok(()),
             Err(error) if Instant::now() >= until => return Err(rejected(error)),

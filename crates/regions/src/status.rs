@@ -7,7 +7,7 @@ use api::{
 use consensus::Group;
 use machine::{Lineage, MACHINE_VERSION, Read as _, ShardRow};
 
-use crate::{handle::Regions, link::millis, partner::Lag, shards::epoch};
+use crate::{handle::Regions, link::millis, moves::moves, partner::Lag, shards::epoch};
 
 /// How many clusters are in each state that needs an operator. An owner counts the others, and a standby itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -192,6 +192,7 @@ impl Regions {
             partner: others,
             degraded: node.is_degraded(),
             shards,
+            moves: moves(node),
         }
     }
 

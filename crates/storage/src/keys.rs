@@ -69,6 +69,7 @@ enum Tag {
     AuditSent = 236,
     Audit = 237,
     AuditId = 238,
+    Tenures = 245,
 }
 
 /// Key prefix of one incarnation of a shard.
@@ -196,6 +197,7 @@ pub(crate) fn append_key(out: &mut Vec<u8>, key: &Key) {
         Key::Tenant(tenant) => out.tag(Tag::Tenant).text(tenant),
         Key::Tally(tenant) => out.tag(Tag::Tally).text(tenant),
         Key::TallyCursor => out.tag(Tag::TallyCursor),
+        Key::Tenures => out.tag(Tag::Tenures),
         Key::AuditHead => out.tag(Tag::AuditHead),
         Key::AuditSent => out.tag(Tag::AuditSent),
         Key::Audit(seq) => out.tag(Tag::Audit).number(*seq),
@@ -293,6 +295,7 @@ pub fn decode_key(bytes: &[u8]) -> Option<Key> {
         236 => Key::AuditSent,
         237 => Key::Audit(read.number()?),
         238 => Key::AuditId(u128::from_be_bytes(read.take()?)),
+        245 => Key::Tenures,
         _ => return None,
     };
     read.0.is_empty().then_some(key)

@@ -18,7 +18,7 @@ use super::{selection::matching, sessions::print_steps, standby::read_orphans};
 use crate::{
     Remote,
     client::{Client, Problem, Reply},
-    output::{self, Pieces, escape, line, message, pretty, table, text, warn},
+    output::{self, Pieces, line, message, pretty, table, text, warn},
 };
 
 #[derive(Debug, Args)]

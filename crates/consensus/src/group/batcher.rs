@@ -298,7 +298,7 @@ impl Batcher {
                     assert!(commands.is_empty(), "commands precede an entry of another cluster");
                     return mirrored(term, body, next.reply);
                 }
-                Proposed::Command(Command::BeginEpoch { owner, epoch })
+                Proposed::Command(Command::BeginEpoch { owner, epoch, .. })
                     if !self.may_begin(&term.row, owner, epoch) =>
                 {
                     // Repeated, or after the shard was given away: one more entry would fork its history.

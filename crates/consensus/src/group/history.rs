@@ -8,7 +8,7 @@ use std::{cmp::Ordering, io, sync::Arc};
 
 use bytes::Bytes;
 use ids::{Epoch, Position, Timestamp};
-use machine::{Command, Lineage, Read as _, ShardRow};
+use machine::{Command, Feature, Lineage, Read as _, ShardRow, Succession};
 use openraft::EntryPayload;
 use proto::{
     peer::SnapshotPart,
@@ -226,8 +226,13 @@ impl Group {
     /// # Errors
     ///
     /// See [`Group::propose`].
-    pub async fn begin_epoch(&self, owner: u128, epoch: Epoch) -> Result<(), ProposeError> {
-        self.propose(Command::BeginEpoch { owner, epoch }).await.map(drop)
+    pub async fn begin_epoch(
+        &self,
+        owner: u128,
+        epoch: Epoch,
+        succession: &Succession,
+    ) -> Result<(), ProposeError> {
+        self.propose(self.epoch_command(owner, epoch, succession)).await.map(drop)
     }
 
     /// Like [`Group::begin_epoch`], but only if this node leads the shard.
@@ -235,8 +240,18 @@ impl Group {
     /// # Errors
     ///
     /// See [`Group::propose`].
-    pub async fn begin_epoch_here(&self, owner: u128, epoch: Epoch) -> Result<(), ProposeError> {
-        self.propose_here(Command::BeginEpoch { owner, epoch }).await.map(drop)
+    pub async fn begin_epoch_here(
+        &self,
+        owner: u128,
+        epoch: Epoch,
+        succession: &Succession,
+    ) -> Result<(), ProposeError> {
+        self.propose_here(self.epoch_command(owner, epoch, succession)).await.map(drop)
+    }
+
+    fn epoch_command(&self, owner: u128, epoch: Epoch, succession: &Succession) -> Command {
+        let succession = self.latest().shard().has(Feature::Tenures).then(|| Box::new(succession.clone()));
+        Command::BeginEpoch { owner, epoch, succession }
     }
 }
 

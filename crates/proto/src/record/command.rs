@@ -16,7 +16,8 @@ use super::{
         to_digest, to_durability, to_failure, to_idempotency, to_labels, to_limits, to_ownership, to_report,
         to_saved_result, to_session, to_step, to_step_option, to_u16, to_u128, to_unclean_end, unclean_end,
     },
-    conversation, definition, history, import, memory, missing, schedule, spend, tenant, token, tree, waits,
+    conversation, definition, history, import, memory, missing, schedule, spend, tenant, tenure, token, tree,
+    waits,
 };
 use crate::{
     envelope::Error,
@@ -138,9 +139,10 @@ pub(super) fn encode(command: &Command) -> storage::Command {
             }))
         }
         Command::Finalize { machine_version } => Kind::Finalize(*machine_version),
-        Command::BeginEpoch { owner, epoch } => Kind::BeginEpoch(storage::BeginEpoch {
+        Command::BeginEpoch { owner, epoch, succession } => Kind::BeginEpoch(storage::BeginEpoch {
             owner: owner.to_be_bytes().to_vec().into(),
             epoch: epoch.0,
+            succession: succession.as_deref().map(tenure::encode_succession),
         }),
         Command::Token(update) => Kind::UpdateToken(token::encode_update(update)),
         Command::SetDegraded(degraded) => Kind::SetDegraded(*degraded),
@@ -356,7 +358,11 @@ pub(super) fn decode(command: storage::Command) -> Result<Command, Error> {
             update: schedule::decode_update(of.update.ok_or_else(|| missing("an update of a schedule"))?)?,
         },
         Kind::Finalize(machine_version) => Command::Finalize { machine_version },
-        Kind::BeginEpoch(of) => Command::BeginEpoch { owner: to_u128(&of.owner)?, epoch: Epoch(of.epoch) },
+        Kind::BeginEpoch(of) => Command::BeginEpoch {
+            owner: to_u128(&of.owner)?,
+            epoch: Epoch(of.epoch),
+            succession: of.succession.map(tenure::decode_succession).map(Box::new),
+        },
         Kind::SetDegraded(degraded) => Command::SetDegraded(degraded),
         Kind::SetArchiving(archives) => Command::SetArchiving(archives),
         Kind::Archived(archived) => Command::Archived(decode_archived(&archived)?),

@@ -19,6 +19,7 @@ mod schedule;
 mod spend;
 mod steps;
 mod tenant;
+mod tenure;
 mod token;
 mod tree;
 mod waits;

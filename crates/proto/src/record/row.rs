@@ -16,7 +16,8 @@ use super::{
         to_digest, to_durability, to_failure, to_idempotency, to_labels, to_limits, to_optional_u128,
         to_ownership, to_session, to_step_option, to_usage, usage,
     },
-    conversation, definition, event, import, memory, missing, schedule, spend, steps, tenant, token, tree,
+    conversation, definition, event, import, memory, missing, schedule, spend, steps, tenant, tenure, token,
+    tree,
 };
 use crate::{
     envelope::{self, Error, Kind},
@@ -83,6 +84,7 @@ pub(super) fn encode(row: &Row, out: &mut Vec<u8>) {
         }
         Row::MemoryUsage(row) => seal(out, &memory::encode_usage(row)),
         Row::Ownership(row) => seal(out, &common::ownership(**row)),
+        Row::Tenures(tenures) => seal(out, &tenure::encode_row(tenures)),
         Row::Schedule(row) => seal(out, &schedule::encode_row(row)),
         Row::Queued(row) => seal(out, &admission::encode_queued(*row)),
         Row::Lock(row) => seal(out, &admission::encode_lock(**row)),
@@ -167,6 +169,7 @@ pub(super) fn decode(key: &Key, bytes: &[u8]) -> Result<Row, Error> {
         }
         Key::MemoryUsage(..) => Row::MemoryUsage(memory::decode_usage(unseal(bytes)?)),
         Key::Ownership(_) => Row::Ownership(Box::new(to_ownership(&unseal(bytes)?)?)),
+        Key::Tenures => Row::Tenures(tenure::decode_row(unseal(bytes)?)?),
         Key::Schedule(..) => Row::Schedule(Box::new(schedule::decode_row(unseal(bytes)?)?)),
         Key::Queued(_) => Row::Queued(admission::decode_queued(unseal(bytes)?)),
         Key::Lock(..) => Row::Lock(Box::new(admission::decode_lock(&unseal(bytes)?)?)),

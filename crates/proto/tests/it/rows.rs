@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use ids::{Attempt, Digest, Dispatch, Epoch, Position, ScopeId, Seq, Timestamp};
 use machine::{
-    Admission, AlertRow, AlertState, Durability, FailureClass, IdempotencyRow, Key, OutputRef, PendingRow,
-    Row, ScopeKind, ScopeRow, SessionError, SessionRow, SessionStatus, SessionUsage, ShardRow, StepDetail,
-    StepRow, StepStatus, UnreferencedRow, WorkflowRow,
+    Admission, AlertRow, AlertState, Durability, FailureClass, IdempotencyRow, Key, MoveCause, OutputRef,
+    PendingRow, Row, ScopeKind, ScopeRow, SessionError, SessionRow, SessionStatus, SessionUsage, ShardRow,
+    StepDetail, StepRow, StepStatus, Succession, Tenure, UnreferencedRow, WorkflowRow,
 };
 
 use crate::{
@@ -216,6 +216,12 @@ pub(crate) fn rows() -> Vec<(String, Key, Row)> {
         machine::WorkflowVersion { definition: Digest([70; 32]), version: 702, applied_at: Timestamp(703) };
     let versioned = WorkflowRow { earlier: Some([earlier].into()), ..revised };
     all.push((Key::Workflow("t".into(), "w".into()), Row::Workflow(Box::new(versioned))));
+    let tenures =
+        [MoveCause::Unknown, MoveCause::Handover, MoveCause::Forced, MoveCause::Failover].map(|cause| {
+            let succession = Succession { location: "eu".into(), cause };
+            Tenure { since: Timestamp(704), epoch: Epoch(705), owner: 706, succession }
+        });
+    all.push((Key::Tenures, Row::Tenures(tenures.into())));
     let named = |(key, row): (Key, Row)| {
         let name = match &row {
             Row::Shard(_) => "Shard".to_owned(),
@@ -238,6 +244,7 @@ pub(crate) fn rows() -> Vec<(String, Key, Row)> {
             Row::MemoryChange(_) => "MemoryChange".to_owned(),
             Row::MemoryUsage(_) => "MemoryUsage".to_owned(),
             Row::Ownership(_) => "Ownership".to_owned(),
+            Row::Tenures(_) => "Tenures".to_owned(),
             Row::Schedule(_) => "Schedule".to_owned(),
             Row::Queued(_) => "Queued".to_owned(),
             Row::Lock(_) => "Lock".to_owned(),

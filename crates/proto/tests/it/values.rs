@@ -209,7 +209,7 @@ pub(crate) fn commands() -> Vec<(String, Command)> {
     let memory = Node { kind: NodeKind::Memory, ..agent() };
     all.push(Command::PutDefinition(Arc::new(Definition { nodes: vec![memory], ..definition() })));
     all.push(import(Durability::Geo));
-    all.push(Command::BeginEpoch { owner: 145, epoch: Epoch(146) });
+    all.push(Command::BeginEpoch { owner: 145, epoch: Epoch(146), succession: None });
     all.push(Command::RecordOwnership { of: "o".into(), ownership: ownership() });
     all.extend(schedules::updates().into_iter().map(|update| Command::Schedule {
         tenant: "t".into(),

@@ -5,11 +5,13 @@ use std::{collections::BTreeSet, convert::Infallible, sync::Arc, time::Duration}
 use consensus::{Group, Leadership};
 use futures_util::{StreamExt as _, stream::FuturesOrdered};
 use ids::Epoch;
+use machine::MoveCause;
 use proto::peer::FollowRequest;
 use tonic::{Code, Status};
 
 use crate::{
     link::{compare, from_cluster, last_entry, within},
+    moves::succession,
     partner::{COPY_AGAIN, Partner},
 };
 
@@ -99,7 +101,9 @@ impl Follower<'_> {
             && let Some(owner) = partner.later_owner(group)
         {
             tracing::error!(%shard, "another cluster has taken over the shard without the last entries of this one");
-            if let Err(error) = group.begin_epoch(owner, Epoch(0)).await {
+            if let Err(error) =
+                group.begin_epoch(owner, Epoch(0), &succession(None, MoveCause::Unknown)).await
+            {
                 tracing::warn!(%shard, %error, "cannot give up the shard; retrying");
             }
             return RETRY_PAUSE;

@@ -9,6 +9,7 @@ use consensus::{Group, Leadership, Node, Permission, ProposeError};
 use futures_util::{StreamExt as _, future::join_all, stream::FuturesUnordered};
 use geo::Claim;
 use ids::Epoch;
+use machine::MoveCause;
 use proto::peer::{ConsentRequest, DescribeRequest, DescribeResponse, consent_request};
 use tokio::{sync::watch, time::Instant};
 use tonic::Status;
@@ -16,6 +17,7 @@ use tonic::Status;
 use super::steadiness::defers;
 use crate::{
     link::{DESCRIBE_TIMEOUT, is_silence, lineage, within},
+    moves::succession,
     partner::{Consent, Partner},
     shards::{begin_all, epoch},
 };
@@ -103,7 +105,10 @@ impl Partner {
             |group: &&Group| group.leads() && (Epoch(1)..epoch).contains(&group.standing().lineage.epoch);
         for group in node.groups().values().filter(is_behind).filter(|_| consents) {
             // The change of the owner was interrupted.
-            if let Err(error) = group.begin_epoch_here(node.identity().cluster, epoch).await {
+            if let Err(error) = group
+                .begin_epoch_here(node.identity().cluster, epoch, &succession(Some(self), MoveCause::Unknown))
+                .await
+            {
                 tracing::warn!(shard = %group.shard(), %error, "cannot take over the shard; retrying");
             }
         }
@@ -180,8 +185,10 @@ impl Partner {
             return;
         }
         let cluster = node.identity().cluster;
+        let failover = succession(Some(self), MoveCause::Failover);
         // Only this node, which the witness has answered: another one may lead by now.
-        let begun = tokio::time::timeout(TAKE_OVER_TIMEOUT, first.begin_epoch_here(cluster, epoch)).await;
+        let begun =
+            tokio::time::timeout(TAKE_OVER_TIMEOUT, first.begin_epoch_here(cluster, epoch, &failover)).await;
         if let Ok(Err(error)) = begun
             && error != ProposeError::Unknown
         {
@@ -198,7 +205,9 @@ impl Partner {
     }
 
     async fn take(&self, groups: &[&Group], cluster: u128, epoch: Epoch) {
-        if let Err(error) = begin_all(groups, cluster, epoch).await {
+        if let Err(error) =
+            begin_all(groups, cluster, epoch, &succession(Some(self), MoveCause::Failover)).await
+        {
             tracing::error!(%error, "cannot take over all shards; retrying");
         }
     }

@@ -8,12 +8,14 @@ use api::{
 };
 use consensus::{Group, Node, Permission};
 use ids::Epoch;
+use machine::MoveCause;
 use proto::peer::{DescribeRequest, HandOverRequest};
 use tokio::time::Instant;
 
 use crate::{
     handle::Regions,
     link::{Client, WAITING_INTERVAL, is_silence, last_entry},
+    moves::succession,
     partner::Partner,
     shards::{begin_all, epoch},
 };
@@ -76,7 +78,8 @@ impl Regions {
             // Later than any that the witness may have given to another cluster meanwhile.
             let has_witness = self.partner.as_ref().is_some_and(|partner| partner.consent.is_some());
             let epoch = Epoch(self.latest_epoch().0 + if has_witness { FORCED_EPOCHS } else { 1 });
-            begin_all(&all, node.identity().cluster, epoch).await?;
+            let forced = succession(self.partner.as_deref(), MoveCause::Forced);
+            begin_all(&all, node.identity().cluster, epoch, &forced).await?;
             // The owner need not be asked any more whether this cluster may act.
             if let Some(partner) = self.partner.as_ref().filter(|partner| partner.consent.is_none()) {
                 partner.acts.send_replace(Permission::UNLIMITED);
@@ -95,7 +98,8 @@ impl Regions {
             check(partner, node, &groups).await.map_err(conflict)?;
             let to = node.identity().cluster.to_be_bytes().to_vec().into();
             let shards = groups.iter().map(|group| last_entry(group)).collect();
-            let request = HandOverRequest { to, shards };
+            let request =
+                HandOverRequest { to, shards, location: partner.location.clone().unwrap_or_default() };
             let hand_over = |mut node: Client| {
                 let request = partner.request(request.clone());
                 async move { node.hand_over(request).await }

@@ -76,6 +76,7 @@ fn audit_key() -> impl Strategy<Value = Key> {
 fn key() -> impl Strategy<Value = Key> {
     prop_oneof![
         3 => audit_key(),
+        1 => Just(Key::Tenures),
         3 => conversation_key(),
         4 => chunk_key(),
         7 => memory_key(),

@@ -124,6 +124,7 @@ impl World {
                 | Key::Exchange(..)
                 | Key::ConversationTimer(..)
                 | Key::Ownership(_)
+                | Key::Tenures
                 | Key::Token(_)
                 | Key::TenantToken(..)
                 | Key::Schedule(..)
