@@ -10,7 +10,8 @@ use std::{
 use crate::{
     answers,
     cluster::{self, BenchCluster, Call, Loss},
-    edge, etcd, growth, idle, instructions, large_values, layers, line, local, neighbours, queues, recall,
+    edge, etcd, growth, idle, instructions, large_values, layers, line, lists, local, neighbours, queues,
+    recall,
     report::{
         Bench, Report,
         Target::{AtLeast, AtMost, Reference},
@@ -52,6 +53,7 @@ pub(crate) async fn run(args: BenchArgs) -> anyhow::Result<bool> {
     suite.task_queues(directory).await?;
     Box::pin(suite.sizes(directory)).await?;
     Box::pin(suite.streams(directory)).await?;
+    Box::pin(suite.lists(directory)).await?;
     suite.routers(directory).await?;
     Box::pin(suite.quotas(directory)).await?;
     suite.telemetry(directory).await?;
@@ -276,6 +278,20 @@ impl Suite {
         }
         let streaming = tokens::Streaming::start(directory).await?;
         self.repeat(benches, async || streaming.medians().await).await
+    }
+
+    /// How soon the dashboard has a list, or a long session.
+    async fn lists(&mut self, directory: &Path) -> anyhow::Result<()> {
+        let benches = [
+            Bench::new("lists, a million sessions, common match", "ms", AtMost(1_000.0)),
+            Bench::new("lists, a million sessions, rare match", "ms", AtMost(1_000.0)),
+            Bench::new("lists, 10,000 steps and their profile", "ms", AtMost(1_000.0)),
+        ];
+        if !self.report.selects(&benches) {
+            return Ok(());
+        }
+        let million = lists::Million::start(directory).await?;
+        self.repeat(benches, async || million.times().await).await
     }
 
     /// Cost of a router.

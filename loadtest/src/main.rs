@@ -13,6 +13,7 @@ mod idle;
 mod instructions;
 mod large_values;
 mod layers;
+mod lists;
 mod load;
 mod local;
 mod neighbours;

@@ -146,6 +146,10 @@ async fn status(remote: &Remote) -> anyhow::Result<ExitCode> {
     for shard in status.shards.iter().filter(|shard| shard.problem.is_some()) {
         line(format!("shard {}: {}", shard.shard, text(&shard.problem)));
     }
+    if let Some(last) = status.moves.first() {
+        let [from, to, reason] = [&*last.from, &last.to, &last.reason].map(text);
+        line(format!("last move: from {from} to {to} at {} ({reason})", last.at));
+    }
     Ok(ExitCode::from(code))
 }
 

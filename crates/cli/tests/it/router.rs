@@ -166,6 +166,7 @@ async fn sessions_are_found_through_any_router_and_survive_the_loss_of_their_reg
         let ended = calls.get_session(GetSessionRequest { id: id.clone(), stale: false }).await.unwrap();
         assert_eq!(ended.into_inner().status, "completed");
     }
+    assert_eq!(of_eu.api().get("/v1/standby").await.unwrap()["moves"][0]["reason"], "forced");
     // A client whose last event the new owner never had is told to begin again.
     let mut resume = async |hash: &str| -> Vec<_> {
         let mut request =
@@ -212,6 +213,14 @@ async fn a_region_is_drained_and_gets_its_sessions_back() {
         assert_eq!(code, StatusCode::OK, "{moved}");
         assert_eq!(status(&standby).await["role"], "standby");
     }
+    let moves = router.api().get("/v1/standby").await.unwrap()["moves"].take();
+    let moves: Value = moves
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|moved| json!([moved["from"], moved["to"], moved["reason"]]))
+        .collect();
+    assert_eq!(moves, json!([["us", "eu", "handover"], ["eu", "us", "handover"]]));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -107,7 +107,6 @@ pub(super) fn encode(row: &Row, out: &mut Vec<u8>) {
     }
 }
 
-#[expect(clippy::too_many_lines, reason = "an arm for every kind of row")]
 pub(super) fn decode(key: &Key, bytes: &[u8]) -> Result<Row, Error> {
     Ok(match key {
         Key::Shard => Row::Shard(Box::new(decode_shard(&unseal(bytes)?)?)),

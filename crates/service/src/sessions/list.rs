@@ -130,7 +130,8 @@ impl Search<'_> {
     }
 
     fn begin<'g>(&self, group: &'g Group) -> Walk<'g> {
-        let (view, Filter { mut since, mut until, parent, .. }) = (group.view(), *self.filter);
+        let view = group.view();
+        let Filter { mut since, mut until, parent, .. } = *self.filter;
         // Children were started while their parent ran.
         if let Some(parent) = parent.and_then(|id| view.session(id)).filter(|row| row.tenant == self.tenant) {
             since = since.max(Some(parent.created_at));

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use api::{
-    Result, Text,
+    ApiError, Result, Text,
     sessions::{ModelUse, Step},
     timeline::{STEPS_PAGE_MAX, SpanKind, StepPage, StepsQuery, TimedStep},
     workflows::GraphNode,
@@ -48,7 +48,13 @@ impl Sessions {
             let steps = steps.into_iter().map(timed).collect();
             view.check().map_err(errors::storage)?;
             let truncated = row.next_seq.0 > EVENTS_MAX;
-            Result::Ok(StepPage { now: Text(now), graph, steps, next_cursor: next.map(Text), truncated })
+            Ok::<_, ApiError>(StepPage {
+                now: Text(now),
+                graph,
+                steps,
+                next_cursor: next.map(Text),
+                truncated,
+            })
         })?;
         self.until_durable(id).await?;
         Ok(page)
