@@ -186,7 +186,7 @@ pub struct StepProfile {
     pub workflow: String,
     /// The names that lead to the step, such as `files/write`.
     pub step: String,
-    /// The kind of step.
+    /// The kind of step, or `part` for the calls of a model or a tool that a handler has saved.
     pub kind: Cow<'static, str>,
     /// How often it ran: once for each item, iteration, call or child.
     pub runs: u64,

@@ -89,6 +89,7 @@ impl SessionEvents {
             let roles = self.roles(session.definition);
             let role =
                 event.step.and_then(|step| roles.get(usize::from(step.node))).map_or("", String::as_str);
+            let role = if matches!(event.data, EventData::ResultSaved { .. }) { WORKER_ROLE } else { role };
             // The report of a failed attempt names its provider only in its calls.
             let provider = report.calls.last().map_or(&report.provider, |call| &call.provider);
             self.recorder.record_usage(Labels { role, provider, ..labels }, at, report.usage);

@@ -1,18 +1,19 @@
 //! Where the time and the money of a session and its descendants went.
 
 use std::{
+    borrow::Cow,
     collections::{BTreeMap, BTreeSet, HashMap, VecDeque},
     sync::Arc,
 };
 
 use api::{
     Result, Text,
-    timeline::{Profile, Span, SpanKind, StepProfile},
+    timeline::{Profile, Span, SpanKind, Spend, StepProfile},
     workflows::GraphNode,
 };
 use futures_util::future::join_all;
 use ids::{Digest, SessionId, StepId, Timestamp};
-use machine::{Key, Read, SessionRow};
+use machine::{Key, OpenWait, Read, SessionRow};
 use tokio::task::block_in_place;
 use workers::Running;
 
@@ -129,7 +130,8 @@ fn active_sessions(view: &impl Read, root: SessionId) -> BTreeSet<SessionId> {
         let [from, to] = [id, id.successor()].map(|id| Key::Pending(id, StepId::default()));
         for (key, _) in view.scan(&from, &to, ASKED_MAX) {
             let Key::Pending(_, step) = key else { continue };
-            unread.extend(view.step(id, step).and_then(|row| row.detail.child()));
+            let Some(row) = view.step(id, step) else { continue };
+            unread.extend(row.waits.iter().filter_map(OpenWait::awaited_child).chain(row.detail.child()));
         }
         active.extend(view.session(id).filter(|row| row.active > 0).map(|_| id));
     }
@@ -144,31 +146,58 @@ impl Profiler {
 
     fn add(&mut self, row: &SessionRow, graph: &[GraphNode], timeline: &Timeline) {
         let end = row.ended_at.unwrap_or(self.to);
-        timeline.session.spans.iter().for_each(|span| self.add_period(span, end, None));
+        for span in &timeline.session.spans {
+            self.add_period(span.kind, bounds(span, end), None);
+        }
         for (id, track) in timeline.steps.iter().filter(|(_, track)| !track.spans.is_empty()) {
             let Some(node) = graph.get(usize::from(id.node)) else { continue };
-            let key = (row.workflow.clone(), name(graph, node));
-            let index = *self.indexes.entry(key).or_insert_with_key(|(workflow, step)| {
-                let (workflow, step, kind) = (workflow.clone(), step.clone(), node.kind.clone());
-                self.steps.push(StepProfile { workflow, step, kind, ..StepProfile::default() });
-                self.steps.len() - 1
-            });
-            self.steps[index].runs += 1;
+            let name = name(graph, node);
+            let mut calls = Vec::new();
+            for (part, span) in &track.parts {
+                let index = self.add_run(&row.workflow, format!("{name}/{}", call_name(part)), "part".into());
+                self.count(index, span.error.is_some(), span.spend);
+                self.add_period(span.kind, bounds(span, end), Some(index));
+                calls.push(bounds(span, end));
+            }
+            calls.sort_unstable();
+            let (index, mut calls) =
+                (self.add_run(&row.workflow, name, node.kind.clone()), calls.into_iter().peekable());
             for span in &track.spans {
-                self.add_period(span, end, Some(index));
-                let (step, spend) = (&mut self.steps[index], span.spend.unwrap_or_default());
-                step.failed_attempts += u64::from(span.error.is_some());
-                step.spend.tokens_in = step.spend.tokens_in.saturating_add(spend.tokens_in);
-                step.spend.tokens_out = step.spend.tokens_out.saturating_add(spend.tokens_out);
-                step.spend.cost_microusd = step.spend.cost_microusd.saturating_add(spend.cost_microusd);
+                // A handler's calls have its usage, and the time that they took.
+                self.count(index, span.error.is_some(), span.spend.filter(|_| track.parts.is_empty()));
+                let (mut from, to) = bounds(span, end);
+                while let Some(call) = calls.next_if(|call| span.kind == SpanKind::Work && call.0 < to) {
+                    self.add_period(span.kind, (from, call.0), Some(index));
+                    from = from.max(call.1);
+                }
+                self.add_period(span.kind, (from, to), Some(index));
             }
         }
     }
 
-    fn add_period(&mut self, span: &Span, end: Timestamp, step: Option<usize>) {
-        let (from, to) = (span.from.0.max(self.from), span.to.map_or(end, |to| to.0).min(self.to));
+    /// Counts a run of a step, and returns the index of that.
+    fn add_run(&mut self, workflow: &str, step: String, kind: Cow<'static, str>) -> usize {
+        let index = *self.indexes.entry((workflow.to_owned(), step)).or_insert_with_key(|key| {
+            let (workflow, step) = key.clone();
+            self.steps.push(StepProfile { workflow, step, kind, ..StepProfile::default() });
+            self.steps.len() - 1
+        });
+        self.steps[index].runs += 1;
+        index
+    }
+
+    fn count(&mut self, index: usize, has_failed: bool, spend: Option<Spend>) {
+        let (step, spend) = (&mut self.steps[index], spend.unwrap_or_default());
+        step.failed_attempts += u64::from(has_failed);
+        step.spend.tokens_in = step.spend.tokens_in.saturating_add(spend.tokens_in);
+        step.spend.tokens_out = step.spend.tokens_out.saturating_add(spend.tokens_out);
+        step.spend.cost_microusd = step.spend.cost_microusd.saturating_add(spend.cost_microusd);
+    }
+
+    fn add_period(&mut self, kind: SpanKind, (from, to): (Timestamp, Timestamp), step: Option<usize>) {
+        let (from, to) = (from.max(self.from), to.min(self.to));
         if from < to {
-            self.periods.push(Period { kind: span.kind, from, to, step });
+            self.periods.push(Period { kind, from, to, step });
         }
     }
 
@@ -198,6 +227,15 @@ impl Profiler {
         self.steps.sort_by(|one, other| other.time_share.total_cmp(&one.time_share));
         (self.steps, kinds)
     }
+}
+
+fn bounds(span: &Span, end: Timestamp) -> (Timestamp, Timestamp) {
+    (span.from.0, span.to.map_or(end, |to| to.0))
+}
+
+/// What the calls of one model or tool have in common: their names end in `#number` or `:id`.
+fn call_name(part: &str) -> &str {
+    part.split([':', '#']).next().unwrap_or(part)
 }
 
 /// The names that lead to a node.

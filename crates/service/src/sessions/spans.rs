@@ -8,7 +8,8 @@ use api::{
 };
 use ids::{Attempt, Seq, SessionId, StepId, Timestamp};
 use machine::{
-    Definition, Event, EventData, Key, NodeKind, Read, Row, SessionRow, StepRow, StepStatus, Usage, Wait,
+    Definition, Event, EventData, Key, NodeKind, Part, Read, Row, SessionRow, StepRow, StepStatus, Usage,
+    Wait, WaitKind,
 };
 use workers::Running;
 
@@ -32,6 +33,10 @@ pub(super) struct Timeline {
 #[derive(Default)]
 pub(super) struct Track {
     pub(super) spans: Vec<Span>,
+    /// The calls of models and tools that its handler has saved, with their names.
+    pub(super) parts: Vec<(String, Span)>,
+    /// What the open waits of a task are for, by their names.
+    waits: BTreeMap<String, SpanKind>,
     /// Since when it has been ready for its next work, if that is known.
     ready_at: Option<Timestamp>,
     /// What it has used since its last span of work.
@@ -95,6 +100,11 @@ impl Timeline {
                 self.session.close(event.at);
             }
             EventData::ChildStarted { child, again: false, .. } => self.children.push(child),
+            EventData::WaitOpened(ref wait) => {
+                if let WaitKind::Child(child) = wait.kind {
+                    self.children.push(child);
+                }
+            }
             _ => {}
         }
         let Some(step) = event.step else { return };
@@ -136,9 +146,43 @@ impl Track {
                 self.open(if signal.is_some() { SpanKind::Signal } else { SpanKind::Timer }, at);
             }
             EventData::TaskRenewed { .. } => self.give_back(at),
-            EventData::TaskResumed { .. } => {
-                self.close(at);
-                self.ready_at = Some(at);
+            EventData::WaitOpened(wait) => {
+                let kind = match wait.kind {
+                    WaitKind::Timer => SpanKind::Timer,
+                    WaitKind::Signal(_) => SpanKind::Signal,
+                    WaitKind::Question => SpanKind::Approval,
+                    WaitKind::Child(_) => SpanKind::Child,
+                };
+                self.waits.insert(wait.name.clone(), kind);
+            }
+            EventData::TaskWaiting { closed, .. } => {
+                for name in closed {
+                    self.waits.remove(name);
+                }
+                self.give_back(at);
+                // A timer beside another wait is most likely its time limit.
+                let kinds = [SpanKind::Approval, SpanKind::Child, SpanKind::Signal];
+                let kind = kinds.into_iter().find(|kind| self.waits.values().any(|open| open == kind));
+                self.open(kind.unwrap_or(SpanKind::Timer), at);
+            }
+            EventData::TaskResumed { name, .. } => {
+                self.waits.remove(name);
+                self.wake(at);
+            }
+            EventData::TaskWoken => self.wake(at),
+            EventData::ResultSaved { saved, .. } => {
+                self.waits.remove(&saved.name);
+                let is_call =
+                    |part: &&Part| part.report.is_some() || [Part::MODEL, Part::TOOL].contains(&&*part.kind);
+                if let Some(part) = saved.part.as_deref().filter(is_call) {
+                    let from = Timestamp(at.0.saturating_sub(part.duration_ms.saturating_mul(1_000)));
+                    let span = Span {
+                        error: saved.result.as_ref().err().map(to_failure),
+                        spend: part.report.as_ref().map(|report| report.usage.into()),
+                        ..span(SpanKind::Work, from, Some(at))
+                    };
+                    self.parts.push((saved.name.clone(), span));
+                }
             }
             EventData::RecoveryStarted { .. } => self.delegates = true,
             _ => {}
@@ -219,6 +263,12 @@ impl Track {
         self.ready_at = Some(at);
     }
 
+    fn wake(&mut self, at: Timestamp) {
+        if self.close(at) {
+            self.ready_at = Some(at);
+        }
+    }
+
     fn back_off(&mut self, from: Timestamp, until: Timestamp) {
         self.push(SpanKind::Backoff, from, Some(until));
         self.ready_at = Some(until);
@@ -253,19 +303,15 @@ impl Track {
         if let Some(last) = self.spans.last_mut() {
             last.to = last.to.map(|to| to.min(Text(from)).max(last.from));
         }
-        let (from, to, index) = (Text(from), to.map(Text), self.spans.len());
-        self.spans.push(Span {
-            kind,
-            from,
-            to,
-            attempt: None,
-            seq: None,
-            error: None,
-            spend: None,
-            calls: Vec::new(),
-        });
+        let index = self.spans.len();
+        self.spans.push(span(kind, from, to));
         &mut self.spans[index]
     }
+}
+
+fn span(kind: SpanKind, from: Timestamp, to: Option<Timestamp>) -> Span {
+    let (from, to) = (Text(from), to.map(Text));
+    Span { kind, from, to, attempt: None, seq: None, error: None, spend: None, calls: Vec::new() }
 }
 
 /// Whether steps of this kind do work of their own, instead of waiting or running other steps.
