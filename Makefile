@@ -66,10 +66,18 @@ docs-test: setup ## Runs the commands of README.md and of every page in docs/, e
 	$(BUILD)
 	PATH="$(abspath $(TARGET))/debug:$(abspath $(TARGET))/previous:$$PATH" deploy/dev/docs-test.sh "$(ONLY)"
 
-ui-test: setup ## Tests the dashboard in headless Chromium; SCREENSHOTS=docs/images updates the README's pictures.
+ui: ## Bundles the dashboard into crates/dashboard/ui/dist. `make ui-test` fails while that is out of date.
+	@deploy/dev/setup.sh lint
+	npm ci --silent --ignore-scripts --prefix crates/dashboard/ui
+	npm run --silent --prefix crates/dashboard/ui build
+
+ui-test: setup ## Tests the dashboard in headless Chromium; SCREENSHOTS=DIR gets a picture of every page.
 	@deploy/dev/setup.sh browser
+	npm ci --silent --ignore-scripts --prefix crates/dashboard/ui
+	npm run --silent --prefix crates/dashboard/ui check
 	$(BUILD)
 	npm ci --silent --prefix crates/dashboard/ui-test
+	npm ci --silent --prefix crates/sdk/typescript
 	BINARY="$(abspath $(TARGET))/debug/orchestra" node crates/dashboard/ui-test/test.js
 	BINARY="$(abspath $(TARGET))/debug/orchestra" node crates/dashboard/ui-test/breach.js
 	BINARY="$(abspath $(TARGET))/debug/orchestra" node crates/dashboard/ui-test/regions.js
@@ -256,7 +264,7 @@ bench-memory: setup ## Compares agent memory with that of OrKa, which needs an e
 	$(RELEASE)
 	python=$$(deploy/dev/orka.sh "$(abspath $(TARGET))") && $(TARGET)/release/loadtest memory --orka "$$python" --redis "$(REDIS)" --directory $(TARGET)
 
-.PHONY: help setup build release dist dist-test demo cluster regions test reference docs-test ui-test api-test \
+.PHONY: help setup build release dist dist-test demo cluster regions test reference docs-test ui ui-test api-test \
   sdk-test deploy-test compat-test chart-test manifests kube-test model-test balancer-test s3-test sim fuzz lint fix \
   crash cluster-test soak chaos-suite redis-suite region-suite majority dr-drill sizes long-history mutants \
   secrets-test vendor-chaos bench bench-regions bench-previous load bench-peers bench-queues bench-memory \

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Checks shell scripts with shellcheck, JavaScript and TypeScript with Biome, Python with ruff, and Python other than
-# tests with mypy. Edits nothing; with `--fix`, only formats. Every file is checked, wherever it is, unless it is older
-# than these checks.
+# Checks shell scripts with shellcheck, JavaScript, TypeScript and CSS with Biome, Python with ruff, and Python other
+# than tests with mypy. Edits nothing; with `--fix`, only formats. Every file is checked, wherever it is, unless it is
+# older than these checks.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 # The files of this commit, release 0.3.0, are exempt, also under a later name. It does not move with later releases.
@@ -36,11 +36,12 @@ done <"$scratch/renames"
 scripts=() javascript=() modules=()
 declare -A sources
 while IFS= read -r -d '' file; do
-  [[ -f $file && -z ${is_exempt[$file]:-} ]] || continue
+  # The dashboard's bundle is generated, and `make ui-test` compares it with its source.
+  [[ -f $file && -z ${is_exempt[$file]:-} && $file != crates/dashboard/ui/dist/* ]] || continue
   interpreter=$(head -c 100 "$file" | tr -d '\0' | sed -n '1s/^#!//p')
   if [[ $file == *.sh || $interpreter =~ [/\ ](ba)?sh($|\ ) ]]; then
     scripts+=("$file")
-  elif [[ $file =~ \.[cm]?[jt]sx?$ ]]; then
+  elif [[ $file =~ \.([cm]?[jt]sx?|css)$ ]]; then
     javascript+=("$PWD/$file")
   # The Python SDK has settings of its own, and `make sdk-test` checks all of it.
   elif [[ ($file == *.py || $interpreter == *python*) && $file != crates/sdk/python/* ]]; then

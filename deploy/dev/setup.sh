@@ -37,6 +37,8 @@ if [ "${1:-}" = lint ]; then
 fi
 if [ "${1:-}" = browser ]; then
   [ -x "${CHROMIUM:-/usr/bin/chromium}" ] || missing+=(chromium)
+  # The pictures of the dashboard look the same on every machine.
+  [ -z "${SCREENSHOTS:-}" ] || [ -d /usr/share/fonts/opentype/inter ] || missing+=(fonts-inter)
   command -v npm >/dev/null || missing+=(nodejs npm)
 fi
 if [ "${1:-}" = dist ] || [ "${1:-}" = dist-test ]; then

@@ -12,26 +12,18 @@ const POLICY: &str = "default-src 'self'; img-src 'self' data:; \
                       frame-ancestors 'none'; base-uri 'none'; form-action 'self'";
 const POLICY_HEADER: HeaderName = HeaderName::from_static("content-security-policy");
 const SETTINGS: &str = "settings.js";
+const SCRIPT: &str = "text/javascript; charset=utf-8";
 
-const FILES: [(&str, &str, &str); 18] = [
-    ("style.css", "text/css; charset=utf-8", include_str!("../ui/style.css")),
-    ("app.js", "text/javascript; charset=utf-8", include_str!("../ui/app.js")),
-    ("api.js", "text/javascript; charset=utf-8", include_str!("../ui/api.js")),
-    ("approvals.js", "text/javascript; charset=utf-8", include_str!("../ui/approvals.js")),
-    ("json.js", "text/javascript; charset=utf-8", include_str!("../ui/json.js")),
-    ("dom.js", "text/javascript; charset=utf-8", include_str!("../ui/dom.js")),
-    ("pages.js", "text/javascript; charset=utf-8", include_str!("../ui/pages.js")),
-    ("memory.js", "text/javascript; charset=utf-8", include_str!("../ui/memory.js")),
-    ("regions.js", "text/javascript; charset=utf-8", include_str!("../ui/regions.js")),
-    ("session.js", "text/javascript; charset=utf-8", include_str!("../ui/session.js")),
-    ("calls.js", "text/javascript; charset=utf-8", include_str!("../ui/calls.js")),
-    ("cards.js", "text/javascript; charset=utf-8", include_str!("../ui/cards.js")),
-    ("pauses.js", "text/javascript; charset=utf-8", include_str!("../ui/pauses.js")),
-    ("reader.js", "text/javascript; charset=utf-8", include_str!("../ui/reader.js")),
-    (SETTINGS, "text/javascript; charset=utf-8", include_str!("../ui/settings.js")),
-    ("sign-in.js", "text/javascript; charset=utf-8", include_str!("../ui/sign-in.js")),
-    ("stream.js", "text/javascript; charset=utf-8", include_str!("../ui/stream.js")),
-    ("values.js", "text/javascript; charset=utf-8", include_str!("../ui/values.js")),
+/// `make ui` writes `ui/dist` from `ui/src`.
+const FILES: [(&str, &str, &str); 8] = [
+    ("style.css", "text/css; charset=utf-8", include_str!("../ui/dist/style.css")),
+    ("app.js", SCRIPT, include_str!("../ui/dist/app.js")),
+    ("reader.js", SCRIPT, include_str!("../ui/dist/reader.js")),
+    ("dagre.js", SCRIPT, include_str!("../ui/dist/dagre.js")),
+    ("diff.js", SCRIPT, include_str!("../ui/dist/diff.js")),
+    ("preact.js", SCRIPT, include_str!("../ui/dist/preact.js")),
+    ("uplot.js", SCRIPT, include_str!("../ui/dist/uplot.js")),
+    (SETTINGS, SCRIPT, include_str!("../ui/settings.js")),
 ];
 
 /// The files of the dashboard, as a node serves them.
@@ -49,8 +41,8 @@ impl Default for Dashboard {
 }
 
 impl Dashboard {
-    /// A dashboard that signs users in. `settings` is the JSON that `ui/sign-in.js` reads, and `origins` are those of
-    /// the issuer, which the page may call.
+    /// A dashboard that signs users in. `settings` is the JSON that `ui/settings.d.ts` describes, and `origins` are
+    /// those of the issuer, which the page may call.
     #[must_use]
     pub fn with_sign_in(settings: &str, origins: &[String]) -> Self {
         Self {

@@ -2,8 +2,7 @@
 
 import assert from 'node:assert/strict';
 import { randomBytes } from 'node:crypto';
-import { readFile } from 'node:fs/promises';
-import { until } from './tools.js';
+import { button, download, link, section, until } from './tools.js';
 
 const PART = `
 name: part
@@ -25,11 +24,6 @@ steps:
   - {id: check, wait: {approval: copy}}
 `;
 
-async function download(page, button) {
-  const [saved] = await Promise.all([page.waitForEvent('download'), button.click()]);
-  return [saved.suggestedFilename(), await readFile(await saved.path())];
-}
-
 async function checkTree(page, { call, visit, sound }) {
   const read = (id) => call('GET', `/v1/sessions/${id}`);
   const card = (id) => page.getByRole('article', { name: `Budget of ${id}` });
@@ -38,31 +32,29 @@ async function checkTree(page, { call, visit, sound }) {
     return until('the pause', () => read(id).then((session) => session.paused && session));
   };
   const [{ id, paused, steps }, refused] = [await start(), await start()];
-  await visit(page, '/', 'Overview');
-  await card(id).getByText(`tokens: ${paused.spent} of 1 spent`).waitFor();
-  await sound(page, 'paused sessions');
+  await visit(page, '/inbox');
+  await card(id)
+    .getByText(`tokens: ${paused.spent.toLocaleString('en')} of 1 spent`)
+    .waitFor();
+  await sound(page, 'paused');
   await card(refused.id).getByRole('button', { name: 'Cancel the session' }).click();
   await card(refused.id).waitFor({ state: 'detached' });
   assert.equal((await read(refused.id)).status, 'canceled');
 
-  await visit(page, `/sessions/${id}`, id);
-  await page.getByText('… paused').waitFor();
+  await visit(page, `/sessions/${id}`);
   await card(id).getByLabel('Add tokens').fill('1000000');
-  await card(id).getByRole('button', { name: 'Resume' }).click();
-  await page.getByRole('region', { name: 'Events' }).getByText('tokens +1000000').waitFor();
-  await page.getByRole('article', { name: 'Text of second' }).getByText('committed').waitFor();
-  await page.getByText('signal `go`').waitFor();
+  await button(card(id), 'Resume').click();
+  await page.getByText('Waits for signal `go`').waitFor();
   const { usage } = await read(id);
-  await page.getByText(`${usage.tokens_in} tokens in, ${usage.tokens_out} out`).waitFor();
+  await page.getByText(`${usage.tokens_in.toLocaleString('en')} in, ${usage.tokens_out} out`).waitFor();
 
   const { child } = steps.find((step) => step.kind === 'child');
-  await page.getByRole('region', { name: 'Steps', exact: true }).getByRole('link', { name: child }).click();
-  await page.getByText('write: 1 call').click();
-  await page.getByRole('region', { name: 'Calls' }).getByText('write <i>this</i>', { exact: true }).waitFor();
-  await sound(page, 'calls');
-  await page.getByRole('link', { name: id }).click();
-  await page.getByRole('link', { name: '1 child' }).click();
+  await page.getByText('write <i>this</i>', { exact: true }).waitFor();
+  await link(page, child).click();
+  await link(page, id).click();
+  await link(page, '1 child').click();
   await page.getByText('Children of').waitFor();
+  await page.getByRole('link', { name: child }).waitFor();
   assert.equal(await page.locator('tbody tr').count(), 1);
   return id;
 }
@@ -71,11 +63,25 @@ async function checkTree(page, { call, visit, sound }) {
 async function checkResets(page, id, { visit }) {
   const delta = (step, text, kind = 'text') => ({ type: 'delta', step, kind, text });
   const responses = [
-    [delta('lost', 'old'), { type: 'reset', reason: 'takeover' }, delta('a', 'failed'), { type: 'reset', step: 'a' }],
     [
-      ...[delta('a', 'why', 'reasoning'), delta('a', 'draft'), { type: 'reset', step: 'a', kind: 'text' }],
-      ...[delta('a', '<b>one'), { type: 'later' }, delta('a', ' two'), { type: 'committed', step: 'a' }],
-      ...[{ type: 'reset', step: 'a' }, delta('b', 'last', 'output')],
+      delta('first', 'old'),
+      { type: 'reset', reason: 'takeover' },
+      delta('second', 'failed'),
+      { type: 'reset', step: 'second' },
+    ],
+    [
+      ...[
+        delta('second', 'why', 'reasoning'),
+        delta('second', 'draft'),
+        { type: 'reset', step: 'second', kind: 'text' },
+      ],
+      ...[
+        delta('second', '<b>one'),
+        { type: 'later' },
+        delta('second', ' two'),
+        { type: 'committed', step: 'second', seq: 999 },
+      ],
+      ...[{ type: 'reset', step: 'second' }, delta('end', 'last', 'output')],
     ],
   ];
   await page.route('**/stream', (route) => {
@@ -83,11 +89,22 @@ async function checkResets(page, id, { visit }) {
     const body = responses[next]?.map((item) => `id: ${next + 1}\ndata: ${JSON.stringify(item)}\n\n`).join('');
     return route.fulfill(body ? { contentType: 'text/event-stream', body } : { status: 204 });
   });
-  await visit(page, `/sessions/${id}`, id);
-  const live = page.getByRole('region', { name: 'Live text' });
-  await live.getByText('last').waitFor();
-  assert.deepEqual(await live.locator('pre:visible').allTextContents(), ['why', '<b>one two', 'last']);
+  await visit(page, `/sessions/${id}`);
+  await page.getByText('last', { exact: true }).waitFor();
+  assert.deepEqual(await page.locator('.live').allTextContents(), ['why', '<b>one two', 'last']);
+  await visit(page, '/inbox');
   await page.unroute('**/stream');
+}
+
+async function checkSignal(page, id, { call, visit }) {
+  await visit(page, `/sessions/${id}`);
+  await button(page, 'Signal').click();
+  assert.equal(await page.getByLabel('Name').inputValue(), 'go');
+  await page.getByLabel('Payload').fill('[{"path": "a/b.txt", "content": "the result"}]');
+  await button(page, 'Send').click();
+  await section(page, 'Output').getByText('a/b.txt', { exact: true }).click();
+  await page.getByText('the result', { exact: true }).waitFor();
+  assert.equal((await call('GET', `/v1/sessions/${id}`)).status, 'completed');
 }
 
 async function checkLargeValues(page, { call, visit, sound }) {
@@ -101,10 +118,10 @@ async function checkLargeValues(page, { call, visit, sound }) {
   network.on('Network.dataReceived', ({ dataLength }) => {
     received += dataLength;
   });
-  await visit(page, `/sessions/${id}`, id);
+  await visit(page, `/sessions/${id}`);
   const card = page.getByRole('article', { name: `Step check of ${id}` });
   await card.waitFor();
-  await page.getByRole('region', { name: 'Events' }).getByText('wait started').waitFor();
+  await page.getByText('Waits for an approval').waitFor();
   assert.ok(received > 0 && received < 500_000, `${received} bytes before a value was asked for`);
 
   await card.getByRole('button', { name: 'Show the value' }).click();
@@ -117,17 +134,17 @@ async function checkLargeValues(page, { call, visit, sound }) {
   assert.deepEqual(JSON.parse(whole), input);
   received = 0;
   await card.getByRole('button', { name: 'Approve' }).click();
-  await page.getByRole('region', { name: 'Events' }).getByText('session completed').waitFor();
-  await page.getByText('Input and output').click();
-  await page.getByRole('button', { name: 'Show the output' }).waitFor();
+  await button(section(page, 'Output'), 'Show the output').waitFor();
   assert.ok(received < 500_000, `${received} bytes for a session that has completed`);
-  await sound(page, 'large values');
+  await sound(page, 'large-values');
 }
 
 export async function checkAgents(tools) {
   for (const source of [PART, WHOLE, ECHO]) await tools.call('POST', '/v1/workflows', source);
   const page = await tools.open(390, 'light');
-  await checkResets(page, await checkTree(page, tools), tools);
+  const id = await checkTree(page, tools);
+  await checkResets(page, id, tools);
+  await checkSignal(page, id, tools);
   await checkLargeValues(page, tools);
   await page.close();
 }

@@ -1,7 +1,8 @@
 // A part of test.js: people see what they approve, and decide about nothing else.
 
 import assert from 'node:assert/strict';
-import { until } from './tools.js';
+import { TOKEN } from './shop.js';
+import { button, link, until } from './tools.js';
 
 const REFUNDS = `
 name: refunds
@@ -28,26 +29,23 @@ export async function checkApprovals({ base, call, open, visit, sound, problems 
   const body = `{"workflow":"refunds","input":{"small":${SMALL},"large":${LARGE}}}`;
   const started = await fetch(`${base}/v1/sessions`, {
     method: 'POST',
-    headers: { 'content-type': 'application/json' },
+    headers: { 'content-type': 'application/json', authorization: `Bearer ${TOKEN}` },
     body,
   });
   const { id } = await started.json();
   await until('both approvals', async () => (await waiting(id)).length === 2);
   const [small, large] = await waiting(id).then((steps) => steps.toSorted((a, b) => a.value.amount - b.value.amount));
 
-  const page = await open(390, 'dark');
+  const page = await open(390);
   const card = ({ step }, session = id) => page.getByRole('article', { name: `Step ${step} of ${session}` });
   const click = async (approval, name) => {
     const sent = page.waitForRequest('**/approve');
-    await approval.getByRole('button', { name }).click();
+    await button(approval, name).click();
     const { decision, step, digest } = (await sent).postDataJSON();
     return [decision, step, digest];
   };
-  for (const [path, heading] of [
-    ['/', 'Overview'],
-    [`/sessions/${id}`, id],
-  ]) {
-    await visit(page, path, heading);
+  for (const path of ['/inbox', `/sessions/${id}`]) {
+    await visit(page, path);
     for (const [approval, json] of [
       [small, SMALL],
       [large, LARGE],
@@ -59,7 +57,7 @@ export async function checkApprovals({ base, call, open, visit, sound, problems 
       );
     }
     assert.equal(await card(small).locator('mark').count(), 4);
-    await sound(page, `approvals on ${heading}`);
+    await sound(page, 'approvals');
   }
 
   // The node refuses a decision about another value, and the page says so.
@@ -87,13 +85,16 @@ export async function checkApprovals({ base, call, open, visit, sound, problems 
     },
     { times: 1 },
   );
-  await visit(page, '/', 'Overview');
+  await visit(page, '/inbox');
   assert.equal(await card(large).getByRole('button', { name: 'Approve' }).count(), 0);
   await card(large).getByRole('button', { name: 'Show the value' }).click();
   await card(large).getByText('"amount": 9000').waitFor();
-  assert.ok(await card(large).getByRole('button', { name: 'Approve' }).isVisible());
+  await button(card(large), 'Approve').waitFor();
+  await button(card(large), 'Reject').click();
+  await card(large).getByLabel('Reason').fill('too much');
   assert.deepEqual(await click(card(large), 'Reject'), ['reject', large.step, large.digest]);
   await card(large).waitFor({ state: 'detached' });
+  assert.match((await call('GET', `/v1/sessions/${id}`)).error.message, /too much/);
 
   // The newest is beyond the first page.
   const notes = await Promise.all(
@@ -102,17 +103,16 @@ export async function checkApprovals({ base, call, open, visit, sound, problems 
   for (const note of notes) await until('an approval', async () => (await waiting(note.id)).length === 1);
   const newest = await call('POST', '/v1/sessions', { workflow: 'single', input: 'one line\nand another' });
   const [note] = await until('the last approval', () => waiting(newest.id).then((steps) => steps.length > 0 && steps));
-  await page.getByRole('link', { name: 'More approvals' }).click();
+  await link(page, 'Next page').click();
   assert.equal(await card(note, newest.id).locator('pre').innerText(), '"one line\\n\nand another"');
   // A refresh leaves the focus on a button.
   await card(note, newest.id).getByRole('button', { name: 'Approve' }).focus();
-  const heading = await page.getByRole('heading', { level: 1 }).elementHandle();
-  await call('POST', '/v1/sessions', { workflow: 'single', input: 'later' });
-  await heading.waitForElementState('hidden');
+  const later = await call('POST', '/v1/sessions', { workflow: 'single', input: 'later' });
+  await card(note, later.id).waitFor();
   await page.keyboard.press('Enter');
   await card(note, newest.id).waitFor({ state: 'detached' });
   assert.equal((await call('GET', `/v1/sessions/${newest.id}`)).status, 'completed');
-  await page.getByRole('link', { name: 'Oldest approvals' }).click();
-  await page.getByRole('link', { name: 'More approvals' }).waitFor();
+  await link(page, 'First page').click();
+  await link(page, 'Next page').waitFor();
   await page.close();
 }

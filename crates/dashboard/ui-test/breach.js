@@ -9,7 +9,7 @@ import { mkdtemp, rm, writeFile } from 'node:fs/promises';
 import { createServer } from 'node:http';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { TIMEOUT_MS, caller, chrome, orchestra, until } from './tools.js';
+import { TIMEOUT_MS, caller, chrome, link, orchestra, section, until } from './tools.js';
 
 const SESSIONS = 30;
 const TARGET_MS = 60;
@@ -115,35 +115,28 @@ try {
   browser = await chrome();
   for (const base of bases) {
     const page = await browser.newPage({ viewport: { width: 1280, height: 800 } });
-    const firing = page.getByRole('region', { name: 'Alerts' }).getByRole('row', { name: 'slow audits' }).getByText('✗ firing');
-    await until('the alert to fire', async () => {
-      await page.goto(`${base}/#/sla`);
-      await page.reload();
-      await page.getByRole('heading', { level: 1, name: 'Service levels' }).waitFor({ timeout: TIMEOUT_MS });
-      return firing.isVisible();
-    });
-    const audit = page.locator('section', { has: page.getByRole('heading', { name: 'audit', exact: true }) });
-    await audit.getByText('✗ breached').waitFor();
-    const shown = await audit.innerText();
-    assert.match(shown, new RegExp(`n = ${SESSIONS}(?!\\d)`), shown);
+    await page.goto(`${base}/#/sla`);
+    await section(page, 'Alerts').getByRole('row', { name: 'slow audits' }).getByText('firing').waitFor({ timeout: TIMEOUT_MS });
+    const audit = section(page, 'Objectives').getByRole('row').filter({ has: link(page, 'audit') });
+    await audit.getByText('breached').waitFor();
+    const cell = (title) => audit.locator(`[data-title="${title}"]`).innerText();
+    assert.equal(await cell('Measured'), String(SESSIONS));
     for (const percent of [50, 95, 99]) {
-      const [, number, unit] = shown.match(new RegExp(`P${percent} ([0-9.]+) (ms|s)`));
+      const [number, unit] = (await cell(`P${percent}`)).split(' ');
       const [said, expected] = [Number(number) * (unit === 's' ? 1000 : 1), percentile(percent)];
       // Half of the last digit shown, besides.
       assert.ok(Math.abs(said - expected) <= expected / 1000 + 0.05, `P${percent}: ${said}, of the events ${expected}`);
     }
     await page.goto(`${base}/#/`);
-    // Alerts on the burn rate may fire as well.
-    await page.getByText(/^✗ \d+ firing$/).waitFor();
-    await page.getByText(/^slow audits: /).waitFor();
-    await page.getByText('✗ 1 breached').waitFor();
+    await section(page, 'Health').getByText(/^Alert slow audits: /).waitFor();
+    await section(page, 'Health').locator('a[href^="#/sla/audit"]').first().waitFor();
     await page.close();
   }
   // Every replica of every shard, with the result of the last consistency check.
   const page = await browser.newPage({ viewport: { width: 1280, height: 800 } });
   await page.goto(`${bases[1]}/#/cluster`);
   const replicas = page.getByRole('region', { name: 'Replicas' }).getByRole('row');
-  await until('all replicas to be compared', async () => await replicas.getByText('✓ equal').count() === 12);
+  await until('all replicas to be compared', async () => await replicas.getByText('equal').count() === 12);
   const { shards } = await calls[2]('POST', '/v1/cluster/verify', {});
   assert.ok(shards.every(({ state, digests }) => state === 'equal' && Object.keys(digests).length === 3), JSON.stringify(shards));
   const { shards: told } = await calls[0]('GET', '/v1/cluster/replicas');
@@ -155,9 +148,7 @@ try {
   await calls[0]('POST', '/v1/workflows', FALLING_BACK);
   const fell = await calls[0]('POST', '/v1/sessions', { workflow: 'falling-back', input: null });
   await page.goto(`${bases[2]}/#/sessions/${fell.id}`);
-  await page.getByText('✓ completed').first().waitFor();
-  await page.getByRole('region', { name: 'Steps' }).getByText('down: unavailable').waitFor();
-  await page.getByRole('region', { name: 'Events' }).getByText('quick (fallback from down: unavailable)').waitFor();
+  await section(page, 'Conversation').getByText(/^Fell back from down\/m after .*: unavailable$/).waitFor();
   process.stdout.write(`dashboard of three nodes: breach of ${SESSIONS} sessions, replicas and fallback shown\n`);
 } catch (error) {
   process.stderr.write(`${error.stack ?? error}\n--- output of the nodes:\n${cluster.lastLines()}\n`);

@@ -8,7 +8,7 @@ import assert from 'node:assert/strict';
 import { mkdtemp, rm, writeFile } from 'node:fs/promises';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { caller, chrome, flaws, freePort, orchestra, TIMEOUT_MS, until } from './tools.js';
+import { button, caller, chrome, flaws, freePort, orchestra, section, TIMEOUT_MS, until } from './tools.js';
 
 const ROUTER = 'http://127.0.0.1:7000';
 
@@ -26,12 +26,13 @@ async function serve(name, config, ...command) {
   return start(...command, '--config', file);
 }
 
-const section = (page, name) => page.getByRole('region', { name, exact: true });
 const regionsAt = async (router) => (await caller(router)('GET', '/v1/regions')).regions;
 
-async function assertSound(page) {
+async function assertSound(page, name) {
   for (const width of [390, 1280]) {
     await page.setViewportSize({ width, height: 800 });
+    const { SCREENSHOTS: pictures } = process.env;
+    if (pictures) await page.screenshot({ path: join(pictures, `${name}-${width}.png`), fullPage: true });
     assert.deepEqual(await flaws(page), [], `${page.url()} at ${width} pixels`);
   }
 }
@@ -41,22 +42,23 @@ async function checkCopies(page) {
   // Nine nodes start, and most of them wait for another.
   await until('both regions', () => world.says('is ready'), 4 * TIMEOUT_MS);
   await page.goto(`${ROUTER}/#/regions`);
-  await section(page, 'Regions').getByText('eu', { exact: true }).waitFor();
-  // Each of the two regions has an owner and a standby.
-  for (const state of ['✓ owner', '✓ following']) await section(page, 'Copies').getByText(state).nth(1).waitFor();
-  await page.getByText('Home of schedules, memory and locks: eu.').waitFor();
-  await section(page, 'Other clusters').getByText('ago').waitFor();
-  await section(page, 'Latency at this router').getByText('global latency').waitFor();
-  await assertSound(page);
+  for (const region of ['eu', 'us']) {
+    for (const text of ['owner', 'following', /s behind$/]) {
+      await section(page, `Sessions of ${region}`).getByText(text, { exact: true }).waitFor();
+    }
+  }
+  await section(page, 'Sessions of eu').getByText('schedules, memory and locks').waitFor();
+  await page.getByText(/Other clusters with its sessions: .* ago/).waitFor();
+  await page.getByText('global latency at this router').waitFor();
 
   const owner = async () => (await regionsAt(ROUTER)).find(({ name }) => name === 'us').owner;
   assert.equal(await owner(), 'us');
-  const [moved] = await Promise.all([
-    page.waitForResponse('**/failover'),
-    page.getByRole('button', { name: 'Move us to its standby' }).click(),
-  ]);
+  await button(page, 'Move us to its standby').click();
+  const [moved] = await Promise.all([page.waitForResponse('**/failover'), button(page, 'Move').click()]);
   assert.ok(moved.ok(), await moved.text());
   await until('the move', async () => (await owner()) === 'eu');
+  await section(page, 'Moves').getByText('An operator had the owner hand over').waitFor();
+  await assertSound(page, 'router');
   await world.kill();
 }
 
@@ -80,22 +82,22 @@ async function checkOutage(page) {
   await until('the outage', async () => (await acting()) === 1);
 
   await page.goto(`${router}/#/regions`);
-  await section(page, 'Regions').getByText('us', { exact: true }).waitFor();
-  await section(page, 'Copies').getByText('✗ unreachable').waitFor();
+  await section(page, 'Sessions of us').getByText('owner', { exact: true }).waitFor();
+  await section(page, 'Sessions of eu').getByText('unreachable').waitFor();
   await section(page, 'Problems')
     .getByText(/\beu\b/)
     .first()
     .waitFor();
   await page.getByText("The router's own region, eu, is not responding.").waitFor();
-  await assertSound(page);
+  await assertSound(page, 'router-outage');
 
   await page.goto(`${router}/#/sla`);
   await page.getByText('Regions not responding: eu. Their measurements are missing.').waitFor();
-  await section(page, 'Objectives by region').getByText('us', { exact: true }).waitFor();
-  await assertSound(page);
+  await section(page, 'Objectives by region').getByRole('columnheader', { name: 'us', exact: true }).waitFor();
+  await assertSound(page, 'router-objectives');
 
   await page.goto(`${router}/#/`);
-  await page.getByText('regions not responding, and left out of this page: eu').waitFor();
+  await page.getByText('Regions not responding, and left out of this page: eu').waitFor();
 }
 
 let browser;

@@ -1,210 +1,159 @@
 // Clicks through the dashboard in headless Chromium: BINARY=path/to/orchestra CHROMIUM=path/to/chromium node test.js
 //
-// Fails on: horizontal scrolling at 390 or 1280 pixels, a serious axe-core violation in light or dark mode, an error in
-// the console, a request to any other host, or missing content.
+// Fails on: anything too wide at 390 or 1280 pixels, a violation of axe-core in light or dark mode, an error in the
+// console, a request to any other host, or missing content. SCREENSHOTS names a directory for a picture of every page.
 
 import assert from 'node:assert/strict';
-import { mkdtemp, rm, writeFile } from 'node:fs/promises';
+import { mkdir, mkdtemp, rm, writeFile } from 'node:fs/promises';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { checkAgents } from './agents.js';
 import { checkApprovals } from './approvals.js';
-import { TIMEOUT_MS, caller, chrome, flaws, freePort, orchestra, until } from './tools.js';
+import { checkHandlers } from './handlers.js';
+import { openShop, TOKEN, trade } from './shop.js';
+import { chrome, flaws, link, section, TIMEOUT_MS, until } from './tools.js';
+import { operate, walk } from './walk.js';
 
-const WORKFLOW = `
-name: shown
-steps:
-  - {id: draft, agent: {role: architect, prompt: 'draft {{ input.topic }}'}}
-  - {id: release, wait: {approval: draft}}
-  - {id: news, wait: {signal: go}}
-  - {id: result, value: "[{'path': 'a/b.txt', 'content': 'the result'}]"}
+const FIRST_LOAD_BYTES_MAX = 300 << 10;
+const LARGE = `
+name: large
+steps: [{id: all, map: {items: input, parallel: 100, steps: [{id: copy, value: item}]}}]
 `;
-const FAILING = `
-name: failing
-steps:
-  - {id: bad, value: 'input.nothing.here'}
-`;
+const { SCREENSHOTS: pictures } = process.env;
+
+const pagesOf = (ids) => ({
+  overview: '/',
+  inbox: '/inbox',
+  sessions: '/sessions',
+  session: `/sessions/${ids.walked}`,
+  'session-children': `/sessions/${ids.report}`,
+  'session-failed': `/sessions/${ids.failed}?view=waterfall&step=book`,
+  'session-paused': `/sessions/${ids.paused}?view=events`,
+  'session-waterfall': `/sessions/${ids.walked}?view=waterfall`,
+  'session-graph': `/sessions/${ids.answered}?view=graph`,
+  'session-profile': `/sessions/${ids.report}?view=profile`,
+  workflows: '/workflows',
+  workflow: '/workflows/support',
+  'workflow-statistics': '/workflows/support?view=statistics&window=1h',
+  'workflow-versions': '/workflows/support?view=versions',
+  'workflow-source': '/workflows/invoice?view=source',
+  schedules: '/schedules',
+  queues: '/work',
+  memory: '/memory',
+  records: '/memory/policies',
+  objectives: '/sla',
+  'service-levels': '/sla/support%20answers',
+  uptime: '/sla/uptime?window=1h',
+  cost: '/cost?window=1h',
+  report: '/report',
+  cluster: '/cluster',
+  regions: '/regions',
+  tenants: '/tenants',
+  tokens: '/tokens',
+  audit: '/audit',
+});
 
 const directory = await mkdtemp(join(tmpdir(), 'orchestra-ui-'));
-const [http, grpc, peer] = [await freePort(), await freePort(), await freePort()];
-const base = `http://127.0.0.1:${http}`;
-const node = orchestra(['dev', '--data-dir', join(directory, 'data'), '--http', `127.0.0.1:${http}`,
-  '--grpc', `127.0.0.1:${grpc}`, '--peer', `127.0.0.1:${peer}`]);
-const call = caller(base);
+const [running, problems] = [[], []];
+const browser = await chrome();
 
-const start = (workflow, key) => call('POST', '/v1/sessions', { workflow, input: { topic: '<b>bold</b>' }, labels: { task: `Draft number ${key}`, number: key } },
-  { 'idempotency-key': key });
+async function open({ base, call }, width, colorScheme = 'light') {
+  const page = await browser.newPage({ viewport: { width, height: 800 }, colorScheme });
+  page.setDefaultTimeout(TIMEOUT_MS);
+  // The history of the pictures has put the node's clock ahead.
+  if (pictures) await page.clock.setSystemTime((await call('GET', '/v1/sla')).at);
+  await page.addInitScript((token) => sessionStorage.setItem('orchestra-token', token), TOKEN);
+  page.on('console', (message) => message.type() === 'error' && problems.push(`console: ${message.text()}`));
+  page.on('pageerror', (error) => problems.push(`page: ${error.message}`));
+  page.on('request', (request) => {
+    const url = request.url().replace(/^blob:/, '');
+    if (!url.startsWith(base) && !url.startsWith('data:')) problems.push(`a request to ${url}`);
+  });
+  await page.goto(base);
+  return page;
+}
 
-let browser;
-try {
-  await until('the node', () => fetch(`${base}/health/ready`).then((answer) => answer.ok, () => false));
-  await call('POST', '/v1/workflows', WORKFLOW);
-  await call('POST', '/v1/workflows', FAILING);
-  const records = [{ key: 'delivery', content: 'Parcels take four days.' }, { key: 'returns', content: 'Returns are free.' }];
-  await call('POST', '/v1/memory/support/records', { records });
-  const approved = await start('shown', 'one');
-  const canceled = await start('shown', 'two');
-  const failed = await start('failing', 'three');
-  const atApproval = async (id) => (await call('GET', `/v1/sessions/${id}/describe`)).coming.some((step) => step.waits_for.startsWith('an approval'));
-  for (const { id } of [approved, canceled]) await until('an approval to be due', () => atApproval(id));
-  await until('the failure', async () => (await call('GET', `/v1/sessions/${failed.id}`)).status === 'failed');
+// Returns when the page has loaded all that it shows.
+async function visit(page, path) {
+  await page.evaluate(async (hash) => {
+    location.hash = hash;
+    await new Promise((resolve) => requestAnimationFrame(() => setTimeout(resolve)));
+  }, path);
+  await page.waitForFunction(() => document.querySelector('h1') && !document.querySelector('.loading, .chart:empty'));
+}
 
-  browser = await chrome();
-  const problems = [];
-  const open = async (width, colorScheme) => {
-    const page = await browser.newPage({ viewport: { width, height: 800 }, colorScheme });
-    page.on('console', (message) => { if (message.type() === 'error') problems.push(`console: ${message.text()}`); });
-    page.on('pageerror', (error) => problems.push(`page: ${error.message}`));
-    page.on('request', (request) => {
-      const url = request.url();
-      if (!url.startsWith(base) && !url.startsWith('data:')) problems.push(`a request to ${url}`);
-    });
-    return page;
-  };
-  const visit = async (page, path, heading) => {
-    await page.goto(`${base}/#${path}`);
-    await page.getByRole('heading', { level: 1, name: heading }).waitFor({ timeout: TIMEOUT_MS });
-  };
-  const sound = async (page, where) => {
-    for (const flaw of await flaws(page)) problems.push(`${where}: ${flaw}`);
-  };
-  // The screenshots of the README, and the release they were taken with.
-  const { SCREENSHOTS: pictures } = process.env;
-  const PICTURED = { Overview: 'overview', 'Service levels': 'service-levels', [approved.id]: 'session' };
-  if (pictures) await writeFile(join(pictures, 'release'), `${(await call('GET', '/v1/cluster')).version}\n`);
-  const pages = [['/', 'Overview'], ['/sla', 'Service levels'], ['/sessions', 'Sessions'], [`/sessions/${approved.id}`, approved.id],
-    ['/work', 'Queues and workers'], ['/memory', 'Memory'], ['/memory/support', 'support'], ['/cluster', 'Cluster'], ['/regions', 'Regions']];
-  for (const width of [390, 1280]) {
-    for (const colorScheme of ['light', 'dark']) {
-      const page = await open(width, colorScheme);
-      for (const [path, heading] of pages) {
-        await visit(page, path, heading);
-        await sound(page, `${heading} ${width} ${colorScheme}`);
-        if (pictures && PICTURED[heading] && width === 1280 && colorScheme === 'light') {
-          await page.screenshot({ path: join(pictures, `${PICTURED[heading]}.png`), fullPage: true });
-        }
-      }
-      await page.close();
-    }
-  }
+async function sound(page, name) {
+  const { width } = page.viewportSize();
+  if (pictures) await page.screenshot({ path: join(pictures, `${name}-${width}.png`), fullPage: true });
+  for (const flaw of await flaws(page)) problems.push(`${name} at ${width} pixels: ${flaw}`);
+}
 
-  const page = await open(1280, 'light');
-  // Agent memory.
-  await visit(page, '/memory', 'Memory');
-  await page.getByRole('link', { name: 'support' }).click();
-  await page.getByText('Returns are free.').waitFor();
-  await page.getByLabel('Text').fill('parcels');
-  await page.getByRole('button', { name: 'Search' }).click();
-  await page.getByText('Returns are free.').waitFor({ state: 'detached' });
-  assert.ok(await page.getByText('Parcels take four days.').isVisible());
-  await page.goto('about:blank');
-  const listening = page.waitForRequest((request) => request.url() === `${base}/v1/changes`);
-  // By keyboard: past the navigation, and through it.
-  await visit(page, '/', 'Overview');
-  await page.keyboard.press('Tab');
-  assert.equal(await page.evaluate(() => document.activeElement.textContent), 'Skip to content');
-  await page.keyboard.press('Tab');
+// Nodes do not compress, so what is counted here is an upper bound of what a proxy that does would send.
+async function checkFirstLoad(page) {
+  await section(page, 'Sessions').locator('canvas').waitFor();
+  const sizes = await page.evaluate(() => {
+    const files = performance.getEntries().filter(({ initiatorType: type }) => type && type !== 'fetch');
+    return files.map(({ decodedBodySize }) => decodedBodySize);
+  });
+  const bytes = sizes.reduce((sum, size) => sum + size, 0);
+  assert.ok(bytes > 100_000 && bytes <= FIRST_LOAD_BYTES_MAX, `${bytes} bytes in the first load`);
+  console.log(`dashboard: the first load has ${Math.round(bytes / 1024)} KiB`);
   await page.keyboard.press('Tab');
   await page.keyboard.press('Enter');
-  await page.getByRole('heading', { level: 1, name: 'Service levels' }).waitFor();
-  // Service levels, over another window.
-  await page.getByLabel('Window').selectOption('1h');
-  await page.getByText('over 1h').first().waitFor();
-  assert.ok(await page.getByRole('heading', { name: 'agent response, P95' }).isVisible());
-  await page.getByRole('region', { name: 'Measurements' }).getByText('agent_response').first().waitFor();
-  // The history of one, and every alert.
-  const answers = page.locator('section', { has: page.getByRole('heading', { name: 'agent response, P95' }) });
-  await answers.getByText('History and histogram').click();
-  await answers.getByRole('img', { name: 'missed' }).waitFor();
-  await answers.getByRole('img', { name: 'histogram of durations' }).waitFor();
-  // A section that is opened while a refresh is in flight stays open.
-  await answers.getByText('History and histogram').click();
-  await answers.getByRole('img', { name: 'missed' }).waitFor({ state: 'hidden' });
-  let answer;
-  const asked = new Promise((resolve) => {
-    page.route('**/v1/sla?window=1h', async (route) => {
-      resolve();
-      await new Promise((go) => { answer = go; });
-      await route.continue();
-    }, { times: 1 });
-  });
-  await asked;
-  await answers.getByText('History and histogram').click();
-  const answered = page.waitForResponse('**/v1/sla?window=1h');
-  answer();
-  await (await answered).finished();
-  await page.evaluate(() => new Promise((resolve) => { requestAnimationFrame(() => requestAnimationFrame(resolve)); }));
-  await answers.getByRole('img', { name: 'missed' }).waitFor();
-  await page.getByText('Inactive rules').click();
-  await page.getByRole('region', { name: 'Inactive rules' }).getByText('agent fallback rate').waitFor();
-  await visit(page, '/', 'Overview');
-  await page.getByText('✓ none').waitFor();
-  await page.getByRole('img', { name: 'ended per minute' }).waitFor();
-  await page.getByRole('heading', { name: 'Error budget' }).waitFor();
-  // Changes made by other clients appear without a reload.
-  await listening;
-  const elsewhere = await start('shown', 'four');
-  await page.getByRole('link', { name: elsewhere.id }).first().waitFor();
-  // Pending approvals come first, with the labels of their sessions.
-  await page.getByRole('region', { name: 'Approvals' }).getByText('Draft number two').waitFor();
-  // Sessions by state, one of them opened.
-  await page.getByRole('link', { name: 'Sessions', exact: true }).click();
-  await page.getByLabel('State').selectOption('waiting');
-  await page.getByRole('link', { name: approved.id }).click();
-  await page.getByRole('heading', { level: 1, name: approved.id }).waitFor();
-  await page.getByText('an approval').waitFor();
-  await page.getByText('number=one').waitFor();
-  // Opened now, this section must still be open when the session has ended.
-  await page.getByText('Input and output').click();
-  await page.getByRole('button', { name: 'Approve' }).click();
-  await page.getByText('signal `go`').waitFor();
-  assert.equal(await page.getByLabel('Signal').inputValue(), 'go');
-  await page.getByRole('button', { name: 'Send signal' }).click();
-  await page.getByText('✓ completed').first().waitFor();
-  // Its events arrived without a reload, its file is listed, and its data is shown as text.
-  await page.getByRole('region', { name: 'Events' }).getByText('session completed').waitFor();
-  await page.getByText('a/b.txt', { exact: true }).click();
-  await page.getByText('the result', { exact: true }).waitFor();
-  // The graph of its steps.
-  await page.getByRole('region', { name: 'Graph' }).getByText('draft', { exact: true }).waitFor();
-  await page.getByText('"<b>bold</b>"', { exact: true }).waitFor();
-  // A fork from before the decision waits for approval again.
-  await page.getByRole('button', { name: 'Fork after event 2', exact: true }).click();
-  await page.getByRole('heading', { level: 1 }).filter({ hasNotText: approved.id }).waitFor();
-  await page.getByText('an approval').waitFor();
-  await page.getByRole('region', { name: 'Events' }).getByText('session imported').waitFor();
-  await visit(page, `/sessions/${canceled.id}`, canceled.id);
-  await page.getByRole('button', { name: 'Cancel' }).click();
-  await page.getByText('– canceled').first().waitFor();
-  await visit(page, `/sessions/${failed.id}`, failed.id);
-  const events = page.getByRole('region', { name: 'Events' }).getByText('session failed');
-  await events.first().waitFor();
-  await page.getByRole('button', { name: 'Retry' }).click();
-  await until('the retry', async () => (await call('GET', `/v1/sessions/${failed.id}/events`)).events.some((event) => event.type === 'session_retried'));
-  await visit(page, '/sessions', 'Sessions');
-  // Found by its workflow and by its label.
-  await page.getByLabel('Workflow').fill('failing');
-  await page.getByRole('button', { name: 'Search' }).click();
-  await page.getByRole('link', { name: approved.id }).waitFor({ state: 'detached' });
-  await page.getByRole('link', { name: failed.id }).waitFor();
-  await page.getByLabel('Workflow').fill('');
-  await page.getByLabel('Label').fill('number=one');
-  await page.getByRole('button', { name: 'Search' }).click();
-  await page.getByRole('link', { name: failed.id }).waitFor({ state: 'detached' });
-  await page.getByRole('link', { name: approved.id }).waitFor();
-  await page.getByLabel('Id').fill(approved.id);
-  await page.getByRole('button', { name: 'Open' }).click();
-  await page.getByRole('heading', { level: 1, name: approved.id }).waitFor();
+  assert.equal(await page.evaluate(() => document.activeElement.tagName), 'MAIN', 'the first key skips the navigation');
+}
+
+async function checkLargeSession(page, { call }) {
+  await call('POST', '/v1/workflows', LARGE);
+  const input = Array.from({ length: 10_000 }, (_, index) => index);
+  const { id, status } = await call('POST', '/v1/sessions?wait_ms=120000', { workflow: 'large', input });
+  assert.equal(status, 'completed');
+  const began = performance.now();
+  await visit(page, `/sessions/${id}`);
+  await link(section(page, 'Conversation'), 'copy [0]').waitFor();
+  console.log(`dashboard: a session of 10,000 steps is usable after ${Math.round(performance.now() - began)} ms`);
+  await link(page, 'Waterfall').click();
+  await page.getByText('10,001 steps').waitFor();
+  await page.locator('.rows').evaluate((rows) => rows.scrollTo(0, rows.scrollHeight));
+  await page.getByRole('link', { name: 'copy [9999]' }).click();
+  await section(page, 'Step all[9999]/copy').getByText('9999', { exact: true }).waitFor();
+  assert.ok((await page.locator('*').count()) < 1000, 'only the rows in view are drawn');
+}
+
+try {
+  const node = await openShop(directory, running);
+  const ids = await trade(node, pictures ? 55 : 1);
+  const shop = { ...node, ids, visit, sound, problems, open: (...options) => open(node, ...options) };
+  if (pictures) {
+    await mkdir(pictures, { recursive: true });
+    await writeFile(join(pictures, 'release'), `${(await node.call('GET', '/v1/cluster')).version}\n`);
+  }
+  for (const width of [1280, 390]) {
+    const page = await shop.open(width);
+    await checkFirstLoad(page);
+    ids.walked = await walk(page, shop);
+    await until('the retry to fail', async () => (await node.call('GET', `/v1/sessions/${ids.failed}`)).error);
+    for (const [name, path] of Object.entries(pagesOf(ids))) {
+      await visit(page, path);
+      for (const text of await page.getByRole('alert').allTextContents()) problems.push(`${name}: ${text}`);
+      await sound(page, name);
+    }
+    await page.close();
+  }
+  const page = await shop.open(1280);
+  await operate(page, shop);
+  await checkLargeSession(page, shop);
   await page.close();
-  await checkAgents({ call, open, visit, sound });
-  await checkApprovals({ base, call, open, visit, sound, problems });
+  await checkAgents(shop);
+  await checkHandlers(shop);
+  await checkApprovals(shop);
   assert.deepEqual(problems, []);
-  process.stdout.write('dashboard: all pages and actions work, at 390 and 1280 pixels, in light and dark mode\n');
+  console.log('dashboard: all pages and actions work, at 390 and 1280 pixels, in light and dark mode');
 } catch (error) {
-  process.stderr.write(`${error.stack ?? error}\n--- output of the node:\n${node.lastLines()}\n`);
+  console.error(`${error.stack ?? error}\n${problems.join('\n')}\n--- output of the node:\n${running[1]?.lastLines()}`);
   process.exitCode = 1;
 } finally {
-  await browser?.close();
-  await node.kill();
+  await browser.close();
+  for (const program of running) await program.kill();
   await rm(directory, { recursive: true, force: true });
 }

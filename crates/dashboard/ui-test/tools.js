@@ -68,12 +68,12 @@ export async function startRouter(directory, node, tables, running, port) {
 }
 
 // Calls the API of the node at `base`. A body that is a string is the source of a workflow.
-export function caller(base) {
+export function caller(base, always = {}) {
   return async (method, path, body, headers = {}) => {
     const isText = typeof body === 'string';
     const type = body === undefined ? {} : { 'content-type': isText ? 'application/yaml' : 'application/json' };
     const text = isText ? body : JSON.stringify(body);
-    const answer = await fetch(base + path, { method, headers: { ...type, ...headers }, body: text });
+    const answer = await fetch(base + path, { method, headers: { ...type, ...always, ...headers }, body: text });
     assert.ok(answer.ok, `${method} ${path}: ${answer.status} ${await answer.clone().text()}`);
     return answer.json();
   };
@@ -83,14 +83,32 @@ export function chrome() {
   return chromium.launch({ executablePath: process.env.CHROMIUM ?? '/usr/bin/chromium', args: ['--no-sandbox'] });
 }
 
-// What is wrong with the layout of a page: horizontal scrolling, and serious violations of axe-core.
+export const section = (place, name) => place.getByRole('region', { name, exact: true });
+export const button = (place, name) => place.getByRole('button', { name, exact: true });
+export const link = (place, name) => place.getByRole('link', { name, exact: true });
+
+// The name and the content of the file that a click on `control` saves.
+export async function download(page, control) {
+  const [saved] = await Promise.all([page.waitForEvent('download'), control.click()]);
+  return [saved.suggestedFilename(), await readFile(await saved.path())];
+}
+
+// What is wrong with the layout of a page: what is too wide for its place, and violations of axe-core in either scheme.
 export async function flaws(page) {
-  const overflow = await page.evaluate(() => document.documentElement.scrollWidth - window.innerWidth);
-  await page.evaluate(axeSource);
-  const { violations } = await page.evaluate(() => globalThis.axe.run());
-  const serious = violations.filter(({ impact }) => ['serious', 'critical'].includes(impact));
-  return [
-    ...(overflow > 0 ? [`${overflow} pixels too wide`] : []),
-    ...serious.map(({ id, nodes }) => `${id}: ${nodes.map(({ html }) => html).slice(0, 3).join(' | ')}`),
-  ];
+  const found = await page.evaluate(() => {
+    const places = [...document.querySelectorAll('html, .panel, .table, .stat')];
+    const wide = places.filter((place) => place.scrollWidth > place.clientWidth + 1);
+    return wide.map((place) => `too wide: ${place.outerHTML.slice(0, 120)}`);
+  });
+  if (await page.evaluate(() => !globalThis.axe)) await page.evaluate(axeSource);
+  // The schemes differ only in their colours.
+  const schemes = { dark: { runOnly: ['color-contrast', 'link-in-text-block'] }, light: {} };
+  for (const [colorScheme, options] of Object.entries(schemes)) {
+    await page.emulateMedia({ colorScheme });
+    const check = async (given) => (await globalThis.axe.run({ ...given, resultTypes: ['violations'] })).violations;
+    for (const { id, nodes } of await page.evaluate(check, options)) {
+      found.push(`${id} (${colorScheme}): ${nodes.map(({ html }) => html).slice(0, 3).join(' | ')}`);
+    }
+  }
+  return found;
 }

@@ -460,7 +460,7 @@ fn the_architecture_is_that_of_the_code() {
 
 /// The README's pictures are at most one minor release old.
 ///
-/// Take them anew with `make ui-test SCREENSHOTS=docs/images`.
+/// Take them anew with `make ui-test SCREENSHOTS=DIR`, and copy them to `docs/images` with the file `release`.
 #[test]
 fn pictures_are_of_this_release_or_the_one_before() {
     let minor =

@@ -1,0 +1,6 @@
+export const signInSettings: {
+  issuer: string;
+  client_id: string;
+  scope: string;
+  parameters: Record<string, string>;
+} | null;

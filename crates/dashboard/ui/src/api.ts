@@ -1,0 +1,161 @@
+// Calls to the API of the node that served this page.
+
+import type { CallerStatus } from './api.generated';
+import { parse, stringify } from './json';
+
+export type Parameters = Record<string, string | number | boolean | string[] | null | undefined>;
+export type Position = { lastId?: string; isOver?: boolean };
+
+export class ApiError extends Error {
+  constructor(
+    message: string,
+    readonly status: number,
+    readonly code?: string,
+  ) {
+    super(message);
+  }
+}
+
+// How long a page waits for the region of its router. The router itself would wait for a takeover.
+const LOCAL_TIMEOUT_MS = 2000;
+const TOKEN = 'orchestra-token';
+
+let token = sessionStorage.getItem(TOKEN) ?? '';
+let throughRouter = false;
+let probe: Promise<unknown> | undefined;
+let caller: CallerStatus | null = null;
+
+export const hasStatus = (error: unknown, status: number): boolean =>
+  error instanceof ApiError && error.status === status;
+export const hasToken = (): boolean => token !== '';
+export const pause = (milliseconds: number): Promise<void> =>
+  new Promise((resolve) => setTimeout(resolve, milliseconds));
+
+export function setToken(value: string): void {
+  token = value;
+  sessionStorage.setItem(TOKEN, value);
+}
+
+// Like `setToken`, but the token is forgotten with the page.
+export function holdToken(value: string): void {
+  token = value;
+  sessionStorage.removeItem(TOKEN);
+}
+
+// A template for paths, which encodes what is inserted.
+export function path(texts: TemplateStringsArray, ...values: (string | number)[]): string {
+  return String.raw(texts, ...values.map(encodeURIComponent));
+}
+
+// Adds the parameters that have a value.
+export function withQuery(base: string, parameters: Parameters): string {
+  const given = Object.entries(parameters).flatMap(([name, values]) =>
+    [values].flat().flatMap((value) => (value || value === 0 ? [[name, String(value)]] : [])),
+  );
+  return given.length ? `${base}?${new URLSearchParams(given)}` : base;
+}
+
+async function request(url: string, init: RequestInit = {}): Promise<Response> {
+  const headers = { ...init.headers, ...(token && { authorization: `Bearer ${token}` }) };
+  // The path is made relative, because a proxy may serve the page below a prefix.
+  const response = await fetch(url.replace(/^\//, ''), { ...init, headers });
+  throughRouter ||= response.headers.has('orchestra-nearest') || response.headers.has('orchestra-region');
+  if (response.ok) return response;
+  const problem = await response.json().catch(() => ({}));
+  throughRouter ||= problem.code === 'region_unavailable';
+  if (response.status === 401) dispatchEvent(new Event('unauthenticated'));
+  const message = problem.detail ?? problem.title ?? `the node returned ${response.status}`;
+  throw new ApiError(message, response.status, problem.code);
+}
+
+// At a router, `region` says which one is asked.
+export async function get<T>(url: string, signal?: AbortSignal, region?: string): Promise<T> {
+  return (await request(url, { signal, headers: region ? { 'orchestra-region': region } : {} })).json();
+}
+
+// For a response with values of users, whose numbers must not be rounded.
+export async function getExact<T>(url: string, signal?: AbortSignal): Promise<T> {
+  return parse(await (await request(url, { signal })).text()) as T;
+}
+
+// For a value that may be too large to be parsed on the thread of the page.
+export async function getBlob(url: string): Promise<Blob> {
+  return (await request(url)).blob();
+}
+
+// Asks for URLs instead of large values. A node of release 0.3 has no such values, and refuses that with status 400.
+export function getLinked<T>(base: string, parameters: Parameters, signal?: AbortSignal): Promise<T> {
+  return getExact<T>(withQuery(base, { ...parameters, links: true }), signal).catch((error) => {
+    if (!hasStatus(error, 400)) throw error;
+    return getExact<T>(withQuery(base, parameters), signal);
+  });
+}
+
+// Whether a router serves this page, as far as responses have told. A router answers the probe by itself, and names the
+// nearest region. One of release 0.3 only names the region that has answered a forwarded request.
+export async function isRouted(): Promise<boolean> {
+  probe ??= get('/health/live').catch(() => {});
+  await probe;
+  return throughRouter;
+}
+
+// For what a router asks of one region alone, by default its own. Returns null if that fails, so that a page can show
+// the rest.
+export async function getLocal<T>(url: string, signal: AbortSignal, region?: string): Promise<T | null> {
+  const limited = (await isRouted()) ? AbortSignal.any([signal, AbortSignal.timeout(LOCAL_TIMEOUT_MS)]) : signal;
+  try {
+    return await get<T>(url, limited, region);
+  } catch (error) {
+    if (!throughRouter || hasStatus(error, 401) || signal.aborted) throw error;
+    return null;
+  }
+}
+
+export async function send<T>(method: 'POST' | 'PUT' | 'DELETE', url: string, body?: unknown): Promise<T> {
+  const content = body === undefined ? {} : { headers: { 'content-type': 'application/json' }, body: stringify(body) };
+  return parse(await (await request(url, { method, ...content })).text()) as T;
+}
+
+export const post = <T>(url: string, body?: unknown): Promise<T> => send<T>('POST', url, body);
+
+// Learns who the caller is. Fails only if the caller has to sign in.
+export async function identify(): Promise<void> {
+  caller = await getLocal<CallerStatus>('/v1/status', new AbortController().signal).catch((error) => {
+    if (hasStatus(error, 401)) throw error;
+    return null;
+  });
+}
+
+export const whoAmI = (): CallerStatus | null => caller;
+
+// Whether the caller has a right, so that a page need not ask for what would be refused and audited. If the node does
+// not say, the request itself will.
+export const may = (right: string): boolean => caller?.rights?.includes(right) ?? true;
+
+// The data of server-sent events, until the stream ends. Sets `position.isOver` if there will never be more, and
+// resumes after `position.lastId`.
+export async function* messages(url: string, signal?: AbortSignal, position: Position = {}): AsyncGenerator<string> {
+  const headers = { accept: 'text/event-stream', ...(position.lastId && { 'last-event-id': position.lastId }) };
+  const { status, body } = await request(url, { headers, signal });
+  position.isOver = status === 204;
+  if (position.isOver || !body) return;
+  const reader = body.pipeThrough(new TextDecoderStream()).getReader();
+  let rest = '';
+  for (;;) {
+    const { value, done } = await reader.read();
+    if (done) return;
+    const parts = (rest + value).split('\n\n');
+    rest = parts.pop() ?? '';
+    for (const part of parts) {
+      const lines = part.split('\n');
+      const field = (name: string) =>
+        lines
+          .find((line) => line.startsWith(name))
+          ?.slice(name.length)
+          .trim();
+      position.lastId = field('id:') ?? position.lastId;
+      const data = field('data:');
+      if (data !== undefined) yield data;
+    }
+  }
+}

@@ -1,0 +1,55 @@
+// Tables. On a narrow screen, each row becomes a block in which the cells carry the titles of their columns.
+
+import type { ComponentChildren, JSX } from 'preact';
+import { NONE } from '../format';
+import { Empty } from './layout';
+
+// Only the cells of a `text` column wrap.
+export type Column<T> = [title: string, cell: (row: T) => ComponentChildren, kind?: 'number' | 'text' | 'actions'];
+type Props<T> = {
+  columns: (Column<T> | false)[];
+  rows: T[];
+  // Rows with buttons need a key, so that the focus stays with its row when others come or go.
+  keyOf?: (row: T) => string;
+  empty?: ComponentChildren;
+};
+
+export function Table<T>({ columns, rows, keyOf, empty = 'None.' }: Props<T>): JSX.Element {
+  if (rows.length === 0) return <Empty>{empty}</Empty>;
+  const shown = columns.filter((column) => column !== false);
+  return (
+    <div class="table">
+      <table>
+        <thead>
+          <tr>
+            {shown.map(([title, , kind]) => (
+              <th key={title} scope="col" class={kind}>
+                {title}
+              </th>
+            ))}
+          </tr>
+        </thead>
+        <tbody>
+          {rows.map((row, index) => (
+            <tr key={keyOf?.(row) ?? index}>
+              {shown.map(([title, cell, kind]) => {
+                const content = cell(row) ?? NONE;
+                return (
+                  <td key={title} class={`${kind ?? ''} ${content === NONE ? 'none' : ''}`} data-title={title}>
+                    {content}
+                  </td>
+                );
+              })}
+            </tr>
+          ))}
+        </tbody>
+      </table>
+    </div>
+  );
+}
+
+// Only routers name the region of a row.
+export function regionColumn<T extends object>(rows: T[]): Column<T> | false {
+  const region = (row: T) => (row as { region?: string }).region;
+  return rows.some(region) && ['Region', region];
+}

@@ -1,0 +1,50 @@
+// Numbers and times as people read them.
+
+type Maybe = number | null | undefined;
+
+export const NONE = '–';
+const WHOLE = new Intl.NumberFormat('en');
+const CLOCK = new Intl.DateTimeFormat(undefined, { timeStyle: 'medium', hourCycle: 'h23' });
+const DAY = new Intl.DateTimeFormat(undefined, { dateStyle: 'medium' });
+
+// At most `digits` decimals, without zeros at the end.
+const round = (value: number, digits: number) => String(Number(value.toFixed(digits)));
+
+export const count = (value: Maybe): string => (value == null ? NONE : WHOLE.format(value));
+export const plural = (value: number, one: string, many = `${one}s`): string =>
+  `${count(value)} ${value === 1 ? one : many}`;
+export const words = (name: string): string => name.replaceAll('_', ' ');
+export const percent = (share: Maybe, digits = 2): string => (share == null ? NONE : `${round(100 * share, digits)} %`);
+export const sum = <T>(list: T[], of: (item: T) => number): number => list.reduce((total, item) => total + of(item), 0);
+
+export function bytes(size: number): string {
+  if (size < 1024) return `${size} B`;
+  return size < 2 ** 20 ? `${(size / 1024).toFixed(1)} KiB` : `${(size / 2 ** 20).toFixed(1)} MiB`;
+}
+
+export function ms(value: Maybe): string {
+  if (value == null) return NONE;
+  if (value < 1000) return `${round(value, value < 10 ? 2 : 1)} ms`;
+  if (value < 120_000) return `${round(value / 1000, 2)} s`;
+  if (value < 7_200_000) return `${round(value / 60_000, 1)} min`;
+  return value < 172_800_000 ? `${round(value / 3_600_000, 1)} h` : `${round(value / 86_400_000, 1)} d`;
+}
+
+// Small amounts keep enough digits to differ from zero.
+export function usd(micros: Maybe): string {
+  if (micros == null) return NONE;
+  const digits = micros === 0 || micros >= 1e6 ? 2 : micros >= 100 ? 4 : 6;
+  return `$${(micros / 1e6).toLocaleString('en', { minimumFractionDigits: 2, maximumFractionDigits: digits })}`;
+}
+
+// A time of day, with the date unless it is today.
+export function time(at: string | number): string {
+  const date = new Date(at);
+  const isToday = date.toDateString() === new Date().toDateString();
+  return isToday ? CLOCK.format(date) : `${DAY.format(date)}, ${CLOCK.format(date)}`;
+}
+
+// How long something has taken, or has been going on.
+export function took(from: string, until: string | null): number {
+  return Math.max(0, (until ? Date.parse(until) : Date.now()) - Date.parse(from));
+}

@@ -1,0 +1,131 @@
+// The nodes, shards, replicas and providers of one cluster.
+
+import type { JSX } from 'preact';
+import { get, getLocal } from '../api';
+import type * as Api from '../api.generated';
+import { Await, Head, Notice, Panel, State, Time } from '../components/layout';
+import { Table } from '../components/table';
+import { count } from '../format';
+import { useLoad } from '../load';
+import { link } from '../location';
+
+export function nodeNames(cluster?: Api.Cluster | null): (id: number | null) => string {
+  return (id) => cluster?.nodes.find((node) => node.id === id)?.name ?? String(id ?? '–');
+}
+
+async function read(signal: AbortSignal) {
+  const cluster = await getLocal<Api.Cluster>('/v1/cluster', signal);
+  return cluster && { cluster, replicas: await get<Api.Replicas>('/v1/cluster/replicas', signal) };
+}
+
+function Tables({ cluster, replicas }: { cluster: Api.Cluster; replicas: Api.Replicas }): JSX.Element {
+  const name = nodeNames(cluster);
+  const shards = Object.entries(cluster.shards).map(([shard, status]) => ({ shard, ...status }));
+  const [missing, older] = [replicas.nodes_missing, replicas.nodes_older].map((nodes) => nodes.map(name).join(', '));
+  return (
+    <>
+      <Notice>{missing && `Nodes not responding: ${missing}`}</Notice>
+      <Panel title="Nodes">
+        <Table
+          rows={cluster.nodes}
+          columns={[
+            ['Node', (node) => <strong>{node.name}</strong>, 'text'],
+            ['Release', (node) => node.version],
+            ['Supports level', (node) => node.feature_level, 'number'],
+            ['Leads', (node) => shards.filter(({ leader }) => leader === node.id).length, 'number'],
+            ['HTTP', (node) => node.http],
+            ['gRPC', (node) => node.grpc],
+          ]}
+        />
+      </Panel>
+      <Panel title="Providers">
+        <Table
+          rows={cluster.providers}
+          columns={[
+            [
+              'Provider',
+              (of) => (
+                <>
+                  <strong>{of.name}</strong> {of.simulated && <span class="kind">simulated</span>}
+                </>
+              ),
+              'text',
+            ],
+            ['Circuit', (of) => <State name={of.circuit} />],
+            ['In flight', (of) => count(of.in_flight), 'number'],
+          ]}
+        />
+      </Panel>
+      <Panel title="Shards">
+        <Table
+          rows={shards}
+          columns={[
+            ['Shard', (of) => of.shard],
+            ['Leader', (of) => name(of.leader)],
+            ['Voters', (of) => of.voters.map(name).join(', '), 'text'],
+            ['Term', (of) => of.term, 'number'],
+            ['Committed', (of) => count(of.committed), 'number'],
+            ['Position', (of) => count(of.position), 'number'],
+          ]}
+        />
+      </Panel>
+      <Panel title="Replicas">
+        <Notice tone="quiet">
+          {older && `Nodes of an older release, which do not report their replicas: ${older}`}
+        </Notice>
+        <Table
+          rows={replicas.shards.flatMap((shard) => shard.replicas.map((replica) => ({ ...shard, ...replica })))}
+          columns={[
+            ['Shard', (of) => of.shard],
+            [
+              'Node',
+              (of) => (
+                <>
+                  {name(of.node)} {of.leads && <span class="kind">leader</span>}
+                </>
+              ),
+              'text',
+            ],
+            ['Entries behind', (of) => count(of.behind), 'number'],
+            ['Digest', ({ digest }) => digest && <code title={digest}>{digest.slice(0, 12)}</code>],
+            ['At position', (of) => count(of.compared?.position), 'number'],
+            [
+              'Last compared',
+              (of) =>
+                of.state && (
+                  <>
+                    <State name={of.state} /> <Time at={of.compared?.at} />
+                  </>
+                ),
+            ],
+          ]}
+        />
+      </Panel>
+    </>
+  );
+}
+
+export function Cluster(): JSX.Element {
+  const loaded = useLoad('', read);
+  const cluster = loaded.data?.cluster;
+  const node = cluster && nodeNames(cluster)(cluster.node);
+  const about =
+    cluster &&
+    `Release ${cluster.version}, feature level ${cluster.feature_level}, region ${cluster.region}, as ${node} sees it.`;
+  return (
+    <>
+      <Head title="Cluster" about={about} />
+      <Await loaded={loaded}>
+        {(found) =>
+          found ? (
+            <Tables {...found} />
+          ) : (
+            <Notice>
+              The router's own region is not responding. <a href={link('/regions')}>See all regions.</a>
+            </Notice>
+          )
+        }
+      </Await>
+    </>
+  );
+}
