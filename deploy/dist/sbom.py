@@ -1,7 +1,8 @@
 """Lists the crates that the program links: `sbom.py PROGRAM BILL.cdx.json NOTICES`, in the root of the repository.
 
 Writes a bill of materials in CycloneDX 1.5, and the texts of the crates' licences. RocksDB, AWS-LC, jemalloc, LZ4 and
-Zstandard appear as the `-sys` crates that contain their source.
+Zstandard appear as the `-sys` crates that contain their source. The libraries in the dashboard's bundle appear as
+dependencies of the crate `dashboard`.
 """
 
 import hashlib
@@ -16,6 +17,7 @@ from urllib.parse import quote
 Crate = tuple[str, str]
 Json = dict[str, Any]
 LICENCE_FILE = re.compile(r"(licen[cs]e|copying|notice|unlicense).*", re.IGNORECASE)
+BUNDLED = Path("crates/dashboard/ui/dist/libraries.json")
 
 
 def cargo(*arguments: str) -> str:
@@ -63,8 +65,14 @@ def component(package: Json, checksums: dict[Crate, str]) -> Json:
     return result
 
 
-def notices(packages: list[Json]) -> str:
-    """Returns each text of a licence once, after the names of the crates that come with it."""
+def npm_component(library: Json) -> Json:
+    url = f"pkg:npm/{quote(library['name'])}@{library['version']}"
+    named = {"type": "library", "bom-ref": url, "name": library["name"], "version": library["version"]}
+    return named | {"licenses": [{"expression": library["license"]}], "purl": url}
+
+
+def notices(packages: list[Json], bundled: list[Json]) -> str:
+    """Returns each text of a licence once, after the names of the crates and libraries that come with it."""
     users: dict[str, list[str]] = {}
     for package in packages:
         directory = Path(package["manifest_path"]).parent
@@ -74,6 +82,8 @@ def notices(packages: list[Json]) -> str:
         texts = [path.read_text(errors="replace").strip() for path in files]
         for text in dict.fromkeys(texts or [f"Licence: {package['license']}. The crate does not include its text."]):
             users.setdefault(text, []).append(f"{package['name']} {package['version']}")
+    for library in bundled:
+        users.setdefault(library["text"].strip(), []).append(f"{library['name']} {library['version']}")
     return "".join(f"\n{'=' * 80}\n{', '.join(names)}\n{'=' * 80}\n{text}\n" for text, names in users.items())
 
 
@@ -92,18 +102,20 @@ def main() -> None:
         "name": "orchestra",
         "hashes": [{"alg": "SHA-256", "content": hashlib.sha256(program.read_bytes()).hexdigest()}],
     }
+    bundled = json.loads(BUNDLED.read_text())
+    scripts = [npm_component(library) for library in bundled]
+    needs = {reference(crate): sorted(map(reference, linked[crate])) for crate in sorted(linked)}
+    needs[reference(("dashboard", root[1]))] += [script["bom-ref"] for script in scripts]
     bill = {
         "bomFormat": "CycloneDX",
         "specVersion": "1.5",
         "version": 1,
         "metadata": {"component": application},
-        "components": [component(packages[crate], checksums) for crate in libraries],
-        "dependencies": [
-            {"ref": reference(crate), "dependsOn": sorted(map(reference, linked[crate]))} for crate in sorted(linked)
-        ],
+        "components": [component(packages[crate], checksums) for crate in libraries] + scripts,
+        "dependencies": [{"ref": name, "dependsOn": needed} for name, needed in needs.items()],
     }
     bill_file.write_text(json.dumps(bill, indent=2) + "\n")
-    notices_file.write_text(notices([packages[crate] for crate in libraries if packages[crate]["source"]]))
+    notices_file.write_text(notices([packages[crate] for crate in libraries if packages[crate]["source"]], bundled))
 
 
 if __name__ == "__main__":

@@ -20,5 +20,6 @@ listed = {f"{component['name']}-{component['version']}" for component in bill["c
 found = {crate.decode() for crate in re.findall(rb"/registry/src/[^/]+/([\w.+-]+)/src/", program)}
 assert len(found) > 100, found
 assert found <= listed, found - listed
+assert {"preact", "uplot", "@dagrejs/dagre"} <= {component["name"] for component in bill["components"]}
 for_builds_and_tests = {"bindgen", "cc", "chaos", "serde_derive", "testkit"}
 assert not for_builds_and_tests & {component["name"] for component in bill["components"]}
