@@ -57,9 +57,10 @@ test: setup ## Runs every test.
 	$(BUILD)
 	cargo test --locked --workspace
 
-reference: setup ## Generates docs/reference/, openapi.json, rules.yml and Python's types from the code. `make test` fails while they are out of date.
+reference: setup ## Generates docs/reference/, openapi.json, rules.yml and the SDKs' types from the code. `make test` fails while they are out of date.
 	UPDATE_EXPECT=1 cargo test --locked --workspace --tests the_reference_
 	python3 crates/sdk/python/generate.py
+	cd crates/sdk/typescript && npm ci --silent --ignore-scripts && node generate.js
 
 docs-test: setup ## Runs the commands of README.md and of every page in docs/, each in an empty directory: ONLY=part-of-a-path.
 	@deploy/dev/previous.sh

@@ -1,6 +1,6 @@
 /** The saved results of recent tasks. A task that comes back to this worker brings only those that are new. */
 
-import type { Message } from "./connection.js";
+import type { Fetch, Fetched, Journal, Save, SavedResult, Task } from "./generated/messages.js";
 
 /** Maximum memory for the results of all tasks. Those that were used longest ago give way. */
 const BYTES_MAX = 256 << 20;
@@ -11,7 +11,7 @@ const RESULT_BYTES = 128;
 interface Entry {
   /** Id of the latest assignment, which alone may add to them. */
   task: string;
-  readonly results: Message[];
+  readonly results: SavedResult[];
   mark: string;
   bytes: number;
 }
@@ -28,19 +28,20 @@ export class Cache {
     this.#bytesMax = bytesMax;
   }
 
-  /** All results of a task that has a `journal`. `fetch` answers the message `Fetch` with `Fetched`, or throws. */
-  async load(task: Message, fetch: (request: Message) => Promise<Message>): Promise<Message[]> {
+  /** All results of a task. `fetch` throws if it gets no page. */
+  async load(task: Task, fetch: (request: Fetch) => Promise<Fetched>): Promise<SavedResult[]> {
     const { id, saved, journal } = task;
+    if (!journal) return saved;
     let entry = this.#take(journal.key) ?? empty(id);
     if (entry.mark !== journal.mark) {
-      const pages: Message[][] = [saved];
+      const pages = [saved];
       let { earlier: count, earlier_mark: mark } = journal;
       while (count > 0 && mark !== entry.mark) {
         // With as many results or more, but another mark, the entry is of another history.
         const known = entry.results.length < count ? entry.results.length : 0;
         const page = await fetch({ task: id, count, mark, known });
         pages.push(page.results);
-        ({ earlier: count, earlier_mark: mark } = page.journal);
+        ({ earlier: count, earlier_mark: mark } = page.journal as Journal);
       }
       if (count === 0) entry = empty(id);
       extend(entry, pages.reverse().flat(), journal.mark);
@@ -51,13 +52,12 @@ export class Cache {
   }
 
   /** Adds the results of a `Save` that the cluster has confirmed, if those before them are here. */
-  append(save: Message, journal: Message): void {
+  append(save: Save, journal: Journal): void {
     const kept = this.#take(journal.key);
     const entry = save.after === 0 ? empty(save.task) : kept;
     if (!entry || entry.task !== save.task || entry.results.length !== save.after) return;
-    // A decoded message names the field of its `oneof` that is set.
-    const decoded = (result: Message) => ({ ...result, result: result.failure ? "failure" : "output_json" });
-    extend(entry, save.results.map(decoded), journal.mark);
+    const results = save.results.map((result) => ({ ...result, part: null }));
+    extend(entry, results, journal.mark);
     this.#put(journal.key, entry);
   }
 
@@ -93,9 +93,9 @@ function empty(task: string): Entry {
   return { task, results: [], mark: "", bytes: 0 };
 }
 
-function extend(entry: Entry, results: Message[], mark: string): void {
+function extend(entry: Entry, results: SavedResult[], mark: string): void {
   for (const result of results) {
-    const text: string = result.output_json ?? result.failure?.message ?? "";
+    const text = result.output_json ?? (result.failure?.message ?? "") + (result.failure_json ?? "");
     const bytes = Buffer.byteLength(text);
     // Only a string of ASCII is sure to take one byte per character.
     entry.bytes += RESULT_BYTES + result.name.length + (bytes === text.length ? bytes : 2 * text.length);

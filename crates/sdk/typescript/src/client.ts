@@ -1,9 +1,18 @@
 /** Client for sessions. */
 
 import { randomUUID } from "node:crypto";
-import { type ConnectionOptions, Connector, checkUrls, type Message, OrchestraError } from "./connection.js";
-import { parse, stringify, VALUE_BYTES_MAX } from "./json.js";
-import { Nodes } from "./nodes.js";
+import { type ConnectionOptions, Connector, checkUrls, type Request } from "./connection.js";
+import { milliseconds } from "./duration.js";
+import { OrchestraError } from "./error.js";
+import type * as documents from "./generated/documents.js";
+import type * as messages from "./generated/messages.js";
+import { SessionFailed, SessionHandle } from "./handle.js";
+import { Budgets, callHttp, type HttpOptions } from "./http.js";
+import { parse, stringify, VALUE_BYTES_MAX, type Value } from "./json.js";
+import { Memory } from "./memory.js";
+import { Nodes, pause, refusal } from "./nodes.js";
+import { fromMessage, type Received, toEntries, toMessage } from "./plain.js";
+import { Schedules } from "./schedules.js";
 import type {
   Call,
   DecisionOptions,
@@ -13,13 +22,21 @@ import type {
   ReadOptions,
   RetryOptions,
   Session,
+  SessionFilter,
+  Start,
   StartOptions,
+  WaitOptions,
 } from "./sessions.js";
-import { parseInSlices } from "./slices.js";
+import { isLong, parseInSlices } from "./slices.js";
 import { type PrintOptions, printStream, type StreamItem, toItem } from "./stream.js";
+import type { Target } from "./task.js";
 
 /** The data of an event has at most one of these values. */
 const EVENT_VALUES = ["input", "output", "payload", "value"];
+/** How long one request waits for the end of a session. */
+const WAIT_MS = 10_000;
+const WAIT_MIN_MS = 100;
+const STARTS_AT_ONCE = 256;
 
 export interface ClientOptions extends ConnectionOptions {
   /**
@@ -39,9 +56,16 @@ export interface ClientOptions extends ConnectionOptions {
  */
 export class Client {
   readonly #nodes: Nodes;
+  readonly memory: Memory;
+  readonly schedules: Schedules;
+  /** The budgets of tenants. That of a session is an option of its start. */
+  readonly budgets: Budgets;
 
   constructor(urls: string | readonly string[], options: ClientOptions = {}) {
     this.#nodes = new Nodes(checkUrls(urls), new Connector(options, options.region ?? process.env.ORCHESTRA_REGION));
+    this.memory = new Memory(this.#nodes);
+    this.schedules = new Schedules(this.#nodes);
+    this.budgets = new Budgets(this.#nodes);
   }
 
   /** Ends all calls and closes all connections. Idle connections do not keep the process running. */
@@ -51,7 +75,7 @@ export class Client {
 
   /** Starts a session of a workflow, and returns its id. */
   async start(workflow: string, input: unknown = null, options: StartOptions = {}): Promise<string> {
-    return this.#start({ workflow }, input, options);
+    return (await this.#start(workflow, input, options)).id;
   }
 
   /**
@@ -59,48 +83,123 @@ export class Client {
    * Returns its id.
    */
   async startTask(queue: string, input: unknown = null, options: StartOptions = {}): Promise<string> {
-    return this.#start({ queue }, input, options);
+    return (await this.#start({ queue }, input, options)).id;
   }
 
-  async #start(what: Message, input: unknown, options: StartOptions): Promise<string> {
+  /** Starts a session, and returns a handle of it. */
+  async submit<Output = Value>(
+    target: Target,
+    input: unknown = null,
+    options: StartOptions = {},
+  ): Promise<SessionHandle<Output>> {
+    return this.session((await this.#start(target, input, options)).id);
+  }
+
+  /** The handle of a session. This asks no node. */
+  session<Output = Value>(id: string): SessionHandle<Output> {
+    return new SessionHandle(this, id);
+  }
+
+  /** Starts a session and returns its output, for a short one in a single call. Throws {@link SessionFailed}. */
+  async run<Output = Value>(
+    target: Target,
+    input: unknown = null,
+    options: StartOptions & WaitOptions = {},
+  ): Promise<Output> {
+    return limited(options, async (signal) =>
+      this.#result(await this.#start(target, input, options, WAIT_MS, signal), signal),
+    );
+  }
+
+  /** Waits until a session has ended, and returns its output. Throws {@link SessionFailed}. */
+  async result<Output = Value>(session: string, options: WaitOptions = {}): Promise<Output> {
+    return limited(options, (signal) => this.#result({ id: session }, signal));
+  }
+
+  async #result(first: Partial<messages.StartSessionResponse> & { id: string }, signal?: AbortSignal): Promise<Value> {
+    const { id } = first;
+    let found = first;
+    try {
+      while (!hasEnded(found)) {
+        const soonest = Date.now() + WAIT_MIN_MS;
+        found = await this.#nodes.wait({ id, wait_ms: WAIT_MS }, signal);
+        // A node that is stopping responds early.
+        if (!hasEnded(found) && Date.now() < soonest) await pause(WAIT_MIN_MS, signal);
+      }
+    } catch (error) {
+      if (!hasCode(error, "unimplemented")) throw error;
+    }
+    const text = found.output_json;
+    if (text) return isLong(text) ? parseInSlices(text) : parse(text);
+    if (found.error) throw new SessionFailed(id, found.status === "canceled" ? "canceled" : "failed", found.error);
+    // The output is large, or the node runs release 0.3.
+    const { status, output, error, details } = await this.wait(id, { signal });
+    if (status !== "completed") throw new SessionFailed(id, status === "canceled" ? status : "failed", error);
+    if (details.output_url) throw refusal("unimplemented", `release 0.3 serves this output at ${details.output_url}`);
+    return output;
+  }
+
+  /** Starts many sessions. Returns for each its id, or why it has not started. */
+  async startMany(starts: Iterable<Start>): Promise<(string | Error)[]> {
+    const all = [...starts];
+    const results: (string | Error)[] = [];
+    const entries = all.entries();
+    const lane = async () => {
+      for (const [index, { target, input, ...options }] of entries) {
+        results[index] = await this.#start(target, input, options).then(
+          ({ id }) => id,
+          (error: Error) => error,
+        );
+      }
+    };
+    await Promise.all(Array.from({ length: Math.min(all.length, STARTS_AT_ONCE) }, lane));
+    return results;
+  }
+
+  async #start(
+    target: Target,
+    input: unknown,
+    options: StartOptions,
+    wait_ms = 0,
+    signal?: AbortSignal,
+  ): Promise<messages.StartSessionResponse> {
     const { key, budget } = options;
-    const request: Message = {
-      ...what,
-      // Loaded from a descriptor set, protobufjs treats a map as a list of entries and rejects an object.
-      labels: Object.entries(options.labels ?? {}).map(([key, value]) => ({ key, value })),
+    const request: Request<"StartSession"> = {
+      workflow: typeof target === "object" ? undefined : target,
+      queue: typeof target === "object" ? target?.queue : undefined,
+      labels: toEntries(options.labels ?? {}),
       lock_key: options.lock,
       lock_limit: options.lock ? (options.lockLimit ?? 1) : 0,
-      lock_hold_ms: Math.round(options.lockHold ?? 0),
+      lock_hold_ms: Math.round(milliseconds(options.lockHold ?? 0, "lockHold")),
       if_locked: options.ifLocked,
       priority: options.priority,
       fairness_key: options.fairnessKey,
       fairness_weight: options.fairnessWeight,
-      delay_ms: Math.round(options.delay ?? 0),
+      delay_ms: Math.round(milliseconds(options.delay ?? 0, "delay")),
+      start_at: options.startAt?.toISOString(),
       durability: options.durability,
-      budget: budget && {
-        ...amounts(budget),
-        on_exceeded: budget.onExceeded,
-        decide_within_ms: amount("decideWithin", budget.decideWithin),
-      },
+      budget: budget && toMessage<messages.Budget>("Budget", budget),
+      wait_ms,
+      input_json: await encode(input, "the input"),
     };
-    request.input_json = await encode(input, "the input");
-    return this.#nodes.start(request, key);
+    return this.#nodes.start(request, key, signal);
   }
 
   /** Reads a session. With `stale`, from any node that has it, even if that lags behind. */
   async get(session: string, options: ReadOptions & { stale?: boolean } = {}): Promise<Session> {
-    const found = await this.#nodes.call("GetSession", { id: session, stale: options.stale }, options.signal);
+    const found = await this.#nodes.call("GetSession", { id: session, stale: options.stale }, options);
     return this.#complete(parse(found.json), options);
   }
 
-  async #complete(details: Message, options: ReadOptions): Promise<Session> {
+  async #complete(details: documents.Session, options: ReadOptions): Promise<Session> {
     for (const name of ["input", "output"]) await this.#download(details.id, details, name, `${name}_url`, options);
     const { id, status, output, error, parent, children, paused } = details;
     return {
       id,
       status,
       output,
-      error,
+      // It is null until the session fails.
+      error: error as Session["error"],
       details,
       ...(parent && { parent }),
       ...(children && { children }),
@@ -109,10 +208,16 @@ export class Client {
   }
 
   /** Puts a value that a response has left out in the place of its URL. */
-  async #download(session: string, holder: Message, name: string, link: string, options: ReadOptions): Promise<void> {
+  async #download(
+    session: string,
+    holder: Record<string, Value>,
+    name: string,
+    link: string,
+    options: ReadOptions,
+  ): Promise<void> {
     if (!holder[link] || options.largeValues === false) return;
     let pieces: Buffer[] = [];
-    const request = (): [Message] => {
+    const request = (): [Request<"ReadValue">] => {
       pieces = [];
       return [{ id: session, url: holder[link] }];
     };
@@ -153,7 +258,7 @@ export class Client {
     const { signal } = options;
     let after = options.after ?? -1;
     let headers = {};
-    const request = (): [Message, Record<string, string>] => [
+    const request = (): [Request<"StreamEvents">, Record<string, string>] => [
       { id: session, from_seq: after + 1, follow: true },
       headers,
     ];
@@ -183,7 +288,7 @@ export class Client {
   async *stream(session: string, options: { after?: string; signal?: AbortSignal } = {}): AsyncGenerator<StreamItem> {
     const { signal } = options;
     let { after } = options;
-    const request = (): [Message] => [{ id: session, after }];
+    const request = (): [Request<"StreamSession">] => [{ id: session, after }];
     let hasSessionEnded = false;
     // Only the stream behind `ended` closes without that item. One that began before the end may have been cut short.
     const isOver = async () => {
@@ -216,12 +321,12 @@ export class Client {
    */
   async *calls(session: string, options: { full?: boolean; signal?: AbortSignal } = {}): AsyncGenerator<Call> {
     for (let from: number | null = 0; from !== null; ) {
-      const found = await this.#nodes.call(
+      const found: messages.ListSessionCallsResponse = await this.#nodes.call(
         "ListSessionCalls",
         { id: session, from, full: options.full },
-        options.signal,
+        options,
       );
-      const page = parse(found.json);
+      const page: documents.CallPage = parse(found.json);
       yield* page.calls;
       from = page.next ?? null;
     }
@@ -233,14 +338,43 @@ export class Client {
     const ids = new Set<string>();
     // This also keeps the request from a node of release 0.3, which would list all sessions.
     if (!(await this.get(session, polling)).children) return [];
-    let cursor = "";
-    do {
-      const page = await this.#nodes.call("ListSessions", { parent: session, limit: 500, cursor }, options.signal);
+    for await (const page of this.#nodes.pages("ListSessions", { parent: session, limit: 500 }, options.signal)) {
       for (const { id } of page.sessions) ids.add(id);
       for (const id of page.geo_pending) if ((await this.get(id, polling)).parent === session) ids.add(id);
-      cursor = page.next_cursor;
-    } while (cursor);
+    }
     return [...ids];
+  }
+
+  /** All sessions that match, newest first. A router leaves out regions that take no requests. */
+  async *sessions(
+    filter: SessionFilter = {},
+    options: { signal?: AbortSignal } = {},
+  ): AsyncGenerator<documents.SessionSummary> {
+    const request = toMessage<messages.ListSessionsRequest>("ListSessionsRequest", filter);
+    for await (const page of this.#nodes.pages("ListSessions", { ...request, limit: 500 }, options.signal)) {
+      for (const { json } of page.sessions) {
+        const session: documents.SessionSummary = parse(json);
+        // Release 0.3 ignores that filter.
+        if (!filter.parent || session.parent === filter.parent) yield session;
+      }
+    }
+  }
+
+  /** Says what a session is waiting for. */
+  async describe(session: string): Promise<documents.Description> {
+    return parse((await this.#nodes.call("DescribeSession", { id: session })).json);
+  }
+
+  /** Verifies the hash chain over the events of a session. */
+  async audit(session: string): Promise<Received<messages.AuditSessionResponse>> {
+    return fromMessage("AuditSessionResponse", await this.#nodes.call("AuditSession", { id: session }));
+  }
+
+  /** Starts a session that goes on from an event of another, by default from its last. Returns the new id. */
+  async fork(session: string, options: { at?: number; key?: string } = {}): Promise<string> {
+    const { at, key = randomUUID() } = options;
+    const path = `/v1/sessions/${encodeURIComponent(session)}/fork`;
+    return (await this.request<{ id: string }>("POST", path, { body: { at }, key })).id;
   }
 
   /** Sends a session a named value. */
@@ -252,7 +386,7 @@ export class Client {
   /** Lists what waits for approval, and paused sessions. `cursor` is the `next_cursor` of the previous page. */
   async inbox(options: ReadOptions & { limit?: number; cursor?: string } = {}): Promise<Inbox> {
     const { limit, cursor, signal } = options;
-    const page: Inbox = parse((await this.#nodes.call("ListInbox", { limit, cursor }, signal)).json);
+    const page: Inbox = parse((await this.#nodes.call("ListInbox", { limit, cursor }, { signal })).json);
     for (const approval of page.approvals.splice(0)) {
       try {
         await this.#download(approval.session, approval, "value", "value_url", options);
@@ -300,7 +434,12 @@ export class Client {
    * With the `pause` that was shown, the decision cannot apply to a later one: it fails with `already_decided`.
    */
   async resume(session: string, raise: Limits = {}, options: { pause?: number } = {}): Promise<void> {
-    const request = { id: session, raise: amounts(raise), pause: options.pause, idempotency_key: randomUUID() };
+    const request = {
+      id: session,
+      raise: toMessage<messages.Raise>("Raise", raise),
+      pause: options.pause,
+      idempotency_key: randomUUID(),
+    };
     await this.#nodes.call("ResumeSession", request);
   }
 
@@ -324,10 +463,35 @@ export class Client {
   async applyWorkflow(source: string): Promise<number> {
     return (await this.#nodes.call("ApplyWorkflow", { source })).version;
   }
+
+  /** The workflows of the tenant and the built-in ones, without their sources. */
+  async workflows(): Promise<Received<messages.Workflow>[]> {
+    return fromMessage("ListWorkflowsResponse", await this.#nodes.call("ListWorkflows", {})).workflows;
+  }
+
+  async workflow(name: string): Promise<Received<messages.Workflow>> {
+    return fromMessage("Workflow", await this.#nodes.call("GetWorkflow", { name }));
+  }
+
+  /** The queues with their waiting and running tasks. */
+  queues(): Promise<documents.QueueList> {
+    return this.request("GET", "/v1/queues");
+  }
+
+  workers(): Promise<documents.WorkerList> {
+    return this.request("GET", "/v1/workers");
+  }
+
+  /**
+   * Makes any request of the HTTP API whose response is JSON, over the client's connection. `path` begins with `/v1/`.
+   */
+  request<Response = Value>(method: string, path: string, options: HttpOptions = {}): Promise<Response> {
+    return callHttp(this.#nodes, method, path, options);
+  }
 }
 
-function hasEnded(session: Session): boolean {
-  return ["completed", "failed", "canceled"].includes(session.status);
+function hasEnded({ status = "" }: { status?: string }): boolean {
+  return ["completed", "failed", "canceled"].includes(status);
 }
 
 function hasCode(error: unknown, code: string): boolean {
@@ -338,25 +502,18 @@ function hasCode(error: unknown, code: string): boolean {
 async function encode(value: unknown, what: string): Promise<string> {
   const text = await stringify(value, what);
   if (Buffer.byteLength(text) <= VALUE_BYTES_MAX) return text;
-  throw new OrchestraError("too_large", `${what} exceeds the limit of ${VALUE_BYTES_MAX} bytes as JSON`);
+  throw refusal("too_large", `${what} exceeds the limit of ${VALUE_BYTES_MAX} bytes as JSON`);
 }
 
-/** The fields that the messages `Budget` and `Raise` share. A misspelled limit must not pass for none. */
-function amounts(limits: Limits): Message {
-  const known = ["steps", "iterations", "tokens", "costUsd", "duration", "onExceeded", "decideWithin"];
-  const unknown = Object.keys(limits).find((name) => !known.includes(name));
-  if (unknown) throw new TypeError(`${unknown}: expected one of ${known.join(", ")}`);
-  return {
-    steps: amount("steps", limits.steps, 1, 2 ** 32 - 1),
-    iterations: amount("iterations", limits.iterations, 1, 2 ** 32 - 1),
-    tokens: amount("tokens", limits.tokens),
-    cost_microusd: amount("costUsd", limits.costUsd, 1e6),
-    duration_ms: amount("duration", limits.duration),
-  };
-}
-
-/** A whole number of units. A tiny amount does not become 0, which would mean no limit. */
-function amount(name: string, value = 0, units = 1, max = Number.MAX_SAFE_INTEGER): number {
-  if (value >= 0 && value * units <= max) return value > 0 ? Math.max(1, Math.round(value * units)) : 0;
-  throw new RangeError(`${name}: expected a number from 0 to ${max / units}, got ${value}`);
+async function limited<T>({ signal, timeout }: WaitOptions, wait: (signal?: AbortSignal) => Promise<T>): Promise<T> {
+  if (timeout === undefined) return wait(signal);
+  const ms = Math.max(0, milliseconds(timeout, "timeout"));
+  if (ms >= 2 ** 31) throw new RangeError(`timeout: expected at most 24 days, got ${timeout}`);
+  const late = new AbortController();
+  const timer = setTimeout(() => late.abort(new DOMException(`no result within ${ms} ms`, "TimeoutError")), ms);
+  try {
+    return await wait(signal ? AbortSignal.any([signal, late.signal]) : late.signal);
+  } finally {
+    clearTimeout(timer);
+  }
 }

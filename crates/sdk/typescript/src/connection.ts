@@ -13,6 +13,7 @@ import {
 } from "@grpc/grpc-js";
 import { loadFileDescriptorSetFromBuffer, type MethodDefinition } from "@grpc/proto-loader";
 import { DESCRIPTORS } from "./api.generated.js";
+import type { Methods } from "./generated/messages.js";
 
 const KEEPALIVE_MS = 3_000;
 /** No attempt to connect takes longer than this. */
@@ -39,27 +40,39 @@ const API = loadFileDescriptorSetFromBuffer(Buffer.from(DESCRIPTORS, "base64"), 
   oneofs: true,
 });
 
-// biome-ignore lint/suspicious/noExplicitAny: the messages are known only at run time
-export type Message = Record<string, any>;
-export type Method = MethodDefinition<Message, Message>;
+/** A message to send. Fields that are missing have their defaults. */
+export type Draft<T> = T extends Buffer | string | number | boolean | null | undefined
+  ? T
+  : T extends (infer Item)[]
+    ? Draft<Item>[]
+    : { [Field in keyof T]?: Draft<T[Field]> };
 
-/** A method, such as `SessionService/GetSession`. */
-export function method(path: string): Method {
-  const [service, name] = path.split("/") as [string, string];
-  return (API[`orchestra.v1.${service}`] as Record<string, Method>)[name] as Method;
+export type MethodName = keyof Methods;
+export type Request<Name extends MethodName> = Draft<Methods[Name]["request"]>;
+export type Response<Name extends MethodName> = Methods[Name]["response"];
+type Method<Name extends MethodName> = MethodDefinition<Request<Name>, Response<Name>>;
+
+/** The methods of all services. No two have the same name. */
+const METHODS = Object.assign({}, ...Object.values(API).filter((definition) => !("format" in definition)));
+
+export function method<Name extends MethodName>(name: Name): Method<Name> {
+  return METHODS[name];
 }
 
-/** The cluster refused a request, or could not be reached. */
-export class OrchestraError extends Error {
-  override readonly name = "OrchestraError";
-  /** Stable, such as `not_found`; the HTTP API documents the codes. */
-  readonly code: string;
-
-  constructor(code: string, message: string) {
-    super(message);
-    this.code = code;
-  }
+/** A message as protobuf describes it. */
+interface Descriptor {
+  name: string;
+  field: { name: string; label: string; type: string; typeName: string }[];
+  nestedType: Descriptor[];
 }
+
+/** The fields of each message, by its name without those around it. */
+export const FIELDS = new Map(
+  Object.values(API)
+    .flatMap((definition) => ("format" in definition ? [definition.type as Descriptor] : []))
+    .flatMap((message) => [message, ...(message.nestedType ?? [])])
+    .map(({ name, field }) => [name, field]),
+);
 
 /** Settings that all nodes of a cluster share. */
 export interface ConnectionOptions {
@@ -115,6 +128,19 @@ async function probe(url: string): Promise<void> {
   } finally {
     socket.destroy();
   }
+}
+
+/** The value of a header in the metadata of a response, or an empty string. */
+export function header(metadata: Metadata | undefined, name: string): string {
+  return String(metadata?.get(name)[0] ?? "");
+}
+
+/** The error that a call would have failed with, for one that arrives within a message. */
+export function asCallError(code: status, name: string, details: string, retryAfterMs: number): Error {
+  const metadata = new Metadata();
+  if (name) metadata.set("orchestra-code", name);
+  if (retryAfterMs) metadata.set("retry-after", String(retryAfterMs / 1_000));
+  return Object.assign(new Error(details), { code, details, metadata });
 }
 
 /** Host and port of a node, as the cluster names them. */

@@ -1,7 +1,8 @@
 /** Outputs and failures of tasks, as the cluster takes them. */
 
 import { inspect, types } from "node:util";
-import { stringify, VALUE_BYTES_MAX } from "./json.js";
+import type { TaskFailure as Failure } from "./generated/messages.js";
+import { stringify, VALUE_BYTES_MAX, type Value } from "./json.js";
 
 /** The cluster keeps no more of a failure. */
 const CODE_BYTES_MAX = 128;
@@ -25,19 +26,15 @@ export class TaskFailed extends Error {
   override readonly name = "TaskFailed";
   readonly code: string;
   readonly permanent: boolean;
+  /** JSON of up to 64 KiB that is saved with the failure of a part. For a child: its `session`, `status` and `code`. */
+  declare readonly data?: Value;
 
-  constructor(message: string, options: { code?: string; permanent?: boolean; cause?: unknown } = {}) {
+  constructor(message: string, options: { code?: string; permanent?: boolean; cause?: unknown; data?: unknown } = {}) {
     super(message, { cause: options.cause });
+    if (options.data !== undefined) this.data = options.data;
     this.code = options.code ?? "failed";
     this.permanent = options.permanent ?? decisive(options.cause)?.permanent ?? false;
   }
-}
-
-/** The message `TaskFailure`. */
-export interface Failure {
-  code: string;
-  message: string;
-  permanent: boolean;
 }
 
 /** The causes and the stack of errors that stand for the failure of a part. */
@@ -77,12 +74,13 @@ export function failure(error: unknown, defaultCode = "exception"): Failure {
 }
 
 /** The error that a handler gets for the failure of a part: the same whether that has just happened or was saved. */
-export function restore({ code, message, permanent }: Failure, cause?: unknown): TaskFailed {
+export function restore({ code, message, permanent }: Failure, cause?: unknown, data?: unknown): TaskFailed {
   const end = DETAILS.exec(message)?.index ?? message.length;
   const own = message.slice(0, end);
-  const isSame = () => cause instanceof TaskFailed && cause.message === own && cause.code === code;
+  const isSame = () =>
+    cause instanceof TaskFailed && cause.message === own && cause.code === code && (cause.data ?? data) === undefined;
   if (attempt(isSame, false)) return cause as TaskFailed;
-  const error = new TaskFailed(own, { code, permanent, cause });
+  const error = new TaskFailed(own, { code, permanent, cause, data });
   recordedDetails.set(error, message.slice(end));
   return error;
 }
@@ -93,7 +91,7 @@ export function withoutStack(failed: Failure): Failure {
 }
 
 /** The `TaskFailed` that gives an error its code: the first permanent one in its causes and groups, or else the first. */
-function decisive(error: unknown): TaskFailed | undefined {
+export function decisive(error: unknown): TaskFailed | undefined {
   const found = related(error, (one) => !isTaskFailed(one)).filter(isTaskFailed);
   return found.find((one) => one.permanent) ?? found[0];
 }
@@ -165,7 +163,7 @@ export function describe(error: unknown): string {
 }
 
 /** Anything can be thrown, also an object whose every property throws in turn. */
-function attempt<T>(read: () => T, otherwise: T): T {
+export function attempt<T>(read: () => T, otherwise: T): T {
   try {
     return read();
   } catch {

@@ -6,9 +6,17 @@
  */
 
 export { Client, type ClientOptions } from "./client.js";
-export { OrchestraError } from "./connection.js";
+export type { Duration } from "./duration.js";
+export { OrchestraError } from "./error.js";
 export { TaskFailed } from "./failure.js";
 export { File, type FileObject, type FileOptions } from "./files.js";
+export type * as documents from "./generated/documents.js";
+export * as errors from "./generated/errors.js";
+export { SessionFailed, SessionHandle } from "./handle.js";
+export { currentTask } from "./handler.js";
+export type { Budgets, HttpOptions, TenantBudget } from "./http.js";
+export type { Memory, MemoryRecord, MemorySettings, Namespace, NewRecord, SearchOptions } from "./memory.js";
+export type { Schedule, ScheduleSettings, Schedules } from "./schedules.js";
 export type {
   Approval,
   Budget,
@@ -22,8 +30,12 @@ export type {
   ReadOptions,
   RetryOptions,
   Session,
+  SessionFilter,
+  Start,
   StartOptions,
+  WaitOptions,
 } from "./sessions.js";
 export { type PrintOptions, type StreamItem, type StreamKind, StreamText } from "./stream.js";
-export type { Handler, Resources, Task } from "./task.js";
+export type { Arrival, Decision, Group, Handler, PartOptions, Resources, Retry, Target, Task, Usage } from "./task.js";
+export type { StandardSchema, ToolDefinition, ToolFunction } from "./tools.js";
 export { Worker, type WorkerOptions } from "./worker.js";

@@ -1,18 +1,18 @@
 /** The results that came with a task: which call each belongs to, and which is delivered next. */
 
-import type { Message } from "./connection.js";
 import { TaskFailed } from "./failure.js";
+import type { SavedResult } from "./generated/messages.js";
 import { plainName, scopePrefix, storedName } from "./names.js";
 
 /** The result that separates the names of release 0.3 from today's. */
-const FORMAT = { name: "#format", output_json: "2" };
+const FORMAT: SavedResult = { name: "#format", output_json: "2", failure_json: "" };
 
-export type Kind = "run" | "sleep" | "signal";
+export type Kind = "run" | "sleep" | "signal" | "call" | "ask";
 
 /** A saved result. */
 export interface Entry {
   readonly index: number;
-  readonly result: Message;
+  readonly result: SavedResult;
   readonly backlog: Backlog;
   /** Its index in the backlog. */
   readonly rank: number;
@@ -44,7 +44,7 @@ export class Journal {
   readonly #counts = new Map<string, number>();
   #format: "absent" | "needed" | "saved";
 
-  constructor(saved: readonly Message[]) {
+  constructor(saved: readonly SavedResult[]) {
     const divider = saved.findIndex(
       ({ name, output_json }) => name === FORMAT.name && output_json === FORMAT.output_json,
     );
@@ -52,7 +52,7 @@ export class Journal {
     this.#legacyLength = divider < 0 ? saved.length : divider;
     for (const [index, result] of saved.entries()) {
       if (index === divider) continue;
-      const name: string = result.name;
+      const { name } = result;
       const isLegacy = index < this.#legacyLength;
       const prefix = isLegacy ? "" : scopePrefix(name);
       const backlog = this.#backlogs.get(prefix) ?? { entries: [], next: 0, claims: 0 };
@@ -98,7 +98,7 @@ export class Journal {
   }
 
   /** What has to be saved ahead of any other result, once. */
-  takeFormat(): Message[] {
+  takeFormat(): SavedResult[] {
     if (this.#format !== "needed") return [];
     this.#format = "saved";
     return [FORMAT];
@@ -156,7 +156,7 @@ export function ambiguous(name: string, reason: string): TaskFailed {
   return new TaskFailed(message, { code: "ambiguous_part", permanent: true });
 }
 
-function increment(counts: Map<string, number>, key: string): number {
+export function increment(counts: Map<string, number>, key: string): number {
   const count = (counts.get(key) ?? 0) + 1;
   counts.set(key, count);
   return count;

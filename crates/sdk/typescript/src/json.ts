@@ -15,6 +15,10 @@ const INTEGER_MIN = -(2n ** 63n);
 const INTEGER_MAX = 2n ** 64n - 1n;
 const PATH_LENGTH_MAX = 200;
 
+/** A value of the user's, whose type only they know. */
+// biome-ignore lint/suspicious/noExplicitAny: as for `JSON.parse`
+export type Value = any;
+
 /** What a value is after it was saved as JSON. */
 export type Saved<T> = 0 extends 1 & T
   ? T
@@ -28,8 +32,7 @@ export type Saved<T> = 0 extends 1 & T
         : T;
 
 /** Like `JSON.parse`, but an integer that a `number` cannot hold safely becomes a `bigint`. */
-// biome-ignore lint/suspicious/noExplicitAny: as for `JSON.parse`
-export function parse(text: string): any {
+export function parse(text: string): Value {
   if (!/\d{16}/.test(text)) return JSON.parse(text);
   // Node.js 20 does not show a reviver the digits, so they pass through the parser as a marked string.
   const marker = randomUUID();
@@ -91,6 +94,17 @@ export function stringify(value: unknown, what: string): string | Promise<string
     }
     return text;
   })();
+}
+
+/** The JSON text of a value that may be left out: none if it is no JSON, or has more than so many bytes. */
+export function stringifyWithin(value: unknown, bytes: number): string | undefined {
+  try {
+    const writer = new Writer(value, "it");
+    const text = writer.next();
+    return writer.isDone && Buffer.byteLength(text) <= bytes ? text : undefined;
+  } catch {
+    return undefined;
+  }
 }
 
 /** An array or object that is being written. */

@@ -4,17 +4,22 @@
  */
 
 import type { ClientDuplexStream, Client as Connection, Metadata } from "@grpc/grpc-js";
-import { type Message, method } from "./connection.js";
+import { type Draft, method } from "./connection.js";
+import type { FromWorker, Piece, ToWorker } from "./generated/messages.js";
 import { VALUE_BYTES_MAX } from "./json.js";
+import { asField, Outbox } from "./outbox.js";
 
 const PIECE_BYTES_MAX = 1 << 20;
 /** A value at its limit, and the smaller ones that are saved with it. */
 const JOINED_BYTES_MAX = VALUE_BYTES_MAX + (2 << 20);
-const WORK = method("WorkerService/Work");
+const WORK = method("Work");
+/** The numbers of `FromWorker.batch` and `WorkerBatch.messages`. */
+const [BATCH, MESSAGES] = [11, 1];
 
 export class Link {
-  readonly #stream: ClientDuplexStream<Buffer, Message>;
-  readonly #messages: AsyncIterator<Message>;
+  readonly #stream: ClientDuplexStream<Buffer, ToWorker>;
+  readonly #messages: AsyncIterator<ToWorker>;
+  readonly #outbox: Outbox;
   /** The long message that is arriving. */
   #joined?: Buffer;
   #received = 0;
@@ -27,6 +32,11 @@ export class Link {
     this.#stream = connection.makeBidiStreamRequest(WORK.path, encoded, WORK.responseDeserialize, metadata);
     this.#stream.on("drain", drained);
     this.#messages = this.#stream[Symbol.asyncIterator]();
+    this.#outbox = new Outbox(this.#stream);
+  }
+
+  useBatches(): void {
+    this.#outbox.batcher = (messages) => asField(BATCH, [asField(MESSAGES, messages)]);
   }
 
   /** Whether messages are waiting to be sent. */
@@ -34,20 +44,21 @@ export class Link {
     return this.#stream.writableNeedDrain;
   }
 
-  send(message: Message): void {
+  send(message: Draft<FromWorker>): void {
     const encoded = WORK.requestSerialize(message);
     const total = encoded.length;
     if (total <= PIECE_BYTES_MAX || !this.takesLargeValues) {
-      this.#stream.write(encoded);
+      this.#outbox.send(encoded);
       return;
     }
     for (let at = 0; at < total; at += PIECE_BYTES_MAX) {
-      this.#stream.write(WORK.requestSerialize({ piece: { data: encoded.subarray(at, at + PIECE_BYTES_MAX), total } }));
+      const piece = { data: encoded.subarray(at, at + PIECE_BYTES_MAX), total };
+      this.#outbox.send(WORK.requestSerialize({ piece }), true);
     }
   }
 
   /** The next whole message. Throws at the end of the stream. */
-  async receive(): Promise<Message> {
+  async receive(): Promise<ToWorker> {
     for (;;) {
       const { done, value } = await this.#messages.next();
       if (done) throw new Error("the node closed the connection");
@@ -56,11 +67,22 @@ export class Link {
     }
   }
 
+  /** Hands on all further messages, until the node asks the worker to leave. */
+  async listen(handle: (message: ToWorker) => void): Promise<void> {
+    for (;;) {
+      const received = await this.receive();
+      for (const message of received.batch?.messages ?? [received]) {
+        if (message.leave) return;
+        handle(message);
+      }
+    }
+  }
+
   cancel(): void {
     this.#stream.cancel();
   }
 
-  #join({ data, total }: Message): Message | undefined {
+  #join({ data, total }: Piece): ToWorker | undefined {
     if (total > JOINED_BYTES_MAX || total !== (this.#joined?.length ?? total) || this.#received + data.length > total) {
       throw new Error(`the node sent a piece that does not fit into its message of ${total} bytes`);
     }

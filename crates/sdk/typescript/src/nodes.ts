@@ -3,8 +3,12 @@
 import { setMaxListeners } from "node:events";
 import { setTimeout as sleep } from "node:timers/promises";
 import { type Client as Connection, type Metadata, type ServiceError, status } from "@grpc/grpc-js";
-import { type Connector, type Message, method, OrchestraError, reach } from "./connection.js";
+import { type Connector, header, type MethodName, method, type Request, type Response, reach } from "./connection.js";
+import { OrchestraError } from "./error.js";
+import * as errors from "./generated/errors.js";
+import type { StartSessionResponse } from "./generated/messages.js";
 import { NearestKey } from "./nearest.js";
+import { Starts } from "./starts.js";
 
 /** How long a request is repeated while no node takes it: longer than any election or takeover. */
 const RETRY_TIMEOUT_MS = 20_000;
@@ -16,10 +20,23 @@ const RETRYABLE = [status.UNAVAILABLE, status.RESOURCE_EXHAUSTED, status.DEADLIN
 /** A large value gets more time, as for a line of this many characters per millisecond. */
 const UPLOAD_RATE_MIN = 256;
 
+/** The fields of requests that decide how they are sent. */
+type Fields = Request<"StartSession"> & Request<"RetrySession"> & { payload_json?: string; value_json?: string };
+
+type List = "ListSessions" | "ListSchedules" | "ListNamespaces" | "ListRecords";
+
+export interface CallOptions<Name extends MethodName> {
+  signal?: AbortSignal;
+  /** For a request that must not take effect twice. It is then repeated only if no node can have taken it. */
+  isOnce?: boolean;
+  /** Throws for a response that stands for an error. */
+  check?: (response: Response<Name>) => void;
+}
+
 /** What the attempts to read a stream have in common. */
-export interface Following {
+export interface Following<Name extends MethodName> {
   /** The request and the headers of the next attempt. */
-  request(): [Message, Record<string, string>?];
+  request(): [Request<Name>, Record<string, string>?];
   /** Whether nothing is left, after a node has closed the stream without an error. */
   isOver(): boolean | Promise<boolean>;
 }
@@ -30,6 +47,7 @@ export class Nodes {
   readonly #connections = new Map<string, Connection>();
   /** Connections to nodes that are known to be of release 0.4 or later. */
   readonly #recent = new WeakSet<Connection>();
+  readonly #starts = new Map<Connection, Starts>();
   readonly #closed = new AbortController();
   #current = 0;
   /** The region that a router has last named as the nearest. */
@@ -43,16 +61,17 @@ export class Nodes {
   }
 
   close(): void {
-    this.#closed.abort(new OrchestraError("closed", "the client is closed"));
+    this.#closed.abort(refusal("closed", "the client is closed"));
+    for (const starts of this.#starts.values()) starts.close(this.#closed.signal.reason);
     for (const connection of this.#connections.values()) connection.close();
   }
 
   /** Repeats a start as `call` would, and follows routers to the nearest region. */
-  async start(request: Message, given?: string): Promise<string> {
+  async start(request: Request<"StartSession">, given?: string, abort?: AbortSignal): Promise<StartSessionResponse> {
     const key = given || new NearestKey(this.#nearest);
-    const signal = this.#signal();
-    const retry = new Retry(signal, this.#urls.length);
-    for (;;) {
+    const signal = this.#signal(abort);
+    const retry = new Retry(signal, this.#urls.length, request.wait_ms);
+    for (let isFirst = true; ; isFirst = false) {
       const [url, connection] = this.#connection();
       let isSent = false;
       let nearest = "";
@@ -65,7 +84,9 @@ export class Nodes {
         await this.#checkRelease(connection, request, signal);
         isSent = true;
         request.idempotency_key = String(key);
-        return (await this.#send(connection, "StartSession", request, signal, learn)).id;
+        // Only the response to a call of its own says which region is the nearest.
+        const shared = isFirst && (await this.#shared(connection).send({ start: request }, abort));
+        return shared || (await this.#send(connection, "StartSession", request, signal, learn));
       } catch (error) {
         const code = header((error as Partial<ServiceError>).metadata, "orchestra-code");
         if (isSent && key instanceof NearestKey && key.redirect(code, nearest)) continue;
@@ -75,10 +96,30 @@ export class Nodes {
     }
   }
 
+  /** Waits for the end of a session, for at most `wait_ms`. */
+  async wait(wait: Request<"WaitSession">, signal?: AbortSignal): Promise<StartSessionResponse> {
+    this.#signal(signal);
+    // Whatever has gone wrong on the stream, the call repeats or reports it.
+    const shared = await this.#shared(this.#connection()[1])
+      .send({ wait }, signal)
+      .catch(() => undefined);
+    return shared ?? this.call("WaitSession", wait, { signal });
+  }
+
+  #shared(connection: Connection): Starts {
+    const starts = this.#starts.get(connection) ?? new Starts(connection, this.#connector.metadata);
+    this.#starts.set(connection, starts);
+    return starts;
+  }
+
   /** The messages of a stream, from one node after the other. */
-  async *follow(name: string, following: Following, given?: AbortSignal): AsyncGenerator<Message> {
+  async *follow<Name extends MethodName>(
+    name: Name,
+    following: Following<Name>,
+    given?: AbortSignal,
+  ): AsyncGenerator<Response<Name>> {
     const signal = this.#signal(given);
-    const { path, requestSerialize, responseDeserialize } = method(`SessionService/${name}`);
+    const { path, requestSerialize, responseDeserialize } = method(name);
     let retry = new Retry(signal, this.#urls.length);
     for (;;) {
       const began = Date.now();
@@ -95,7 +136,7 @@ export class Nodes {
         );
         cancel = () => stream.cancel();
         signal.addEventListener("abort", cancel);
-        for await (const message of stream as AsyncIterable<Message>) {
+        for await (const message of stream as AsyncIterable<Response<Name>>) {
           retry = new Retry(signal, this.#urls.length);
           yield message;
         }
@@ -136,27 +177,49 @@ export class Nodes {
   }
 
   /**
-   * Calls a method, again and at other nodes if need be. Every request that changes something has a key, so a
-   * repetition has no further effect.
+   * Calls a method, again and at other nodes if need be. Unless it `isOnce`, a repetition must have no further effect,
+   * as with an idempotency key.
    */
-  async call(name: string, request: Message, given?: AbortSignal): Promise<Message> {
-    const signal = this.#signal(given);
-    const retry = new Retry(signal, this.#urls.length);
+  async call<Name extends MethodName>(
+    name: Name,
+    request: Request<Name>,
+    options: CallOptions<Name> = {},
+  ): Promise<Response<Name>> {
+    const signal = this.#signal(options.signal);
+    const retry = new Retry(signal, this.#urls.length, (request as Fields).wait_ms);
     for (;;) {
       const [url, connection] = this.#connection();
+      let isSent = false;
       try {
         await reach(connection, url);
-        await this.#checkRelease(connection, request, signal);
-        return await this.#send(connection, name, request, signal);
+        await this.#checkRelease(connection, request as Fields, signal);
+        isSent = true;
+        const response = await this.#send(connection, name, request, signal);
+        options.check?.(response);
+        return response;
       } catch (error) {
-        await retry.pause(error);
+        await retry.pause(error, options.isOnce && isSent);
         this.#leave(url);
       }
     }
   }
 
+  /** All pages of a list. */
+  async *pages<Name extends List>(
+    name: Name,
+    request: Request<Name>,
+    signal?: AbortSignal,
+  ): AsyncGenerator<Response<Name>> {
+    let cursor = "";
+    do {
+      const page = await this.call(name, { ...request, cursor }, { signal });
+      yield page;
+      cursor = page.next_cursor;
+    } while (cursor);
+  }
+
   /** Fails if the request has a field that the node would ignore, because it runs release 0.3. */
-  async #checkRelease(connection: Connection, request: Message, signal: AbortSignal): Promise<void> {
+  async #checkRelease(connection: Connection, request: Fields, signal: AbortSignal): Promise<void> {
     const { id, budget, workflow_source, latest } = request;
     const isNew = budget?.on_exceeded || budget?.decide_within_ms || workflow_source || latest;
     // A router passes a request about a session on, so its answer for one says nothing about another.
@@ -171,22 +234,23 @@ export class Nodes {
   }
 
   /** Calls a method once. `received` gets the initial and the trailing metadata of the response. */
-  async #send(
+  async #send<Name extends MethodName>(
     connection: Connection,
-    name: string,
-    request: Message,
+    name: Name,
+    request: Request<Name>,
     signal: AbortSignal,
     received?: (metadata: Metadata) => void,
-  ): Promise<Message> {
+  ): Promise<Response<Name>> {
     signal.throwIfAborted();
-    const { path, requestSerialize, responseDeserialize } = method(`SessionService/${name}`);
+    const { path, requestSerialize, responseDeserialize } = method(name);
     let cancel = () => {};
     try {
       return await new Promise((resolve, reject) => {
-        const value: string = request.input_json ?? request.payload_json ?? request.value_json ?? "";
-        const options = { deadline: Date.now() + RETRY_TIMEOUT_MS + Math.floor(value.length / UPLOAD_RATE_MIN) };
-        const answered = (error: ServiceError | null, response?: Message) =>
-          error ? reject(error) : resolve(response as Message);
+        const { input_json, payload_json, value_json, wait_ms = 0 } = request as Fields;
+        const upload = Math.floor((input_json ?? payload_json ?? value_json ?? "").length / UPLOAD_RATE_MIN);
+        const options = { deadline: Date.now() + RETRY_TIMEOUT_MS + wait_ms + upload };
+        const answered = (error: ServiceError | null, response?: Response<Name>) =>
+          error ? reject(error) : resolve(response as Response<Name>);
         const { metadata } = this.#connector;
         const call = connection.makeUnaryRequest(
           ...([path, requestSerialize, responseDeserialize, request, metadata, options, answered] as const),
@@ -201,44 +265,47 @@ export class Nodes {
   }
 }
 
-/** The value of a header in the metadata of a response, or an empty string. */
-function header(metadata: Metadata | undefined, name: string): string {
-  return String(metadata?.get(name)[0] ?? "");
+/** An error of the class that has this code. */
+export function refusal(code: string, message: string): OrchestraError {
+  return new (Object.values(errors).find((known) => known.code === code) ?? OrchestraError)(code, message);
 }
 
-async function pause(ms: number, signal: AbortSignal): Promise<void> {
+export async function pause(ms: number, signal?: AbortSignal): Promise<void> {
   await sleep(ms, undefined, { signal }).catch(() => {});
-  signal.throwIfAborted();
+  signal?.throwIfAborted();
 }
 
 /** When a request is repeated. */
 class Retry {
-  readonly #until = Date.now() + RETRY_TIMEOUT_MS;
+  readonly #until: number;
   readonly #signal: AbortSignal;
   #pause = PAUSE_MIN_MS;
   /** How many more nodes may know a method that one did not. */
   #others: number;
 
-  constructor(signal: AbortSignal, nodes: number) {
+  constructor(signal: AbortSignal, nodes: number, waitMs = 0) {
+    this.#until = Date.now() + RETRY_TIMEOUT_MS + waitMs;
     this.#others = nodes - 1;
     this.#signal = signal;
   }
 
   /** Waits before the next attempt. Throws what a repetition would not change. */
-  async pause(error: unknown): Promise<void> {
+  async pause(error: unknown, mayHaveEffect = false): Promise<void> {
     this.#signal.throwIfAborted();
     const { code, details, message, metadata } = error as Partial<ServiceError>;
     // Not from the cluster.
     if (code === undefined || !(code in status)) throw error;
+    if (header(metadata, "orchestra-grpc-port")) throw refusal("wrong_port", String(details));
     if (code === status.UNIMPLEMENTED && !header(metadata, "orchestra-code")) {
       if (this.#others-- > 0) return;
-      throw new OrchestraError("unimplemented", "the node does not know this request, which needs a later release");
+      throw refusal("unimplemented", "the node does not know this request, which needs a later release");
     }
     const asked = Number(metadata?.get("retry-after")[0] ?? 0) * 1_000;
     const ms = Math.max(this.#pause, asked);
-    if (!RETRYABLE.includes(code) || Date.now() + ms > this.#until) {
+    const isRetryable = mayHaveEffect ? code === status.RESOURCE_EXHAUSTED : RETRYABLE.includes(code);
+    if (!isRetryable || Date.now() + ms > this.#until) {
       const name = String(metadata?.get("orchestra-code")[0] ?? status[code].toLowerCase());
-      throw new OrchestraError(name, details || message || name);
+      throw refusal(name, details || message || name);
     }
     await pause(asked ? ms : ms * (0.5 + Math.random() / 2), this.#signal);
     this.#pause = Math.min(ms * 2, PAUSE_MAX_MS);

@@ -39,7 +39,9 @@ export interface Scope {
 /** The scope of the code that runs now. */
 export const scopes = new AsyncLocalStorage<Scope>();
 
-const pasts = new WeakMap<object, Past>();
+/** The key of a promise's or callback's past. A `WeakMap` would take a third of the time of a part. */
+const PAST = Symbol("past");
+type Resource = { [PAST]?: Past };
 /** Callbacks that continue a stretch, as promises do. */
 const microtasks = new WeakSet<object>();
 /** The runs that have made a call. Without any, the hooks are off, since they slow down all promises. */
@@ -48,15 +50,15 @@ let stretch = 0;
 let depth = 0;
 
 const hook = createHook({
-  init(_id, type, _trigger, resource: object) {
+  init(_id, type, _trigger, resource: Resource) {
     if (type === "TickObject" || type === "Microtask") microtasks.add(resource);
     const order = scopes.getStore()?.order;
-    if (order && traced.has(order)) pasts.set(resource, order.past);
+    if (order && traced.has(order)) resource[PAST] = order.past;
   },
   before() {
     const resource = executionAsyncResource();
     if (depth++ === 0 && !(resource instanceof Promise || microtasks.has(resource))) stretch++;
-    const past = pasts.get(resource);
+    const past = (resource as Resource)[PAST];
     past?.order.learn(past);
   },
   after() {

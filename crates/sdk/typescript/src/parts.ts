@@ -6,28 +6,34 @@
  */
 
 import { setImmediate } from "node:timers";
-import type { Message } from "./connection.js";
-import { cut, encode, type Failure, failure, restore, TaskFailed, withoutStack } from "./failure.js";
-import { ambiguous, Journal, type Kind } from "./journal.js";
+import type { Draft } from "./connection.js";
+import { type Duration, milliseconds, timeLimit } from "./duration.js";
+import { cut, encode, failure, TaskFailed, withoutStack } from "./failure.js";
+import type { Outcome, SavedResult, TaskFailure } from "./generated/messages.js";
+import { ambiguous, increment, Journal, type Kind } from "./journal.js";
 import { parse } from "./json.js";
 import { innerPrefix, NAME_BYTES_MAX } from "./names.js";
 import { Order, type Position, type Scope, scopes } from "./order.js";
 import { breathe, isOverdue } from "./pace.js";
-import { Alarm, type Answer, answerable, never, signaled, thrower } from "./promises.js";
+import { Alarm, answerable, never, signaled, thrower } from "./promises.js";
+import { failureData, isAnyOf, raised } from "./raises.js";
+import { Report } from "./report.js";
+import { batches, replay } from "./results.js";
+import { retrying } from "./retry.js";
 import { isLong, parseInSlices } from "./slices.js";
+import type { PartOptions, Usage } from "./task.js";
+import { type Awaiting, NEEDS_LEVEL, type Wait, Waits } from "./waits.js";
 
 /** A handler that waits is given up once nothing else has happened for this long. */
 const SETTLE_MS = 10;
 /** How long a saved result that no call has asked for holds back what follows it. */
 const PATIENCE_MS = 5_000;
-/** A batch ends with the result that makes it this large, so that a value at its limit still fits into a message. */
-const SAVE_BYTES_MAX = 256 << 10;
 /** After so many refused calls, a handler that catches every error and tries again gets no more answers. */
 const REFUSALS_MAX = 100;
 
 export interface Host {
   /** Saves results behind the first `after`, and returns why that is impossible, if so. */
-  save(after: number, results: Message[]): Promise<Failure | undefined>;
+  save(after: number, results: SavedResult[]): Promise<TaskFailure | undefined>;
   /** Tells people why the task does not go on. */
   report(text: string): void;
   readonly canceled: AbortSignal;
@@ -35,52 +41,67 @@ export interface Host {
   readonly timeout?: number;
   /** How long running parts may delay the outcome, in milliseconds. */
   readonly grace: number;
+  /** Whether the cluster has feature level 4: several waits, children, questions, and details with results. */
+  readonly isLevel4?: boolean;
+  /** Whether sleeps and signals may be pending side by side. */
+  readonly concurrentWaits?: boolean;
 }
 
 /** How a run has ended: with the `result` of a message `Outcome`, or with an error. */
-export type Ending = { outcome: Message } | { error: unknown };
+export type Ending = { outcome: Draft<Outcome> } | { error: unknown };
 
 /** A call that has no saved result. */
-interface Call {
-  readonly scope: Scope;
-  readonly stored: string;
-  readonly answer: Answer;
+interface Call extends Wait {
   /** For a part. */
   readonly begin?: () => void;
-  /** For a wait or a renewal. */
-  readonly outcome?: Message;
+  /**
+   * Whether it may have ended unsaved in an earlier run. Saved results may then follow from it, and not hold it back.
+   */
+  readonly isUnsaved?: boolean;
+}
+
+/** A part whose function has begun. */
+interface Running {
+  readonly call: Call;
+  readonly options: PartOptions;
+  readonly report: Report;
 }
 
 /** A part whose function has ended. */
 interface Finished {
   readonly call: Call;
-  readonly result: Message;
-  readonly error?: TaskFailed;
+  readonly result: SavedResult;
+  /** Throws its error, if it has failed. */
+  readonly fail?: () => never;
+  /** Also for an error that is not to be saved. */
   isSaved?: boolean;
 }
 
 export class Parts {
   readonly #host: Host;
   readonly #journal: Journal;
-  readonly #order = new Order();
-  readonly #root: Scope = { order: this.#order, prefix: "", latest: new Map() };
-  /** For the scope of a part, the scope that has called it. */
-  readonly #parents = new WeakMap<Scope, Scope>();
+  readonly order = new Order();
+  readonly #root: Scope = { order: this.order, prefix: "", latest: new Map() };
+  /** The parts by their scopes. */
+  readonly #owners = new WeakMap<Scope, Running>();
   /** Parts that got a refusal in place of a result. What they make of it must not be saved. */
   readonly #spoiled = new WeakSet<Scope>();
   /** The scopes of parts that have failed. */
   readonly #failed = new WeakSet<Scope>();
   /** The saved results that are too long to be parsed within a turn. */
-  readonly #long: Message[];
+  readonly #long: SavedResult[];
   /** The values of long results, until they are delivered. */
-  readonly #parsed = new Map<Message, unknown>();
+  readonly #parsed = new Map<SavedResult, unknown>();
   #count: number;
   #requested: Call[] = [];
   readonly #running = new Set<Call>();
   readonly #finished: Finished[] = [];
   /** Delivered failures, which count only if the handler goes on after them. */
   #failures: Finished[] = [];
-  #wait?: Call;
+  readonly #waits: Waits;
+  /** The promises of waits, with their calls unless they have a result. */
+  readonly #promised = new WeakMap<Promise<unknown>, Call | undefined>();
+  readonly #groups = new Map<string, number>();
   /** A promise while a large output is written. */
   #ending?: Ending | Promise<Ending>;
   #endedAt = 0;
@@ -93,9 +114,10 @@ export class Parts {
   /** Rings whenever the loop may have something to do. */
   readonly #alarm = new Alarm();
 
-  constructor(saved: readonly Message[], host: Host) {
+  constructor(saved: readonly SavedResult[], host: Host) {
     this.#host = host;
     this.#journal = new Journal(saved);
+    this.#waits = new Waits(host.isLevel4);
     this.#count = saved.length;
     this.#long = saved.filter((result) => isLong(result.output_json));
     this.#patience = this.#fullPatience;
@@ -120,7 +142,7 @@ export class Parts {
     };
     this.#host.canceled.addEventListener("abort", wake);
     try {
-      for (const result of this.#long) this.#parsed.set(result, await parseInSlices(result.output_json));
+      for (const result of this.#long) this.#parsed.set(result, await parseInSlices(result.output_json as string));
       await this.#turn(() => scopes.run(this.#root, run));
       for (;;) {
         this.#alarm.reset();
@@ -132,35 +154,76 @@ export class Parts {
     } catch (error) {
       // The task is canceled, or the cluster has refused to save.
       this.#refusal ??= error as TaskFailed;
-      const unanswered = [...this.#requested, ...this.#finished.map(({ call }) => call), this.#wait];
-      for (const call of unanswered) call?.answer(thrower(error));
+      const unanswered = [...this.#requested, ...this.#finished.map(({ call }) => call), ...this.#waits.pending];
+      for (const call of unanswered) call.answer(thrower(error));
       for (let deliver = this.#journal.take(false); deliver; deliver = this.#journal.take(false)) deliver();
       return { error: this.#refusal };
     } finally {
       this.#isClosed = true;
       this.#host.canceled.removeEventListener("abort", wake);
-      this.#order.close();
+      this.order.close();
     }
   }
 
-  async run(name: string, work: () => unknown): Promise<unknown> {
+  async run(name: string, work: () => unknown, options: PartOptions = {}): Promise<unknown> {
+    const attempts =
+      options.retry && retrying(work, options, this.#host.canceled, () => !this.#ending && !this.#refusal);
     const [gate, begin] = signaled();
-    const { promise, call } = this.#call(name, "run", { begin });
+    const { promise, call } = this.#call(name, "run", { begin, isUnsaved: Boolean(options.unsaved?.length) }, options);
     // This function goes on in the context of its caller, which the loop does not have.
-    if (call) void gate.then(() => this.#work(call, work));
+    if (call) void gate.then(() => this.#work(call, attempts ?? work, options));
     return promise;
   }
 
-  async sleep(ms: number): Promise<void> {
-    const for_ms = milliseconds(ms);
-    await this.#call("sleep", "sleep", for_ms > 0 ? { outcome: { wait: { for_ms } } } : undefined).promise;
+  sleep(duration: Duration): Promise<unknown> {
+    return this.wait("sleep", () => {
+      const for_ms = Math.ceil(milliseconds(duration, "sleep"));
+      return ["sleep", for_ms > 0 ? { for_ms } : undefined];
+    });
   }
 
   /** Waits for a signal, and returns its payload; `undefined` if the time is over first. */
-  async signal(signal: string, ms?: number): Promise<unknown> {
-    // With the shortest time that there is, a signal that has arrived is still received.
-    const for_ms = ms === undefined ? 0 : Math.max(1, milliseconds(ms));
-    return this.#call(signal, "signal", { outcome: { wait: { signal, for_ms } } }).promise;
+  signal(signal: string, timeout?: Duration): Promise<unknown> {
+    return this.wait("signal", () => [signal, { signal, for_ms: timeLimit(timeout) }]);
+  }
+
+  /** Takes a wait. `describe` gives its name and what it waits for; without that, it is over at once. */
+  wait(kind: Exclude<Kind, "run">, describe: () => [string, Awaiting | undefined]): Promise<unknown> {
+    let made: { promise?: Promise<unknown>; call?: Call };
+    try {
+      const isOld = kind === "sleep" || kind === "signal";
+      if (!isOld) this.#needLevel4(kind);
+      const [name, awaited] = describe();
+      // It may be withdrawn before anybody looks at it.
+      if (awaited instanceof Promise) awaited.catch(() => {});
+      const { isLevel4, concurrentWaits } = this.#host;
+      const isShared = isLevel4 && (!isOld || concurrentWaits || this.#scope() !== this.#root);
+      made = this.#call(name, kind, awaited && { awaited, isShared });
+    } catch (error) {
+      made = { promise: Promise.reject(error) };
+    }
+    const promise = made.promise ?? Promise.resolve();
+    this.#promised.set(promise, made.call);
+    return promise;
+  }
+
+  /** The name and the result of the first of several waits that ends. The others are withdrawn. */
+  async waitAny(waits: Record<string, Promise<unknown>>): Promise<{ name: string; value: unknown }> {
+    const entries = Object.entries(waits);
+    if (entries.length === 0 || entries.some(([, promise]) => !this.#promised.has(promise))) {
+      throw new TypeError("waitAny: expected at least one promise of `sleep`, `signal`, `call` or `ask`, and no other");
+    }
+    this.#needLevel4("waitAny");
+    const calls = new Set(entries.flatMap(([, promise]) => this.#promised.get(promise) ?? []));
+    for (const call of calls) call.isShared = true;
+    try {
+      return await Promise.race(entries.map(async ([name, promise]) => ({ name, value: await promise })));
+    } finally {
+      this.#requested = this.#requested.filter((call) => !calls.has(call));
+      for (const call of calls) this.#waits.pending.delete(call);
+      // A later `waitAny` would wait in vain for a loser.
+      for (const [, promise] of entries) this.#promised.delete(promise);
+    }
   }
 
   async renew(input: string | Promise<string>): Promise<unknown> {
@@ -170,16 +233,38 @@ export class Parts {
     if (refused) return refused;
     this.#checkWait(scope, "renew");
     const [promise, answer] = answerable();
-    this.#requested.push({ scope, stored: "renew", answer, outcome: { renew_json } });
+    this.#requested.push({ scope, stored: "renew", answer, renew_json });
     this.#alarm.ring();
     return promise;
+  }
+
+  /** Numbers a group like a call. Returns its label, and a function that acts in the scope of this call. */
+  group(name: string): [string, <T>(act: () => T) => T] {
+    const scope = this.#scope();
+    this.#position(scope, `${name}:`, "run");
+    const number = increment(this.#groups, JSON.stringify([scope.prefix, name]));
+    return [number === 1 ? name : `${name}#${number}`, (act) => scopes.run(scope, act)];
+  }
+
+  reportUsage(usage: Usage): void {
+    const part = this.#owners.get(this.#scope());
+    if (!part) throw new TypeError("reportUsage: call it inside the part that calls the model, so that it counts once");
+    part.report.add(usage);
+  }
+
+  /** Ends the task: a framework would hand this error to its model, and nobody else would see it. */
+  #needLevel4(what: string): void {
+    if (this.#host.isLevel4) return;
+    const error = new TaskFailed(`for \`task.${what}\`, ${NEEDS_LEVEL}`, { code: "not_supported", permanent: true });
+    this.#fatally(this.#scope(), thrower(error));
   }
 
   /** Takes a call. Without a saved result and without an `action`, it is over at once. */
   #call(
     name: string,
     kind: Kind,
-    action?: Pick<Call, "begin" | "outcome">,
+    action?: Pick<Call, "begin" | "isUnsaved" | "awaited" | "isShared">,
+    options?: PartOptions,
   ): { promise?: Promise<unknown>; call?: Call } {
     const scope = this.#scope();
     const refused = this.#refuse(scope);
@@ -190,29 +275,29 @@ export class Parts {
     const { stored, entry } = this.#fatally(scope, () => this.#journal.find(scope.prefix, name, kind));
     const [promise, settle] = answerable();
     const answer = (result: () => unknown) => {
-      this.#order.delivered(position);
+      this.order.delivered(position);
       settle(result);
     };
     this.#alarm.ring();
     if (entry) {
-      this.#journal.claim(entry, kind, () => answer(() => replay(entry.result, kind, () => this.#value(entry.result))));
+      const result = () => replay(entry.result, kind, () => this.#value(entry.result), options);
+      this.#journal.claim(entry, kind, () => answer(result));
       return { promise };
     }
     if (!action) return {};
-    const outcome = action.outcome && { wait: { ...action.outcome.wait, name: stored } };
-    const call = { scope, stored, answer, begin: action.begin, outcome };
+    const call = { scope, stored, answer, ...action };
     this.#requested.push(call);
     return { promise, call };
   }
 
-  #value(result: Message): unknown {
+  #value(result: SavedResult): unknown {
     const value = this.#parsed.get(result);
-    return this.#parsed.delete(result) ? value : parse(result.output_json);
+    return this.#parsed.delete(result) ? value : parse(result.output_json as string);
   }
 
   #scope(): Scope {
     const scope = scopes.getStore();
-    return scope?.order === this.#order ? scope : this.#root;
+    return scope?.order === this.order ? scope : this.#root;
   }
 
   /** The answer to a call that comes too late, if it does. */
@@ -230,19 +315,20 @@ export class Parts {
   }
 
   #checkWait(scope: Scope, what: string): void {
-    if (scope === this.#root) return;
-    const message = `\`task.${what}\` was called inside the part ${JSON.stringify(scope.prefix.slice(0, -2))}; a part cannot wait, so call it between parts`;
+    const part = this.#around(scope).find(({ options }) => what === "renew" || !options.canWait);
+    if (!part) return;
+    const message = `\`task.${what}\` was called inside the part ${JSON.stringify(part.call.stored)}, which cannot wait; call it between parts`;
     throw new TaskFailed(message, { code: "wait_in_part", permanent: true });
   }
 
   /** Notes a call. Ends the task if it could swap its number with the previous call of its name in another run. */
   #position(scope: Scope, name: string, kind: Kind): Position {
     const previous = scope.latest.get(name);
-    if (kind !== "sleep" && previous && !this.#order.follows(previous)) {
+    if (kind !== "sleep" && previous && !this.order.follows(previous)) {
       const reason = "they are made in different branches, whose order depends on a timer or on I/O outside of parts";
       this.#fatally(scope, thrower(ambiguous(name, reason)));
     }
-    const position = this.#order.call();
+    const position = this.order.call();
     if (kind !== "sleep") scope.latest.set(name, position);
     return position;
   }
@@ -260,8 +346,14 @@ export class Parts {
     }
   }
 
-  #spoil(scope?: Scope): void {
-    for (let outer = scope; outer; outer = this.#parents.get(outer)) this.#spoiled.add(outer);
+  #spoil(scope: Scope): void {
+    for (const outer of [scope, ...this.#around(scope).map(({ call }) => call.scope)]) this.#spoiled.add(outer);
+  }
+
+  /** The parts that a scope is within, the nearest first. */
+  #around(scope: Scope): Running[] {
+    const part = this.#owners.get(scope);
+    return part ? [part, ...this.#around(part.call.scope)] : [];
   }
 
   #end(ending: Ending | Promise<Ending>): void {
@@ -270,21 +362,28 @@ export class Parts {
     this.#alarm.ring();
   }
 
-  async #work(call: Call, work: () => unknown): Promise<void> {
+  async #work(call: Call, work: () => unknown, options: PartOptions): Promise<void> {
     const { stored: name } = call;
-    const scope: Scope = { order: this.#order, prefix: innerPrefix(name), latest: new Map() };
-    this.#parents.set(scope, call.scope);
+    const { isLevel4 } = this.#host;
+    const scope: Scope = { order: this.order, prefix: innerPrefix(name), latest: new Map() };
+    const report = new Report(options);
+    this.#owners.set(scope, { call, options, report });
+    const part = () => (isLevel4 ? report.finish() : null);
     let finished: Finished;
     try {
       const output = await scopes.run(scope, work);
       const text = this.#fatally(scope, () => encode(output, `the result of ${JSON.stringify(name)}`));
       const output_json =
         typeof text === "string" ? text : await text.catch((error) => this.#fatally(scope, thrower(error)));
-      finished = { call, result: { name, output_json } };
+      finished = { call, result: { name, output_json, failure_json: "", part: part() } };
       if (isLong(output_json)) this.#parsed.set(finished.result, await parseInSlices(output_json));
     } catch (error) {
       const failed = failure(error, "failed");
-      finished = { call, result: { name, failure: withoutStack(failed) }, error: restore(failed, error) };
+      const failure_json = isLevel4 ? failureData(error, options.raises) : "";
+      const result = { name, failure: withoutStack(failed), failure_json, part: part() };
+      const isSaved = isAnyOf(error, options.unsaved);
+      const fail = thrower(isSaved ? error : raised(failed, failure_json, options.raises, error));
+      finished = { call, result, fail, isSaved };
       this.#failed.add(scope);
     }
     this.#running.delete(call);
@@ -308,12 +407,12 @@ export class Parts {
         // The turns of all tasks would add up, and hold back the heartbeats.
         isPostponed = isOverdue();
         if (isPostponed) return;
-        this.#order.beginTurn();
+        this.order.beginTurn();
         act();
       });
       setImmediate(() => {
         if (isPostponed) return resolve(breathe().then(() => this.#turn(act)));
-        this.#order.endTurn();
+        this.order.endTurn();
         resolve();
       });
     });
@@ -327,7 +426,7 @@ export class Parts {
       await this.#deliver(deliver);
       return true;
     }
-    const isDue = (call: Call) => this.#journal.isReplayed(call.scope.prefix, isPatient);
+    const isDue = (call: Call) => call.isUnsaved || this.#journal.isReplayed(call.scope.prefix, isPatient);
     const due = this.#requested.filter(isDue);
     if (due.length > 0) {
       // The next worker must not take another way than this one.
@@ -337,10 +436,10 @@ export class Parts {
     }
     const next = this.#finished[0];
     if (!next) return false;
-    if (next.error) this.#failures.push(next);
+    if (!next.isSaved && next.fail) this.#failures.push(next);
     else if (!next.isSaved) await this.#saveOutputs();
     this.#finished.shift();
-    await this.#deliver(() => next.call.answer(next.error ? thrower(next.error) : () => this.#value(next.result)));
+    await this.#deliver(() => next.call.answer(next.fail ?? (() => this.#value(next.result))));
     return true;
   }
 
@@ -366,11 +465,8 @@ export class Parts {
       } else if (call.begin) {
         this.#running.add(call);
         call.begin();
-      } else if (this.#wait) {
-        const message = `the handler waits for ${this.#wait.stored} already; it can wait for one thing at a time`;
-        call.answer(thrower(new TaskFailed(message, { code: "concurrent_waits", permanent: true })));
       } else {
-        this.#wait = call;
+        this.#waits.begin(call);
       }
     }
   }
@@ -378,9 +474,14 @@ export class Parts {
   /** Waits until something happens. Returns the end of the run instead, if that is what comes next. */
   async #idle(): Promise<Ending | undefined> {
     const { grace } = this.#host;
-    const running = () => [...this.#running].map(({ stored }) => JSON.stringify(stored)).join(", ");
+    // A part that waits ends with this run, and runs again in the next.
+    const waiting = new Set(
+      [...this.#waits.pending].flatMap(({ scope }) => this.#around(scope).map(({ call }) => call)),
+    );
+    const isBusy = [...waiting].filter((call) => this.#running.has(call)).length < this.#running.size;
+    const running = () => names([...this.#running].filter((call) => !waiting.has(call)));
     if (this.#ending) {
-      if (this.#running.size === 0) return this.#alarm.isRinging ? undefined : this.#ending;
+      if (!isBusy) return this.#alarm.isRinging ? undefined : this.#ending;
       if (await this.#alarm.wait(this.#endedAt + grace - performance.now())) return undefined;
       this.#host.report(`the handler ended ${grace} ms ago; giving up the parts that are still running: ${running()}`);
       return this.#ending;
@@ -389,31 +490,29 @@ export class Parts {
       const began = performance.now();
       const isWoken = await this.#alarm.wait(this.#patience);
       this.#patience = isWoken ? this.#patience - (performance.now() - began) : 0;
-    } else if (!this.#wait) {
+    } else if (this.#waits.pending.size === 0) {
       await this.#alarm.wait(Number.POSITIVE_INFINITY);
-    } else if (this.#running.size > 0) {
+    } else if (isBusy) {
       if (await this.#alarm.wait(grace)) return undefined;
-      this.#host.report(
-        `the wait ${JSON.stringify(this.#wait.stored)} begins when these parts have ended: ${running()}`,
-      );
+      this.#host.report(`the wait ${names([...this.#waits.pending])} begins when these parts have ended: ${running()}`);
       await this.#alarm.wait(Number.POSITIVE_INFINITY);
     } else {
       await this.#save([], true);
-      if (!(await this.#alarm.wait(SETTLE_MS))) return { outcome: this.#wait.outcome as Message };
+      if (!(await this.#alarm.wait(SETTLE_MS))) return { outcome: await this.#waits.outcome() };
     }
     return undefined;
   }
 
   /** Saves the outputs at the head of the queue. */
   async #saveOutputs(): Promise<void> {
-    const end = this.#finished.findIndex(({ error }) => error);
+    const end = this.#finished.findIndex(({ fail }) => fail);
     const outputs = this.#finished.slice(0, end < 0 ? undefined : end);
     await this.#save(outputs.map(({ result }) => result));
     for (const output of outputs) output.isSaved = true;
   }
 
   /** Saves results, after the failures that the handler has gone on from. Throws if the cluster refuses. */
-  async #save(next: Message[], isBeforeWait = false): Promise<void> {
+  async #save(next: SavedResult[], isBeforeWait = false): Promise<void> {
     // A handler that has ended has not gone on, nor has a part that has failed: the next attempt tries these again.
     const goesOn = (scope: Scope) => (scope === this.#root ? !this.#ending : !this.#failed.has(scope));
     const failures = this.#failures.splice(0).filter(({ call }) => goesOn(call.scope));
@@ -430,26 +529,8 @@ export class Parts {
   }
 }
 
-function* batches(results: Message[]): Generator<Message[]> {
-  let batch: Message[] = [];
-  let bytes = 0;
-  for (const result of results) {
-    batch.push(result);
-    bytes += NAME_BYTES_MAX + Buffer.byteLength(result.output_json ?? result.failure.message);
-    if (bytes < SAVE_BYTES_MAX) continue;
-    yield batch;
-    [batch, bytes] = [[], 0];
-  }
-  if (batch.length > 0) yield batch;
-}
-
-/** What a saved result is to a call. */
-function replay(saved: Message, kind: Kind, value: () => unknown): unknown {
-  if (saved.result === "elapsed" && kind !== "run") return undefined;
-  if (saved.result === "output_json" && kind !== "sleep") return value();
-  if (saved.result === "failure" && kind === "run") throw restore(saved.failure);
-  const message = `the saved result of ${JSON.stringify(saved.name)} does not come from \`task.${kind}\`; give the call another name`;
-  throw new TaskFailed(message, { code: "unexpected_result", permanent: true });
+function names(calls: Call[]): string {
+  return calls.map(({ stored }) => JSON.stringify(stored)).join(", ");
 }
 
 function checkName(name: string, kind: Kind): void {
@@ -458,11 +539,4 @@ function checkName(name: string, kind: Kind): void {
   const limit = kind === "signal" ? ` of at most ${NAME_BYTES_MAX} bytes` : "";
   const message = `${JSON.stringify(String(name))}: expected a name that is a string of valid Unicode${limit}`;
   throw new TaskFailed(message, { code: "invalid_name", permanent: true });
-}
-
-function milliseconds(ms: number): number {
-  // Strings, such as those of the environment, count as their numbers.
-  const whole = ms === null ? Number.NaN : Math.ceil(ms);
-  if (whole <= Number.MAX_SAFE_INTEGER) return whole;
-  throw new RangeError(`expected a finite number of milliseconds, got ${ms}`);
 }

@@ -1,6 +1,9 @@
 /** What a client takes and returns. */
 
-import type { Message } from "./connection.js";
+import type { Duration } from "./duration.js";
+import type * as documents from "./generated/documents.js";
+import type { Value } from "./json.js";
+import type { Target } from "./task.js";
 
 export interface StartOptions {
   /**
@@ -13,8 +16,8 @@ export interface StartOptions {
   /** Sessions with the same lock run one at a time, or as many at once as `lockLimit` says. */
   lock?: string;
   lockLimit?: number;
-  /** How long the session holds the lock at least, in milliseconds: no more than `lockLimit` begin within that time. */
-  lockHold?: number;
+  /** How long the session holds the lock at least: no more than `lockLimit` begin within that time. */
+  lockHold?: Duration;
   /** `replace` cancels the previous such session; `replace_queued` only if that has not begun. By default, `wait`. */
   ifLocked?: "wait" | "refuse" | "replace" | "replace_queued";
   /** Who goes first among those that wait for a lock or a worker. */
@@ -23,12 +26,36 @@ export interface StartOptions {
   fairnessKey?: string;
   /** How many tasks the fairness key gets per turn: 1 to 100, by default 1. */
   fairnessWeight?: number;
-  /** How long the session waits before it begins, in milliseconds. */
-  delay?: number;
+  /** How long the session waits before it begins. */
+  delay?: Duration;
+  /** When the session may begin, instead of a `delay`. */
+  startAt?: Date;
   /** By default what the workflow says. */
   durability?: "local" | "geo";
   /** Bounds the session and its descendants together. The workflow's `limits` apply too: the tighter one counts. */
   budget?: Budget;
+}
+
+/** One start of a batch. */
+export interface Start extends StartOptions {
+  target: Target;
+  input?: unknown;
+}
+
+export interface WaitOptions {
+  /** Ends the wait, but not the session. */
+  signal?: AbortSignal;
+  /** Ends the wait with a `TimeoutError`, but not the session. */
+  timeout?: Duration;
+}
+
+/** Which sessions to list. */
+export interface SessionFilter {
+  status?: Session["status"];
+  workflow?: string;
+  /** As `key=value`. */
+  label?: string;
+  parent?: string;
 }
 
 /** Amounts that a session may use. */
@@ -38,8 +65,7 @@ export interface Limits {
   tokens?: number;
   /** In US dollars. */
   costUsd?: number;
-  /** In milliseconds. */
-  duration?: number;
+  duration?: Duration;
 }
 
 /** A limit that is missing or 0 does not apply. */
@@ -48,32 +74,14 @@ export interface Budget extends Limits {
    * At a limit, `stop` fails the session, and `pause` asks for more in the inbox. By default what the workflow says.
    */
   onExceeded?: "stop" | "pause";
-  /**
-   * How long a pause may last before the session fails, in milliseconds. By default what the workflow says, or 7 days.
-   */
-  decideWithin?: number;
+  /** How long a pause may last before the session fails. By default what the workflow says, or 7 days. */
+  decideWithin?: Duration;
 }
 
-/** Why a session gets no new work, as in the HTTP API. */
-export interface Pause {
-  /** Identifies this pause for `Client.resume`. */
-  pause: number;
-  /** Such as `steps`, `iterations`, `tokens`, `cost` or `duration`. With `parent`, it goes on when its parent does. */
-  reason: string;
-  /** A cost is in millionths of a US dollar, and a duration in milliseconds. */
-  limit: number;
-  spent: number;
-  /** RFC 3339. */
-  since: string;
-  until: string | null;
-}
+export type Pause = documents.Pause;
 
 /** A session that waits for a decision about its budget. */
-export interface PausedSession extends Pause {
-  session: string;
-  workflow: string;
-  usage: Message;
-}
+export type PausedSession = NonNullable<Inbox["paused"]>[number];
 
 export interface ReadOptions {
   /** Ends the call. */
@@ -90,13 +98,13 @@ export interface RetryOptions {
   latest?: boolean;
 }
 
-export interface Session {
+export interface Session<Output = unknown> {
   id: string;
   status: "queued" | "running" | "waiting" | "completed" | "failed" | "canceled";
   /** Output of a completed session. A node of release 0.3 gives only `details.output_url` for one above 8 MiB. */
-  output: unknown;
+  output: Output;
   /** Why it failed. */
-  error?: { class: string; code: string; message: string };
+  error?: documents.Failure;
   /** The session that started it, if it is a child. */
   parent?: string;
   /** How many children it has started, if any. */
@@ -104,7 +112,7 @@ export interface Session {
   /** While it is paused. Its status is `waiting` then. */
   paused?: Pause;
   /** The session with its steps, as in the HTTP API. */
-  details: Message;
+  details: documents.Session;
 }
 
 /** An event in the history of a session. */
@@ -116,38 +124,16 @@ export interface Event {
   /** The step that it is about. */
   step?: string;
   /** Its details, which depend on the type. */
-  data: Message;
+  data: Record<string, Value>;
   /** RFC 3339; empty for `reset`. */
   at: string;
 }
 
-/** A step that waits for a person, as in the HTTP API. */
-export interface Approval {
-  session: string;
-  workflow: string;
-  step: string;
-  /** RFC 3339. */
-  since: string;
-  until: string | null;
-  /** Who may decide, and who has approved so far. Absent if anybody may. */
-  by?: { role: string | null; not_starter: boolean; count: number; approved: string[] };
-  /** What is to be approved. With `largeValues: false`, one above 2 MiB has only its `value_url`. */
-  value?: unknown;
-  value_url?: string;
-  digest: string;
-}
+/** A step or a question that waits for a person. */
+export type Approval = Inbox["approvals"][number];
 
 /** A page of approvals and paused sessions, oldest first. */
-export interface Inbox {
-  approvals: Approval[];
-  /** Missing if there are none. */
-  paused?: PausedSession[];
-  next_cursor: string | null;
-  /** Sessions that are left out until another region has their state. */
-  geo_pending?: string[];
-  /** At a router: the regions that take no requests, whose approvals are left out. */
-  missing_regions?: string[];
-}
+export type Inbox = documents.InboxPage;
 
 export interface DecisionOptions {
   /** May be missing if only one step waits. */
@@ -157,29 +143,4 @@ export interface DecisionOptions {
   reason?: string;
 }
 
-/** One attempt of an agent to get an answer, as in the HTTP API. It has only what was new in it. */
-export interface Call {
-  /** The number of the event that records it. */
-  seq: number;
-  /** RFC 3339. */
-  at: string;
-  step: string;
-  attempt: number;
-  /** Without a transcript, `request`, `correction` and `reasoning` are not known. */
-  has_transcript: boolean;
-  /**
-   * Its `prompt`, `system`, `messages`, `files`, `tools` and so on; null if they are as in the step's earlier calls.
-   */
-  request: Message | null;
-  /** What the model was told about its last answer, which could not be used. */
-  correction: string | null;
-  reasoning: string | null;
-  answer: string | null;
-  tool_calls: { tool: string; arguments: string; result: string | null; failed: boolean }[];
-  error: Session["error"] | null;
-  /** The models that were tried, in order. */
-  models: Message[];
-  from_cache: boolean;
-  usage: Message;
-  cost_microusd: number;
-}
+export type Call = documents.ModelCall;

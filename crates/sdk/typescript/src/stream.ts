@@ -1,6 +1,6 @@
 /** The stream of a session: what its agents and workers write, while they write it. */
 
-import type { Message } from "./connection.js";
+import type * as messages from "./generated/messages.js";
 
 /** An agent writes `text` and `reasoning`, and a worker `output`. */
 export type StreamKind = "text" | "reasoning" | "output";
@@ -22,7 +22,7 @@ const TYPES = ["delta", "reset", "committed", "ended"];
 const KINDS = ["text", "reasoning", "output"];
 
 /** The item in a message; none if its type or kind is of a later release. */
-export function toItem(message: Message): StreamItem | undefined {
+export function toItem(message: messages.StreamItem): StreamItem | undefined {
   // Names with `_` say which optional fields are set.
   const fields = Object.entries(message).filter(([name, value]) => !name.startsWith("_") && value !== null);
   const item = Object.fromEntries(fields);

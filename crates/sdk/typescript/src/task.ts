@@ -1,9 +1,63 @@
 /** What a handler gets. */
 
-import type { Saved } from "./json.js";
+import type { Duration } from "./duration.js";
+import type * as messages from "./generated/messages.js";
+import type { Saved, Value } from "./json.js";
+import type { Given } from "./plain.js";
 
 /** What it returns is the step's output, as JSON. */
-export type Handler = (task: Task) => unknown;
+export type Handler<Input = Value> = (task: Task<Input>) => unknown;
+
+/** What a session runs: the workflow of this name, or a single task for the workers of a queue. */
+export type Target = string | { queue: string };
+
+/** What a call of a model has used. Without `costUsd`, the node applies its own price of the model. */
+export type Usage = Given<messages.ModelUsage>;
+
+export type ErrorClass = abstract new (...parameters: never[]) => Error;
+
+/** How a part is tried again in its worker, with random jitter. A permanent `TaskFailed` is never tried again. */
+export interface Retry {
+  /** Counts the first; by default 3. */
+  maxAttempts?: number;
+  /** The first pause; by default a second. */
+  delay?: Duration;
+  /** How much longer each pause is than the one before; by default 2. */
+  factor?: number;
+  /** By default a minute. */
+  maxDelay?: Duration;
+  /** Which errors are worth another attempt; by default all. */
+  on?: (error: unknown) => boolean;
+}
+
+export interface PartOptions {
+  retry?: Retry;
+  /**
+   * Errors of these classes do not become a `TaskFailed`. A saved one comes back as the nearest of them, without a call
+   * of its constructor, and with those of its properties that are JSON.
+   */
+  raises?: readonly ErrorClass[];
+  /** Errors of these classes pass as they are. Nothing is saved, so the part runs again in the next run. */
+  unsaved?: readonly ErrorClass[];
+  /** Lets the part wait. It then runs again from its beginning like a handler, so its effects belong in inner parts. */
+  canWait?: boolean;
+  /** What the dashboard shows the part as. */
+  kind?: "model" | "tool";
+  /** What the dashboard shows as given to the part. It is left out unless it is JSON of at most 64 KiB. */
+  input?: unknown;
+}
+
+/** What a person has decided. `by` names them, if the cluster knows who it was. */
+export type Decision<T = Value> = { reason: string; by?: string | null } & (
+  | { approved: true; decision: "approve" | "edit"; value: T }
+  | { approved: false; decision: "reject"; value: null }
+);
+
+/** Which of several waits has ended first, and its result. */
+export type Arrival<Waits> = { [Name in keyof Waits]: { name: Name; value: Awaited<Waits[Name]> } }[keyof Waits];
+
+/** Calls whose names begin with a label of their own. */
+export type Group = Pick<Task, "run" | "ask">;
 
 /** The `resources` of a step. What it does not declare is missing. */
 export interface Resources {
@@ -13,7 +67,7 @@ export interface Resources {
 }
 
 /** A task to run. */
-export interface Task {
+export interface Task<Input = Value> {
   /** Id of this assignment of the task. */
   readonly id: string;
   /** Id of the session. */
@@ -25,8 +79,7 @@ export interface Task {
   /** Attempt number, starting at 1. */
   readonly attempt: number;
   /** Input from the workflow. Integers beyond `Number.MAX_SAFE_INTEGER` are `bigint`s. */
-  // biome-ignore lint/suspicious/noExplicitAny: its type depends on the workflow
-  readonly input: any;
+  readonly input: Input;
   /** Pass this to the systems that you change. It stays the same however often this attempt is assigned. */
   readonly idempotencyKey: string;
   /** Parent of the task's spans in the trace of the session, as W3C Trace Context. */
@@ -61,27 +114,63 @@ export interface Task {
    *
    * Results arrive in the same order in every run. Calls may share a name, unless their order depends on a timer or on
    * I/O outside of parts. A result may have 64 MiB, and counts towards the size of the session. An error counts as the
-   * result if the handler goes on after it; every error arrives as a `TaskFailed`. A part can run other parts, but
-   * cannot wait with `sleep` or `signal`.
+   * result if the handler goes on after it; it arrives as a `TaskFailed`. A part can run other parts, but cannot wait.
+   * `options` change these rules.
    *
    * A function may be called again if the worker is lost before its result is saved: give what it changes elsewhere a
    * key that stays the same, such as `${task.session}/${task.step}/charge`.
    */
-  run<T>(name: string, work: () => T | Promise<T>): Promise<Saved<T>>;
+  run<T>(name: string, work: () => T | Promise<T>, options?: PartOptions): Promise<Saved<T>>;
+
+  /** Inside a part: reports what its call of a model has used. It is saved with the part, and so counts once. */
+  reportUsage(usage: Usage): void;
+
+  /**
+   * For adapters of frameworks: numbers something that makes many calls, such as one run of an agent. Groups may run
+   * side by side and use the same names. Their calls belong to the part or handler that made the group, whoever makes
+   * them.
+   */
+  group(name: string): Group;
 
   /**
    * Waits without occupying this worker: the handler ends here, without its `finally` blocks, and the task is handed
-   * out again when the time is over, to any worker. Handlers can wait for one thing at a time, and do nothing else
-   * meanwhile. A time of zero or less is over at once.
+   * out again when the time is over, to any worker. A time of zero or less is over at once.
    */
-  sleep(ms: number): Promise<void>;
+  sleep(duration: Duration): Promise<void>;
 
   /**
    * Waits for a signal to the session, and returns its payload. Like `sleep`, this does not occupy the worker. Returns
-   * `undefined` if there is none within `timeout` milliseconds.
+   * `undefined` if there is none within `timeout`.
    */
-  // biome-ignore lint/suspicious/noExplicitAny: its type depends on the sender
-  signal(name: string, timeout?: number): Promise<any>;
+  signal<Payload = Value>(name: string): Promise<Payload>;
+  signal<Payload = Value>(name: string, timeout: Duration | undefined): Promise<Payload | undefined>;
+
+  /**
+   * Starts a child session, waits for it like `sleep`, and returns its output. If it fails or is canceled, this throws
+   * a `TaskFailed` with the code `child_failed`.
+   */
+  call<Output = Value>(target: Target, input?: unknown, options?: { name?: string }): Promise<Output>;
+
+  /**
+   * Puts a question about a value into the inbox, and waits like `sleep` until a person approves, edits or rejects it.
+   * Returns `undefined` if nobody does within `timeout`.
+   */
+  ask<T = null>(prompt: string, value?: T, options?: { name?: string }): Promise<Decision<Saved<T>>>;
+  ask<T>(
+    prompt: string,
+    value: T,
+    options: { name?: string; timeout?: Duration },
+  ): Promise<Decision<Saved<T>> | undefined>;
+
+  /**
+   * Waits for the first of several promises of `sleep`, `signal`, `call` and `ask`. The others are withdrawn: they take
+   * no signal, their children are canceled, and their questions leave the inbox.
+   *
+   * ```ts
+   * const { name, value } = await task.waitAny({ paid: task.signal("paid"), late: task.sleep("2d") });
+   * ```
+   */
+  waitAny<Waits extends Record<string, Promise<unknown>>>(waits: Waits): Promise<Arrival<Waits>>;
 
   /**
    * Ends the handler, and lets the task start over with another input, without its saved results and with a new

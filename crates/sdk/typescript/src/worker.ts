@@ -12,22 +12,19 @@ import { hostname } from "node:os";
 import { setTimeout as sleep } from "node:timers/promises";
 import { type ServiceError, status } from "@grpc/grpc-js";
 import { Cache } from "./cache.js";
-import {
-  address,
-  type ConnectionOptions,
-  Connector,
-  checkUrls,
-  type Message,
-  OrchestraError,
-  reach,
-} from "./connection.js";
-import { cut, encode, explain, type Failure, failure, TaskFailed } from "./failure.js";
-import { parse, type Saved, SMALL_BYTES_MAX } from "./json.js";
+import { address, type ConnectionOptions, Connector, checkUrls, type Draft, header, reach } from "./connection.js";
+import { type Duration, milliseconds } from "./duration.js";
+import { cut, explain, failure, TaskFailed } from "./failure.js";
+import { Refused, WrongPort } from "./generated/errors.js";
+import type * as messages from "./generated/messages.js";
+import { callHandler } from "./handler.js";
+import { parse, SMALL_BYTES_MAX, type Value } from "./json.js";
 import { Link } from "./link.js";
 import { Unsent } from "./output.js";
 import { type Ending, Parts } from "./parts.js";
 import { isLong, parseInSlices } from "./slices.js";
-import type { Handler, Task } from "./task.js";
+import type { Handler } from "./task.js";
+import { type ToolDefinition, type ToolFunction, Tools } from "./tools.js";
 
 /** The cluster keeps no more of a progress report. */
 const PROGRESS_BYTES_MAX = 1024;
@@ -43,16 +40,19 @@ const LOG_INTERVAL_MS = 30_000;
 const GRACE_MS = 20_000;
 const SIGNALS = ["SIGINT", "SIGTERM"] as const;
 const REFUSED = [status.INVALID_ARGUMENT, status.PERMISSION_DENIED, status.UNAUTHENTICATED, status.UNIMPLEMENTED];
-const NEEDS_UPGRADE: Failure = {
+const NEEDS_UPGRADE: messages.TaskFailure = {
   code: "output_too_large",
   message: "a value of more than 256 KiB needs release 0.4, and `orchestra cluster finalize`",
   permanent: true,
 };
 
+type Outcome = Draft<messages.Outcome>;
+type Answer = Partial<messages.Saved | messages.Fetched>;
+
 /** A `save` or a `fetch`, and who waits for the node's `saved` or `fetched`. */
 interface Request {
-  readonly message: Message;
-  readonly answer: (response: Message) => void;
+  readonly message: Pick<messages.FromWorker, "save" | "fetch">;
+  readonly answer: (response: Answer) => void;
 }
 
 export interface WorkerOptions extends ConnectionOptions {
@@ -63,10 +63,15 @@ export interface WorkerOptions extends ConnectionOptions {
   /** Gets a text when a connection is lost or found, and when a handler throws an error; by default `console.error`. */
   log?: (line: string) => void;
   /**
-   * How long parts that are still running when their handler ends get to finish and be saved, in milliseconds; by default
-   * 20,000. Then `task.canceled` is aborted, and the attempt ends without them.
+   * How long parts that are still running when their handler ends get to finish and be saved; by default 20
+   * seconds. Then `task.canceled` is aborted, and the attempt ends without them.
    */
-  grace?: number;
+  grace?: Duration;
+  /**
+   * Lets branches of a handler sleep and wait for signals at the same time. Otherwise the second such wait fails with
+   * `concurrent_waits`, unless it is in `task.waitAny`.
+   */
+  concurrentWaits?: boolean;
 }
 
 /** Runs the tasks of its queues. `urls` are gRPC URLs of nodes. One is enough: the worker learns the others. */
@@ -75,13 +80,15 @@ export class Worker {
   readonly #connector: Connector;
   readonly #capacity: number;
   readonly #grace: number;
+  readonly #concurrentWaits: boolean;
   readonly #name: string;
   readonly #log: (line: string) => void;
   readonly #instance = randomUUID();
   readonly #handlers = new Map<string, Handler>();
+  readonly #tools = new Map<string, Tools>();
   /** By the ids of their tasks, like all that follow. */
   readonly #running = new Map<string, AbortController>();
-  readonly #unrecorded = new Map<string, Message>();
+  readonly #unrecorded = new Map<string, Outcome>();
   /** A task has one request at a time. */
   readonly #unanswered = new Map<string, Request>();
   readonly #outputs = new Map<string, Unsent>();
@@ -100,29 +107,47 @@ export class Worker {
     this.#connector = new Connector(options);
     this.#capacity = options.capacity ?? 8;
     this.#name = options.name ?? `${hostname()}-${process.pid}`;
-    this.#grace = options.grace ?? GRACE_MS;
+    this.#concurrentWaits = options.concurrentWaits ?? false;
+    const { grace = GRACE_MS } = options;
+    this.#grace = typeof grace === "string" ? milliseconds(grace, "grace") : (grace ?? GRACE_MS);
     if (!(this.#grace >= 0)) throw new RangeError(`grace: expected 0 or more milliseconds, got ${this.#grace}`);
     this.#log = options.log ?? console.error;
   }
 
   /** Registers the handler of a queue. */
-  task(queue: string, handler: Handler): this {
+  task<Input = Value>(queue: string, handler: Handler<Input>): this {
+    if (this.#tools.has(queue)) throw new Error(`the queue ${queue} has tools: give the handler another queue`);
     this.#handlers.set(queue, handler);
     return this;
   }
 
-  /** Takes no more tasks. `run` returns once the running ones are finished and recorded. */
-  stop(): void {
-    if (this.#isLeaving) return;
+  /** Offers a function to the agents of workflows, which name it as `tools: [{mcp: {queue: QUEUE, tools: [NAME]}}]`. */
+  tool<Arguments = Value>(queue: string, definition: ToolDefinition<Arguments>, call: ToolFunction<Arguments>): this {
+    const tools = this.#tools.get(queue) ?? new Tools();
+    if (!this.#tools.has(queue) && this.#handlers.has(queue)) {
+      throw new Error(`the queue ${queue} has a handler: give the tools another queue`);
+    }
+    tools.add(definition, call);
+    this.#tools.set(queue, tools);
+    this.#handlers.set(queue, (task) => tools.serve(task));
+    return this;
+  }
+
+  /**
+   * Takes no more tasks. `run` returns once the running ones are finished and recorded. With `abort`, it returns
+   * without them, and they go to other workers.
+   */
+  stop(options?: { abort?: boolean }): void {
+    if (!this.#isLeaving) this.#send({ leaving: {} });
     this.#isLeaving = true;
-    this.#send({ leaving: {} });
+    this.#isFinished ||= options?.abort === true;
     this.#checkFinished();
   }
 
   /**
    * Runs until `stop` is called or, unless told otherwise, the process gets SIGINT or SIGTERM.
    *
-   * Throws an {@link OrchestraError} if the cluster rejects the token, the name or a queue. Unreachable nodes are no
+   * Throws an `OrchestraError` if the cluster rejects the token, the name or a queue. Unreachable nodes are no
    * error: the worker keeps trying.
    */
   async run(options: { handleSignals?: boolean } = {}): Promise<void> {
@@ -151,9 +176,10 @@ export class Worker {
         continue;
       } catch (error) {
         if (this.#isFinished) return;
-        const { code, details, message } = error as Partial<ServiceError>;
+        const { code, details, message, metadata } = error as Partial<ServiceError>;
+        if (header(metadata, "orchestra-grpc-port")) throw new WrongPort(WrongPort.code, `${url}: ${details}`);
         if (code !== undefined && REFUSED.includes(code)) {
-          throw new OrchestraError("refused", `the cluster rejected the worker: ${details}`);
+          throw new Refused(Refused.code, `the cluster rejected the worker: ${details}`);
         }
         this.#logLost(url, details || message || "no response");
       }
@@ -187,13 +213,14 @@ export class Worker {
           capacity: this.#capacity,
           in_hand: [...this.#running.keys(), ...this.#unrecorded.keys()],
           large_values: true,
+          batches: true,
         },
       });
       const { welcome } = await link.receive().finally(() => clearTimeout(late));
       if (!welcome) throw new Error("the node closed the connection");
       this.#greeted(url, link, welcome);
       heartbeat = setInterval(() => this.#send({ heartbeat: {} }), Math.max(welcome.lease_ms, 100) / 4);
-      for (let next = await link.receive(); !next.leave; next = await link.receive()) this.#receive(url, next);
+      await link.listen((message) => this.#receive(url, message));
     } finally {
       this.#link = undefined;
       clearInterval(heartbeat);
@@ -202,11 +229,12 @@ export class Worker {
     }
   }
 
-  #greeted(url: string, link: Link, welcome: Message): void {
+  #greeted(url: string, link: Link, welcome: messages.Welcome): void {
     this.#log(`connected to ${url}`);
     this.#quietUntil.clear();
     this.#learn(url, welcome.endpoints);
     link.takesLargeValues = welcome.large_values;
+    if (welcome.batches) link.useBatches();
     this.#link = link;
     this.#sendOutputs();
     // What was on its way to the last node may not have arrived.
@@ -217,7 +245,7 @@ export class Worker {
   }
 
   /** Without a connection, the next one sends what matters. */
-  #send(message: Message): void {
+  #send(message: Draft<messages.FromWorker>): void {
     this.#link?.send(message);
   }
 
@@ -227,18 +255,24 @@ export class Worker {
     return values.some((value) => Buffer.byteLength(value ?? "") > SMALL_BYTES_MAX);
   }
 
-  #sendOutcome(outcome: Message): void {
+  #sendOutcome(outcome: Outcome): void {
     const isRefused = this.#needsUpgrade([outcome.output_json, outcome.renew_json]);
     this.#send({ outcome: isRefused ? { task: outcome.task, failure: NEEDS_UPGRADE } : outcome });
   }
 
   #sendRequest({ message, answer }: Request): void {
-    const results: Message[] = message.save?.results ?? [];
+    const results = message.save?.results ?? [];
     if (this.#needsUpgrade(results.map((result) => result.output_json))) {
       answer({ refused: NEEDS_UPGRADE });
     } else if (message.fetch && this.#link?.takesLargeValues === false) {
       // It would never be answered. The next attempt comes with all its results.
-      answer({ refused: { code: "journal_unavailable", message: "the worker has moved to an earlier release" } });
+      answer({
+        refused: {
+          code: "journal_unavailable",
+          message: "the worker has moved to an earlier release",
+          permanent: false,
+        },
+      });
     } else {
       this.#send(message);
     }
@@ -262,8 +296,9 @@ export class Worker {
     if (text) this.#send({ output: { task, text } });
   }
 
-  #receive(url: string, received: Message): void {
+  #receive(url: string, received: messages.ToWorker): void {
     const { task, recorded, revoked, saved, fetched, endpoints } = received;
+    const answer = saved ?? fetched;
     if (task) {
       void this.#run(task);
     } else if (recorded) {
@@ -274,9 +309,9 @@ export class Worker {
       this.#running.delete(revoked);
       this.#unanswered.delete(revoked);
       this.#outputs.delete(revoked);
-    } else if (saved || fetched) {
-      const request = this.#unanswered.get((saved ?? fetched).task);
-      if (request?.message[saved ? "save" : "fetch"]) request.answer(saved ?? fetched);
+    } else if (answer) {
+      const request = this.#unanswered.get(answer.task);
+      if (request?.message[saved ? "save" : "fetch"]) request.answer(answer);
     } else if (endpoints) {
       this.#learn(url, endpoints.endpoints);
     }
@@ -292,10 +327,8 @@ export class Worker {
   }
 
   #checkFinished(): void {
-    if (this.#isLeaving && this.#running.size + this.#unrecorded.size === 0) {
-      this.#isFinished = true;
-      this.#link?.cancel();
-    }
+    this.#isFinished ||= this.#isLeaving && this.#running.size + this.#unrecorded.size === 0;
+    if (this.#isFinished) this.#link?.cancel();
   }
 
   #progress(task: string, text: string): void {
@@ -309,25 +342,25 @@ export class Worker {
   }
 
   /** Saves results of a task, and returns why that is impossible, if so. */
-  async #save(save: Message, canceled: AbortSignal): Promise<Failure | undefined> {
+  async #save(save: messages.Save, canceled: AbortSignal): Promise<messages.TaskFailure | undefined> {
     const { refused, journal } = await this.#request(save.task, { save }, canceled);
     if (journal) this.#cache.append(save, journal);
     return refused ?? undefined;
   }
 
   /** Reads a page of a task's saved results. */
-  async #fetch(fetch: Message, canceled: AbortSignal): Promise<Message> {
+  async #fetch(fetch: messages.Fetch, canceled: AbortSignal): Promise<messages.Fetched> {
     const page = await this.#request(fetch.task, { fetch }, canceled);
     if (page.refused) throw new TaskFailed(page.refused.message, page.refused);
-    return page;
+    return page as messages.Fetched;
   }
 
   /** Sends a message, on every connection until it is answered. */
-  async #request(task: string, message: Message, canceled: AbortSignal): Promise<Message> {
+  async #request(task: string, message: Request["message"], canceled: AbortSignal): Promise<Answer> {
     canceled.throwIfAborted();
     let abort = () => {};
     try {
-      return await new Promise((answer, reject) => {
+      return await new Promise<Answer>((answer, reject) => {
         abort = () => reject(canceled.reason);
         canceled.addEventListener("abort", abort);
         this.#unanswered.set(task, { message, answer });
@@ -339,7 +372,7 @@ export class Worker {
     }
   }
 
-  async #run(assigned: Message): Promise<void> {
+  async #run(assigned: messages.Task): Promise<void> {
     const { id, session, step, queue } = assigned;
     const controller = new AbortController();
     const canceled = controller.signal;
@@ -356,9 +389,8 @@ export class Worker {
     let parts: Parts | undefined;
     let ending: Ending;
     try {
-      const fetch = (request: Message) => this.#fetch(request, canceled);
-      const saved = assigned.journal ? await this.#cache.load(assigned, fetch) : assigned.saved;
-      const text: string = assigned.input_json || "null";
+      const saved = await this.#cache.load(assigned, (request) => this.#fetch(request, canceled));
+      const text = assigned.input_json || "null";
       const input: unknown = isLong(text) ? await parseInSlices(text) : parse(text);
       parts = new Parts(saved, {
         save: (after, results) => this.#save({ task: id, after, results }, canceled),
@@ -369,15 +401,21 @@ export class Worker {
         canceled,
         timeout: assigned.timeout_ms || undefined,
         grace: this.#grace,
+        isLevel4: assigned.feature_level >= 4,
+        concurrentWaits: this.#concurrentWaits,
       });
-      const [handler, own] = [this.#handlers.get(queue) as Handler, parts];
-      ending = await parts.execute(() => handler(this.#task(assigned, input, own, canceled)));
+      ending = await callHandler(this.#handlers.get(queue) as Handler, assigned, parts, {
+        input,
+        canceled,
+        progress: (text) => this.#progress(id, text),
+        output: (text) => this.#output(id, String(text)),
+      });
     } catch (error) {
       ending = { error };
     }
     // A revoked task is not reported.
     if (!this.#running.delete(id)) return;
-    const outcome: Message = { task: id, ...("error" in ending ? { failure: failure(ending.error) } : ending.outcome) };
+    const outcome: Outcome = { task: id, ...("error" in ending ? { failure: failure(ending.error) } : ending.outcome) };
     if (outcome.output_json || outcome.renew_json) this.#cache.forget(id);
     this.#unrecorded.set(id, outcome);
     this.#sendOutput(id);
@@ -385,27 +423,6 @@ export class Worker {
     const explanation = "error" in ending && explain(ending.error);
     if (explanation) log(`failed: ${explanation}`);
     if (parts?.hasAbandoned) controller.abort();
-  }
-
-  #task(assigned: Message, input: unknown, parts: Parts, canceled: AbortSignal): Task {
-    const { id, session, step, queue, attempt, traceparent } = assigned;
-    const { memory_bytes, millicpus } = assigned.resources ?? {};
-    return {
-      ...{ id, session, step, queue, attempt, traceparent, canceled },
-      input,
-      idempotencyKey: assigned.idempotency_key,
-      timeout: assigned.timeout_ms || undefined,
-      resources: {
-        ...(memory_bytes ? { memoryBytes: memory_bytes } : {}),
-        ...(millicpus ? { cpus: millicpus / 1000 } : {}),
-      },
-      progress: (text) => this.#progress(id, text),
-      output: (text) => this.#output(id, String(text)),
-      run: <T>(name: string, work: () => T | Promise<T>) => heard(parts.run(name, work) as Promise<Saved<T>>),
-      sleep: (ms) => heard(parts.sleep(ms)),
-      signal: (name, timeout) => heard(parts.signal(name, timeout)),
-      renew: (input) => heard(parts.renew(encode(input, "the new input")) as Promise<never>),
-    };
   }
 }
 
@@ -428,10 +445,4 @@ function stopAll(): void {
     ignoreSignals(worker);
     worker.stop();
   }
-}
-
-/** For a promise that the handler may never wait for: its failure alone must not end the process. */
-function heard<T>(promise: Promise<T>): Promise<T> {
-  promise.catch(() => {});
-  return promise;
 }

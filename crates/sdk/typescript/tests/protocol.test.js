@@ -13,12 +13,12 @@ import { parseInSlices } from "../dist/slices.js";
 import { limited } from "./support.js";
 
 const MIB = 1 << 20;
-const WORK = method("WorkerService/Work");
+const WORK = method("Work");
 
 /** Serves methods of a service, and returns the URL. */
-async function scripted(t, handlers, service = "SessionService") {
+async function scripted(t, handlers) {
   const server = new Server();
-  const methods = Object.keys(handlers).map((name) => [name, method(`${service}/${name}`)]);
+  const methods = Object.keys(handlers).map((name) => [name, method(name)]);
   server.addService(Object.fromEntries(methods), handlers);
   t.after(() => server.forceShutdown());
   const port = await promisify(server.bindAsync).call(server, "127.0.0.1:0", ServerCredentials.createInsecure());
@@ -51,7 +51,7 @@ async function workerOf(t, handler, welcome = { large_values: true }) {
     if (isOver) refuse(call);
     else calls.emit("call", call, on(call, "data", limited()));
   };
-  const worker = new Worker(await scripted(t, { Work }, "WorkerService"), { log() {} }).task("q", handler);
+  const worker = new Worker(await scripted(t, { Work }), { log() {} }).task("q", handler);
   running = assert.rejects(worker.run({ handleSignals: false }), { code: "refused" });
   return async () => {
     const [call, messages] = (await arrivals.next()).value;

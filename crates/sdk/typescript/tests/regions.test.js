@@ -48,7 +48,7 @@ async function scripted(t, { starts = [], streams = [], before = [] }) {
     },
   };
   const server = new Server();
-  const methods = Object.keys(handlers).map((name) => [name, method(`SessionService/${name}`)]);
+  const methods = Object.keys(handlers).map((name) => [name, method(name)]);
   server.addService(Object.fromEntries(methods), handlers);
   const port = await promisify(server.bindAsync).call(server, "127.0.0.1:0", ServerCredentials.createInsecure());
   const client = new Client([...before, `http://127.0.0.1:${port}`]);

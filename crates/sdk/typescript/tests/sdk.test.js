@@ -5,7 +5,7 @@ import { readFileSync } from "node:fs";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { Client, TaskFailed } from "orchestra-sdk";
-import { cluster, deferred, LIMIT_MS, limited, serve } from "./support.js";
+import { cluster, deferred, LIMIT_MS, limited, serve, until } from "./support.js";
 
 test("sessions are started, followed and steered", async (t) => {
   const { urls, client } = await cluster(t, 1);
@@ -203,7 +203,11 @@ test("conformance suite", async (t) => {
     const number = calls.push(op.run);
     const isBroken = calls.filter((call) => call === op.run).length <= (op.fails ?? 0);
     if (op.takes) await sleep(op.takes);
-    if (isBroken) throw new TaskFailed("as the case wants it", { code: "broken" });
+    if (op.usage) {
+      const { provider, model, input_tokens: inputTokens, output_tokens: outputTokens, cost_microusd } = op.usage;
+      task.reportUsage({ provider, model, inputTokens, outputTokens, costUsd: cost_microusd / 1e6 });
+    }
+    if (isBroken) throw new TaskFailed("as the case wants it", { code: "broken", data: op.data });
     return op.inside ? interpret(task, op.inside) : (op.returns ?? number);
   };
   const branches = async (task, programs) => {
@@ -212,24 +216,48 @@ test("conformance suite", async (t) => {
     const results = await Promise.all(programs.map(branch));
     return [...results, String(await task.run("order", () => order)) === String(order)];
   };
+  const wait = (task, op) => {
+    if (op.call) return task.call({ queue: "payments" }, op.call);
+    if (op.ask) return task.ask(op.ask, op.value, { timeout: op.timeout });
+    return op.signal ? task.signal(op.signal, op.timeout) : task.sleep(op.sleep);
+  };
+  const shown = (op, result) => (op.ask && result ? [result.decision, result.value, result.reason] : (result ?? null));
+  const any = async (task, ops) => {
+    const { name, value } = await task.waitAny({ ...ops.map((op) => wait(task, op)) });
+    return [Number(name), shown(ops[name], value)];
+  };
   const interpret = async (task, program) => {
     const results = [];
     for (const op of program.filter((op) => (op.attempt ?? task.attempt) === task.attempt)) {
-      const caught = (error) => (op.catch ? error.code : Promise.reject(error));
+      const caught = (error) => (op.catch ? error[op.data ? "data" : "code"] : Promise.reject(error));
       if (op.run) results.push(await task.run(op.run, () => part(task, op)).catch(caught));
       else if (op.branches) results.push(await branches(task, op.branches));
-      else if (op.signal) results.push((await task.signal(op.signal, op.timeout)) ?? null);
+      else if (op.any) results.push(await any(task, op.any));
+      else if (op.signal || op.call || op.ask) results.push(shown(op, await wait(task, op).catch(caught)));
       else if (op.renew) await task.renew(op.renew);
       else await task.sleep(op.sleep);
     }
     return results;
   };
-  const { stop } = serve(urls, (task) => interpret(task, task.input));
+  const { stop } = serve(urls, (task) => interpret(task, task.input), { concurrentWaits: true });
   try {
     for (const expected of suite.cases) {
       const session = await client.start("case", expected.program);
       for (const payload of expected.signals) await client.signal(session, "go", payload);
-      const { output } = await client.wait(session, limited());
+      for (const { prompt, decision, value, reason } of expected.decisions ?? []) {
+        const isAsked = (open) => open.session === session && open.prompt === prompt;
+        const { step } = await until(async () => (await client.inbox()).approvals.find(isAsked));
+        await (decision === "reject"
+          ? client.reject(session, { step, reason })
+          : client.approve(session, { step, value }));
+      }
+      const { output, details } = await client.wait(session, limited());
+      if (expected.usage) {
+        const { tokens_in: input_tokens, tokens_out: output_tokens, cost_microusd } = details.usage;
+        assert.deepEqual({ input_tokens, output_tokens, cost_microusd }, expected.usage, expected.name);
+      }
+      const children = await Promise.all((await client.children(session)).map((id) => client.wait(id, limited())));
+      assert.deepEqual(children.map(({ status }) => status).sort(), expected.children ?? [], expected.name);
       if (expected.sorted) calls.sort();
       assert.deepEqual([output, calls.splice(0)], [expected.output, expected.calls], expected.name);
     }

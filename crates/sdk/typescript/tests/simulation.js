@@ -4,7 +4,7 @@ import { failure } from "../dist/failure.js";
 import { Parts } from "../dist/parts.js";
 
 /** A result as it comes with a task. */
-export const output = (name, value) => ({ name, result: "output_json", output_json: JSON.stringify(value) });
+export const output = (name, value) => ({ name, output_json: JSON.stringify(value) });
 
 /**
  * Returns the `output` or `failure` of the task, and its `journal`. `isLost` is asked at every chance to lose the worker.
@@ -21,12 +21,12 @@ export async function simulate(handler, { journal = [], attempts = 1, isLost = (
         worker.signal.throwIfAborted();
         if (isCommitted) return;
         if (after !== journal.length) return { code: "miscounted", message: `${after} of ${journal.length}` };
-        journal.push(...results.map((saved) => ({ ...saved, result: saved.failure ? "failure" : "output_json" })));
+        journal.push(...results);
       }
     };
     const parts = new Parts([...journal], { save, report() {}, canceled: worker.signal, grace: 60_000, ...settings });
     const task = { attempt, chance, saved: [...journal] };
-    for (const method of ["run", "sleep", "signal"]) task[method] = parts[method].bind(parts);
+    for (const method of ["run", "sleep", "signal", "wait"]) task[method] = parts[method].bind(parts);
     const ending = await parts.execute(() => handler(task));
     chance();
     if (worker.signal.aborted) continue;
@@ -35,7 +35,7 @@ export async function simulate(handler, { journal = [], attempts = 1, isLost = (
       if (failed.permanent || attempt++ === attempts) return { failure: failed, journal };
     } else if (ending.outcome.wait) {
       const { name, signal } = ending.outcome.wait;
-      journal.push(signal ? output(name, signal) : { name, result: "elapsed", elapsed: true });
+      journal.push(signal ? output(name, signal) : { name, elapsed: true });
     } else {
       return { output: JSON.parse(ending.outcome.output_json), journal };
     }

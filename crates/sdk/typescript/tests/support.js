@@ -7,8 +7,10 @@ import { mkdtempSync, openSync, readFileSync, rmSync } from "node:fs";
 import { createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { after } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { Client, Worker } from "orchestra-sdk";
+import { TestNode } from "orchestra-sdk/testing";
 
 // Far longer than anything here takes.
 export const LIMIT_MS = 60_000;
@@ -84,6 +86,36 @@ export function serve(urls, handler, options = {}) {
 }
 
 export const limited = () => ({ signal: AbortSignal.timeout(LIMIT_MS) });
+
+/** A node for all tests of a file. */
+export async function testNode(options) {
+  const node = await TestNode.start({ binary: process.env.BINARY, ...options });
+  after(() => node.stop());
+  return node;
+}
+
+/** Waits until a function returns something, and returns that. */
+export async function until(look) {
+  for (const end = Date.now() + LIMIT_MS; Date.now() < end; await sleep(20)) {
+    const found = await look();
+    if (found) return found;
+  }
+  assert.fail(`never true: ${look}`);
+}
+
+/** Waits until the inbox has so many questions of a session. */
+export function questionsOf(client, { id }, count) {
+  return until(async () => {
+    const open = (await client.inbox()).approvals.filter(({ session }) => session === id);
+    return open.length === count && open;
+  });
+}
+
+/** The parts that a session has saved so far. */
+export async function partsOf({ client }, { id }) {
+  const { events } = await client.request("GET", `/v1/sessions/${id}/events?limit=500`);
+  return events.filter(({ type }) => type === "result_saved").map(({ data }) => data);
+}
 
 export function deferred() {
   const made = {};

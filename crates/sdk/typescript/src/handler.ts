@@ -1,0 +1,100 @@
+/** Makes the `Task` that a handler gets, and finds it from any code that the handler runs. */
+
+import { type Duration, timeLimit } from "./duration.js";
+import { cut, encode } from "./failure.js";
+import type * as messages from "./generated/messages.js";
+import type { Value } from "./json.js";
+import { type Order, scopes } from "./order.js";
+import type { Ending, Parts } from "./parts.js";
+import type { Handler, Task } from "./task.js";
+
+const PROMPT_BYTES_MAX = 4 << 10;
+
+const tasks = new WeakMap<Order, Task>();
+
+/** The task whose handler is running this code, also inside parts and callbacks. */
+export function currentTask(): Task | undefined {
+  const scope = scopes.getStore();
+  return scope && tasks.get(scope.order);
+}
+
+/** What the worker adds to a task. */
+type Supplied = Pick<Task, "input" | "canceled" | "progress" | "output">;
+
+export function callHandler(
+  handler: Handler,
+  assigned: messages.Task,
+  parts: Parts,
+  supplied: Supplied,
+): Promise<Ending> {
+  const { id, session, step, queue, attempt, traceparent } = assigned;
+  const { memory_bytes, millicpus } = assigned.resources ?? {};
+  const task: Task = {
+    id,
+    session,
+    step,
+    queue,
+    attempt,
+    traceparent,
+    input: supplied.input,
+    canceled: supplied.canceled,
+    progress: supplied.progress,
+    output: supplied.output,
+    idempotencyKey: assigned.idempotency_key,
+    timeout: assigned.timeout_ms || undefined,
+    resources: {
+      ...(memory_bytes ? { memoryBytes: memory_bytes } : {}),
+      ...(millicpus ? { cpus: millicpus / 1000 } : {}),
+    },
+    run: (name, work, options) => heard(parts.run(name, work, options)),
+    reportUsage: (usage) => parts.reportUsage(usage),
+    sleep: (duration) => heard(parts.sleep(duration)),
+    signal: (name: string, timeout?: Duration) => heard(parts.signal(name, timeout)),
+    call: (target, input, options = {}) =>
+      heard(
+        parts.wait("call", () => {
+          const child = typeof target === "string" ? { workflow: target } : { queue: target.queue };
+          const awaited = withJson(input, "the input", (input_json) => ({ child: { ...child, input_json } }));
+          return [options.name ?? (typeof target === "string" ? target : target.queue), awaited];
+        }),
+      ),
+    ask: (prompt: string, value?: unknown, options: { name?: string; timeout?: Duration } = {}) =>
+      heard(
+        parts.wait("ask", () => {
+          const [for_ms, text] = [timeLimit(options.timeout), cut(prompt, Number.POSITIVE_INFINITY)];
+          if (Buffer.byteLength(text) > PROMPT_BYTES_MAX) {
+            throw new RangeError(`the prompt exceeds ${PROMPT_BYTES_MAX} bytes: put long texts into the value`);
+          }
+          const awaited = withJson(value, "the value", (value_json) => ({
+            for_ms,
+            question: { prompt: text, value_json },
+          }));
+          return [options.name ?? "ask", awaited];
+        }),
+      ),
+    waitAny: (waits) => heard(parts.waitAny(waits)),
+    group: (name) => {
+      const [label, within] = parts.group(name);
+      return {
+        run: (name, work, options) => within(() => task.run(`${label}:${name}`, work, options)),
+        ask: (prompt: string, value?: unknown, options: { name?: string } = {}): Promise<Value> =>
+          within(() => task.ask(prompt, value, { ...options, name: `${label}:${options.name ?? "ask"}` })),
+      };
+    },
+    renew: (input) => heard(parts.renew(encode(input, "the new input"))) as Promise<never>,
+  };
+  tasks.set(parts.order, task);
+  return parts.execute(() => handler(task));
+}
+
+/** Makes something of the JSON text of a value: at once, unless that is large. */
+function withJson<T>(value: unknown, what: string, make: (text: string) => T): T | Promise<T> {
+  const text = encode(value, what);
+  return typeof text === "string" ? make(text) : text.then(make);
+}
+
+/** For a promise that the handler may never wait for: its failure alone must not end the process. */
+function heard(promise: Promise<unknown>): Promise<Value> {
+  promise.catch(() => {});
+  return promise;
+}

@@ -1,0 +1,53 @@
+/**
+ * The sending side of a stream. Messages of one turn of the event loop travel as one, since gRPC's library takes a
+ * system call and a turn for each.
+ */
+
+import type { Writable } from "node:stream";
+
+/** With what surrounds each message, a batch stays below 1 MiB. */
+const BATCH_BYTES_MAX = 512 << 10;
+
+/** Makes one encoded message of several. */
+export type Batcher = (messages: Buffer[]) => Buffer;
+
+export class Outbox {
+  readonly #stream: Writable;
+  #queue: Buffer[] = [];
+  #bytes = 0;
+  /** Set once the node has said that it takes batches. */
+  batcher?: Batcher;
+
+  constructor(stream: Writable) {
+    this.#stream = stream;
+  }
+
+  /** A message that `isAlone` must not be in a batch. */
+  send(message: Buffer, isAlone = false): void {
+    if (this.#bytes + message.length > BATCH_BYTES_MAX || isAlone) this.#flush();
+    if (!this.batcher || isAlone || message.length > BATCH_BYTES_MAX) {
+      this.#stream.write(message);
+      return;
+    }
+    this.#bytes += message.length + 4;
+    if (this.#queue.push(message) === 1) setImmediate(() => this.#flush());
+  }
+
+  #flush(): void {
+    if (!this.batcher || this.#queue.length === 0) return;
+    if (this.#stream.writable) this.#stream.write(this.batcher(this.#queue));
+    [this.#queue, this.#bytes] = [[], 0];
+  }
+}
+
+/** Encodes messages as the values of a field with a number below 16, without decoding them again. */
+export function asField(number: number, messages: Buffer[]): Buffer {
+  return Buffer.concat(
+    messages.flatMap((message) => {
+      const head = [(number << 3) | 2];
+      let rest = message.length;
+      for (; rest > 0x7f; rest >>>= 7) head.push((rest & 0x7f) | 0x80);
+      return [Uint8Array.of(...head, rest), message];
+    }),
+  );
+}

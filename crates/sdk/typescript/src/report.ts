@@ -1,0 +1,44 @@
+/** What the cluster is told about a part, for budgets, service levels and the dashboard. */
+
+import { cut } from "./failure.js";
+import type { ModelUsage, Part } from "./generated/messages.js";
+import { stringifyWithin } from "./json.js";
+import { toMessage } from "./plain.js";
+import type { PartOptions, Usage } from "./task.js";
+
+const INPUT_BYTES_MAX = 64 << 10;
+const NAME_BYTES_MAX = 128;
+
+export class Report {
+  readonly #began = performance.now();
+  readonly #kind?: string;
+  readonly #input?: string;
+  #usage?: Record<string, string | number>;
+
+  /** Made before the part runs, which may change its input. */
+  constructor({ kind, input }: PartOptions) {
+    this.#kind = kind;
+    this.#input = input === undefined ? undefined : stringifyWithin(input, INPUT_BYTES_MAX);
+  }
+
+  /** The amounts of several reports add up, and the last names the model. */
+  add(usage: Usage): void {
+    const added = Object.entries(toMessage<ModelUsage>("ModelUsage", usage));
+    this.#usage ??= {};
+    for (const [name, value] of added) {
+      this.#usage[name] =
+        typeof value === "string" ? cut(value, NAME_BYTES_MAX) : Number(this.#usage[name] ?? 0) + value;
+    }
+  }
+
+  /** Nothing for a plain part. */
+  finish(): Part | null {
+    if (!this.#kind && !this.#input && !this.#usage) return null;
+    return {
+      kind: this.#kind ?? (this.#usage ? "model" : ""),
+      input_json: this.#input ?? "",
+      duration_ms: Math.round(performance.now() - this.#began),
+      usage: this.#usage as ModelUsage | undefined,
+    };
+  }
+}

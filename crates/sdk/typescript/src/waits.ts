@@ -1,0 +1,52 @@
+/** What a run of a handler is waiting for, and the outcome that gives its task back. */
+
+import type { Draft } from "./connection.js";
+import { TaskFailed } from "./failure.js";
+import type { Awaited, Outcome } from "./generated/messages.js";
+import type { Scope } from "./order.js";
+import { type Answer, thrower } from "./promises.js";
+
+export const NEEDS_LEVEL = "the cluster needs release 0.4 and `orchestra cluster finalize`";
+
+/** A promise while a large value is written. */
+export type Awaiting = Draft<Awaited> | Promise<Draft<Awaited>>;
+
+/** A wait or a renewal. */
+export interface Wait {
+  readonly scope: Scope;
+  readonly stored: string;
+  readonly answer: Answer;
+  readonly awaited?: Awaiting;
+  readonly renew_json?: string;
+  /** Whether it may be pending beside other waits. */
+  isShared?: boolean;
+}
+
+export class Waits {
+  readonly pending = new Set<Wait>();
+  readonly #isLevel4: boolean;
+
+  constructor(isLevel4 = false) {
+    this.#isLevel4 = isLevel4;
+  }
+
+  begin(wait: Wait): void {
+    // The loser of a `Promise.race` would go on waiting, and take a signal that is meant for a later call.
+    const rival = wait.isShared ? undefined : [...this.pending].find(({ isShared }) => !isShared);
+    if (rival) {
+      const remedy = this.#isLevel4 ? "use `task.waitAny`, or the worker's `concurrentWaits`" : NEEDS_LEVEL;
+      const message = `the handler waits for ${rival.stored} already; to wait for several things, ${remedy}`;
+      wait.answer(thrower(new TaskFailed(message, { code: "concurrent_waits", permanent: true })));
+    } else {
+      this.pending.add(wait);
+    }
+  }
+
+  async outcome(): Promise<Draft<Outcome>> {
+    const renewal = [...this.pending].find(({ awaited }) => !awaited);
+    if (renewal) return { renew_json: renewal.renew_json };
+    const named = async ({ awaited, stored }: Wait) => ({ ...(await awaited), name: stored });
+    const waits = await Promise.all([...this.pending].map(named));
+    return this.#isLevel4 ? { waits: { waits } } : { wait: waits[0] };
+  }
+}
