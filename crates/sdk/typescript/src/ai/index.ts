@@ -1,0 +1,93 @@
+/** Makes agents of the Vercel AI SDK durable. `docs/guides/vercel-ai.md` describes it. */
+
+import { type LanguageModel, ToolLoopAgent, type ToolLoopAgentSettings, type ToolSet } from "ai";
+import type { Duration } from "../duration.js";
+import { TaskFailed } from "../failure.js";
+import { currentTask } from "../handler.js";
+import type { Value } from "../json.js";
+import { durableModel } from "./model.js";
+import { Run } from "./run.js";
+import { durableTools } from "./tools.js";
+
+export { ToolCallDenied } from "./tools.js";
+
+export interface DurableOptions {
+  /** Begins the names of its parts; by default the agent's `id`, or `agent`. */
+  name?: string;
+  /** How long a call of a tool waits for approval before it is denied; by default without limit. */
+  approvalTimeout?: Duration;
+}
+
+type Settings = ToolLoopAgentSettings<Value, ToolSet, Value, Value>;
+
+/** The functions `prepareStep` and `prepareCall` that are made here. A second wrapper would count usage twice. */
+const wrappers = new WeakSet<object>();
+
+/**
+ * Returns a copy of a `ToolLoopAgent`, or of the options of one call of `generateText` or `streamText`, whose calls of
+ * models and tools are saved as parts of the current task. Outside of a handler, it behaves like the original.
+ */
+export function durable<T extends { settings: { model: LanguageModel } } | { model: LanguageModel }>(
+  given: T,
+  options: DurableOptions = {},
+): T {
+  if (given instanceof ToolLoopAgent) return durableAgent(given, options);
+  if (!given || !("model" in given)) {
+    throw new TypeError("durable: expected a `ToolLoopAgent`, or the options of `generateText` or `streamText`");
+  }
+  return durableCall(given as Settings, options) as T;
+}
+
+function durableAgent<T extends object>(agent: T, options: DurableOptions): T {
+  const settings = Reflect.get(agent, "settings") as Settings;
+  if (settings.prepareCall && wrappers.has(settings.prepareCall)) return agent;
+  const prepareCall = async (call: Value) => {
+    // Runs of an agent take their numbers in the order in which they are started, however long they prepare.
+    const run = begin(options.name ?? settings.id);
+    const prepared = (await settings.prepareCall?.(call)) ?? call;
+    return run ? recorded(prepared, run, options) : prepared;
+  };
+  wrappers.add(prepareCall);
+  // Unlike a new agent, this keeps what a subclass has added.
+  return Object.create(agent, { settings: { value: { ...settings, prepareCall } } });
+}
+
+function durableCall(settings: Settings, options: DurableOptions): Settings {
+  if (settings.prepareStep && wrappers.has(settings.prepareStep)) return settings;
+  const run = begin(options.name);
+  if (run) return recorded(settings, run, options);
+  const prepareStep: Settings["prepareStep"] = (step) => {
+    if (!currentTask()) return settings.prepareStep?.(step);
+    const message = "these options were made durable outside of the handler: call `durable` in it, for each call";
+    throw new TaskFailed(message, { code: "not_durable", permanent: true });
+  };
+  return { ...settings, prepareStep };
+}
+
+function begin(name = "agent"): Run | undefined {
+  const task = currentTask();
+  return task && new Run(task, name);
+}
+
+function recorded(settings: Settings, run: Run, options: DurableOptions): Settings {
+  const { tools, toolApproval, maxRetries } = settings;
+  // A step may choose another model.
+  const prepareStep: Settings["prepareStep"] = async (step) => {
+    const prepared = await settings.prepareStep?.(step);
+    return { ...prepared, model: durableModel(prepared?.model ?? step.model, run, maxRetries, step.stepNumber === 0) };
+  };
+  wrappers.add(prepareStep);
+  // A repair usually asks a model.
+  const repair = settings.repairToolCall ?? settings.experimental_repairToolCall;
+  const repairToolCall: Settings["repairToolCall"] =
+    repair &&
+    ((broken) => run.part(`${broken.toolCall.toolName}:${broken.toolCall.toolCallId}:repair`, () => repair(broken)));
+  return {
+    ...settings,
+    ...(tools && durableTools(tools, toolApproval, run, options.approvalTimeout)),
+    prepareStep,
+    repairToolCall,
+    // They happen inside the part, so that no replay repeats their pauses.
+    maxRetries: 0,
+  };
+}

@@ -1,0 +1,203 @@
+/** Makes each call of a model a part, with all its retries. */
+
+import { randomUUID } from "node:crypto";
+import { type LanguageModel, wrapLanguageModel } from "ai";
+import { prepareRetries, resolveLanguageModel } from "ai/internal";
+import type { Run } from "./run.js";
+import { pack, unpack } from "./values.js";
+
+type Model = ReturnType<typeof wrapLanguageModel>;
+type CallOptions = Parameters<Model["doGenerate"]>[0];
+type Generated = Awaited<ReturnType<Model["doGenerate"]>>;
+type Streamed = Awaited<ReturnType<Model["doStream"]>>;
+type Chunk = Streamed["stream"] extends ReadableStream<infer Item> ? Item : never;
+
+/** Of each message, the dashboard gets this many characters. */
+const SHOWN_LENGTH_MAX = 8 << 10;
+/** Chunks that are no output yet, so that the call can still be repeated. */
+const PREAMBLE = ["stream-start", "response-metadata", "ping", "raw"];
+
+export function durableModel(given: LanguageModel, run: Run, maxRetries: number | undefined, isFirst: boolean): Model {
+  const model = resolveLanguageModel(given);
+  const record = <T>(
+    parameters: CallOptions,
+    call: (abortSignal: AbortSignal, retry: Retry) => Promise<Answer<T>>,
+  ): Promise<T> => {
+    const work = async () => {
+      const abortSignal = run.signal(parameters.abortSignal);
+      const additionalRetryableError = (error: unknown) => Object(error).isRetryable === true;
+      const { retry } = prepareRetries({ maxRetries, abortSignal, additionalRetryableError });
+      const { content, usage, response } = await call(abortSignal, retry);
+      const text = content
+        .map((item) => (item.type === "text" ? item.text : item.type === "text-delta" ? item.delta : ""))
+        .join("");
+      const tool_calls = content.flatMap((item) =>
+        item.type === "tool-call" ? { id: item.toolCallId, name: item.toolName, arguments: item.input } : [],
+      );
+      if (text) run.task.output("\n");
+      run.task.reportUsage({
+        provider: model.provider.split(".")[0],
+        model: model.modelId,
+        inputTokens: usage?.inputTokens.total,
+        cachedTokens: usage?.inputTokens.cacheRead,
+        cacheWrittenTokens: usage?.inputTokens.cacheWrite,
+        outputTokens: usage?.outputTokens.total,
+        reasoningTokens: usage?.outputTokens.reasoning,
+      });
+      return pack({ text, tool_calls, response });
+    };
+    const input = newMessages(parameters.prompt, isFirst);
+    return run.part("model", work, { kind: "model", input }).then((saved) => unpack(saved.response));
+  };
+
+  const generate = (parameters: CallOptions) =>
+    record<Generated>(parameters, async (abortSignal, retry) => {
+      // The request has the whole conversation, so saving it would take quadratic space.
+      const { request: _, response, ...result } = await retry(() => model.doGenerate({ ...parameters, abortSignal }));
+      for (const item of result.content) if (item.type === "text") run.task.output(item.text);
+      const { id = randomUUID(), timestamp = new Date(), modelId } = response ?? {};
+      return { ...result, response: { ...result, response: { id, timestamp, modelId } } };
+    });
+
+  const stream = (parameters: CallOptions) =>
+    new Promise<Streamed>((resolve, reject) => {
+      const relay = new Relay((stream) => resolve({ stream }));
+      record<Chunk[]>(parameters, async (abortSignal, retry) => {
+        const failure = await retry(async () => {
+          const { stream } = await model.doStream({ ...parameters, abortSignal });
+          return relay.read(stream, (text) => run.task.output(text));
+        });
+        if (failure) throw failure.error;
+        const usage = relay.chunks.find((chunk) => chunk.type === "finish")?.usage;
+        return { content: relay.chunks, usage, response: merged(relay.chunks) };
+      }).then(
+        (saved) => relay.finish(saved),
+        (error: unknown) => (relay.isOpen ? relay.fail(error) : reject(error)),
+      );
+    });
+
+  return wrapLanguageModel({
+    model,
+    middleware: { wrapGenerate: ({ params }) => generate(params), wrapStream: ({ params }) => stream(params) },
+  });
+}
+
+type Retry = ReturnType<typeof prepareRetries>["retry"];
+
+interface Answer<T> {
+  content: (Generated["content"][number] | Chunk)[];
+  usage?: Generated["usage"];
+  /** What a replay needs. */
+  response: T;
+}
+
+/** Passes chunks on as they arrive, but a call of a tool and what follows it only when the answer is saved. */
+class Relay {
+  chunks: Chunk[] = [];
+  isOpen = false;
+  readonly #open: () => void;
+  #controller?: ReadableStreamDefaultController<Chunk>;
+  #sent = 0;
+  #errorChunk?: Chunk;
+
+  constructor(opened: (stream: ReadableStream<Chunk>) => void) {
+    const stream = new ReadableStream<Chunk>({
+      start: (controller) => {
+        this.#controller = controller;
+      },
+      cancel: () => {
+        this.#controller = undefined;
+      },
+    });
+    this.#open = () => {
+      this.isOpen = true;
+      opened(stream);
+    };
+  }
+
+  /** Reads one attempt. Throws if it fails before any output, and otherwise returns its failure, if any. */
+  async read(stream: ReadableStream<Chunk>, output: (text: string) => void): Promise<{ error: unknown } | undefined> {
+    this.#open();
+    // The AI SDK would make up another id and time in each replay.
+    this.chunks = [{ type: "response-metadata", id: randomUUID(), timestamp: new Date() }];
+    this.#errorChunk = undefined;
+    let isHeld = false;
+    try {
+      for await (const chunk of stream) {
+        if (chunk.type === "error") {
+          this.#errorChunk = chunk;
+          throw chunk.error;
+        }
+        if (chunk.type === "stream-start" && this.#sent === 0) this.chunks.unshift(chunk);
+        else this.chunks.push(chunk);
+        if (chunk.type === "text-delta") output(chunk.delta);
+        isHeld ||= chunk.type === "finish" || (chunk.type === "tool-call" && !chunk.providerExecuted);
+        if (!isHeld && !PREAMBLE.includes(chunk.type)) this.#send();
+      }
+    } catch (error) {
+      if (this.#sent === 0) throw error;
+      return { error };
+    }
+    return undefined;
+  }
+
+  finish(saved: Chunk[]): void {
+    if (!this.isOpen) this.chunks = saved;
+    this.#open();
+    this.#send();
+    this.#controller?.close();
+  }
+
+  fail(error: unknown): void {
+    if (!this.#errorChunk) {
+      this.#controller?.error(error);
+      return;
+    }
+    this.#controller?.enqueue({ type: "error", error });
+    this.#controller?.close();
+  }
+
+  #send(): void {
+    while (this.#sent < this.chunks.length) {
+      const chunk = this.chunks[this.#sent++] as Chunk;
+      this.#controller?.enqueue(chunk);
+    }
+  }
+}
+
+/** Joins consecutive deltas, which take many times the space of their text. */
+function merged(chunks: Chunk[]): Chunk[] {
+  const all: Chunk[] = [];
+  for (const chunk of chunks) {
+    const last = all.at(-1);
+    if (
+      last &&
+      "delta" in last &&
+      "delta" in chunk &&
+      last.type === chunk.type &&
+      last.id === chunk.id &&
+      !chunk.providerMetadata
+    ) {
+      all[all.length - 1] = { ...last, delta: last.delta + chunk.delta };
+    } else if (chunk.type !== "ping") {
+      all.push(chunk);
+    }
+  }
+  return all;
+}
+
+/** What the dashboard does not have from earlier parts. */
+function newMessages(prompt: CallOptions["prompt"], isFirst: boolean): { role: string; content: string }[] | undefined {
+  const from = isFirst ? 0 : prompt.map(({ role }) => role).lastIndexOf("assistant") + 1;
+  const messages = prompt
+    .slice(from)
+    .filter(({ role }) => role !== "tool")
+    .map(({ role, content }) => {
+      const text =
+        typeof content === "string"
+          ? content
+          : content.map((item) => (item.type === "text" ? item.text : `[${item.type}]`)).join("\n");
+      return { role, content: Buffer.from(text.slice(0, SHOWN_LENGTH_MAX)).toString() };
+    });
+  return messages.length > 0 ? messages : undefined;
+}

@@ -1,0 +1,38 @@
+/** One run of an agent within a task. */
+
+import { AISDKError, APICallError, RetryError } from "ai";
+import { increment } from "../journal.js";
+import type { Value } from "../json.js";
+import type { Group, PartOptions, Task } from "../task.js";
+
+/** A model reads the error of a tool, so a replay has to give the same. Other errors of the AI SDK keep their marks. */
+const RAISES = [Error, TypeError, RangeError, SyntaxError, ReferenceError, AISDKError, APICallError, RetryError];
+
+export class Run {
+  readonly task: Task;
+  readonly group: Group;
+  readonly #counts = new Map<string, number>();
+
+  constructor(task: Task, name: string) {
+    this.task = task;
+    this.group = task.group(name);
+  }
+
+  /**
+   * Numbers a name that repeats, which it does only from one step to the next. The task could not be sure of that
+   * order, since a stream goes on whenever its reader does.
+   */
+  unique(name: string): string {
+    const number = increment(this.#counts, name);
+    return number === 1 ? name : `${name}:${number}`;
+  }
+
+  part(name: string, work: () => Promise<unknown>, options?: PartOptions): Promise<Value> {
+    return this.group.run(this.unique(name), work, { raises: RAISES, ...options });
+  }
+
+  /** Aborted with the given signal, or when the task is. */
+  signal(given?: AbortSignal): AbortSignal {
+    return given ? AbortSignal.any([given, this.task.canceled]) : this.task.canceled;
+  }
+}
