@@ -255,6 +255,9 @@ bench-peers: release ## Benchmarks the same work on Orchestra, Restate and etcd,
 	$(OPTIMIZED) --bin loadtest
 	server=$$(deploy/dev/peers.sh "$(abspath $(TARGET))") && BINARY_UNDER_TEST=$(abspath $(TARGET))/dist/orchestra $(TARGET)/release/loadtest peers --restate "$$server" --directory $(TARGET) --write docs/benchmarks.md
 
+bench-sdks: $(if $(BINARY_UNDER_TEST),,release) ## Compares the Python and TypeScript SDKs with Restate's: BINARY_UNDER_TEST=a finished program, QUICK=1.
+	loadtest/sdks/run.sh "$(or $(BINARY_UNDER_TEST),$(TARGET)/dist/orchestra)" $(if $(QUICK),--quick)
+
 bench-queues: setup ## Benchmarks the same tasks on Orchestra and agentexec: PYTHON=a Python 3.12 or later.
 	$(RELEASE)
 	python=$$(deploy/dev/agentexec.sh "$(abspath $(TARGET))") && "$$python" $(abspath loadtest/src/agentexec_bench.py)
@@ -268,5 +271,5 @@ bench-memory: setup ## Compares agent memory with that of OrKa, which needs an e
 .PHONY: help setup build release dist dist-test demo cluster regions test reference docs-test ui ui-test api-test \
   sdk-test deploy-test compat-test chart-test manifests kube-test model-test balancer-test s3-test sim fuzz lint fix \
   crash cluster-test soak chaos-suite redis-suite region-suite majority dr-drill sizes long-history mutants \
-  secrets-test vendor-chaos bench bench-regions bench-previous load bench-peers bench-queues bench-memory \
+  secrets-test vendor-chaos bench bench-regions bench-previous load bench-peers bench-sdks bench-queues bench-memory \
   key-rotation bench-encryption oidc-test jwt-bench
