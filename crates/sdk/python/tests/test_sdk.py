@@ -181,6 +181,8 @@ class Tests(unittest.IsolatedAsyncioTestCase):
         await asyncio.wait_for(running, LIMIT)
 
     async def test_conformance_suite(self) -> None:
+        # The debug mode of tests records a traceback for every future.
+        asyncio.get_running_loop().set_debug(False)
         cluster = await self.cluster(1)
         client = await self.client(cluster)
         await client.apply_workflow(SUITE["workflow"])
@@ -499,7 +501,7 @@ class Tests(unittest.IsolatedAsyncioTestCase):
 
         started = await asyncio.wait_for(asyncio.gather(*(asyncio.to_thread(requests) for _ in range(3))), LIMIT)
         self.assertEqual(len({session for sessions in started for session in sessions}), 15)
-        self.assertLessEqual(len(client._channels), 4)
+        self.assertLessEqual(len(client._links), 4)
         session = started[0][0]
         for bad, code in [(1 << 64, "number_too_long"), (float("nan"), "invalid_request"), ({1: 2}, "invalid_request")]:
             value = {"ids": [bad]}
