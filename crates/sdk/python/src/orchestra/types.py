@@ -98,6 +98,8 @@ class Schedule:
     """Number of slots for which it started none."""
     region: str = ""
     """In a list of a router: the name of the region that has it."""
+    next_slots: list[str] = field(default_factory=list)
+    """Its next slots, at most five, beginning with `next_slot`."""
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -161,6 +161,13 @@ class ListSessionsRequest(Message):
     workflow: str
     label: str
     parent: str
+    since: str
+    until: str
+    active_since: str
+    min_duration_ms: int
+    max_duration_ms: int
+    text: str
+    failed_queue: str
 
 
 class ListSessionsResponse(Message):
@@ -306,6 +313,7 @@ class ListWorkflowsResponse(Message):
 
 class GetWorkflowRequest(Message):
     name: str
+    version: int
 
 
 class Workflow(Message):
