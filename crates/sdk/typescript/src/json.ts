@@ -33,7 +33,7 @@ export type Saved<T> = 0 extends 1 & T
 
 /** Like `JSON.parse`, but an integer that a `number` cannot hold safely becomes a `bigint`. */
 export function parse(text: string): Value {
-  if (!/\d{16}/.test(text)) return JSON.parse(text);
+  if (text.startsWith('"') || !/\d{16}/.test(text)) return JSON.parse(text);
   // Node.js 20 does not show a reviver the digits, so they pass through the parser as a marked string.
   const marker = randomUUID();
   const pieces: string[] = [];
@@ -182,7 +182,7 @@ class Writer {
   }
 
   #string(value: string): string {
-    if (/\p{Surrogate}/u.test(value)) this.#refuse("has half of a surrogate pair", "use `toWellFormed()`");
+    if (!value.isWellFormed()) this.#refuse("has half of a surrogate pair", "use `toWellFormed()`");
     return JSON.stringify(value);
   }
 

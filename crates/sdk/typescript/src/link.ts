@@ -36,7 +36,11 @@ export class Link {
   }
 
   useBatches(): void {
-    this.#outbox.batcher = (messages) => asField(BATCH, [asField(MESSAGES, messages)]);
+    this.#outbox.batcher = (messages) =>
+      asField(
+        BATCH,
+        messages.flatMap((message) => asField(MESSAGES, [message])),
+      );
   }
 
   /** Whether messages are waiting to be sent. */

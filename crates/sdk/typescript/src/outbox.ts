@@ -8,8 +8,8 @@ import type { Writable } from "node:stream";
 /** With what surrounds each message, a batch stays below 1 MiB. */
 const BATCH_BYTES_MAX = 512 << 10;
 
-/** Makes one encoded message of several. */
-export type Batcher = (messages: Buffer[]) => Buffer;
+/** Makes one encoded message of several, in pieces. */
+export type Batcher = (messages: Buffer[]) => Uint8Array[];
 
 export class Outbox {
   readonly #stream: Writable;
@@ -35,19 +35,15 @@ export class Outbox {
 
   #flush(): void {
     if (!this.batcher || this.#queue.length === 0) return;
-    if (this.#stream.writable) this.#stream.write(this.batcher(this.#queue));
+    if (this.#stream.writable) this.#stream.write(Buffer.concat(this.batcher(this.#queue)));
     [this.#queue, this.#bytes] = [[], 0];
   }
 }
 
-/** Encodes messages as the values of a field with a number below 16, without decoding them again. */
-export function asField(number: number, messages: Buffer[]): Buffer {
-  return Buffer.concat(
-    messages.flatMap((message) => {
-      const head = [(number << 3) | 2];
-      let rest = message.length;
-      for (; rest > 0x7f; rest >>>= 7) head.push((rest & 0x7f) | 0x80);
-      return [Uint8Array.of(...head, rest), message];
-    }),
-  );
+/** Encodes a field with a number below 16, whose value is a message that is already encoded, in pieces. */
+export function asField(number: number, pieces: Uint8Array[]): Uint8Array[] {
+  const head = [(number << 3) | 2];
+  let rest = pieces.reduce((sum, { length }) => sum + length, 0);
+  for (; rest > 0x7f; rest >>>= 7) head.push((rest & 0x7f) | 0x80);
+  return [Uint8Array.of(...head, rest), ...pieces];
 }

@@ -98,7 +98,8 @@ export class Starts {
     }, IDLE_MS);
     const lose = (error?: Error) => this.#open?.stream === stream && this.close(error);
     stream.on("metadata", (metadata: Metadata) => {
-      if (header(metadata, "orchestra-batches")) outbox.batcher = (messages) => asField(BATCH, messages);
+      if (header(metadata, "orchestra-batches"))
+        outbox.batcher = (messages) => messages.flatMap((message) => asField(BATCH, [message]));
     });
     stream.on("data", (received: StartSessionsResponse) => {
       for (const response of received.batch.length > 0 ? received.batch : [received]) this.#answer(response);

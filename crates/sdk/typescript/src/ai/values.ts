@@ -101,6 +101,6 @@ export function unpack(value: Value): Value {
 }
 
 function isPlain(value: unknown): boolean {
-  if (typeof value === "string") return !/\p{Surrogate}/u.test(value);
+  if (typeof value === "string") return value.isWellFormed();
   return value === null || typeof value === "boolean" || Number.isFinite(value);
 }
