@@ -1,0 +1,146 @@
+"""Results of tools and models as JSON that names their classes, for frameworks that do not declare them.
+
+Saved data never makes a worker import anything. It chooses among the loaded models, dataclasses and `_LEAVES`.
+"""
+
+from __future__ import annotations
+
+import base64
+import dataclasses
+import math
+import sys
+from collections.abc import Callable, Iterator
+from datetime import date, time, timedelta
+from decimal import Decimal
+from enum import Enum
+from functools import cache, reduce
+from pathlib import PurePath
+from typing import Any
+from uuid import UUID
+
+from pydantic import BaseModel, TypeAdapter
+
+from ..failure import TaskFailed
+
+_CLASS = "$class"
+_BASES: tuple[type, ...] = (str, list, dict)
+_COLLECTIONS = (tuple, set, frozenset)
+_LEAVES: tuple[type, ...] = (date, time, timedelta, Decimal, Enum, PurePath, UUID)
+_EMPTY = (list, dict)
+_INTEGERS = range(-(1 << 63), 1 << 64)
+_adapter: Callable[[type], TypeAdapter[Any]] = cache(TypeAdapter)
+
+
+class Unsavable(TaskFailed):
+    def __init__(self, kind: type) -> None:
+        text = (
+            f"a result has a value of the type {kind.__qualname__}, which cannot be saved; "
+            "expected JSON, bytes, Pydantic models, or dataclasses and enums that are defined in a module"
+        )
+        super().__init__(text, code="malformed_output", permanent=True)
+
+
+def dump(value: Any) -> Any:
+    """Raises `Unsavable`."""
+    kind = type(value)
+    if value is None or kind in (str, bool) or (kind is int and value in _INTEGERS):
+        return value
+    if kind is float and math.isfinite(value):
+        return value
+    if kind is list:
+        return [dump(member) for member in value]
+    if kind is dict and _CLASS not in value and all(type(key) is str for key in value):
+        return {key: dump(member) for key, member in value.items()}
+    # A subclass such as `defaultdict` comes back as its base, because its constructor is unknown.
+    for base in _BASES:
+        if isinstance(value, base) and kind is not base and not isinstance(value, Enum):
+            return dump(base(value))
+    name = _name(kind)
+    if _find(name) is None:
+        raise Unsavable(kind)
+    return {_CLASS: name, "value": _content(value)}
+
+
+def _content(value: Any) -> Any:
+    if isinstance(value, BaseModel):
+        fields = {**vars(value), **(value.model_extra or {})}
+        # What the class would fill in by itself is left out: that is most of a message.
+        return dump({name: field for name, field in fields.items() if not _is_default(value, name, field)})
+    if (names := _field_names(type(value))) is not None:
+        return dump({name: getattr(value, name) for name in names})
+    if type(value) is dict:
+        return [[dump(key), dump(member)] for key, member in value.items()]
+    if type(value) in _COLLECTIONS or (isinstance(value, tuple) and hasattr(value, "_make")):
+        return dump(list(value))
+    if isinstance(value, _LEAVES):
+        return _adapter(type(value)).dump_python(value, mode="json")
+    if type(value) is bytes:
+        return base64.b64encode(value).decode()
+    if type(value) in (int, float):
+        return str(value)
+    raise Unsavable(type(value))
+
+
+def _field_names(kind: Any) -> list[str] | None:
+    if dataclasses.is_dataclass(kind):
+        return [field.name for field in dataclasses.fields(kind)]
+    # A tool of LangChain hands off with it. It is a dataclass in all but name.
+    return list(kind.__slots__) if _name(kind) == "langgraph.types:Send" else None
+
+
+def _is_default(model: BaseModel, name: str, value: object) -> bool:
+    field = type(model).model_fields.get(name)
+    if field is None or name in model.model_fields_set:
+        return False
+    if field.default_factory in _EMPTY:
+        return type(value) is field.default_factory and not value
+    return type(value) is type(field.default) and value == field.default
+
+
+def load(saved: Any) -> Any:
+    if isinstance(saved, list):
+        return [load(member) for member in saved]
+    if not isinstance(saved, dict):
+        return saved
+    if _CLASS not in saved:
+        return {key: load(member) for key, member in saved.items()}
+    kind, content = _find(saved[_CLASS]) or object, load(saved["value"])
+    if issubclass(kind, BaseModel):
+        # Pydantic would spend a tenth of a millisecond on the signature of each of these factories.
+        factories: dict[str, Any] = {name: field.default_factory for name, field in kind.model_fields.items()}
+        empty = {name: factory() for name, factory in factories.items() if factory in _EMPTY}
+        # The fields were valid, and validators that change them must not do so twice.
+        return kind.model_construct(_fields_set=set(content), **{**empty, **content})
+    if _field_names(kind) is not None:
+        built = object.__new__(kind)
+        for name, field in content.items():
+            object.__setattr__(built, name, field)
+        return built
+    if issubclass(kind, _LEAVES):
+        return _adapter(kind).validate_python(content)
+    if kind is bytes:
+        return base64.b64decode(content)
+    if kind in (int, float, dict) or issubclass(kind, _COLLECTIONS):
+        return getattr(kind, "_make", kind)(content)
+    text = f"a saved result has the type {saved[_CLASS]}, which this worker has not loaded"
+    raise TaskFailed(text, code="unexpected_result", permanent=True)
+
+
+def _name(kind: type) -> str:
+    return f"{kind.__module__}:{kind.__qualname__}"
+
+
+def _find(name: str) -> type | None:
+    module, _, path = name.partition(":")
+    found = reduce(lambda owner, member: getattr(owner, member, None), path.split("."), sys.modules.get(module))
+    if isinstance(found, type):
+        return found
+    # A generic model, or one that a function has defined.
+    return next((kind for kind in _with_subclasses(BaseModel) if _name(kind) == name), None)
+
+
+def _with_subclasses(kind: type[object]) -> Iterator[type]:
+    """Newest first."""
+    for subclass in reversed(kind.__subclasses__()):
+        yield from _with_subclasses(subclass)
+    yield kind

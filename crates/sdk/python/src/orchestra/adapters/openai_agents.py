@@ -1,0 +1,356 @@
+"""Makes the agents of the OpenAI Agents SDK durable: `set_default_agent_runner(OrchestraRunner())`.
+
+The SDK has no hook around a call, and goes by the identity and the classes of agents, models and sessions. So these are
+not replaced: their methods are wrapped in place, once, by functions that do nothing outside of a handler.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+import inspect
+import json
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from contextlib import aclosing
+from contextvars import ContextVar
+from dataclasses import replace
+from itertools import takewhile
+from typing import Any
+
+import agents
+from agents import Agent, Model, ModelResponse, RunConfig, RunResult, RunResultStreaming, RunState
+from agents.run import AgentRunner
+from agents.usage import deserialize_usage, serialize_usage
+from openai.types import responses
+from pydantic_core import to_jsonable_python
+
+from ..failure import TaskFailed
+from ..options import Part, Usage
+from ..task import Task, current_task
+from . import _calls, _objects
+
+__all__ = ["OrchestraRunner", "decide"]
+
+_Function = Callable[..., Any]
+_RESPONSE_FIELDS = ("response_id", "request_id", "raw_usage", "checkpoint_reason", "end_turn")
+
+# The agent whose turn it is, which its model is not told.
+_agent: ContextVar[list[str] | None] = ContextVar("orchestra_agent", default=None)
+# Whether an agent is a tool of another here. The outermost run then asks for its approvals.
+_is_tool: ContextVar[bool] = ContextVar("orchestra_is_tool", default=False)
+# Calls that are approved with other arguments, and have not begun. The SDK's own approvals cannot say that.
+_edits: ContextVar[list[tuple[_calls.ToolCall, str]] | None] = ContextVar("orchestra_edits", default=None)
+
+
+class OrchestraRunner(AgentRunner):
+    """In a handler, saves each call of a model, a tool or a session as a part, and `Runner.run` puts calls that need
+    approval into the inbox. Anywhere else it does nothing."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._provider = agents.MultiProvider()
+
+    async def run(self, starting_agent: Agent[Any], input: Any, **options: Any) -> RunResult:
+        if (task := _calls.recording_task()) is None:
+            return await super().run(starting_agent, input, **options)
+        options = self._prepare(starting_agent, options)
+        token = _agent.set([starting_agent.name])
+        try:
+            result = await super().run(starting_agent, input, **options)
+            while result.interruptions and not task.in_part and not _is_tool.get():
+                # The state has the context.
+                options.pop("context", None)
+                result = await super().run(starting_agent, await decide(result), **options)
+        finally:
+            _agent.reset(token)
+        return result
+
+    def run_streamed(self, starting_agent: Agent[Any], input: Any, **options: Any) -> RunResultStreaming:
+        if _calls.recording_task() is None:
+            return super().run_streamed(starting_agent, input, **options)
+        token = _agent.set([starting_agent.name])
+        try:
+            return super().run_streamed(starting_agent, input, **self._prepare(starting_agent, options))
+        finally:
+            _agent.reset(token)
+
+    def _prepare(self, agent: Agent[Any], options: dict[str, Any]) -> dict[str, Any]:
+        config = options.get("run_config") or {}
+        if isinstance(config, dict):
+            config = RunConfig(**{"model_provider": self._provider, **config})
+        if config.sandbox is not None:
+            raise _unsupported("the tools of a sandbox")
+        _wrap(config.model_provider, "get_model", lambda get: lambda *args, **named: _wrap_model(get(*args, **named)))
+        _wrap_model(config.model)
+        _wrap_agent(agent, set())
+        if (session := options.get("session")) is not None:
+            for method in ("get_items", "add_items", "pop_item", "clear_session"):
+                _wrap(session, method, functools.partial(_session_method, f"session.{method}"))
+        return {**options, "run_config": config}
+
+
+async def decide(result: RunResult | RunResultStreaming) -> RunState[Any]:
+    """Puts the interruptions of a run into the inbox, and returns the state from which it goes on with the decisions.
+    `Runner.run` does this by itself; call it after `Runner.run_streamed`."""
+    task = current_task()
+    if task is None:
+        raise RuntimeError("decide() needs a task: call it in a handler")
+    state, items, edits = result.to_state(), result.interruptions, list(_edits.get() or ())
+    calls = [_calls.ToolCall(item.call_id or "", item.name or "", _parsed(item.arguments)) for item in items]
+    for item, call, verdict in zip(items, calls, await _calls.review_all(task, calls), strict=True):
+        if verdict.refusal:
+            state.reject(item, rejection_message=verdict.refusal)
+        elif verdict.edit is None:
+            state.approve(item)
+        elif isinstance(item.raw_item, responses.ResponseFunctionToolCall):
+            edits.append((call, json.dumps(verdict.edit)))
+            state.approve(item)
+        else:
+            state.reject(item, rejection_message=f"A person wants these arguments instead: {json.dumps(verdict.edit)}")
+    _edits.set(edits)
+    return state
+
+
+def _wrap(owner: object, name: str, wrapper: Callable[[_Function], _Function]) -> None:
+    """Wraps a method of one object, unless that has been done."""
+    original = getattr(owner, name)
+    if getattr(original, "_orchestra_wrapper", None) is not original:
+        wrapped = functools.wraps(original)(wrapper(original))
+        vars(wrapped)["_orchestra_wrapper"] = wrapped
+        setattr(owner, name, wrapped)
+
+
+def _wrap_agent(agent: Agent[Any], seen: set[int]) -> Agent[Any]:
+    """Prepares an agent, and those to which it can hand off."""
+
+    def tools_of(get: _Function) -> _Function:
+        async def get_all_tools(context: agents.RunContextWrapper[Any]) -> list[agents.Tool]:
+            # Only this list, which each turn begins with, has the tools of MCP servers.
+            tools: list[agents.Tool] = await get(context)
+            if _calls.recording_task() is not None:
+                (_agent.get() or [""])[0] = agent.name
+                for tool in tools:
+                    _wrap_tool(tool)
+            return tools
+
+        return get_all_tools
+
+    def target_of(invoke: _Function) -> _Function:
+        async def on_invoke_handoff(*args: Any) -> Agent[Any]:
+            return _wrap_agent(await invoke(*args), set())
+
+        return on_invoke_handoff
+
+    if id(agent) not in seen:
+        seen.add(id(agent))
+        _wrap_model(agent.model)
+        _wrap(agent, "get_all_tools", tools_of)
+        for target in agent.handoffs:
+            if isinstance(target, Agent):
+                _wrap_agent(target, seen)
+            else:
+                _wrap(target, "on_invoke_handoff", target_of)
+    return agent
+
+
+def _wrap_tool(tool: agents.Tool) -> None:
+    if isinstance(tool, agents.FunctionTool | agents.CustomTool):
+        # Inside the SDK's own wrapper, which checks the arguments for approvals and turns errors into results.
+        if hasattr(tool.on_invoke_tool, "_invoke_tool_impl"):
+            _wrap(tool.on_invoke_tool, "_invoke_tool_impl", functools.partial(_tool_function, tool))
+        else:
+            _wrap(tool, "on_invoke_tool", functools.partial(_tool_function, tool))
+    elif isinstance(tool, agents.ComputerTool | agents.ApplyPatchTool) or getattr(tool, "executor", None):
+        raise _unsupported(f"a {type(tool).__name__}")
+
+
+def _unsupported(what: str) -> TaskFailed:
+    text = f"{what} would run again in every run of the handler: use function tools instead"
+    return TaskFailed(text, code="not_supported", permanent=True)
+
+
+def _tool_function(tool: agents.FunctionTool | agents.CustomTool, invoke: _Function) -> _Function:
+    async def call(context: Any, arguments: str) -> Any:
+        # A tool that asks for a plain context is not told the id.
+        id, name = getattr(context, "tool_call_id", ""), getattr(context, "tool_name", tool.name)
+        arguments = _take_edit(name, id, arguments) or arguments
+
+        async def result() -> Any:
+            token = _is_tool.set(getattr(tool, "_is_agent_tool", False))
+            try:
+                output = invoke(context, arguments)
+                return await output if inspect.isawaitable(output) else output
+            finally:
+                _is_tool.reset(token)
+
+        async def work() -> Any:
+            output = await result()
+            try:
+                return _objects.dump(output)
+            except (_objects.Unsavable, RecursionError):
+                # That is all that the model would get of it.
+                return str(output)
+
+        task = _calls.recording_task()
+        # An agent's own calls are parts, and every run has to come to its approvals again.
+        if task is None or getattr(tool, "_is_agent_tool", False):
+            return await result()
+        return _objects.load(await _calls.call_tool(task, _calls.ToolCall(id, name, _parsed(arguments)), work))
+
+    return call
+
+
+def _take_edit(name: str, id: str, arguments: str) -> str | None:
+    edits = _edits.get() or []
+    for index, (call, _) in enumerate(edits):
+        if call.name == name and (call.id == id if id else call.arguments == _parsed(arguments)):
+            return edits.pop(index)[1]
+    return None
+
+
+def _session_method(name: str, method: _Function) -> _Function:
+    async def call(*args: Any, **options: Any) -> Any:
+        if (task := _calls.recording_task()) is None:
+            return await method(*args, **options)
+        return await _calls.record(task, Part(name), lambda: method(*args, **options))
+
+    return call
+
+
+def _wrap_model(model: Any) -> Any:
+    if isinstance(model, Model):
+        _wrap(model, "get_response", functools.partial(_get_response, model))
+        _wrap(model, "stream_response", functools.partial(_stream_response, model))
+    return model
+
+
+def _get_response(model: Model, get: _Function) -> _Function:
+    async def get_response(*args: Any, **options: Any) -> Any:
+        async def answer() -> _calls.Answer:
+            response: ModelResponse = await get(*args, **options)
+            saved = {
+                "output": [_plain(item) for item in response._ordered_output()],
+                "usage": serialize_usage(response.usage),
+                **{name: getattr(response, name) for name in _RESPONSE_FIELDS},
+            }
+            return _answer(model, saved, response.output, response.usage)
+
+        if (task := _calls.recording_task()) is None:
+            return await get(*args, **options)
+        saved = await _call_model(task, answer, *args, **options)
+        # Without validation, as OpenAI's client does it: vendors leave out fields, and add their own.
+        output = responses.Response.construct(output=saved["output"]).output
+        return ModelResponse._from_provider_output(
+            **{**saved, "output": output, "usage": deserialize_usage(saved["usage"])}
+        )
+
+    return get_response
+
+
+def _stream_response(model: Model, stream: _Function) -> _Function:
+    async def events(task: Task, args: Any, options: Any) -> AsyncIterator[Any]:
+        live: asyncio.Queue[Any] = asyncio.Queue()
+
+        async def answer() -> _calls.Answer:
+            last, items = None, []
+            async with aclosing(stream(*args, **options)) as written:
+                async for last in written:
+                    live.put_nowait(last)
+                    if last.type == "response.output_text.delta":
+                        _calls.stream_text(last.delta)
+                    elif last.type == "response.output_item.done":
+                        items.append(last.item)
+            return _streamed_answer(model, last, items)
+
+        # The part is a task of its own, so that the caller gets the events while the model writes.
+        part = asyncio.create_task(_call_model(task, answer, *args, **options))
+        part.add_done_callback(lambda _: live.put_nowait(None))
+        is_live = False
+        try:
+            while (event := await live.get()) is not None:
+                is_live = True
+                yield event
+        finally:
+            part.cancel()
+        saved = await part
+        for event in () if is_live else _replayed_events(saved):
+            yield event
+
+    def stream_response(*args: Any, **options: Any) -> Any:
+        task = _calls.recording_task()
+        return stream(*args, **options) if task is None else events(task, args, options)
+
+    return stream_response
+
+
+def _streamed_answer(model: Model, last: Any, items: list[Any]) -> _calls.Answer:
+    kind, control = getattr(last, "type", None), getattr(last, "_agents_control", None)
+    decision = {name: getattr(control, name, None) for name in ("checkpoint_reason", "end_turn")}
+    if not (kind == "response.completed" or decision["checkpoint_reason"]) or getattr(control, "rejected", False):
+        # Saved as an answer, this would fail every retry of the task.
+        raise agents.ModelBehaviorError(f"The stream of the model ended with {kind}, not with response.completed.")
+    # A response repeats the instructions and the tools of its request.
+    response = last.response.model_copy(
+        update={"output": last.response.output or items, "tools": [], "instructions": None}
+    )
+    return _answer(model, {"response": _plain(response), **decision}, response.output, response.usage)
+
+
+def _replayed_events(saved: dict[str, Any]) -> Iterator[Any]:
+    """The stream of a saved answer: each text in one piece, the items, and the end."""
+    response = responses.Response.construct(**saved["response"])
+    for index, item in enumerate(response.output):
+        for position, text in enumerate(_texts(item)):
+            place: dict[str, Any] = {"item_id": item.id, "output_index": index, "content_index": position}
+            yield responses.ResponseTextDeltaEvent.construct(type="response.output_text.delta", delta=text, **place)
+        yield responses.ResponseOutputItemDoneEvent.construct(
+            type="response.output_item.done", item=item, output_index=index
+        )
+    end = responses.ResponseCompletedEvent.construct(type="response.completed", response=response)
+    yield Model.with_turn_decision(end, end_turn=saved["end_turn"], checkpoint_reason=saved["checkpoint_reason"])
+
+
+async def _call_model(
+    task: Task, answer: _Function, system_instructions: str | None, input: Any, *_: Any, **__: Any
+) -> Any:
+    items = [{"role": "user", "content": input}] if isinstance(input, str) else input
+    new = list(takewhile(lambda item: isinstance(item, dict) and item.get("role") == "user", reversed(items)))[::-1]
+    messages = [("system", system_instructions)] if system_instructions and len(new) == len(items) else []
+    for item in new:
+        content = [{"text": item["content"]}] if isinstance(item["content"], str) else item["content"]
+        messages.append(("user", "\n".join(part["text"] for part in content if "text" in part)))
+    return await _calls.call_model(task, (_agent.get() or [""])[0], messages, answer)
+
+
+def _answer(model: Model, saved: Any, output: Sequence[Any], used: Any) -> _calls.Answer:
+    usage = Usage(model=str(getattr(model, "model", "")))
+    if used is not None:
+        usage = replace(
+            usage,
+            input_tokens=used.input_tokens or 0,
+            output_tokens=used.output_tokens or 0,
+            cached_tokens=getattr(used.input_tokens_details, "cached_tokens", 0) or 0,
+            cache_written_tokens=getattr(used.input_tokens_details, "cache_write_tokens", 0) or 0,
+            reasoning_tokens=getattr(used.output_tokens_details, "reasoning_tokens", 0) or 0,
+        )
+    functions = [item for item in output if isinstance(item, responses.ResponseFunctionToolCall)]
+    calls = [_calls.ToolCall(item.call_id, item.name, _parsed(item.arguments)) for item in functions]
+    return _calls.Answer(saved, "".join(text for item in output for text in _texts(item)), calls, usage)
+
+
+def _texts(item: Any) -> list[str]:
+    parts = item.content if isinstance(item, responses.ResponseOutputMessage) else None
+    return [part.text for part in parts or () if isinstance(part, responses.ResponseOutputText)]
+
+
+def _plain(item: Any) -> Any:
+    if isinstance(item, dict):
+        return to_jsonable_python(item)
+    return item.model_dump(mode="json", exclude_unset=True, by_alias=True, warnings=False)
+
+
+def _parsed(arguments: str | None) -> Any:
+    try:
+        return json.loads(arguments or "{}")
+    except (ValueError, RecursionError):
+        return arguments

@@ -1,0 +1,235 @@
+"""Makes an agent of Pydantic AI durable: `Agent(…, capabilities=[OrchestraDurability()])`."""
+
+from __future__ import annotations
+
+import contextlib
+import time
+import uuid
+from collections import Counter
+from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from datetime import datetime, timedelta, timezone
+from typing import Any, cast
+from weakref import WeakKeyDictionary
+
+from pydantic import JsonValue
+from pydantic_ai import AgentRunResult, ModelAPIError, RunContext, durable_exec, messages
+from pydantic_ai.agent import EventStreamHandler
+from pydantic_ai.capabilities import WrapRunHandler
+from pydantic_ai.durable_exec._model_error_codec import decode_model_error, encode_model_error
+from pydantic_ai.tools import AgentDepsT, DeferredToolRequests, DeferredToolResults, ToolApproved, ToolDenied
+
+from ..failure import TaskFailed
+from ..options import Part, Usage
+from ..pump import Suspended
+from ..task import Task, current_task
+from . import _calls
+
+__all__ = ["OrchestraDurability"]
+
+# How many agents each run of a handler has started, by the object that stands for that run.
+_runs: WeakKeyDictionary[object, Counter[str]] = WeakKeyDictionary()
+
+
+class OrchestraDurability(durable_exec.BaseDurabilityCapability[AgentDepsT]):
+    """In a handler, saves each call of the agent's models and tools as a part, and puts calls that need approval into
+    the inbox. Anywhere else it does nothing."""
+
+    engine_spec = durable_exec.DurabilityEngineSpec(
+        engine_name="Orchestra",
+        durable_unit_noun="part",
+        durable_container_noun="task",
+        codec=durable_exec.JSON_CODEC,
+        serialization_failure=lambda error: TaskFailed(str(error), code="malformed_output", permanent=True),
+        toolset_lifecycles={"function": "enter-always", "mcp": "enter-in-durable-unit", "dynamic": "enter-never"},
+        # Their tools would run again in every run of the handler.
+        unsupported_runtime_toolset_kinds=frozenset({"function", "mcp", "dynamic"}),
+        control_flow_error_types=(Suspended,),
+        _records_unit_failures=True,
+        _suspends_by_ending_run=True,
+    )
+    _records_wrapper_toolset_leaves = True
+
+    @property
+    def in_durable_context(self) -> bool:
+        return current_task() is not None
+
+    def get_durable_operation_backend(self) -> durable_exec.DurableOperationBackend[Any]:
+        return _Backend(self.name, self.default_model_id)
+
+    def get_default_run_id(self) -> str | None:
+        task = current_task()
+        # Later runs of the handler skip a finished part, so the agents in it must not be counted.
+        if task is None or task.in_part:
+            return None
+        started = _runs.setdefault(task._parts, Counter())
+        started[self.name] += 1
+        return f"{task.session}/{task.step}/{self.name}/{started[self.name]}"
+
+    def get_default_conversation_id(self, run_id: str) -> str | None:
+        return durable_exec.conversation_id_from_run_id(run_id) if self.in_durable_context else None
+
+    async def get_run_start_time(self, run_id: str) -> datetime | None:
+        if (task := current_task()) is None:
+            return None
+        return datetime.fromtimestamp(await task.run(f"{self.name}__start", time.time), timezone.utc)
+
+    async def wrap_run(self, ctx: RunContext[AgentDepsT], *, handler: WrapRunHandler) -> AgentRunResult[Any]:
+        if not self.in_durable_context:
+            return await handler()
+        # Keeps calls that are only replayed out of the agent's traces and metrics.
+        with durable_exec.replay_scope():
+            return await super().wrap_run(ctx, handler=handler)
+
+    async def durable_sleep(self, seconds: float) -> None:
+        await _task().sleep(seconds)
+
+    def external_event_waiter(self) -> durable_exec.ExternalEventWaiter:
+        return _Waiter()
+
+    async def handle_deferred_tool_calls(
+        self, ctx: RunContext[AgentDepsT], *, requests: DeferredToolRequests
+    ) -> DeferredToolResults | None:
+        task = current_task()
+        if task is None or task.in_part or not requests.approvals:
+            return None
+        calls = [_tool_call(part) for part in requests.approvals]
+        results = DeferredToolResults()
+        for call, verdict in zip(calls, await _calls.review_all(task, calls), strict=True):
+            results.approvals[call.id] = (
+                ToolDenied(verdict.refusal) if verdict.refusal else ToolApproved(override_args=verdict.edit)
+            )
+        return results
+
+    def _model_stream_event_handler(self) -> EventStreamHandler[AgentDepsT]:
+        """Only this hook sees the events while the model writes, without a part for each of the run's other events."""
+        handler = super()._model_stream_event_handler()
+
+        async def handle(ctx: RunContext[AgentDepsT], events: AsyncIterable[messages.AgentStreamEvent]) -> None:
+            passing = _streamed(events)
+            if handler is not None:
+                await handler(ctx, passing)
+            async for _ in passing:
+                pass
+
+        return handle
+
+
+class _Backend(durable_exec.JournalCallableOperationBackend[None]):
+    def __init__(self, agent: str, default_model_id: str | None) -> None:
+        config = durable_exec.RoleBasedOperationConfig(model=None, event=None, capability=None, tool=None)
+        super().__init__(agent_name=agent, default_model_id=default_model_id, config=config)
+        self._agent = agent
+
+    async def execute(
+        self,
+        *,
+        operation_id: durable_exec.DurableOperationId,
+        name: str,
+        body: Callable[[], Awaitable[object]],
+        cache_key: tuple[object, ...],
+        config: None,
+    ) -> object:
+        task, has_run = _task(), False
+
+        async def work() -> object:
+            nonlocal has_run
+            has_run = True
+            return await body()
+
+        async def answer() -> _calls.Answer:
+            try:
+                return _answer(await work())
+            except ModelAPIError as error:
+                # This is saved with the error. Its class has the same name with an HTTP status and without one.
+                vars(error)["encoded"] = encode_model_error(error)
+                raise
+
+        try:
+            if isinstance(operation_id, durable_exec.ModelRequestId):
+                history = cast("Sequence[messages.ModelMessage]", cache_key[1])
+                return await _calls.call_model(task, self._agent, _new_messages(history), answer)
+            if isinstance(operation_id, durable_exec.ToolsetCallToolId):
+                tool, arguments, ctx, _ = cast("tuple[str, object, RunContext[Any], object]", cache_key)
+                return await _calls.call_tool(task, _calls.ToolCall(ctx.tool_call_id or "", tool, arguments), work)
+            return await _calls.record(task, Part(name), work)
+        except ModelAPIError as error:
+            if not has_run and (exact := decode_model_error(vars(error).get("encoded") or {})):
+                raise exact from None
+            raise
+        finally:
+            durable_exec.record_durable_unit(executed=has_run)
+
+
+class _Waiter(durable_exec.ExternalEventWaiter):
+    """A token is `SESSION/SIGNAL`, and the payload of that signal resolves it."""
+
+    async def wait(
+        self, name: str, *, ask: Callable[[str], Awaitable[JsonValue]], timeout: timedelta | None
+    ) -> JsonValue:
+        task = _task()
+
+        async def hand_out() -> list[JsonValue]:
+            signal = uuid.uuid4().hex
+            return [signal, await ask(f"{task.session}/{signal}")]
+
+        signal, answer = await _calls.record(task, Part(name), hand_out)
+        try:
+            return cast("JsonValue", await task.signal(signal, timeout) if answer is None else answer)
+        except TimeoutError as error:
+            raise durable_exec.ExternalEventError(f"No resolution arrived within {timeout}.") from error
+
+
+def _task() -> Task:
+    task = current_task()
+    assert task is not None, "Pydantic AI calls an engine only in its durable context"
+    return task
+
+
+async def _streamed(events: AsyncIterable[messages.AgentStreamEvent]) -> AsyncIterator[messages.AgentStreamEvent]:
+    async for event in events:
+        match event:
+            case messages.PartStartEvent(part=messages.TextPart(content=text)):
+                _calls.stream_text(text)
+            case messages.PartDeltaEvent(delta=messages.TextPartDelta(content_delta=text)):
+                _calls.stream_text(text)
+        yield event
+
+
+def _new_messages(history: Sequence[messages.ModelMessage]) -> Iterator[tuple[str, str]]:
+    if not history or not isinstance(request := history[-1], messages.ModelRequest):
+        return
+    if request.instructions and len(history) == 1:
+        yield "system", request.instructions
+    for part in request.parts:
+        if isinstance(part, messages.SystemPromptPart):
+            yield "system", part.content
+        elif isinstance(part, messages.UserPromptPart):
+            contents = [part.content] if isinstance(part.content, str) else part.content
+            yield "user", "\n".join(content for content in contents if isinstance(content, str))
+
+
+def _answer(saved: Any) -> _calls.Answer:
+    # The result of a stream may have the response in a field.
+    plain = saved.get("response", saved)
+    response = durable_exec.JSON_CODEC.load(messages.ModelResponse, plain)
+    used = response.usage
+    if used.cost is None:
+        # Pydantic AI would do this itself, but only after the part, and in every run.
+        with contextlib.suppress(LookupError, ValueError):
+            used.cost = response.cost().total_price
+            plain["usage"]["cost"] = str(used.cost)
+    usage = Usage(
+        provider=response.provider_name or "",
+        model=response.model_name or "",
+        input_tokens=used.input_tokens,
+        output_tokens=used.output_tokens,
+        cached_tokens=used.cache_read_tokens,
+        cache_written_tokens=used.cache_write_tokens,
+        reasoning_tokens=used.details.get("reasoning_tokens", 0),
+        cost_usd=None if used.cost is None else float(used.cost),
+    )
+    return _calls.Answer(saved, response.text or "", [_tool_call(part) for part in response.tool_calls], usage)
+
+
+def _tool_call(part: messages.ToolCallPart) -> _calls.ToolCall:
+    return _calls.ToolCall(part.tool_call_id, part.tool_name, part.args_as_dict())
