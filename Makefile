@@ -102,6 +102,10 @@ sdk-test: setup ## Tests the SDKs for Python and TypeScript against real nodes, 
 	BINARY="$(abspath $(TARGET))/debug/orchestra" TOOLS="$(abspath $(TARGET))/python" crates/sdk/python/test.sh
 	BINARY="$(abspath $(TARGET))/debug/orchestra" TOOLS="$(abspath $(TARGET))/typescript" crates/sdk/typescript/test.sh
 
+adapter-test: setup ## Tests the Python SDK's adapters with the real frameworks and their conformance suites: ONLY=part-of-a-name.
+	$(BUILD)
+	crates/sdk/python/adapter-tests/run.sh $(TARGET)/debug/orchestra -k "$(ONLY)"
+
 deploy-test: build ## Checks the Compose files, and all that `deploy generate` writes, with Compose, Helm and systemd. Needs micromamba.
 	BINARY="$(abspath $(TARGET))/debug/orchestra" deploy/dev/deploy-test.sh
 
@@ -263,6 +267,14 @@ bench-queues: setup ## Benchmarks the same tasks on Orchestra and agentexec: PYT
 	python=$$(deploy/dev/agentexec.sh "$(abspath $(TARGET))") && "$$python" $(abspath loadtest/src/agentexec_bench.py)
 	$(TARGET)/release/loadtest bench --directory $(TARGET) --runs 3 --only queues
 
+bench-adapters: setup ## Measures what each adapter for an agent framework adds to a call of a model, against the target of 3 ms.
+	@deploy/dev/setup.sh testing
+	$(RELEASE)
+	status=0; \
+	crates/sdk/python/adapter-tests/run.sh $(TARGET)/release/orchestra bench || status=1; \
+	crates/sdk/typescript/bench.sh $(TARGET)/release/orchestra || status=1; \
+	exit $$status
+
 bench-memory: setup ## Compares agent memory with that of OrKa, which needs an empty Redis with the query engine: REDIS=url.
 	@[ -n "$(REDIS)" ] || { echo "error: set REDIS to the URL of an empty Redis with the query engine, such as Redis 8 from redis.io" >&2; exit 1; }
 	$(RELEASE)
@@ -272,4 +284,5 @@ bench-memory: setup ## Compares agent memory with that of OrKa, which needs an e
   sdk-test deploy-test compat-test chart-test manifests kube-test model-test balancer-test s3-test sim fuzz lint fix \
   crash cluster-test soak chaos-suite redis-suite region-suite majority dr-drill sizes long-history mutants \
   secrets-test vendor-chaos bench bench-regions bench-previous load bench-peers bench-sdks bench-queues bench-memory \
+  adapter-test bench-adapters \
   key-rotation bench-encryption oidc-test jwt-bench

@@ -1,0 +1,94 @@
+"""What only the adapter for LangChain has."""
+
+import asyncio
+import uuid
+
+import kit
+import pytest
+from desk_langchain import lookup, model, refund
+from kit import LIMIT, script
+from langchain.agents import AgentState, create_agent
+from langchain.agents.middleware import HumanInTheLoopMiddleware, ModelFallbackMiddleware
+from langchain.agents.structured_output import ToolStrategy
+from langchain.tools import ToolRuntime
+from langchain_core.messages import ToolMessage
+from langchain_openai import ChatOpenAI
+from langgraph.types import Command, interrupt
+from pydantic import BaseModel
+from vendor import BROKEN_MODEL, use_tool
+
+from orchestra import SessionFailed
+from orchestra.adapters.langchain import OrchestraMiddleware, invoke
+from orchestra.adapters.langgraph import OrchestraSaver
+
+
+class State(AgentState):
+    city: str
+
+
+def test_commands_interrupts_structured_answers_and_fallbacks(node, client, vendor):
+    class Answer(BaseModel):
+        days: int
+
+    def locate(runtime: ToolRuntime) -> Command:
+        """Asks the user."""
+        city = interrupt("Which city?")
+        return Command(
+            update={"city": city, "messages": [ToolMessage(use_tool(city), tool_call_id=runtime.tool_call_id)]}
+        )
+
+    agent = create_agent(
+        ChatOpenAI(model=BROKEN_MODEL, use_responses_api=False),
+        [locate],
+        state_schema=State,
+        response_format=ToolStrategy(Answer),
+        middleware=[ModelFallbackMiddleware(model), OrchestraMiddleware()],
+    )
+
+    async def work(prompt):
+        state = await invoke(agent, {"messages": prompt})
+        return [state["city"], state["structured_response"] == Answer(days=4)]
+
+    with kit.session_of(node, client, work, script([["locate", {}]], [["Answer", {"days": 4}]])) as session:
+        assert kit.questions(client, session, 1)[0]["value"] == "Which city?"
+        session.approve(value="Oslo")
+        assert session.result(timeout=LIMIT) == ["Oslo", True]
+    assert vendor.tool_calls == {"Oslo": 1} and list(vendor.model_calls.values()) == [1] * 4
+
+
+def test_a_thread_gets_each_message_once(node, client, vendor):
+    middleware = [HumanInTheLoopMiddleware({"refund": {"allowed_decisions": ["approve"]}}), OrchestraMiddleware()]
+    agent = create_agent(model, [refund], middleware=middleware, checkpointer=OrchestraSaver(client))
+    config = {"configurable": {"thread_id": uuid.uuid4().hex}}
+
+    async def work(prompt):
+        return len((await invoke(agent, {"messages": prompt}, config))["messages"])
+
+    for turn in (1, 2):
+        with kit.session_of(node, client, work, script([kit.refund(str(turn))])) as session:
+            kit.questions(client, session, 1)
+            session.approve(value={"order": "edited"})
+            kit.wait_until(lambda: "allows only approve" in kit.questions(client, session, 1)[0]["prompt"])
+            session.approve()
+            assert session.result(timeout=LIMIT) == 4 * turn
+        assert len(agent.get_state(config).values["messages"]) == 4 * turn
+    assert vendor.tool_calls == {"refund 1": 1, "refund 2": 1} and list(vendor.model_calls.values()) == [1] * 4
+
+    with pytest.raises(SessionFailed, match=r"invoke\(agent"):
+        kit.result_of(node, client, lambda _: agent.ainvoke({"messages": script()}, config))
+
+
+def test_a_blocking_agent_works_in_a_thread(node, client, vendor):
+    agent = create_agent(model, [lookup], middleware=[OrchestraMiddleware()])
+
+    def work(prompt):
+        return agent.invoke({"messages": prompt})["messages"][-1].text
+
+    async def in_loop(prompt):
+        return work(prompt)
+
+    prompt = script([kit.lookup("a"), kit.lookup("b")], [kit.lookup("c")])
+    assert kit.result_of(node, client, lambda prompt: asyncio.to_thread(work, prompt), prompt) == "<a> <b> <c>"
+    assert vendor.tool_calls == {"a": 1, "b": 1, "c": 1} and list(vendor.model_calls.values()) == [1] * 3
+    with pytest.raises(SessionFailed, match="would block"):
+        kit.result_of(node, client, in_loop, prompt)
