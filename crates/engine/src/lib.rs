@@ -21,6 +21,7 @@ mod guard;
 mod migration;
 mod permits;
 mod reservations;
+pub mod scripted;
 mod spend;
 mod steps;
 mod texts;

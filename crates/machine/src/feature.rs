@@ -87,6 +87,14 @@ pub enum Feature {
     LargeValues,
     /// The steps of a recovery read the failure as `error`.
     RecoveryErrors,
+    /// Steps of the kind `template`, and what templates have beyond their library.
+    Templates,
+    /// Maps with `batch`.
+    MapBatches,
+    /// Workflows with `profiles`.
+    Profiles,
+    /// Workflows can be deleted.
+    WorkflowDeletion,
     /// A workflow declares the lock, priority and fairness of its sessions. So a schedule may start a session in
     /// another shard.
     DeclaredAdmission,
@@ -157,6 +165,10 @@ impl Feature {
             | Self::WorkflowVersions
             | Self::LargeValues
             | Self::RecoveryErrors
+            | Self::Templates
+            | Self::MapBatches
+            | Self::Profiles
+            | Self::WorkflowDeletion
             | Self::DeclaredAdmission
             | Self::Tokens
             | Self::Approvers

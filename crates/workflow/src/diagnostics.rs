@@ -12,6 +12,14 @@ pub(crate) struct Position {
     column: u32,
 }
 
+impl Position {
+    pub(crate) const FILE: Self = Self { line: 0, column: 0 };
+
+    pub(crate) fn error(self, file: &str, message: String) -> Error {
+        Error { file: file.to_owned(), line: self.line.into(), column: self.column.into(), message }
+    }
+}
+
 impl From<&Location> for Position {
     fn from(location: &Location) -> Self {
         let number = |number| u32::try_from(number).unwrap_or(u32::MAX);
@@ -79,8 +87,7 @@ impl<'a> Diagnostics<'a> {
     pub(crate) fn add(&self, at: Position, message: impl Into<String>) {
         let mut errors = self.errors.borrow_mut();
         if errors.len() < KEPT_MAX {
-            let (line, column) = (at.line.into(), at.column.into());
-            errors.push(Error { file: self.file.to_owned(), line, column, message: message.into() });
+            errors.push(at.error(self.file, message.into()));
         }
     }
 

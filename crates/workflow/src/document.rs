@@ -21,7 +21,15 @@ pub(crate) struct Document {
     pub(crate) retention: Option<Text>,
     pub(crate) retry: Option<Retry>,
     pub(crate) admission: Admission,
+    pub(crate) has_profiles: bool,
     pub(crate) steps: Steps,
+}
+
+/// Parses a workflow, with the changes of its selected profile.
+pub(crate) fn parse(reader: Reader<'_>) -> Option<Tree> {
+    let mut tree = crate::tree::parse(reader)?;
+    crate::profiles::apply(&mut tree, reader);
+    Some(tree)
 }
 
 impl Read for Durability {
@@ -47,8 +55,9 @@ impl Read for Document {
         // Read when a session starts.
         let _ = fields.optional::<Durability>("durability");
         let admission = Admission::read(&mut fields);
+        let has_profiles = fields.has("profiles") | fields.has("profile");
         fields.deny_unknown();
-        Some(Self { name: name?, inputs, limits, retention, retry, admission, steps: steps? })
+        Some(Self { name: name?, inputs, limits, retention, retry, admission, has_profiles, steps: steps? })
     }
 }
 

@@ -14,7 +14,7 @@ use crate::{
     document,
     payload::{self, Payload},
     suggestion::unknown,
-    tree::{Fields, Reader, Text, Tree},
+    tree::{Fields, Reader, Text},
 };
 
 /// Maximum length of a value that an error quotes, in characters.
@@ -278,8 +278,8 @@ pub struct Declared {
 #[must_use]
 pub fn declared(source: &str) -> Declared {
     let diagnostics = Diagnostics::new("");
-    let Ok(tree) = serde_saphyr::from_str::<Tree>(source) else { return Declared::default() };
     let reader = Reader { source, diagnostics: &diagnostics };
+    let Some(tree) = document::parse(reader) else { return Declared::default() };
     let inputs: Option<BTreeMap<String, document::Input>> = document::field(&tree, reader, "inputs");
     let input = |(name, input): (String, document::Input)| {
         let description = input.description.map(|text| text.value);

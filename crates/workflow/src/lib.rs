@@ -24,6 +24,7 @@ mod inputs;
 pub mod json;
 pub mod payload;
 pub mod plain;
+mod profiles;
 mod references;
 mod resources;
 pub mod selection;
@@ -33,6 +34,7 @@ mod steps;
 mod suggestion;
 mod template;
 mod tree;
+pub mod yaml;
 
 pub use admission::DeclaredAdmission;
 pub use builtin::{BUILTIN, builtin, task};
@@ -41,10 +43,18 @@ pub use compile::{Uses, compile, digest, duration_ms, warnings};
 pub use conversation::{ConversationSettings, OnOverflow};
 pub use diagnostics::{Error, Errors};
 pub use inputs::{Declared, Input, Inputs, Mismatch, Type, declared};
+pub use profiles::{profiles, with_profile};
 pub use references::{VARIABLES, steps_used};
 pub use resources::Resources;
 pub use spec::{
-    Agent, CacheUse, Format, Memory, MemoryLife, MemoryOperation, MemoryReason, Spec, Task, Tool,
+    Agent, CacheUse, Format, Memory, MemoryLife, MemoryOperation, MemoryReason, Spec, Task, Tool, batches,
+    texts_of,
 };
 pub use spec_cache::SpecCache;
 pub use suggestion::unknown;
+
+/// The JSON Schema of workflow files, for editors.
+#[must_use]
+pub fn schema() -> serde_json::Value {
+    yaml::parse("schema.yaml", include_str!("../schema.yaml")).map(|schema| schema.json()).unwrap_or_default()
+}

@@ -35,6 +35,8 @@ pub(crate) struct References {
     pub(crate) arguments: bool,
     /// Whether `error` is used.
     pub(crate) error: bool,
+    /// Whether `session.now` is used, or a filter that the library does not have.
+    pub(crate) extensions: bool,
     /// Whether any variable other than `input` is used.
     pub(crate) beyond_input: bool,
     pub(crate) errors: Vec<String>,
@@ -63,6 +65,7 @@ impl References {
             ("iteration" | "last", _) => self.iteration = true,
             ("arguments", _) => self.arguments = true,
             (ERROR, _) => self.error = true,
+            ("session", Field::Named("now") | Field::Quoted("now")) => self.extensions = true,
             ("input" | "session", _) => {}
             _ => {
                 let unknown = unknown("variable", name, VARIABLES.into_iter());

@@ -41,10 +41,19 @@ pub enum Task {
     External(String),
     /// Evaluates an expression.
     Value(String),
+    /// Renders every text in this value.
+    Template(serde_json::Value),
     /// The conditions of a branch's cases, in order.
     Branch(Vec<String>),
     /// The expression for the items of a map.
     Map(String),
+    /// A map whose items are lists of the items of an expression.
+    Batches {
+        /// The expression.
+        items: String,
+        /// Maximum number of its items in a list.
+        size: u16,
+    },
     /// The condition that ends a loop.
     Loop(String),
     /// Uses agent memory.
@@ -62,6 +71,23 @@ pub enum Task {
     Mcp(Box<McpCall>),
     /// Nothing to evaluate, as for a fork or a wait.
     Nothing,
+}
+
+/// The texts in the value of a [`Task::Template`], to be replaced by what they render to.
+#[must_use]
+pub fn texts_of(value: &mut serde_json::Value) -> Vec<&mut String> {
+    match value {
+        serde_json::Value::String(text) => vec![text],
+        serde_json::Value::Array(items) => items.iter_mut().flat_map(texts_of).collect(),
+        serde_json::Value::Object(fields) => fields.values_mut().flat_map(texts_of).collect(),
+        _ => Vec::new(),
+    }
+}
+
+/// The items of a [`Task::Batches`], from those of its expression. All are JSON texts.
+#[must_use]
+pub fn batches(items: &[String], size: u16) -> Vec<String> {
+    items.chunks(usize::from(size.max(1))).map(|batch| format!("[{}]", batch.join(","))).collect()
 }
 
 /// A request to a model.
@@ -169,6 +195,9 @@ pub enum MemoryOperation {
         metadata: Option<String>,
         /// What decides how long it is kept.
         life: MemoryLife,
+        /// Template of its time to live, if that is not fixed.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        ttl: Option<String>,
     },
     /// Reads the record with this key.
     Read(String),

@@ -1,5 +1,6 @@
 //! Templates in the language of Jinja (<https://docs.rs/minijinja/latest/minijinja/syntax/>): checking and rendering.
 
+mod filters;
 mod paths;
 
 use std::{io, sync::LazyLock};
@@ -62,6 +63,7 @@ fn environment() -> Environment<'static> {
     environment.set_auto_escape_callback(|_| minijinja::AutoEscape::None);
     // Without `namespace`, no value outlives an iteration, so a loop cannot keep doubling a string.
     environment.remove_global("namespace");
+    filters::add_to(&mut environment);
     environment
 }
 
@@ -291,6 +293,7 @@ impl<'t> Walk<'t> {
             },
             Expr::Filter(node) => {
                 self.check_exists("filter", node.name, &FILTERS);
+                self.found.extensions |= filters::NAMES.contains(&node.name);
                 node.expr.iter().for_each(|node| self.expression(node));
                 self.arguments(&node.args);
             }

@@ -22,13 +22,13 @@ use crate::{
 const QUOTED_CHARS_MAX: usize = 40;
 
 /// A value. Kept small, because a large workflow has many.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Tree {
     pub(crate) kind: Kind,
     pub(crate) at: Position,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) enum Kind {
     Null,
     /// An unquoted scalar that some schema reads as a number or boolean. Its text is in the source, at this byte
@@ -37,6 +37,15 @@ pub(crate) enum Kind {
     Text(String),
     List(Vec<Tree>),
     Map(Vec<(Text, Tree)>),
+}
+
+/// Parses the source of a reader. `None` means that an error was reported.
+pub(crate) fn parse(reader: Reader<'_>) -> Option<Tree> {
+    let report = |error: serde_saphyr::Error| {
+        let at = error.location().as_ref().map(Position::from).unwrap_or_default();
+        reader.diagnostics.add(at, error.without_snippet().to_string().lines().next().unwrap_or_default());
+    };
+    serde_saphyr::from_str(reader.source).map_err(report).ok()
 }
 
 impl<'de> Deserialize<'de> for Tree {
@@ -157,7 +166,7 @@ pub(crate) trait Read: Sized {
 
 impl Reader<'_> {
     /// A scalar as it is written in the file.
-    fn scalar<'t>(&'t self, tree: &'t Tree) -> Option<&'t str> {
+    pub(crate) fn scalar<'t>(&'t self, tree: &'t Tree) -> Option<&'t str> {
         match &tree.kind {
             Kind::Text(text) => Some(text),
             Kind::Plain(from, len) => {

@@ -286,7 +286,7 @@ fn stored(turn: &Turn, bytes_max: usize, adjustments: &mut Vec<String>) -> Resul
 }
 
 /// Parses a model's answer. A wrong format is a transient failure, so the call is retried with the reason.
-fn output(format: &Format, text: &str) -> Result<Value, Failure> {
+pub(crate) fn output(format: &Format, text: &str) -> Result<Value, Failure> {
     let malformed = |reason: String| Failure::new(FailureClass::Transient, MALFORMED_OUTPUT, reason);
     match format {
         Format::Text => Ok(Value::String(text.to_owned())),

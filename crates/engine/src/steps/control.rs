@@ -15,7 +15,12 @@ impl Job {
     }
 
     /// Evaluates the items of a map.
-    pub(super) async fn expand(&self, name: &str, text: &str) -> Result<Option<Resolution>, Failure> {
+    pub(super) async fn expand(
+        &self,
+        name: &str,
+        text: &str,
+        batch: Option<u16>,
+    ) -> Result<Option<Resolution>, Failure> {
         let Some((items, slot)) = self.items(text).await? else { return Ok(None) };
         self.keep_slot(slot);
         if name == FILES {
@@ -23,6 +28,7 @@ impl Job {
                 |message: String| Failure::new(FailureClass::Permanent, "capacity_exceeded", message);
             self.context.services.files.check(items.len()).map_err(failure)?;
         }
+        let items = if let Some(size) = batch { workflow::batches(&items, size) } else { items };
         check_len("the list of items", items.len(), limits::MAP_ITEMS_MAX)?;
         let items: Vec<Bytes> = items.into_iter().map(Bytes::from).collect();
         self.check_value_len("the list of items", items.iter().map(Bytes::len).sum())?;

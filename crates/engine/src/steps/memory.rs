@@ -46,13 +46,15 @@ impl Job {
         let Some(group) = groups.get(&shard) else { return Err(missing(shard)) };
         let namespace = Namespace { group: group.clone(), tenant, name };
         let result = match &memory.operation {
-            MemoryOperation::Write { key, life, .. } => {
+            MemoryOperation::Write { key, life, ttl, .. } => {
                 let content = next();
                 // The same key and id whenever the step is repeated, because its outcome may have been lost.
                 let request = self.memory_request();
                 let key = key.as_ref().map_or_else(|| format!("{:032x}", request.id), |_| next());
                 memory::check_key(&key).map_err(invalid)?;
                 check_size("content", content.len(), limits::MEMORY_CONTENT_BYTES_MAX)?;
+                let ttl_ms = if ttl.is_some() { duration_ms(&next())? } else { life.ttl_ms };
+                let life = workflow::MemoryLife { ttl_ms, ..*life };
                 let Some(metadata) = self.metadata(expression).await? else { return Ok(Plan::Gone) };
                 let records = vec![life.record(key.clone(), content, metadata.to_string().into())];
                 self.update(&namespace, MemoryUpdate::Write { request, records }).await?;
@@ -128,6 +130,12 @@ impl Job {
     }
 }
 
+/// Parses a time to live that a template has given.
+fn duration_ms(text: &str) -> Result<u64, Failure> {
+    let found = workflow::duration_ms(text.trim());
+    found.ok_or_else(|| invalid(format!("ttl: expected a duration such as 90m; found {text:.40}")))
+}
+
 /// The best matches that fit into the output of a step.
 fn best_that_fit(matches: Vec<Match>) -> Value {
     let mut room = limits::VALUE_BYTES_MAX - 2;
@@ -140,13 +148,13 @@ fn best_that_fit(matches: Vec<Match>) -> Value {
 }
 
 /// The templates of a step in the order in which they are used, and its expression.
-fn texts(memory: &Memory) -> (Vec<&str>, Option<&str>) {
+pub(crate) fn texts(memory: &Memory) -> (Vec<&str>, Option<&str>) {
     let mut templates = vec![memory.namespace.as_str()];
     let mut expression = None;
     match &memory.operation {
-        MemoryOperation::Write { content, key, metadata, .. } => {
+        MemoryOperation::Write { content, key, metadata, ttl, .. } => {
             templates.push(content);
-            templates.extend(key.as_deref());
+            templates.extend([key, ttl].into_iter().flatten().map(String::as_str));
             expression = metadata.as_deref();
         }
         MemoryOperation::Search { text, prefix, context, metadata, .. } => {

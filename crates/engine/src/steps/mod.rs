@@ -22,6 +22,7 @@ use workers::{Assignment, Rank};
 use workflow::{Spec, Task, Use};
 
 use self::model::ModelCall;
+pub(crate) use self::{agent::output, memory::texts as memory_texts};
 use crate::{
     permits::Permit,
     values::saved::Journal,
@@ -159,8 +160,10 @@ impl Job {
                 assignment.map_or(Plan::Gone, |(assignment, rank)| Plan::Assign(assignment, rank))
             }
             Task::Value(text) => self.complete_with(text, stored).await?.into(),
+            Task::Template(template) => Box::pin(self.fill(template.clone())).await?.into(),
             Task::Branch(conditions) => self.choose(conditions).await?.into(),
-            Task::Map(text) => self.expand(&node.name, text).await?.into(),
+            Task::Map(text) => self.expand(&node.name, text, None).await?.into(),
+            Task::Batches { items, size } => self.expand(&node.name, items, Some(*size)).await?.into(),
             Task::Loop(until) => self.repeat(until, detail).await?.into(),
             // On the heap, as only few steps need the space.
             Task::Memory(memory) => Box::pin(self.use_memory(memory, permit)).await?,

@@ -1,4 +1,4 @@
-//! Value: evaluates an expression.
+//! Value and template: evaluates an expression, or renders texts.
 
 use bytes::Bytes;
 use machine::{Failure, Resolution};
@@ -26,5 +26,14 @@ impl Job {
         let Some((json, slot)) = self.json(text).await? else { return Ok(None) };
         self.keep_slot(slot);
         completed(json).map(Some)
+    }
+
+    /// Completes the step with a value whose texts are templates.
+    pub(super) async fn fill(&self, mut value: serde_json::Value) -> Result<Option<Resolution>, Failure> {
+        let texts = workflow::texts_of(&mut value);
+        let templates: Vec<&str> = texts.iter().map(|text| text.as_str()).collect();
+        let Some(rendered) = self.render(&templates).await? else { return Ok(None) };
+        texts.into_iter().zip(rendered).for_each(|(text, rendered)| *text = rendered);
+        completed(value.to_string().into()).map(Some)
     }
 }

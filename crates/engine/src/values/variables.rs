@@ -48,9 +48,13 @@ impl<'a, R: Read> Values<'a, R> {
         match name {
             "input" => return self.resolve(OutputRef::Event(Seq(0))).map(Some),
             "session" => {
-                return Ok(Some(of_value(
-                    json!({"id": self.session.to_string(), "workflow": self.definition.name}),
-                )));
+                let mut session = json!({"id": self.session.to_string(), "workflow": self.definition.name});
+                if Feature::Templates.is_in(self.definition.level_min)
+                    && let Some(row) = self.view.session(self.session)
+                {
+                    session["now"] = row.updated_at.to_string().into();
+                }
+                return Ok(Some(of_value(session)));
             }
             // In a workflow of an older release, the name stays undefined until a template binds it.
             "error" if !Feature::RecoveryErrors.is_in(self.definition.level_min) => return Ok(None),

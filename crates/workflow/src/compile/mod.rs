@@ -27,7 +27,7 @@ use crate::{
     references::{References, steps_used},
     steps::Action,
     suggestion::unknown,
-    tree::{Read as _, Reader, Text, Tree},
+    tree::{Read as _, Reader, Text},
 };
 
 /// Part of every definition's digest: when the compiler changes, so do the digests.
@@ -98,15 +98,8 @@ fn compile_with(
         diagnostics.add(Position::default(), message);
         return diagnostics.into_result(None);
     }
-    let document = match serde_saphyr::from_str::<Tree>(source) {
-        Ok(tree) => Document::read(&tree, Reader { source, diagnostics: &diagnostics }),
-        Err(error) => {
-            let message = error.without_snippet().to_string();
-            let at = error.location().as_ref().map(Position::from).unwrap_or_default();
-            diagnostics.add(at, message.lines().next().unwrap_or_default());
-            None
-        }
-    };
+    let reader = Reader { source, diagnostics: &diagnostics };
+    let document = document::parse(reader).and_then(|tree| Document::read(&tree, reader));
     let definition = document.map(|document| {
         let compiler = Compiler {
             diagnostics: &diagnostics,
@@ -123,6 +116,7 @@ fn compile_with(
             nodes: Vec::new(),
             level_min: 0,
             reads_error: Cell::new(false),
+            extends_templates: Cell::new(false),
             conversation: None,
             is_conversation_joined: Cell::new(false),
             inputs: document.inputs.as_ref().map(|inputs| inputs.keys().map(String::as_str).collect()),
@@ -145,6 +139,8 @@ pub(crate) struct Compiler<'a> {
     level_min: u32,
     /// Whether a text uses the variable `error`.
     reads_error: Cell<bool>,
+    /// Whether a text needs [`machine::Feature::Templates`].
+    pub(crate) extends_templates: Cell<bool>,
     conversation: Option<crate::ConversationSettings>,
     /// Whether an agent takes part in the conversation.
     is_conversation_joined: Cell<bool>,
@@ -183,6 +179,12 @@ impl Compiler<'_> {
         self.admission(&document.admission);
         if self.reads_error.get() {
             self.requires(machine::Feature::RecoveryErrors);
+        }
+        if self.extends_templates.get() {
+            self.requires(machine::Feature::Templates);
+        }
+        if document.has_profiles {
+            self.requires(machine::Feature::Profiles);
         }
         let limits = &document.limits;
         if limits.on_exceeded.is_some() {
@@ -380,6 +382,7 @@ impl Compiler<'_> {
         let errors = match found {
             Ok(found) => {
                 self.reads_error.set(self.reads_error.get() || found.error);
+                self.extends_templates.set(self.extends_templates.get() || found.extensions);
                 // The leader finds the steps with a text search.
                 let used = steps_used(&text.value);
                 let missed = found.steps.iter().find(|step| !used.contains(&step.as_str()));

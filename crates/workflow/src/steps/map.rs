@@ -13,6 +13,7 @@ use crate::{
 #[derive(Debug)]
 pub(crate) struct Map {
     pub(crate) items: Text,
+    pub(crate) batch: Option<u16>,
     pub(crate) parallel: u16,
     pub(crate) on_failure: machine::OnFailure,
     pub(crate) steps: Steps,
@@ -22,10 +23,14 @@ impl Read for Map {
     fn read(tree: &Tree, reader: Reader<'_>) -> Option<Self> {
         let mut fields = Fields::of(tree, "a map", reader)?;
         let (items, steps) = (fields.required("items"), fields.required("steps"));
+        let batch = fields.optional("batch");
+        if batch == Some(0) {
+            reader.diagnostics.add(fields.position("batch"), "batch must be at least 1");
+        }
         let parallel = parallel(&mut fields, reader);
         let on_failure = fields.optional("on_failure").unwrap_or(machine::OnFailure::Fail);
         fields.deny_unknown();
-        Some(Self { items: items?, parallel, on_failure, steps: steps? })
+        Some(Self { items: items?, batch, parallel, on_failure, steps: steps? })
     }
 }
 
@@ -39,6 +44,9 @@ impl Map {
         compiler.expression(&self.items, scope);
         let block = compiler.block(&self.steps, &scope.of_map(), depth + 1);
         let kind = NodeKind::Map { block, parallel: self.parallel, on_failure: self.on_failure };
-        (kind, spec::Task::Map(self.items.value.clone()))
+        let items = self.items.value.clone();
+        let Some(size) = self.batch else { return (kind, spec::Task::Map(items)) };
+        compiler.requires(machine::Feature::MapBatches);
+        (kind, spec::Task::Batches { items, size })
     }
 }

@@ -111,12 +111,18 @@ impl Memory {
             text.value.clone()
         };
         let operation = match &self.operation {
-            Operation::Write { content, key, metadata, life, ttl } => MemoryOperation::Write {
-                content: template(content),
-                key: key.as_ref().map(template),
-                metadata: metadata.as_ref().map(expression),
-                life: MemoryLife { ttl_ms: compiler.duration_or(ttl.as_ref(), 0), ..*life },
-            },
+            Operation::Write { content, key, metadata, life, ttl } => {
+                let computed = ttl.as_ref().filter(|ttl| ttl.value.contains('{'));
+                compiler.extends_templates.set(compiler.extends_templates.get() || computed.is_some());
+                let fixed = ttl.as_ref().filter(|_| computed.is_none());
+                MemoryOperation::Write {
+                    content: template(content),
+                    key: key.as_ref().map(template),
+                    metadata: metadata.as_ref().map(expression),
+                    life: MemoryLife { ttl_ms: compiler.duration_or(fixed, 0), ..*life },
+                    ttl: computed.map(template),
+                }
+            }
             Operation::Read(key) => MemoryOperation::Read(template(key)),
             Operation::Search(search) => MemoryOperation::Search {
                 text: template(&search.text),

@@ -12,6 +12,7 @@ mod mcp;
 mod memory;
 mod repeat;
 mod task;
+mod template;
 mod toolset;
 mod wait;
 
@@ -35,6 +36,7 @@ pub(crate) enum Action {
     Agent(Box<Agent>),
     Task(Box<Task>),
     Value(Text),
+    Template(Box<template::Template>),
     Branch(Box<Branch>),
     Fork(Fork),
     Map(Box<Map>),
@@ -49,10 +51,11 @@ pub(crate) enum Action {
 type ReadAction = fn(&mut Fields<'_, '_>) -> Option<Action>;
 
 /// The field of a step that says what it does, and how to read it.
-pub(crate) const KINDS: [(&str, ReadAction); 12] = [
+pub(crate) const KINDS: [(&str, ReadAction); 13] = [
     ("agent", |fields| fields.optional("agent").map(Action::Agent)),
     ("task", |fields| fields.optional("task").map(Action::Task)),
     ("value", |fields| fields.optional("value").map(Action::Value)),
+    ("template", |fields| fields.optional("template").map(Action::Template)),
     ("branch", |fields| fields.optional("branch").map(Action::Branch)),
     ("fork", |fields| fields.optional("fork").map(Action::Fork)),
     ("map", |fields| fields.optional("map").map(Action::Map)),
@@ -79,6 +82,7 @@ impl Action {
                 compiler.expression(value, scope);
                 (NodeKind::Work, spec::Task::Value(value.value.clone()))
             }
+            Self::Template(template) => template.compile(compiler, scope),
             Self::Branch(branch) => branch.compile(compiler, scope, depth),
             Self::Fork(fork) => fork.compile(compiler, scope, depth),
             Self::Map(map) => map.compile(compiler, scope, depth),

@@ -2,6 +2,8 @@
 
 mod calls;
 mod fuzz;
+mod profiles;
+mod schema;
 
 use workflow::{BUILTIN, compile};
 
