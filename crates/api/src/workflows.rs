@@ -1,6 +1,6 @@
 //! Workflows: the named definitions from which sessions start.
 
-use std::borrow::Cow;
+use std::{borrow::Cow, collections::BTreeMap};
 
 use ids::{Digest, Timestamp};
 use schemars::{JsonSchema, json_schema};
@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::{
-    Text,
+    Done, Text,
     endpoint::{Describe, Endpoint},
     operations::Operation,
 };
@@ -31,13 +31,21 @@ pub const GET: Endpoint<WorkflowQuery, (), Workflow> = Endpoint::new(Operation::
     doc.summary("Get a workflow with its source, its inputs, its graph and its versions");
 });
 
-pub(crate) const ENDPOINTS: &[&dyn Describe] = &[&LIST, &APPLY, &GET];
+/// Deletes a workflow.
+pub const DELETE: Endpoint<(), (), Done> = Endpoint::new(Operation::DeleteWorkflow, |doc| {
+    doc.summary("Delete a workflow; the sessions that have started from it go on");
+});
+
+pub(crate) const ENDPOINTS: &[&dyn Describe] = &[&LIST, &APPLY, &GET, &DELETE];
 
 /// The workflows that a tenant can start.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub struct WorkflowList {
     /// The tenant's workflows by name, followed by the built-in ones.
     pub workflows: Vec<WorkflowSummary>,
+    /// The revision with which a router has deleted a workflow, by name. Absent if there is none.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub deleted: BTreeMap<String, u64>,
 }
 
 /// A workflow without its source.

@@ -10,6 +10,12 @@ use crate::{
     limits,
 };
 
+impl WorkflowRow {
+    /// Stands for the definition of a deleted workflow. Its row stays if it has a revision, so that no region that has
+    /// missed the deletion brings the workflow back.
+    pub const DELETED: Digest = Digest([0; 32]);
+}
+
 pub(crate) fn put_definition<T: Tables>(tables: &mut T, definition: &Arc<Definition>) -> Result {
     check_len("workflow", definition.source.len(), limits::VALUE_BYTES_MAX * 4)?;
     definition.check().map_err(|_| Refusal::InvalidDefinition)?;
@@ -27,7 +33,8 @@ pub(crate) fn apply_workflow<T: Tables>(
     revision: Option<Revision>,
 ) -> Result {
     check_len("workflow name", name.len(), limits::NAME_BYTES_MAX)?;
-    if reference_definition(tables, definition).is_none() {
+    let deletes = definition == WorkflowRow::DELETED && tables.shard().has(Feature::WorkflowDeletion);
+    if !deletes && reference_definition(tables, definition).is_none() {
         return Err(Refusal::UnknownDefinition(definition));
     }
     let key = Key::Workflow(tenant.into(), name.into());
@@ -39,6 +46,14 @@ pub(crate) fn apply_workflow<T: Tables>(
         Some(Revision::Copy(revision)) if stored < Some(revision) => revision,
         Some(Revision::Copy(_)) => return Ok(Outcome::Done),
     };
+    if deletes && revision == 0 {
+        if before.is_some() {
+            tables.delete(&key);
+        }
+        return Ok(Outcome::Done);
+    }
+    // The versions end with the workflow, and begin anew with the next one of its name.
+    let before = before.filter(|row| !deletes && row.definition != WorkflowRow::DELETED);
     let row = match before {
         Some(row) if row.definition == definition && row.revision == revision => return Ok(Outcome::Done),
         Some(row) if row.definition == definition => WorkflowRow { revision, ..row },
@@ -182,5 +197,7 @@ mod tests {
         assert_eq!(apply(3, Some(Revision::New(40))), (3, 51), "the clock of this router is behind");
         assert_eq!(apply(4, None), (4, 51), "only this region is meant");
         assert_eq!(apply(5, Some(Revision::Copy(60))), (5, 60));
+        assert_eq!(apply(0, Some(Revision::New(70))), (0, 70), "deleted");
+        assert_eq!(apply(5, Some(Revision::Copy(60))), (0, 70));
     }
 }

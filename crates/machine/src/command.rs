@@ -25,6 +25,8 @@ pub enum Command {
     /// Stores a definition, so that sessions of this shard can use it.
     PutDefinition(Arc<Definition>),
     /// Gives a definition a name. Names live in the catalog of shard 0.
+    ///
+    /// Since feature level 4, the definition [`WorkflowRow::DELETED`](crate::WorkflowRow::DELETED) deletes it.
     ApplyWorkflow {
         /// Owning tenant.
         tenant: String,

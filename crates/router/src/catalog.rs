@@ -199,16 +199,25 @@ async fn compare(router: &Shared, caller: &Caller) -> Result<(), ApiError> {
 struct Catalog<'a> {
     region: &'a Region,
     is_home: bool,
+    /// A deleted one has no definition.
     workflows: BTreeMap<String, WorkflowSummary>,
 }
 
 impl<'a> Catalog<'a> {
     fn new(region: &'a Region, list: WorkflowList, is_home: bool) -> Self {
         let applied = list.workflows.into_iter().filter(|workflow| !workflow.built_in);
+        let deleted = list.deleted.into_iter().map(|(name, revision)| WorkflowSummary {
+            name,
+            definition: None,
+            version: None,
+            applied_at: None,
+            built_in: false,
+            revision,
+        });
         Self {
             region,
             is_home,
-            workflows: applied.map(|workflow| (workflow.name.clone(), workflow)).collect(),
+            workflows: applied.chain(deleted).map(|workflow| (workflow.name.clone(), workflow)).collect(),
         }
     }
 }
@@ -241,13 +250,16 @@ async fn copy_workflow(
     listed: &WorkflowSummary,
 ) -> Result<(), ApiError> {
     let path = workflows::GET.route().path.replace("{name}", &segment(&listed.name));
-    let workflow: Workflow = router.get(caller, source, &path, Duration::ZERO).await?;
-    if listed.definition.as_deref() != Some(&*workflow.definition) {
-        return Err(ApiError::new(error::CONFLICT, "the workflow was applied meanwhile"));
-    }
-    let body = Some(("application/yaml", workflow.source.into()));
-    let request =
-        Outgoing::own(Method::POST, workflows::APPLY.route().path, caller.authorization.as_ref(), body)?;
+    let request = if listed.definition.is_none() {
+        Outgoing::own(Method::DELETE, &path, caller.authorization.as_ref(), None)?
+    } else {
+        let workflow: Workflow = router.get(caller, source, &path, Duration::ZERO).await?;
+        if listed.definition.as_deref() != Some(&*workflow.definition) {
+            return Err(ApiError::new(error::CONFLICT, "the workflow was applied meanwhile"));
+        }
+        let body = Some(("application/yaml", workflow.source.into()));
+        Outgoing::own(Method::POST, workflows::APPLY.route().path, caller.authorization.as_ref(), body)?
+    };
     let request = request.with_header(headers::COPIED_REVISION, listed.revision);
     read_json::<Value>(router.send(caller, target, &request, Duration::ZERO).await?).await?;
     tracing::info!(workflow = listed.name, from = source.name, to = target.name, "copied a workflow");

@@ -52,7 +52,7 @@ rights! {
     SessionsExport = "sessions.export", Tenant, "Export histories, also those that a takeover has orphaned.";
     SessionsImport = "sessions.import", Tenant, "Import histories.";
     WorkflowsRead = "workflows.read", Tenant, "Read workflows.";
-    WorkflowsApply = "workflows.apply", Tenant, "Apply workflows, and send one with a start or a retry.";
+    WorkflowsApply = "workflows.apply", Tenant, "Apply and delete workflows, and send one with a start or a retry.";
     SchedulesRead = "schedules.read", Tenant, "Read schedules.";
     SchedulesWrite = "schedules.write", Tenant, "Set, pause, resume and delete schedules.";
     ConversationsRead = "conversations.read", Tenant, "Read conversations.";

@@ -198,6 +198,8 @@ operations! {
     GetWorkflow: Api, WorkflowsRead,
         http(GET "/v1/workflows/{name}", Nearest, Read, Timed)
         grpc(SessionService.GetWorkflow, Nearest, Read, Timed);
+    DeleteWorkflow: Api, WorkflowsApply,
+        http(DELETE "/v1/workflows/{name}", Everywhere, Idempotent, Counted);
     ListSchedules: Api, SchedulesRead,
         http(GET "/v1/schedules", Merged, Read, Counted)
         grpc(ScheduleService.ListSchedules, Merged, Read, Unmeasured);

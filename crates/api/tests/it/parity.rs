@@ -57,7 +57,7 @@ const DIFFERENCES: &[(&[Operation], Difference)] = &[
     (&[SearchRecords], HttpOnly(&["response.without_vector"])),
     (&[VerifyNamespace], HttpOnly(&["response.compared", "response.skipped"])),
     // Only routers read it, over HTTP.
-    (&[ListWorkflows], HttpOnly(&["response.workflows.revision"])),
+    (&[ListWorkflows], HttpOnly(&["response.workflows.revision", "response.deleted"])),
     // HTTP takes a source in `workflow` or as the whole body, and says by its status whether a session is new.
     (&[StartSession], GrpcOnly(&["request.workflow_source", "response.created"])),
     (&[StartSessions], GrpcOnly(&["response.results.body.created"])),

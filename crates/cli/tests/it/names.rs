@@ -182,6 +182,7 @@ async fn schedules_memory_locks_and_limits_are_the_same_at_every_router() {
 async fn a_region_that_was_away_or_is_new_gets_the_workflows_and_moves_no_key() {
     let mut world = World::start("").await;
     world.apply(0, "price", json!({"id": "a", "value": "'old'"})).await;
+    world.apply(0, "gone", json!({"id": "a", "value": "1"})).await;
     world.ok(0, "PUT /v1/queues/mail", &[], json!({"limit": 0})).await;
     let keyed = async |world: &World| {
         let mut ids = Vec::new();
@@ -208,6 +209,7 @@ async fn a_region_that_was_away_or_is_new_gets_the_workflows_and_moves_no_key() 
         "{partial}"
     );
     assert_eq!(world.ok(0, "GET /v1/sla", &[], Value::Null).await["missing_regions"], json!(["us"]));
+    assert_eq!(world.send(0, "DELETE /v1/workflows/gone", &[], Value::Null).await.0, 503, "only eu has that");
 
     // The routers that saw the change are gone before the region is back.
     world.routers.clear();
@@ -224,6 +226,10 @@ async fn a_region_that_was_away_or_is_new_gets_the_workflows_and_moves_no_key() 
                 .then_some(())
         };
         wait_until("the new version", TIMEOUT, is_new).await.unwrap();
+    }
+    for name in ["eu", "us", "ap"] {
+        let status = async || world.send(1, "GET /v1/workflows/gone", &named(name), Value::Null).await.0;
+        wait_until("the deletion", TIMEOUT, async || (status().await == 404).then_some(())).await.unwrap();
     }
     let has_limit = async || {
         (world.ok(0, "GET /v1/queues", &named("ap"), Value::Null).await["queues"][0]["limit"] == 0)

@@ -91,6 +91,7 @@ fn handler(operation: Operation, method: MethodFilter) -> Option<MethodRouter<Ar
         Operation::ListWorkflows => on(method, workflows::list),
         Operation::ApplyWorkflow => on(method, workflows::apply),
         Operation::GetWorkflow => on(method, workflows::get),
+        Operation::DeleteWorkflow => on(method, workflows::delete),
         Operation::ListConversations => on(method, conversations::list),
         Operation::GetConversation => on(method, conversations::get),
         Operation::ListExchanges => on(method, conversations::exchanges),

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use api::{
-    ApiError,
+    ApiError, Done,
     workflows::{AppliedWorkflow, Workflow, WorkflowList, WorkflowQuery},
 };
 use axum::{
@@ -27,6 +27,16 @@ pub(super) async fn get(
     query: Result<Query<WorkflowQuery>, QueryRejection>,
 ) -> Reply<Workflow> {
     gateway.workflows.workflow(&tenant, &name, query?.version).await.map(Json)
+}
+
+pub(super) async fn delete(
+    State(gateway): State<Arc<Gateway>>,
+    Tenant(tenant): Tenant,
+    Path(name): Path<String>,
+    headers: HeaderMap,
+) -> Reply<Done> {
+    gateway.workflows.delete_workflow(&tenant, name, revision(&headers)?).await?;
+    Ok(Json(Done {}))
 }
 
 /// Applies a workflow. The body is its source, YAML or JSON.

@@ -3,7 +3,10 @@
 mod policy;
 mod roles;
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use api::{
     ApiError, Result, Text, error,
@@ -13,7 +16,7 @@ use consensus::Group;
 use engine::Services;
 use evaluator::{EvalRequest, Evaluator};
 use ids::ShardId;
-use machine::{Command, Definition, Feature, Key, Read as _, Revision, Row};
+use machine::{Command, Definition, Feature, Key, Read as _, Revision, Row, WorkflowRow};
 use tokio::task::block_in_place;
 use workflow::{Declared, SpecCache};
 
@@ -100,6 +103,42 @@ impl Workflows {
         Ok(AppliedWorkflow { name, definition: Text(hash), version, warnings })
     }
 
+    /// Deletes a name. Its sessions keep their definition.
+    pub async fn delete_workflow(
+        &self,
+        tenant: &str,
+        name: String,
+        revision: Option<Revision>,
+    ) -> Result<()> {
+        let group = self.shards.group(ShardId(0))?;
+        self.shards
+            .check_level(group, Feature::WorkflowDeletion.level(), "deleting a workflow needs")
+            .await?;
+        self.shards.read(group).await?;
+        let may_delete = named(group, tenant, &name)?.is_some()
+            || match revision {
+                None => false,
+                // A router repeats a deletion that has not reached every region.
+                Some(Revision::New(_)) => {
+                    group.latest().get(&Key::Workflow(tenant.into(), name.clone())).is_some()
+                }
+                Some(Revision::Copy(_)) => true,
+            };
+        if !may_delete {
+            return Err(ApiError::new(
+                error::UNKNOWN_WORKFLOW,
+                format!("no applied workflow is named {name:?}"),
+            ));
+        }
+        let delete = Command::ApplyWorkflow {
+            tenant: tenant.into(),
+            name,
+            definition: WorkflowRow::DELETED,
+            revision,
+        };
+        self.shards.propose(group, delete).await.map(drop)
+    }
+
     /// Stores a definition in a shard.
     pub(crate) async fn put(&self, group: &Group, definition: Arc<Definition>) -> Result<()> {
         self.shards.check_level(group, definition.machine_version(), "this workflow needs").await?;
@@ -156,10 +195,15 @@ impl Workflows {
         let view = group.view();
         let from = Key::Workflow(tenant.into(), String::new());
         let to = Key::Workflow(format!("{tenant}\0"), String::new());
+        let mut deleted = BTreeMap::new();
         let mut list: Vec<WorkflowSummary> = view
-            .scan(&from, &to, 1_000)
+            .scan(&from, &to, 10_000)
             .into_iter()
             .filter_map(|(key, row)| match (key, row) {
+                (Key::Workflow(_, name), Row::Workflow(row)) if row.definition == WorkflowRow::DELETED => {
+                    deleted.insert(name, row.revision);
+                    None
+                }
                 (Key::Workflow(_, name), Row::Workflow(row)) => Some(WorkflowSummary {
                     name,
                     definition: Some(Text(row.definition)),
@@ -170,6 +214,7 @@ impl Workflows {
                 }),
                 _ => None,
             })
+            .take(1_000)
             .collect();
         view.check().map_err(errors::storage)?;
         for (name, _) in workflow::BUILTIN {
@@ -184,7 +229,7 @@ impl Workflows {
                 });
             }
         }
-        Ok(WorkflowList { workflows: list })
+        Ok(WorkflowList { workflows: list, deleted })
     }
 
     /// The tenant, name and definition of up to 1,000 applied workflows, as this replica has them.
@@ -208,7 +253,7 @@ impl Workflows {
         self.shards.read(group).await?;
         let view = group.latest();
         let versions: Vec<_> = match view.get(&Key::Workflow(tenant.into(), name.into())) {
-            Some(Row::Workflow(row)) => row.versions().collect(),
+            Some(Row::Workflow(row)) if row.definition != WorkflowRow::DELETED => row.versions().collect(),
             _ => Vec::new(),
         };
         let chosen = versions.iter().find(|kept| version.is_none_or(|version| kept.version == version));
