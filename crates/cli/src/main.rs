@@ -51,6 +51,40 @@ enum Command {
     Up(commands::up::UpArgs),
     /// Start a session.
     Start(Box<commands::start::StartArgs>),
+    /// Run a workflow file and wait for its output: short for `start --file FILE --input INPUT --wait`.
+    Run {
+        /// Workflow file.
+        file: String,
+        /// Input: JSON, @PATH for a file that has it, or `-` for standard input. Any other text is a string.
+        input: Option<String>,
+        /// Run it with the changes of this profile.
+        #[arg(long)]
+        profile: Option<String>,
+        #[command(flatten)]
+        remote: Remote,
+    },
+    /// Show a session: short for `sessions get`.
+    Status {
+        /// Session id.
+        id: String,
+        #[command(flatten)]
+        remote: Remote,
+    },
+    /// Cancel sessions: short for `sessions cancel`.
+    Stop(commands::selection::Selection),
+    /// List the latest sessions or the workflows: short for `sessions list` and `workflows list`.
+    List {
+        /// What to list.
+        #[arg(value_parser = ["sessions", "workflows"], default_value = "sessions")]
+        what: String,
+        #[command(flatten)]
+        remote: Remote,
+    },
+    /// Write a first workflow, its test, a worker and the JSON Schema for editors.
+    Init(commands::init::InitArgs),
+    /// Run the tests of workflows, with scripted answers and skipped time. Does not need a node. Exit code 3 if one
+    /// fails.
+    Test(commands::test::TestArgs),
     /// Validate workflow files. Does not need a node.
     Validate {
         /// Workflow files.
@@ -70,7 +104,8 @@ enum Command {
     Audit(commands::audit::Command),
     /// Write sessions with all their events to standard output, as JSON Lines, CSV or Markdown.
     Export(commands::export::ExportArgs),
-    /// Create sessions from the output of `export`. They get new ids and continue from the exported state.
+    /// Create sessions from the output of `export`. They get new ids and continue from the exported state. Or
+    /// from the work that is queued in another system.
     Import(commands::import::ImportArgs),
     /// Show external workers, and limit their queues.
     #[command(subcommand, visible_alias = "agents")]
@@ -228,6 +263,14 @@ async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Router(args) => commands::regions::router(args).await,
         Command::Up(args) => commands::up::up(args).await,
         Command::Start(args) => commands::start::start(*args).await,
+        Command::Run { file, input, profile, remote } => {
+            commands::short::run(&file, input, profile, remote).await
+        }
+        Command::Status { id, remote } => commands::short::status(id, remote).await,
+        Command::Stop(selection) => commands::short::stop(selection).await,
+        Command::List { what, remote } => commands::short::list(&what, remote).await,
+        Command::Init(args) => commands::init::init(&args),
+        Command::Test(args) => commands::test::test(&args),
         Command::Validate { files } => commands::workflows::validate(&files),
         Command::Sessions(command) => commands::sessions::run(command).await,
         Command::Inbox(args) => commands::inbox::inbox(args).await,

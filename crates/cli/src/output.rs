@@ -117,6 +117,11 @@ pub(crate) fn prompt(text: &str) {
     let _ = std::io::stderr().write_all(escape::controls(text).as_bytes());
 }
 
+/// Prints a line to standard error, where standard output is for a result.
+pub(crate) fn note(message: &str) {
+    prompt(&format!("{message}\n"));
+}
+
 /// Prints a warning to standard error.
 pub(crate) fn warn(message: &str) {
     prompt(&format!("warning: {message}\n"));

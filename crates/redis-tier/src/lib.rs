@@ -7,6 +7,7 @@
 //! - **Not here:** what the values mean.
 
 mod connect;
+mod foreign;
 mod keeper;
 mod location;
 mod vectors;
@@ -27,6 +28,7 @@ use tokio::{
 };
 use tokio_stream::wrappers::ReceiverStream;
 
+pub use foreign::Foreign;
 use keeper::Link;
 pub use location::{Location, LocationError};
 use redis::Pipeline;

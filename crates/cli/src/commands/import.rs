@@ -8,6 +8,7 @@ use clap::Args;
 use serde_json::{Value, json};
 use service::sessions::ExportCheck;
 
+use super::queued_import::{self, QueuedArgs};
 use crate::{
     Remote,
     client::{Client, Reply, random_key},
@@ -22,14 +23,20 @@ pub(super) const NOTHING_IMPORTED: &str = "nothing was imported";
 
 #[derive(Debug, Args)]
 pub(crate) struct ImportArgs {
-    /// File written by `export`; `-` for standard input.
+    /// File written by `export`; `-` for standard input. With --from, the URL of Redis.
     file: PathBuf,
+    #[command(flatten)]
+    queued: QueuedArgs,
     #[command(flatten)]
     remote: Remote,
 }
 
 /// Checks all lines, and then imports the sessions one by one. If the node refuses one, those before it stay imported.
 pub(crate) async fn import(args: ImportArgs) -> anyhow::Result<ExitCode> {
+    if args.queued.is_given() {
+        return Box::pin(queued_import::import(&args.file.to_string_lossy(), &args.queued, &args.remote))
+            .await;
+    }
     let (client, mut check) = (args.remote.client()?, ExportCheck::default());
     let records = Records::read_without(&args.file, Some(UNREAD_FIELD), |line| check_line(&mut check, line));
     let records = records.context(NOTHING_IMPORTED)?;

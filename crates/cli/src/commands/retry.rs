@@ -39,7 +39,7 @@ pub(super) async fn retry(RetryArgs { ids, workflow, label, remote }: RetryArgs)
         Some("latest") => request.latest = true,
         Some(file) => {
             let unreadable = || format!("--workflow {file}: with ids, expected a workflow file or `latest`");
-            request.workflow_source = std::fs::read_to_string(file).with_context(unreadable)?;
+            request.workflow_source = textfile::read_to_string(file).with_context(unreadable)?;
             // Errors then name the file.
             workflow::compile(file, &request.workflow_source)?;
         }

@@ -272,7 +272,7 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-async fn list(query: &ListQuery, remote: &Remote) -> anyhow::Result<()> {
+pub(super) async fn list(query: &ListQuery, remote: &Remote) -> anyhow::Result<()> {
     let Reply { body: page, json } = search(&remote.client()?, query).await?;
     if remote.output == Format::Json {
         print_json(&json);

@@ -6,7 +6,7 @@ use std::{
     process::ExitCode,
 };
 
-use anyhow::{Context as _, anyhow, bail};
+use anyhow::{anyhow, bail};
 use api::{
     WholeNumber,
     sessions::{self, Session, StartRequest, Started},
@@ -16,7 +16,13 @@ use clap::{Args, error::ErrorKind};
 use machine::{Feature, SessionStatus};
 use serde_json::{Value, json};
 
-use super::{budget::BudgetArgs, follow::follow, inputs, memory::duration};
+use super::{
+    budget::BudgetArgs,
+    follow::follow,
+    inputs,
+    memory::duration,
+    workflows::{compile_file, select_profile},
+};
 use crate::{
     Remote,
     client::{Client, Problem, Reply},
@@ -42,6 +48,9 @@ pub(crate) struct StartArgs {
     /// PDF or a picture, to the input as the field NAME.
     #[arg(long = "file", value_name = "FILE")]
     files: Vec<PathBuf>,
+    /// Run the workflow with the changes of this profile. Its applied version stays as it is.
+    #[arg(long, conflicts_with_all = ["queue", "inputs"])]
+    profile: Option<String>,
     /// The workflow among `files`.
     #[arg(skip)]
     file: Option<PathBuf>,
@@ -119,7 +128,7 @@ pub(crate) struct StartArgs {
     #[command(flatten)]
     budget: BudgetArgs,
     #[command(flatten)]
-    remote: Remote,
+    pub(super) remote: Remote,
 }
 
 pub(crate) async fn start(mut args: StartArgs) -> anyhow::Result<ExitCode> {
@@ -219,16 +228,21 @@ async fn send(
     Err(error)
 }
 
-/// The inputs that the workflow of the command declares.
-async fn declared_inputs(args: &StartArgs, client: &Client) -> anyhow::Result<workflow::Inputs> {
+/// The source of the command's workflow.
+async fn source(args: &StartArgs, client: &Client) -> anyhow::Result<String> {
     let source = match (&args.file, &args.queue) {
-        (Some(file), _) => std::fs::read_to_string(file).with_context(|| file.display().to_string())?,
+        (Some(file), _) => return Ok(compile_file(file, args.profile.as_deref())?.0),
         (None, Some(queue)) => workflow::task(queue),
         (None, None) => {
             client.call(&workflows::GET).path(&args.workflow).send_when_allowed().await?.body.source
         }
     };
-    Ok(workflow::declared(&source).inputs)
+    select_profile(&args.workflow, source, args.profile.as_deref())
+}
+
+/// The inputs that the workflow of the command declares.
+async fn declared_inputs(args: &StartArgs, client: &Client) -> anyhow::Result<workflow::Inputs> {
+    Ok(workflow::declared(&source(args, client).await?).inputs)
 }
 
 /// The request that starts the session.
@@ -247,19 +261,18 @@ async fn request(args: &StartArgs, client: &Client, input: Value) -> anyhow::Res
         labels.entry("task".to_owned()).or_insert_with(|| begin[..end].to_owned());
     }
     let workflow = match (&args.file, &args.queue) {
+        _ if args.profile.is_some() => Some(workflow::yaml::parse("", &source(args, client).await?)?.json()),
         (Some(file), _) => {
-            let source = std::fs::read_to_string(file).with_context(|| file.display().to_string())?;
-            let name = file.display().to_string();
-            let definition = workflow::compile(&name, &source)?;
+            let (source, name) = compile_file(file, None)?;
             let applied = client.call(&workflows::APPLY).bytes("application/yaml", source).send().await?;
             super::workflows::print_warnings(&applied.body, file);
-            Some(definition.name)
+            Some(name.into())
         }
         (None, Some(_)) => None,
-        (None, None) => Some(args.workflow.clone()),
+        (None, None) => Some(args.workflow.as_str().into()),
     };
     Ok(StartRequest {
-        workflow: workflow.map(Value::from),
+        workflow,
         queue: args.queue.clone(),
         input,
         labels,

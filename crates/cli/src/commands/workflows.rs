@@ -1,13 +1,18 @@
 //! `workflows` and `validate`.
 
-use std::{path::PathBuf, process::ExitCode};
+use std::{
+    path::{Path, PathBuf},
+    process::ExitCode,
+};
 
 use anyhow::Context as _;
-use api::workflows::{APPLY, AppliedWorkflow, GET, LIST, WorkflowQuery};
+use api::workflows::{APPLY, AppliedWorkflow, DELETE, GET, LIST, WorkflowQuery};
 use clap::Subcommand;
 
+use super::{workflow_diff, workflow_import};
 use crate::{
     Remote,
+    client::Problem,
     output::{Format, content, json, line, table, text, warn},
 };
 
@@ -17,9 +22,35 @@ pub(crate) enum Command {
     Apply {
         /// Workflow file.
         file: PathBuf,
+        /// Apply it with the changes of this profile.
+        #[arg(long)]
+        profile: Option<String>,
         #[command(flatten)]
         remote: Remote,
     },
+    /// Show what applying a file would change, by field and step. Exit code 4 if there is a difference.
+    Diff {
+        /// Workflow file.
+        file: PathBuf,
+        /// A later version of the file, to compare these two without a node.
+        later: Option<PathBuf>,
+        /// The profile with which it would be applied.
+        #[arg(long, conflicts_with = "later")]
+        profile: Option<String>,
+        #[command(flatten)]
+        remote: Remote,
+    },
+    /// Delete a workflow. The sessions that have started from it go on.
+    Delete {
+        /// Name of the workflow.
+        name: String,
+        #[command(flatten)]
+        remote: Remote,
+    },
+    /// Turn the files of another system into workflows. Does not need a node. Exit code 3 if anything is lost.
+    Import(workflow_import::ImportArgs),
+    /// Print the JSON Schema of workflow files, for editors. Does not need a node.
+    Schema,
     /// List workflows.
     List {
         #[command(flatten)]
@@ -39,9 +70,15 @@ pub(crate) enum Command {
 
 pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
-        Command::Apply { file, remote } => {
-            let source = std::fs::read_to_string(&file).with_context(|| file.display().to_string())?;
-            workflow::compile(&file.display().to_string(), &source)?;
+        Command::Diff { file, later, profile, remote } => return diff(&file, later, profile, &remote).await,
+        Command::Delete { name, remote } => {
+            remote.client()?.call(&DELETE).path(&name).send().await?;
+            line(format!("deleted {name}"));
+        }
+        Command::Import(args) => return workflow_import::import(args),
+        Command::Schema => json(&workflow::schema()),
+        Command::Apply { file, profile, remote } => {
+            let (source, _) = compile_file(&file, profile.as_deref())?;
             let applied = remote.client()?.call(&APPLY).bytes("application/yaml", source).send().await?;
             print_warnings(&applied.body, &file);
             match remote.output {
@@ -75,12 +112,68 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
+/// The text of a file that a user has written.
+pub(super) fn read_file(file: &Path) -> anyhow::Result<String> {
+    textfile::read_to_string(file).with_context(|| file.display().to_string())
+}
+
+pub(super) fn select_profile(file: &str, source: String, profile: Option<&str>) -> anyhow::Result<String> {
+    Ok(if let Some(profile) = profile { workflow::with_profile(file, &source, profile)? } else { source })
+}
+
+/// The source of a valid workflow file with a profile selected, and the name of the workflow.
+pub(super) fn compile_file(file: &Path, profile: Option<&str>) -> anyhow::Result<(String, String)> {
+    let name = file.display().to_string();
+    let source = select_profile(&name, read_file(file)?, profile)?;
+    let definition = workflow::compile(&name, &source)?;
+    Ok((source, definition.name))
+}
+
+async fn diff(
+    file: &Path,
+    later: Option<PathBuf>,
+    profile: Option<String>,
+    remote: &Remote,
+) -> anyhow::Result<ExitCode> {
+    let (source, name) = compile_file(file, profile.as_deref())?;
+    let (before, after) = match later {
+        Some(later) => (source, compile_file(&later, None)?.0),
+        None => match remote.client()?.call(&GET).path(&name).send().await {
+            Err(error) if error.downcast_ref().is_some_and(|of: &Problem| of.code == "unknown_workflow") => {
+                ("{}".to_owned(), source)
+            }
+            applied => (applied?.body.source, source),
+        },
+    };
+    let (before, after) = (workflow::yaml::parse(&name, &before)?, workflow::yaml::parse(&name, &after)?);
+    let mut changes = Vec::new();
+    workflow_diff::compare("", &before.json(), &after.json(), &mut changes);
+    if remote.output == Format::Json {
+        json(&serde_json::json!({"changes": changes}));
+    } else {
+        for change in &changes {
+            line(text(&change.path));
+            change.lines().iter().for_each(|changed| line(format!("  {}", text(changed))));
+        }
+    }
+    Ok(if changes.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(4) })
+}
+
+/// Compiles a workflow, and each of its profiles.
+fn compile_all(file: &str, source: &str) -> Result<machine::Definition, workflow::Errors> {
+    let definition = workflow::compile(file, source)?;
+    for profile in workflow::profiles(source) {
+        workflow::compile(file, &workflow::with_profile(file, source, &profile)?)?;
+    }
+    Ok(definition)
+}
+
 pub(crate) fn validate(files: &[PathBuf]) -> anyhow::Result<ExitCode> {
     let mut invalid = 0;
     for file in files {
         let name = file.display().to_string();
-        let source = std::fs::read_to_string(file).with_context(|| name.clone())?;
-        match workflow::compile(&name, &source) {
+        let source = read_file(file)?;
+        match compile_all(&name, &source) {
             Ok(definition) => {
                 workflow::warnings(&name, &source).into_iter().for_each(line);
                 line(format!(
@@ -99,7 +192,7 @@ pub(crate) fn validate(files: &[PathBuf]) -> anyhow::Result<ExitCode> {
 }
 
 /// Prints the warnings in the node's response to a workflow from this file.
-pub(super) fn print_warnings(applied: &AppliedWorkflow, file: &std::path::Path) {
+pub(super) fn print_warnings(applied: &AppliedWorkflow, file: &Path) {
     for warning in &applied.warnings {
         // The node does not know the name of the file.
         let warning = text(warning).replacen("warning: ", "", 1);

@@ -8,7 +8,7 @@ use std::{
 };
 
 /// The crates that each crate may use. The diagram in docs/ARCHITECTURE.md is generated from this table and the next.
-const MAY_USE: [(&str, &[&str]); 39] = [
+const MAY_USE: [(&str, &[&str]); 40] = [
     ("ids", &[]),
     ("random", &[]),
     ("offload", &[]),
@@ -22,6 +22,7 @@ const MAY_USE: [(&str, &[&str]); 39] = [
     ("proto", &["ids", "machine"]),
     ("workflow", &["ids", "machine"]),
     ("evaluator", &["workflow"]),
+    ("import", &["workflow"]),
     ("storage", &["ids", "keyring", "machine", "proto"]),
     ("secrets", &["keyring", "offload", "random", "textfile"]),
     ("providers", &["ids", "machine", "offload", "secrets"]),
@@ -160,11 +161,14 @@ const MAY_USE: [(&str, &[&str]); 39] = [
         &[
             "api",
             "backup",
+            "engine",
             "evaluator",
             "ids",
+            "import",
             "keyring",
             "machine",
             "random",
+            "redis-tier",
             "router",
             "sdk",
             "server",

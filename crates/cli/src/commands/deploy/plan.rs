@@ -289,7 +289,7 @@ fn queues(workflows: &[PathBuf]) -> anyhow::Result<BTreeSet<String>> {
     let mut queues = BTreeSet::new();
     for path in workflows {
         let name = path.display().to_string();
-        let source = std::fs::read_to_string(path).with_context(|| name.clone())?;
+        let source = textfile::read_to_string(path).with_context(|| name.clone())?;
         for node in workflow::compile(&name, &source)?.nodes {
             if let NodeKind::Task { queue } = node.kind {
                 queues.insert(queue);
