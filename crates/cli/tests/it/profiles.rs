@@ -53,14 +53,14 @@ async fn a_profile_tells_work_from_waits_and_includes_children() {
     // The tool has no worker yet.
     let child = wait_until("the tool's task", TIMEOUT, async || {
         let child = steps(&id).await["steps"][0]["child"].as_str()?.to_owned();
-        let span = steps(&child).await["steps"][1]["spans"][0].take();
+        let span = steps(&child).await.pointer("/steps/1/spans/0")?.clone();
         (span["kind"] == "queue" && span["to"].is_null()).then_some(child)
     });
     let child = child.await.unwrap();
     let script = format!("cat > /dev/null; mkdir {}/tried && exit 1; echo 1", node.directory().display());
     let _worker = WorkerProcess::start(&format!("http://{}", node.grpc), "crm", &["sh", "-c", &script]);
     let flagged = wait_until("the wait to take half of the time", TIMEOUT, async || {
-        let first = profile().await["steps"][0].take();
+        let first = profile().await.pointer("/steps/0")?.clone();
         (first["step"] == "reply" && first["time_share"].as_f64() > Some(0.55)).then_some(first)
     });
     assert_eq!(flagged.await.unwrap()["bottleneck"], true);

@@ -114,7 +114,7 @@ async fn sessions_are_found_by_time_state_workflow_label_and_text() {
 async fn workflows_keep_their_versions_and_schedules_run_on_demand() {
     let node = Fixture::start("").await;
     let inputs = json!({"n": {"type": "integer", "default": 2, "description": "How many."}});
-    for (value, status) in [("input.missing", "failed"), ("input.n", "completed")] {
+    for (value, status) in [("input.n / 0", "failed"), ("input.n", "completed")] {
         let mut version = workflow("count", json!({"value": value}));
         version["inputs"] = inputs.clone();
         let (code, applied) = node.post("/v1/workflows", &version).await;
@@ -122,7 +122,7 @@ async fn workflows_keep_their_versions_and_schedules_run_on_demand() {
         start(&node, json!({"workflow": "count"}), status).await;
     }
     let (_, first) = node.get("/v1/workflows/count?version=1").await;
-    assert!(first["source"].as_str().unwrap().contains("input.missing"), "{first}");
+    assert!(first["source"].as_str().unwrap().contains("/ 0"), "{first}");
     assert_eq!(
         (&first["versions"][0]["version"], &first["versions"][1]["definition"]),
         (&json!(2), &first["definition"])

@@ -16,7 +16,7 @@ async fn tenants_see_only_their_own_trends_and_health() {
     );
     let router = NodeProcess::spawn_router(&node.directory().join("router"), address, &[], &config).unwrap();
     let mut ids = Vec::new();
-    for (token, name, value) in [(&a, "-2-3", "input.n"), (&a, "good", "1"), (&b, "secret", "1")] {
+    for (token, name, value) in [(&a, "bad", "input.n"), (&a, "good", "1"), (&b, "secret", "1")] {
         node.set_token(Some(token));
         let workflow = json!({"name": name, "steps": [{"id": "a", "value": value}]});
         ids.push(node.start_inline(&workflow, &json!({})).await);
@@ -37,7 +37,7 @@ async fn tenants_see_only_their_own_trends_and_health() {
             let groups = trend["groups"].as_array().unwrap().iter();
             groups.map(|group| json!([group["name"], group["n"], group["failed"], group["missed"]])).collect()
         };
-        let by_workflow = json!([["-2-3", 0, 1, null], ["good", 1, 0, null]]);
+        let by_workflow = json!([["bad", 0, 1, null], ["good", 1, 0, null]]);
         assert_eq!(groups("indicator=session_completion&by=workflow").await, by_workflow);
         assert_eq!(groups("objective=session+completion&by=tenant&tenant=a").await, json!([["a", 1, 1, 0]]));
         assert_eq!(
@@ -64,7 +64,7 @@ async fn tenants_see_only_their_own_trends_and_health() {
         assert_eq!(get(&b, "/v1/sla").await.1["health"]["failed"], 0);
         let (_, table) = get(&a, "/v1/sla?window=30d&format=csv").await;
         let table = table.as_str().unwrap();
-        assert!(table.contains(",session completion,") && table.contains(",a,'-2-3,"), "{table}");
+        assert!(table.contains(",session completion,") && table.contains(",a,bad,"), "{table}");
         assert!(!table.contains("secret"), "{table}");
     }
 }

@@ -55,7 +55,7 @@ impl BeginFields {
         let delay = match (self.delay_ms.filter(|ms| *ms > 0), &self.start_at) {
             (None, None) => Delay::None,
             (Some(ms), None) => Delay::For(ms),
-            (None, Some(at)) => Delay::Until(parse_time("start_at", at)?),
+            (None, Some(at)) => Delay::Until(parse_time("start_at", at).map_err(|detail| invalid(&detail))?),
             (Some(_), Some(_)) => return Err(invalid("delay_ms, start_at: expected only one of them")),
         };
         let if_locked = option("if_locked", self.if_locked.as_deref(), &IfLocked::ALL, IfLocked::name)?;
@@ -117,10 +117,10 @@ fn lock_hold(ms: Option<u64>) -> Result<u64> {
     Err(ApiError::invalid(format!("lock_hold_ms: expected at most {max}, which is a day; found {ms}")))
 }
 
-pub(super) fn parse_time(field: &str, text: &str) -> Result<Timestamp> {
-    let time: jiff::Timestamp = text.parse().map_err(|_| {
-        invalid(&format!("{field}: expected a time such as 2026-12-31T08:30:00Z; found {text:?}"))
-    })?;
+/// Reads a client's time. The error says what was expected.
+pub(super) fn parse_time(field: &str, text: &str) -> Result<Timestamp, String> {
+    let expected = |_| format!("{field}: expected a time such as 2026-12-31T08:30:00Z; found {text:?}");
+    let time: jiff::Timestamp = text.parse().map_err(expected)?;
     // Nothing has happened before 1970.
     Ok(Timestamp(u64::try_from(time.as_microsecond()).unwrap_or(0)))
 }

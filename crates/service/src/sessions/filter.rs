@@ -44,8 +44,9 @@ impl Filter {
             let parts = parts.map(|(key, value)| (key.to_owned(), value.to_owned()));
             parts.ok_or_else(|| ApiError::invalid(format!("label: expected key=value; found {label:?}")))
         });
-        let time =
-            |field, text: &Option<String>| text.as_deref().map(|text| parse_time(field, text)).transpose();
+        let time = |field, text: &Option<String>| {
+            text.as_deref().map(|text| parse_time(field, text).map_err(ApiError::invalid)).transpose()
+        };
         let [min, max] =
             [query.min_duration_ms, query.max_duration_ms].map(|ms| ms.map(Duration::from_millis));
         Ok(Self {
