@@ -72,7 +72,11 @@ pub(crate) async fn report(
         let (message, region) = ("the region does not answer".to_owned(), Some(region.clone()));
         health.add(Reason { state: Condition::Failing, message, region, ..Reason::default() });
     }
-    for (region, report) in reports {
+    for (region, mut report) in reports {
+        // A table has one column for the regions of objectives and of series.
+        if format == Some(ReportFormat::Csv) {
+            report.series.iter_mut().for_each(|series| series.region.clone_from(&region));
+        }
         health.add_region(&region, report.health.unwrap_or_default());
         merged.series.extend(report.series);
         merged.regions.push(RegionLevels {

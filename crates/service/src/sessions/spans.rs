@@ -8,8 +8,8 @@ use api::{
 };
 use ids::{Attempt, Seq, SessionId, StepId, Timestamp};
 use machine::{
-    Definition, Event, EventData, Key, NodeKind, Part, Read, Row, SessionRow, StepRow, StepStatus, Usage,
-    Wait, WaitKind,
+    Definition, Event, EventData, Key, NodeKind, Part, Read, Row, ScopeKind, SessionRow, StepRow, StepStatus,
+    Usage, Wait, WaitKind,
 };
 use workers::Running;
 
@@ -27,6 +27,8 @@ pub(super) struct Timeline {
     /// The periods in which the session as a whole could not go on.
     pub(super) session: Track,
     pub(super) children: Vec<SessionId>,
+    /// When each step has last started steps within it.
+    expanded_at: BTreeMap<StepId, Timestamp>,
 }
 
 /// The spans of one step. Only the last may lack an end.
@@ -39,6 +41,8 @@ pub(super) struct Track {
     waits: BTreeMap<String, SpanKind>,
     /// Since when it has been ready for its next work, if that is known.
     ready_at: Option<Timestamp>,
+    /// Until its first event: the step that has started it, if only that tells when it became ready.
+    started_by: Option<StepId>,
     /// What it has used since its last span of work.
     unassigned: Option<Usage>,
     /// Whether its next outcome is that of other steps, so that it is no work of its own.
@@ -64,7 +68,8 @@ impl Timeline {
     ) -> Self {
         let track = |(step, row): &(StepId, StepRow)| {
             let ready_at = first_ready_at(view, subject, *step, row);
-            (*step, Track { ready_at, ..Track::default() })
+            let started_by = if ready_at.is_none() { started_by(view, subject, *step) } else { None };
+            (*step, Track { ready_at, started_by, ..Track::default() })
         };
         let mut timeline = Self { steps: steps.iter().map(track).collect(), ..Self::default() };
         let (mut next, end) = (Seq(0), subject.row.next_seq.min(Seq(events_max)));
@@ -111,7 +116,21 @@ impl Timeline {
         if let (Some(track), Some(node)) =
             (self.steps.get_mut(&step), definition.nodes.get(usize::from(step.node)))
         {
+            if let Some(parent) = track.started_by.take() {
+                track.ready_at = self.expanded_at.get(&parent).copied();
+            }
             track.add(&node.kind, event);
+        }
+        if matches!(
+            event.data,
+            EventData::ToolsCalled { .. }
+                | EventData::MapExpanded { .. }
+                | EventData::IterationStarted { .. }
+                | EventData::BranchChosen { .. }
+                | EventData::RecoveryStarted { .. }
+                | EventData::Forked
+        ) {
+            self.expanded_at.insert(step, event.at);
         }
     }
 }
@@ -339,4 +358,16 @@ fn first_ready_at(view: &impl Read, subject: &Subject<'_>, step: StepId, row: &S
     let node = subject.definition.nodes.get(usize::from(step.node))?;
     let ended_at = |before: &u16| view.step(subject.id, StepId::new(step.scope, *before))?.ended_at;
     node.after.iter().filter_map(ended_at).max().or_else(|| (node.block == 0).then(|| subject.row.began_at()))
+}
+
+/// The step that contains a step, unless that had to wait for its turn among items or calls.
+fn started_by(view: &impl Read, subject: &Subject<'_>, step: StepId) -> Option<StepId> {
+    let scope = view.scope(subject.id, step.scope)?;
+    let parent = scope.parent?;
+    let is_late = match (&subject.definition.nodes.get(usize::from(parent.node))?.kind, scope.kind) {
+        (NodeKind::Map { parallel, .. }, ScopeKind::Item(index)) => index >= u32::from(*parallel),
+        (NodeKind::Agent { parallel, .. }, ScopeKind::Call { place, .. }) => place >= *parallel,
+        _ => false,
+    };
+    (!is_late).then_some(parent)
 }
