@@ -170,6 +170,7 @@ class DescriptionComing(TypedDict):
     signal: str | None
     approval: bool
     by: NotRequired[Approvers]
+    prompt: NotRequired[str]
     value: NotRequired[Any]
     value_url: NotRequired[str]
     digest: NotRequired[str]
@@ -199,6 +200,7 @@ class InboxApproval(TypedDict):
     since: str
     until: str | None
     by: NotRequired[Approvers]
+    prompt: NotRequired[str]
     value: NotRequired[Any]
     value_url: NotRequired[str]
     digest: str
