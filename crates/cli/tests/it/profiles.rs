@@ -37,13 +37,16 @@ async fn a_profile_tells_work_from_waits_and_includes_children() {
     let prices = "[prices.'v0/m']\ninput_usd = 1000.0\noutput_usd = 1000.0\n";
     let node = Fixture::with_vendor(vendor, vec![], prices).await;
     let retry = json!({"max_attempts": 2, "delay": "200ms", "jitter": 0});
-    let tool = json!({"name": "lookup", "description": "Looks.", "steps": [{"id": "crm", "task": {"queue": "crm"}, "retry": retry}]});
-    let desk = json!({"name": "desk", "steps": [{"id": "answer", "agent": {"role": "default", "prompt": "Hi", "tools": [tool]}}]});
+    let tool = json!({"name": "lookup", "description": "Looks.",
+        "steps": [{"id": "crm", "task": {"queue": "crm"}, "retry": retry}]});
+    let desk = json!({"name": "desk", "steps": [{"id": "answer",
+        "agent": {"role": "default", "prompt": "Hi", "tools": [tool]}}]});
     let (_, applied) = node.post("/v1/workflows", &desk).await;
     assert_eq!(applied["version"], 1, "{applied}");
     let parent = json!({"name": "parent", "steps": [
         {"id": "ask", "child": {"workflow": "desk"}},
-        {"id": "twice", "loop": {"max_iterations": 2, "until": "false", "on_exhausted": "continue", "steps": [{"id": "nap", "wait": {"for": "100ms"}}]}},
+        {"id": "twice", "loop": {"max_iterations": 2, "until": "false", "on_exhausted": "continue",
+            "steps": [{"id": "nap", "wait": {"for": "100ms"}}]}},
         {"id": "reply", "wait": {"signal": "go"}},
     ]});
     let id = node.start_inline(&parent, &json!(null)).await;

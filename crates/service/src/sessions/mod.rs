@@ -12,7 +12,6 @@ mod export_check;
 mod exporter;
 mod filter;
 mod fingerprint;
-pub(crate) mod graph;
 mod history;
 mod large;
 mod links;

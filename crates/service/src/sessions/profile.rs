@@ -18,13 +18,11 @@ use tokio::task::block_in_place;
 use workers::Running;
 
 use super::{
-    Sessions,
-    graph::graph,
-    show,
+    Sessions, show,
     spans::{EVENTS_MAX, Subject, Timeline},
     steps::step_rows,
 };
-use crate::errors;
+use crate::{errors, workflows::graph::graph};
 
 /// A step with more than this share of the time or of the cost is flagged.
 const FLAGGED_SHARE: f64 = 0.5;

@@ -14,7 +14,6 @@ use machine::{
     StepDetail, StepRow, StepStatus, TokenDetails, Wait, WaitKind,
 };
 use serde_json::{Value, json};
-use workflow::{Spec, SpecCache, Task};
 
 use super::large;
 
@@ -90,29 +89,6 @@ pub(super) fn unusable_answer(view: &impl Read, id: SessionId, session: &Session
             report?.unusable_answer().map(str::to_owned)
         }
         _ => None,
-    }
-}
-
-pub(super) fn kind(specs: &SpecCache, definition: &Definition, step: StepId) -> &'static str {
-    let Some(node) = definition.nodes.get(usize::from(step.node)) else { return "unknown" };
-    match &node.kind {
-        NodeKind::Agent { .. } => "agent",
-        NodeKind::Memory => "memory",
-        NodeKind::Child => "child",
-        NodeKind::Work => match specs.get(definition, step.node).as_deref() {
-            Ok(Spec { task: Task::Agent(_), .. }) => "agent",
-            _ => "value",
-        },
-        NodeKind::Call => match specs.get(definition, step.node).as_deref() {
-            Ok(Spec { task: Task::Mcp(_), .. }) => "mcp",
-            _ => "http",
-        },
-        NodeKind::Task { .. } => "task",
-        NodeKind::Branch { .. } => "branch",
-        NodeKind::Fork { .. } => "fork",
-        NodeKind::Map { .. } => "map",
-        NodeKind::Loop { .. } => "loop",
-        NodeKind::Wait(_) => "wait",
     }
 }
 

@@ -17,11 +17,13 @@ use workflow::SpecCache;
 
 use super::{
     Sessions,
-    graph::graph,
-    show::{self, failure_of, kind},
+    show::{self, failure_of},
     spans::{EVENTS_MAX, Subject, Timeline},
 };
-use crate::errors;
+use crate::{
+    errors,
+    workflows::graph::{graph, kind},
+};
 
 impl Sessions {
     /// A page of a session's steps with their spans.

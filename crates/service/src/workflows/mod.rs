@@ -1,5 +1,6 @@
 //! Workflows: resolving names and sources to definitions.
 
+pub(crate) mod graph;
 mod policy;
 mod roles;
 
@@ -20,9 +21,9 @@ use machine::{Command, Definition, Feature, Key, Read as _, Revision, Row, Workf
 use tokio::task::block_in_place;
 use workflow::{Declared, SpecCache};
 
-use self::roles::Roles;
 pub use self::roles::misspelt_roles;
-use crate::{errors, sessions::graph::graph, shards::Shards};
+use self::{graph::graph, roles::Roles};
+use crate::{errors, shards::Shards};
 
 /// A workflow, by name or in full.
 #[derive(Debug, Clone)]

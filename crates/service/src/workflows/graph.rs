@@ -3,9 +3,7 @@
 use api::workflows::GraphNode;
 use ids::{ScopeId, StepId};
 use machine::{Definition, NodeKind};
-use workflow::SpecCache;
-
-use super::show::kind;
+use workflow::{Spec, SpecCache, Task};
 
 /// The nodes of a definition, in the order of their numbers.
 pub(crate) fn graph(specs: &SpecCache, definition: &Definition) -> Vec<GraphNode> {
@@ -42,4 +40,28 @@ pub(crate) fn graph(specs: &SpecCache, definition: &Definition) -> Vec<GraphNode
         }
     });
     nodes.collect()
+}
+
+/// The kind of a step, as the API names it.
+pub(crate) fn kind(specs: &SpecCache, definition: &Definition, step: StepId) -> &'static str {
+    let Some(node) = definition.nodes.get(usize::from(step.node)) else { return "unknown" };
+    match &node.kind {
+        NodeKind::Agent { .. } => "agent",
+        NodeKind::Memory => "memory",
+        NodeKind::Child => "child",
+        NodeKind::Work => match specs.get(definition, step.node).as_deref() {
+            Ok(Spec { task: Task::Agent(_), .. }) => "agent",
+            _ => "value",
+        },
+        NodeKind::Call => match specs.get(definition, step.node).as_deref() {
+            Ok(Spec { task: Task::Mcp(_), .. }) => "mcp",
+            _ => "http",
+        },
+        NodeKind::Task { .. } => "task",
+        NodeKind::Branch { .. } => "branch",
+        NodeKind::Fork { .. } => "fork",
+        NodeKind::Map { .. } => "map",
+        NodeKind::Loop { .. } => "loop",
+        NodeKind::Wait(_) => "wait",
+    }
 }
