@@ -141,11 +141,16 @@ export type Description = {
     approval: boolean;
     /** Who may decide the approval. Absent if anybody with the right `sessions.approve` may. */
     by?: Approvers;
+    /** What a task asks. Absent for a step of a workflow. */
+    prompt?: string;
     /** Exactly what is to be approved. Absent if `value_url` is given. */
     value?: Value;
     /** Where to read a value that is too large or too deep for this response. */
     value_url?: string;
-    /** The SHA-256 of the value's JSON text, for the decision. */
+    /**
+     * For the decision: the SHA-256 of the value's JSON text. That of a task's question also tells it from
+     * others.
+     */
     digest?: string;
     /** The path of the step. */
     step: string;
@@ -184,11 +189,16 @@ export type InboxPage = {
     until: string | null;
     /** Who may decide. Absent if anybody with the right `sessions.approve` may. */
     by?: Approvers;
+    /** What a task asks. Absent for a step of a workflow. */
+    prompt?: string;
     /** Exactly what is to be approved. Absent if `value_url` is given. */
     value?: Value;
     /** Where to read a value that is too large or too deep for this response. */
     value_url?: string;
-    /** The SHA-256 of the value's JSON text, for the decision. */
+    /**
+     * For the decision: the SHA-256 of the value's JSON text. That of a task's question also tells it from
+     * others.
+     */
     digest: string;
   }[];
   /**
