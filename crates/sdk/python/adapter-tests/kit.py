@@ -13,11 +13,11 @@ import harness
 from orchestra import Worker
 
 FRAMEWORKS = ["pydantic_ai", "openai_agents", "langchain"]
-LIMIT = 60
+LIMIT = harness.LIMIT
 
 
 def wait_until(condition):
-    return harness.wait_until("a condition", condition, LIMIT)
+    return harness.wait_until("a condition", condition)
 
 
 def new_name():

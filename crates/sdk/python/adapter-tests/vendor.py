@@ -45,7 +45,7 @@ class Vendor(ThreadingHTTPServer):
         if what.startswith("hold"):
             with self.lock:
                 released = self.released[what]
-            assert released.wait(60)
+            assert released.wait(harness.LIMIT)
 
     def release(self, what):
         with self.lock:
