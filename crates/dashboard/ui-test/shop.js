@@ -204,7 +204,8 @@ export async function trade({ call }, minutes) {
       minute % 2 && run('research', { topic: 'stoves' }),
       minute % 17 === 0 && run('invoice', { id: 'A-977' }),
     ]);
-    await call('POST', '/v1/clock/skip', { by_ms: 59_000 });
+    const { at } = await call('GET', '/v1/sla?window=1m');
+    await call('POST', '/v1/clock/skip', { by_ms: 60_000 - (Date.parse(at) % 60_000) });
   }
   const answered = await Promise.all(
     Array.from({ length: 11 }, (_, place) => ask(place, place < 3 ? ', sent abroad' : '')),

@@ -57,6 +57,8 @@ const directory = await mkdtemp(join(tmpdir(), 'orchestra-ui-'));
 const [running, problems] = [[], []];
 const browser = await chrome();
 
+const isLoaded = () => document.querySelector('h1') && !document.querySelector('.loading, .chart:empty');
+
 async function open({ base, call }, width, colorScheme = 'light') {
   const page = await browser.newPage({ viewport: { width, height: 800 }, colorScheme });
   page.setDefaultTimeout(TIMEOUT_MS);
@@ -70,6 +72,7 @@ async function open({ base, call }, width, colorScheme = 'light') {
     if (!url.startsWith(base) && !url.startsWith('data:')) problems.push(`a request to ${url}`);
   });
   await page.goto(base);
+  await page.waitForFunction(isLoaded);
   return page;
 }
 
@@ -79,7 +82,7 @@ async function visit(page, path) {
     location.hash = hash;
     await new Promise((resolve) => requestAnimationFrame(() => setTimeout(resolve)));
   }, path);
-  await page.waitForFunction(() => document.querySelector('h1') && !document.querySelector('.loading, .chart:empty'));
+  await page.waitForFunction(isLoaded);
 }
 
 async function sound(page, name) {
@@ -90,12 +93,13 @@ async function sound(page, name) {
 
 // Nodes do not compress, so what is counted here is an upper bound of what a proxy that does would send.
 async function checkFirstLoad(page) {
+  const files = [];
+  const count = (response) => response.request().resourceType() === 'fetch' || files.push(response.body());
+  page.on('response', count);
+  await page.reload();
   await section(page, 'Sessions').locator('canvas').waitFor();
-  const sizes = await page.evaluate(() => {
-    const files = performance.getEntries().filter(({ initiatorType: type }) => type && type !== 'fetch');
-    return files.map(({ decodedBodySize }) => decodedBodySize);
-  });
-  const bytes = sizes.reduce((sum, size) => sum + size, 0);
+  page.off('response', count);
+  const bytes = Buffer.concat(await Promise.all(files)).length;
   assert.ok(bytes > 100_000 && bytes <= FIRST_LOAD_BYTES_MAX, `${bytes} bytes in the first load`);
   console.log(`dashboard: the first load has ${Math.round(bytes / 1024)} KiB`);
   await page.keyboard.press('Tab');

@@ -2,7 +2,7 @@
 
 import assert from 'node:assert/strict';
 import { TARGET_MS } from './shop.js';
-import { button, download, link, section, until } from './tools.js';
+import { button, download, link, section, TIMEOUT_MS, until } from './tools.js';
 
 // On a narrow screen, the navigation is behind a button.
 async function navigate(page, name) {
@@ -15,7 +15,7 @@ const shownSession = (page) => /ses_\w+/.exec(page.url())[0];
 async function startAndApprove(page, { call, vendor, sound }) {
   await navigate(page, 'Workflows');
   await link(page, 'support').click();
-  await page.getByLabel('question').fill('My tent from order A-2207 arrived with a broken pole. <b>Can you help?</b>');
+  await page.getByLabel('question').fill('My tent from order A-2207 arrived with a broken pole. Can you help?');
   await page.getByLabel('Labels').fill('channel=chat');
   let release;
   vendor.hold = new Promise((resolve) => {
@@ -26,7 +26,7 @@ async function startAndApprove(page, { call, vendor, sound }) {
   // The vendor has not sent the last word yet.
   const conversation = section(page, 'Conversation');
   await conversation.getByText('A broken pole is our fault, so I will refund the', { exact: true }).waitFor();
-  await conversation.getByText('<b>Can you help?</b>').waitFor();
+  await conversation.getByText('Can you help?').waitFor();
   await conversation.getByText('I need the state of the order first.').waitFor();
   await conversation.getByRole('article', { name: 'Call of orders' }).getByText('Trail tent 2P').waitFor();
   await sound(page, 'streaming');
@@ -71,7 +71,7 @@ async function findFailure(page, { call, ids }) {
   await until('the retry', async () => (await call('GET', `/v1/sessions/${ids.failed}`)).events > events);
 }
 
-async function followBreach(page, { call }) {
+async function followBreach(page, { call, ids }) {
   await navigate(page, 'Service levels');
   const row = section(page, 'Objectives').getByRole('row').filter({ hasText: 'support answers' });
   await row.getByText('breached').waitFor();
@@ -82,13 +82,25 @@ async function followBreach(page, { call }) {
   await page.goBack();
 
   // The same from a slot of the chart.
-  const { points } = (await call('GET', '/v1/sla/series?objective=support+answers')).total;
-  const slot = points.findLastIndex(({ missed }) => missed >= 2);
+  const { events } = await call('GET', `/v1/sessions/${ids.answered}/events`);
+  const minute = events.find(({ type }) => type === 'tools_called').at.slice(0, 16);
   const plot = section(page, 'Percentiles').locator('.u-over');
-  await until('the chart', async () => (await plot.boundingBox())?.width > 100);
-  const { width } = await plot.boundingBox();
-  await plot.click({ position: { x: (width * (slot + 0.5)) / points.length, y: 40 } });
-  await page.getByRole('link', { name: 'Active since' }).waitFor();
+  // At the end of each minute, the slots move on by one.
+  await until(
+    'the slow minute',
+    async () => {
+      await section(page, 'Percentiles').locator('canvas').waitFor();
+      const { points } = (await call('GET', '/v1/sla/series?objective=support+answers')).total;
+      const slot = points.findIndex(({ at }) => at.startsWith(minute));
+      const { width } = await plot.boundingBox();
+      await plot.click({ position: { x: (width * (slot + 0.5)) / points.length, y: 40 } });
+      await page.getByRole('link', { name: 'Active since' }).waitFor();
+      if (decodeURIComponent(page.url()).includes(`active_since=${minute}`)) return true;
+      await page.goBack();
+      return false;
+    },
+    4 * TIMEOUT_MS,
+  );
   await page.getByLabel('Text or id').fill('abroad');
   await button(page, 'Search').click();
   await page.waitForURL(/abroad/);

@@ -112,7 +112,7 @@ function Details({
     : undefined;
   const slow = { min_duration_ms: Math.floor(target) };
   const pick = search && ((index: number) => go(search(index, points[index]?.missed && !isShare ? slow : {})));
-  const rate = (value: number | null) => (value === null ? '–' : `${value.toFixed(1)} ×`);
+  const rate = (value: number | null) => (value === null ? '–' : `${Number(value.toFixed(2))} ×`);
   return (
     <>
       <Missing what="measurements" from={[series]} />

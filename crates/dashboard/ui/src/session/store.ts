@@ -128,6 +128,8 @@ export class SessionStore {
     const hasChanged = session?.status !== description.status || session.ended_at !== description.ended_at;
     const readSession = async () => {
       this.session = await getLinked<Api.Session>(this.url, {}, signal);
+      // It has the first steps without their spans, which for a large session is sooner than with them.
+      if (this.steps.length === 0) this.setSteps(this.session.steps);
       this.draw();
     };
     this.description = description;
@@ -228,7 +230,7 @@ export function useSession(id: string): SessionStore {
 // A tool is called by its name, and not by that of the step that stands for it.
 export function stepName({ id, tool, kind }: Step): string {
   const name = id.slice(id.lastIndexOf('/') + 1);
-  if (tool) return ['task', 'request', 'child', kind].includes(name) ? tool : `${tool} › ${name}`;
+  if (tool) return name === kind || (name === 'request' && ['http', 'mcp'].includes(kind)) ? tool : `${tool} › ${name}`;
   const place = /(\[\d+\]|#\d+)\/[^/]+$/.exec(id)?.[1];
   return place ? `${name} ${place}` : name;
 }
