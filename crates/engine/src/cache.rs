@@ -35,10 +35,10 @@ pub struct RoleCachePolicy {
 impl CachePolicy {
     /// Maximum age of an answer for an agent, and whether its author or an operator asked for the cache. `None` if the
     /// agent needs a new answer every time.
-    fn max_age(&self, agent: &Agent) -> Option<(Duration, bool)> {
+    fn max_age(&self, agent: &Agent, temperature: Option<f64>) -> Option<(Duration, bool)> {
         let role = self.roles.get(&agent.role).copied().unwrap_or_default();
         let configured = role.max_age.unwrap_or(self.max_age);
-        let is_repeatable = agent.temperature.is_some_and(|temperature| temperature <= 0.0);
+        let is_repeatable = temperature.is_some_and(|temperature| temperature <= 0.0);
         let (max_age, is_requested) = match (agent.cache, role.enabled) {
             (Some(CacheUse::Never), _) | (None, Some(false)) => return None,
             (Some(CacheUse::UpToMs(ms)), _) => (Duration::from_millis(ms), true),
@@ -52,8 +52,13 @@ impl CachePolicy {
 
 impl Job {
     /// How the step's request may use the cache; `None` if its answer must not be used again.
-    pub(crate) fn reuse(&self, agent: &Agent, rows: &StepRows<'_>) -> Option<Reuse> {
-        let (max_age, expected) = self.context.services.cache.max_age(agent)?;
+    pub(crate) fn reuse(
+        &self,
+        agent: &Agent,
+        temperature: Option<f64>,
+        rows: &StepRows<'_>,
+    ) -> Option<Reuse> {
+        let (max_age, expected) = self.context.services.cache.max_age(agent, temperature)?;
         if !rows.view.shard().has(Feature::AnswerCache) || is_last_turn(rows, self.work.step) {
             return None;
         }
@@ -90,8 +95,7 @@ mod tests {
         let roles = roles.into_iter().map(|(name, role)| (name.to_owned(), role)).collect();
         let policy = CachePolicy { cluster: 0, max_age: hour, roles };
         let max_age = |role: &str, temperature, cache| {
-            let agent = serde_json::json!({"role": role, "prompt": "", "temperature": temperature});
-            policy.max_age(&Agent { cache, ..serde_json::from_value(agent).unwrap() })
+            policy.max_age(&Agent { role: role.to_owned(), cache, ..Agent::default() }, temperature)
         };
         let (by_default, requested) = (|age| Some((age, false)), |age| Some((age, true)));
         assert_eq!(max_age("executor", None, None), None, "the vendor's default temperature");

@@ -69,6 +69,8 @@ pub enum Feature {
     OrderedTurns,
     /// An agent has `messages`, `files` or `effort`.
     AgentMessages,
+    /// A workflow has `expose`, or an agent passes a client's request on.
+    Endpoints,
     /// A report has a transcript of what the model was asked.
     Transcripts,
     /// A schedule keeps its pattern in spellings such as `5/20` and `FRI-MON`.
@@ -157,6 +159,7 @@ impl Feature {
             | Self::ManyTurns
             | Self::OrderedTurns
             | Self::AgentMessages
+            | Self::Endpoints
             | Self::Transcripts
             | Self::CronSpellings
             | Self::Origins

@@ -198,6 +198,12 @@ impl Memory {
         }
     }
 
+    /// The model that turns texts into vectors, as `provider/model`.
+    #[must_use]
+    pub fn embedding_model(&self) -> Option<&str> {
+        self.embedder.as_deref().map(Embedder::model)
+    }
+
     /// Searches a namespace as of this node's replica of its shard. A namespace that does not exist has no records.
     ///
     /// # Errors

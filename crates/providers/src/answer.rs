@@ -300,6 +300,13 @@ impl Answer {
                 }
                 return Ok(Completion { tool_calls: Some(self.turn(wire, request)), ..completion });
             }
+            Ok(reason) if request.relay.is_some() && (!request.json || reason == FinishReason::Length) => {
+                return Ok(Completion {
+                    text: self.text,
+                    is_cut: reason == FinishReason::Length,
+                    ..completion
+                });
+            }
             Ok(_) => self.final_text(request, &mut completion.adjustments),
             Err(error) => Err(error),
         };
@@ -345,6 +352,7 @@ impl Answer {
             Some(finish_reason) => finish_reason,
         };
         match finish_reason.error(&self.refusal) {
+            _ if finish_reason == FinishReason::Length && request.relay.is_some() => Ok(finish_reason),
             Some(error) if !self.with_tools || finish_reason != FinishReason::ToolCalls => Err(error),
             _ => Ok(finish_reason),
         }
@@ -380,6 +388,7 @@ impl Answer {
             parts: if wire.has_ordered_parts() { self.parts } else { Vec::new() },
             correction: request.correction.clone(),
             results: Vec::new(),
+            later: Vec::new(),
         }
     }
 }

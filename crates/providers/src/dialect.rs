@@ -268,7 +268,12 @@ impl Dialect {
     /// The body of a request in this dialect, with placeholders for the content of its files.
     pub(crate) fn body(self, target: impl Into<Target>, request: &Request) -> Value {
         let target: Target = target.into();
-        target.wire.body(&VendorRequest::new(target, self, request))
+        let mut body = target.wire.body(&VendorRequest::new(target, self, request));
+        if let Some(relay) = &request.relay {
+            // `Provider::check` has refused a request for which this fails.
+            let _ = relay.write(target.wire, &mut body);
+        }
+        body
     }
 
     /// What it changes of a request, in words.
@@ -298,7 +303,10 @@ impl Dialect {
         offload(request.text_bytes(), || {
             let body = self.body(target, request);
             let helps = |change: &Change| {
-                !(keeps_limit && *change == Change::DefaultLimit)
+                let drops_parameter =
+                    matches!(change, Change::NoTemperature | Change::DefaultLimit | Change::NoEffort);
+                !(keeps_limit && *change == Change::DefaultLimit
+                    || drops_parameter && request.relay.is_some())
                     && self.with(*change).body(target, request) != body
             };
             [&parameter, &text].into_iter().find_map(|text| {

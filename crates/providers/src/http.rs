@@ -399,6 +399,9 @@ impl Provider for HttpProvider {
     }
 
     fn check(&self, request: &Request) -> Result<(), CallError> {
+        if let Some(relay) = &request.relay {
+            relay.write(self.options.wire, &mut Value::Null)?;
+        }
         self.check_files(request)
     }
 

@@ -21,6 +21,7 @@ mod http;
 mod message;
 mod prices;
 mod proxy;
+mod relay;
 mod router;
 mod settings;
 pub mod simulated;
@@ -42,6 +43,7 @@ pub use http::{HttpOptions, HttpProvider, check_body};
 pub use message::{Content, File, InvalidMessage, Message, Role, parse_files, parse_messages};
 pub use prices::{Price, Prices};
 pub use proxy::Route;
+pub use relay::{InvalidParameter, Relay, UNSUPPORTED_PARAMETER, parse_chat, parse_texts};
 pub use router::{
     Answer, CallObserver, FinishedCall, FinishedEmbedding, Link, Lookup, ProviderOptions, ProviderStatus,
     Router, RouterError, RouterOptions,
@@ -95,6 +97,8 @@ pub struct Request {
     pub temperature: Option<f64>,
     /// How much the model reasons; `None` for what is configured for it.
     pub effort: Option<Effort>,
+    /// Set if a client has written the request.
+    pub relay: Option<Box<Relay>>,
     /// Identical whenever the same attempt is repeated.
     pub idempotency_key: String,
 }
@@ -132,6 +136,9 @@ pub struct Turn {
     /// The result of each call, in the same order.
     #[serde(skip)]
     pub results: Vec<ToolResult>,
+    /// The messages between its results and the next turn. Only a client's own request has any.
+    #[serde(skip)]
+    pub later: Vec<Message>,
 }
 
 impl Turn {
@@ -211,6 +218,9 @@ pub struct Completion {
     pub tool_calls: Option<Turn>,
     /// The tokens it used.
     pub usage: Usage,
+    /// Whether the text ends at the token limit. Only a client's own request gets such an answer.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_cut: bool,
     /// Time from the request to the first chunk; `None` if the answer was not streamed.
     #[serde(skip)]
     pub first_chunk: Option<Duration>,

@@ -3,11 +3,11 @@
 mod file;
 mod parse;
 
-pub(crate) use self::file::splice;
 pub use self::{
     file::File,
     parse::{InvalidMessage, parse_files, parse_messages},
 };
+pub(crate) use self::{file::splice, parse::parse_message};
 use crate::Request;
 
 /// An earlier message.
@@ -75,7 +75,8 @@ impl Request {
     }
 
     fn contents(&self) -> impl Iterator<Item = &Content> {
-        self.messages.iter().flat_map(|message| &message.content).chain(&self.files)
+        let messages = self.messages.iter().chain(self.turns.iter().flat_map(|turn| &turn.later));
+        messages.flat_map(|message| &message.content).chain(&self.files)
     }
 
     /// All its pictures and PDFs, also those of earlier messages.

@@ -240,8 +240,23 @@ impl Router {
     }
 
     fn links(&self, role: &str) -> &[Link] {
-        let chain = self.options.roles.get(role).or_else(|| self.options.roles.get(DEFAULT_ROLE));
-        chain.map(Vec::as_slice).unwrap_or_default()
+        let default = || self.options.roles.get(DEFAULT_ROLE).map(Vec::as_slice);
+        self.own_links(role).or_else(default).unwrap_or_default()
+    }
+
+    /// The chain of a configured role. `provider/model` stands for a chain of that model alone, if a role has it.
+    fn own_links(&self, role: &str) -> Option<&[Link]> {
+        self.options.roles.get(role).map(Vec::as_slice).or_else(|| {
+            let (provider, model) = role.split_once('/')?;
+            let mut links = self.options.roles.values().flatten();
+            links.find(|link| link.provider == provider && link.model == model).map(std::slice::from_ref)
+        })
+    }
+
+    /// The fallback chain of each role.
+    #[must_use]
+    pub fn roles(&self) -> &BTreeMap<String, Vec<Link>> {
+        &self.options.roles
     }
 
     /// The providers in a role's chain, first choice first.
@@ -255,7 +270,7 @@ impl Router {
     pub fn capacity<'a>(&self, role: &'a str) -> (&'a str, usize) {
         let gates = self.links(role).iter().filter_map(|link| self.providers.get(&link.provider));
         let calls = gates.map(|gate| gate.slots.concurrency).fold(0, usize::saturating_add);
-        (if self.options.roles.contains_key(role) { role } else { DEFAULT_ROLE }, calls)
+        (if self.own_links(role).is_some() { role } else { DEFAULT_ROLE }, calls)
     }
 
     /// What a call may use at most, roughly: at the highest price of the role's chain, and without a vendor's cache.

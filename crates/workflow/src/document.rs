@@ -8,6 +8,7 @@ use serde_json::Value;
 use crate::{
     admission::Admission,
     diagnostics::Position,
+    exposure::Exposures,
     inputs::Type,
     steps::{self, Action, Child, Task},
     tree::{Fields, Kind, Read, Reader, Text, Tree},
@@ -22,6 +23,7 @@ pub(crate) struct Document {
     pub(crate) retry: Option<Retry>,
     pub(crate) admission: Admission,
     pub(crate) has_profiles: bool,
+    pub(crate) is_exposed: bool,
     pub(crate) steps: Steps,
 }
 
@@ -55,9 +57,20 @@ impl Read for Document {
         // Read when a session starts.
         let _ = fields.optional::<Durability>("durability");
         let admission = Admission::read(&mut fields);
+        let is_exposed = fields.optional::<Exposures>("expose").is_some();
         let has_profiles = fields.has("profiles") | fields.has("profile");
         fields.deny_unknown();
-        Some(Self { name: name?, inputs, limits, retention, retry, admission, has_profiles, steps: steps? })
+        Some(Self {
+            name: name?,
+            inputs,
+            limits,
+            retention,
+            retry,
+            admission,
+            has_profiles,
+            is_exposed,
+            steps: steps?,
+        })
     }
 }
 

@@ -12,6 +12,7 @@ use crate::{
     compile::duration_ms,
     diagnostics::Diagnostics,
     document,
+    exposure::{Exposure, Exposures},
     payload::{self, Payload},
     suggestion::unknown,
     tree::{Fields, Reader, Text},
@@ -264,6 +265,8 @@ pub struct Declared {
     pub durability: Durability,
     /// The lock, priority and fairness of its sessions, unless a request says otherwise.
     pub admission: DeclaredAdmission,
+    /// The endpoints that offer it.
+    pub expose: Vec<Exposure>,
 }
 
 /// What a workflow declares; nothing if the source is not a workflow.
@@ -296,7 +299,8 @@ pub fn declared(source: &str) -> Declared {
     let durability = document::field(&tree, reader, "durability").unwrap_or_default();
     let description =
         document::field::<Text>(&tree, reader, "description").map(|text| text.value).unwrap_or_default();
-    Declared { description, inputs, durability, admission: admission.declared(hold_ms) }
+    let Exposures(expose) = document::field(&tree, reader, "expose").unwrap_or_default();
+    Declared { description, inputs, durability, admission: admission.declared(hold_ms), expose }
 }
 
 #[cfg(test)]

@@ -91,7 +91,7 @@ pub fn batches(items: &[String], size: u16) -> Vec<String> {
 }
 
 /// A request to a model.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct Agent {
     /// Selects the fallback chain of providers.
     pub role: String,
@@ -106,6 +106,9 @@ pub struct Agent {
     /// The expression for the files that come with the prompt.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub files: Option<String>,
+    /// The expression for a client's own request, which then stands for the texts, the tools and the parameters.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub request: Option<String>,
     /// How much the model reasons, such as `low`; `None` if the node's configuration decides.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub effort: Option<String>,
@@ -293,4 +296,8 @@ pub enum Format {
     Json,
     /// JSON that satisfies a JSON Schema.
     Schema(serde_json::Value),
+    /// The answer to a client's chat completion: `content`, `tool_calls` and `finish_reason`.
+    Message,
+    /// The answer to a client's request for embeddings: a list of vectors in base64.
+    Vectors,
 }

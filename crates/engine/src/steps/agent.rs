@@ -9,7 +9,8 @@ use machine::{
 };
 use parking_lot::Mutex;
 use providers::{
-    Caller, Completion, Delta, EMPTY_ANSWER, MALFORMED_OUTPUT, REASONING_TOO_LONG, Request, Reuse, Turn,
+    Caller, Completion, Delta, EMPTY_ANSWER, MALFORMED_OUTPUT, REASONING_TOO_LONG, Request, Reuse, ToolCall,
+    Turn,
 };
 use serde_json::Value;
 use workflow::{Agent, Format};
@@ -17,6 +18,7 @@ use workflow::{Agent, Format};
 use super::{
     conversation::Conversation,
     messages::{Given, nothing_to_answer},
+    relay::Promises,
     transcript::{Reasoning, Transcript},
 };
 use crate::{
@@ -43,9 +45,12 @@ pub(crate) struct ModelRequest {
 impl Job {
     /// The request to the model; `None` if it is no longer needed.
     pub(super) async fn request(&self, agent: &Agent) -> Result<Option<ModelRequest>, Failure> {
+        if let Some(expression) = &agent.request {
+            return self.clients_request(agent, expression).await;
+        }
         let texts = [agent.prompt.as_str(), agent.system.as_str()];
         let found = self.read(|rows| {
-            let reuse = self.reuse(agent, rows);
+            let reuse = self.reuse(agent, agent.temperature, rows);
             let turns = rows.values.turns(rows.row.detail)?;
             let kind = rows.definition.nodes.get(usize::from(self.work.step.node)).map(|node| &node.kind);
             let is_last_turn =
@@ -62,7 +67,7 @@ impl Job {
         };
         let schema = match &agent.output {
             Format::Schema(schema) => Some(schema.clone()),
-            Format::Text | Format::Code | Format::Json => None,
+            Format::Text | Format::Code | Format::Json | Format::Message | Format::Vectors => None,
         };
         let tool = |tool: &workflow::Tool| providers::Tool {
             name: tool.name.clone(),
@@ -87,6 +92,7 @@ impl Job {
             max_tokens: agent.max_tokens,
             temperature: agent.temperature,
             effort: agent.effort.as_deref().and_then(|name| serde_json::from_value(name.into()).ok()),
+            relay: None,
             idempotency_key: format!("{session}/{step}/{attempt}{turn}"),
         };
         let mut conversation = None;
@@ -104,6 +110,22 @@ impl Job {
             transcript.add_request(&request);
         }
         Ok(Some(ModelRequest { request, reuse, is_last_turn, transcript, conversation }))
+    }
+
+    /// Like [`Self::request`], for an agent that passes a client's request on. That is stored already, so it gets no
+    /// transcript.
+    async fn clients_request(
+        &self,
+        agent: &Agent,
+        expression: &str,
+    ) -> Result<Option<ModelRequest>, Failure> {
+        let Some(mut request) = self.relayed(expression, &agent.output).await? else { return Ok(None) };
+        let found =
+            self.read(|rows| Ok((self.correction(rows), self.reuse(agent, request.temperature, rows))))?;
+        let Some((correction, reuse)) = found else { return Ok(None) };
+        request.correction = correction;
+        request.idempotency_key = format!("{}/{}/{}", self.work.session, self.work.step, self.work.attempt);
+        Ok(Some(ModelRequest { request, reuse, is_last_turn: false, transcript: None, conversation: None }))
     }
 
     /// Why the model's last answer was unusable, even if other failures followed; empty if it was usable.
@@ -130,8 +152,13 @@ impl Job {
         caller: Caller<'_>,
         permit: &mut Permit<'_>,
     ) -> (Resolution, Option<Box<Report>>) {
+        if agent.output == Format::Vectors {
+            return Box::pin(self.embed(agent, request, caller, permit)).await;
+        }
+        let promises = Promises::of(&request);
         let calls_before = request.turns.iter().map(|turn| turn.calls.len()).sum();
-        let truncated = request.turns.last().map(truncated_results).unwrap_or_default();
+        let truncated =
+            request.turns.last().filter(|_| promises.is_none()).map(truncated_results).unwrap_or_default();
         let router = &self.context.services.router;
         let (reasoning, pass_on) = (Mutex::new(Reasoning::default()), caller.on_delta);
         let on_delta = |delta: Delta<'_>| {
@@ -168,8 +195,9 @@ impl Job {
         let resolution = match answer.result {
             Ok(completion) => {
                 // On the heap, so that the calls that wait for a model need no space for it.
+                let progress = (calls_before, is_last_turn);
                 let resolving =
-                    self.resolve_answer(agent, &completion, (calls_before, is_last_turn), &mut report);
+                    self.resolve_answer((agent, promises.as_deref()), &completion, progress, &mut report);
                 let mut resolution = Box::pin(resolving).await;
                 if let Some(conversation) = &conversation {
                     resolution =
@@ -182,7 +210,11 @@ impl Job {
             }
             Err(failure) => {
                 let wait_ms = u32::try_from(answer.retry_after.as_millis()).unwrap_or(u32::MAX);
-                self.failed_with_pause(failure, Pause { wait_ms, untried: !answer.asked })
+                // A client that waits would rather have the error than wait for a circuit to close.
+                self.failed_with_pause(
+                    failure,
+                    Pause { wait_ms, untried: !answer.asked && promises.is_none() },
+                )
             }
         };
         report.restrict_to(&self.context.group.latest().shard());
@@ -192,14 +224,15 @@ impl Job {
     /// Turns an answer into a resolution. If the step cannot go on with it, the report keeps it.
     async fn resolve_answer(
         &self,
-        agent: &Agent,
+        (agent, promises): (&Agent, Option<&Promises>),
         completion: &Completion,
         (calls_before, is_last_turn): (usize, bool),
         report: &mut Report,
     ) -> Result<Resolution, Failure> {
         let mut adjustments = Vec::new();
-        let resolution = match &completion.tool_calls {
-            Some(turn) => self.check_tool_calls(agent, turn, calls_before).await.and_then(|calls| {
+        let resolution = match (promises, &completion.tool_calls) {
+            (Some(promises), _) => self.resolve_message(promises, completion).await,
+            (None, Some(turn)) => self.check_tool_calls(agent, turn, calls_before).await.and_then(|calls| {
                 let shard = self.context.group.latest().shard();
                 let unordered = || Turn { parts: Vec::new(), correction: String::new(), ..turn.clone() };
                 let older = (!shard.has(Feature::OrderedTurns)).then(unordered);
@@ -207,7 +240,7 @@ impl Job {
                     stored(older.as_ref().unwrap_or(turn), shard.turn_bytes_max(), &mut adjustments)?;
                 Ok(Resolution::Called { answer, calls })
             }),
-            None => self.resolve_text(&agent.output, &completion.text).await,
+            (None, None) => self.resolve_text(&agent.output, &completion.text).await,
         };
         // An answer from the cache has no call of its own.
         if let Some(call) = report.calls.last_mut().filter(|call| call.failure.is_none()) {
@@ -257,15 +290,23 @@ impl Job {
                     known.join(", ")
                 )));
             };
-            let invalid = |reason: &str| format!("invalid arguments for `{}`: {reason}", call.tool);
-            let arguments = workflow::json::parse(call.arguments.as_bytes());
-            let arguments =
-                arguments.map_err(|error| malformed(invalid(&format!("not valid JSON: {error}"))))?;
-            let checked = self.evaluation().schema(&agent.tools[place].arguments, &arguments).await;
-            checked.map_err(|failure| Failure { message: invalid(&failure.message), ..failure })?;
+            self.check_arguments(call, &agent.tools[place].arguments).await?;
             calls.push(u16::try_from(place).unwrap_or(u16::MAX));
         }
         Ok(calls)
+    }
+
+    pub(super) async fn check_arguments(&self, call: &ToolCall, schema: &Value) -> Result<(), Failure> {
+        let invalid = |reason: &str| format!("invalid arguments for `{}`: {reason}", call.tool);
+        let arguments = workflow::json::parse(call.arguments.as_bytes()).map_err(|error| {
+            Failure::new(
+                FailureClass::Transient,
+                MALFORMED_OUTPUT,
+                invalid(&format!("not valid JSON: {error}")),
+            )
+        })?;
+        let checked = self.evaluation().schema(schema, &arguments).await;
+        checked.map_err(|failure| Failure { message: invalid(&failure.message), ..failure })
     }
 }
 
@@ -291,11 +332,13 @@ pub(crate) fn output(format: &Format, text: &str) -> Result<Value, Failure> {
     match format {
         Format::Text => Ok(Value::String(text.to_owned())),
         Format::Code => Ok(Value::String(without_fence(text).to_owned())),
-        Format::Json | Format::Schema(_) => parse(text).map_err(malformed),
+        Format::Json | Format::Schema(_) | Format::Message | Format::Vectors => {
+            parse(text).map_err(malformed)
+        }
     }
 }
 
-fn parse(text: &str) -> Result<Value, String> {
+pub(super) fn parse(text: &str) -> Result<Value, String> {
     workflow::json::parse(without_fence(text).as_bytes()).map_err(|error| format!("not valid JSON: {error}"))
 }
 

@@ -8,6 +8,7 @@ mod conversation;
 mod memory;
 mod messages;
 mod model;
+mod relay;
 mod task;
 mod transcript;
 mod value;

@@ -47,6 +47,16 @@ fn digest(scope: &str, endpoint: &str, request: &Request) -> Digest {
             hash.content(&message.content);
         }
     }
+    if let Some(relay) = &request.relay {
+        hash.text(&serde_json::to_string(relay).unwrap_or_default());
+        for turn in turns {
+            hash.number(turn.later.len() as u64);
+            for message in &turn.later {
+                hash.number(message.role as u64);
+                hash.content(&message.content);
+            }
+        }
+    }
     Digest(hash.0.finalize().into())
 }
 

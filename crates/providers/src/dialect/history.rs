@@ -7,6 +7,7 @@ use std::{borrow::Cow, collections::HashSet};
 
 use serde_json::{Map, Value};
 
+use super::{VendorMessage, opening};
 use crate::{Part, Request, ToolResult, Turn, Wire};
 
 /// Introduces the reason why the last answer was unusable.
@@ -23,6 +24,8 @@ pub(crate) struct PastTurn<'a> {
     /// The data to send back to this vendor; null if another vendor or model wrote the turn.
     pub(crate) vendor_data: &'a Value,
     pub(crate) calls: Vec<PastCall<'a>>,
+    /// The messages that follow the results of its calls.
+    pub(crate) later: Vec<VendorMessage<'a>>,
     turn: &'a Turn,
     is_own: bool,
     with_reasoning: bool,
@@ -123,7 +126,9 @@ pub(super) fn past(wire: Wire, request: &Request, with_reasoning: bool) -> Vec<P
         }
         let text = if turn.text.trim().is_empty() { "" } else { &turn.text };
         let vendor_data = vendor_data(&turn.vendor_data);
-        turns.push(PastTurn { text, vendor_data, calls, turn, is_own, with_reasoning });
+        let mut later = Vec::new();
+        opening::extend(&mut later, &turn.later);
+        turns.push(PastTurn { text, vendor_data, calls, later, turn, is_own, with_reasoning });
     }
     turns
 }

@@ -60,9 +60,8 @@ fn model_key(request: &Request) -> Digest {
 fn form_key(request: &Request) -> Digest {
     let Request { model, tools, schema, max_tokens, temperature, effort, .. } = request;
     let tools: Vec<_> = tools.iter().map(|tool| (&tool.name, &tool.description, &tool.arguments)).collect();
-    let form =
-        serde_json::to_vec(&(model, tools, schema, max_tokens, temperature, effort)).unwrap_or_default();
-    Digest(Sha256::digest(form).into())
+    let form = (model, tools, schema, max_tokens, temperature, effort, request.relay.is_some());
+    Digest(Sha256::digest(serde_json::to_vec(&form).unwrap_or_default()).into())
 }
 
 #[cfg(test)]

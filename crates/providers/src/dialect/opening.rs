@@ -5,9 +5,9 @@
 
 use std::borrow::Cow;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
-use crate::{Content, File, Request, Role};
+use crate::{Content, File, Message, Request, Role};
 
 /// A message of the user or the model.
 #[derive(Debug)]
@@ -30,12 +30,14 @@ impl VendorMessage<'_> {
         if self.is_user { "user" } else { "assistant" }
     }
 
-    /// Its content: a string if it has no files, and otherwise a list of parts.
-    pub(crate) fn content(&self, part: impl Fn(&VendorPart<'_>) -> Value) -> Value {
-        match &self.parts[..] {
+    /// Its role and its content, which is a string if it has no files, and otherwise a list of parts.
+    pub(crate) fn written(&self, part: impl Fn(&VendorPart<'_>) -> Value) -> Value {
+        let mut message = json!({"role": self.role()});
+        message["content"] = match &self.parts[..] {
             [VendorPart::Text(text)] => Value::from(&**text),
             parts => parts.iter().map(part).collect(),
-        }
+        };
+        message
     }
 }
 
@@ -55,19 +57,11 @@ pub(super) fn messages<'a>(
     preface: Cow<'a, str>,
     prompt: Cow<'a, str>,
 ) -> Vec<VendorMessage<'a>> {
-    let part = |content: &'a Content| match content {
-        Content::Text(text) => VendorPart::Text(Cow::Borrowed(text)),
-        Content::File(file) => VendorPart::File(file),
-    };
     let mut messages = Vec::new();
     if !preface.is_empty() {
         push(&mut messages, true, VendorPart::Text(preface));
     }
-    for message in request.messages.iter().filter(|message| message.role != Role::System) {
-        for content in &message.content {
-            push(&mut messages, message.role == Role::User, part(content));
-        }
-    }
+    extend(&mut messages, &request.messages);
     // Models answer best if the question follows the files.
     for content in &request.files {
         push(&mut messages, true, part(content));
@@ -76,6 +70,22 @@ pub(super) fn messages<'a>(
         push(&mut messages, true, VendorPart::Text(prompt));
     }
     messages
+}
+
+/// Appends those of the given messages that are the user's or the model's.
+pub(super) fn extend<'a>(messages: &mut Vec<VendorMessage<'a>>, given: &'a [Message]) {
+    for message in given.iter().filter(|message| message.role != Role::System) {
+        for content in &message.content {
+            push(messages, message.role == Role::User, part(content));
+        }
+    }
+}
+
+fn part(content: &Content) -> VendorPart<'_> {
+    match content {
+        Content::Text(text) => VendorPart::Text(Cow::Borrowed(text)),
+        Content::File(file) => VendorPart::File(file),
+    }
 }
 
 fn push<'a>(messages: &mut Vec<VendorMessage<'a>>, is_user: bool, part: VendorPart<'a>) {

@@ -125,6 +125,8 @@ fn output_format(wire: Wire, dialect: Dialect, request: &Request) -> (Option<&Va
     let is_object = schema.is_some_and(|schema| schema.get("type").and_then(Value::as_str) == Some("object"));
     if is_object && dialect.has(Change::JsonObject) && wire != Wire::Anthropic {
         (None, true)
+    } else if request.relay.is_some() && request.json && request.schema.is_none() {
+        (None, request.tools.is_empty() && !dialect.has(Change::JsonInPrompt) && wire != Wire::Anthropic)
     } else {
         (schema, false)
     }

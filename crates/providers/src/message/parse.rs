@@ -120,7 +120,7 @@ pub fn parse_messages(value: Value) -> Result<Vec<Message>, InvalidMessage> {
     }
     let mut messages = Vec::new();
     let read = each(value, |item| {
-        messages.extend(Some(message(item)?).filter(|message| !message.content.is_empty()));
+        messages.extend(Some(parse_message(item)?).filter(|message| !message.content.is_empty()));
         Ok(())
     });
     read.map(|()| messages).map_err(|error| error.within("messages"))
@@ -141,7 +141,7 @@ pub fn parse_files(value: Value) -> Result<Vec<Content>, InvalidMessage> {
     read.map(|()| files).map_err(|error| error.within("files"))
 }
 
-fn message(value: Value) -> Parsed<Message> {
+pub(crate) fn parse_message(value: Value) -> Parsed<Message> {
     let mut fields = Fields::new(value, "{role, content}")?;
     let mut content = Vec::new();
     let role = match fields.text("role")?.as_str() {

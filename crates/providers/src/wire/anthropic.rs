@@ -24,15 +24,11 @@ pub(super) fn body(request: &VendorRequest<'_>) -> Value {
         |tool| json!({"name": tool.name, "description": tool.description, "input_schema": tool.arguments}),
     );
     let tools: Vec<Value> = tools.collect();
-    let opening = request.messages.iter();
-    let mut messages: Vec<Value> = opening
-        .map(|message| {
-            fields([("role", Some(message.role().into())), ("content", Some(message.content(part)))])
-        })
-        .collect();
+    let mut messages: Vec<Value> = request.messages.iter().map(|message| message.written(part)).collect();
     for turn in &request.turns {
         let results: Vec<Value> = turn.calls.iter().map(tool_result).collect();
         messages.extend([assistant_message(turn), json!({"role": "user", "content": results})]);
+        messages.extend(turn.later.iter().map(|message| message.written(part)));
     }
     let (thinking, effort) = reasoning(request);
     let format = request.schema.map(|schema| json!({"type": "json_schema", "schema": schema}));

@@ -42,6 +42,7 @@ pub(super) fn body(request: &VendorRequest<'_>) -> Value {
         let results: Vec<Value> = turn.calls.iter().map(function_response).collect();
         let message = model_message(turn, request.dialect.has(Change::PlaceholderSignatures));
         contents.extend([message, json!({"role": "user", "parts": results})]);
+        contents.extend(turn.later.iter().map(opening_message));
     }
     let system = (!request.system.is_empty()).then(|| json!({"parts": [{"text": request.system}]}));
     fields([

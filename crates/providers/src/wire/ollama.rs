@@ -73,7 +73,7 @@ fn turn(turn: &PastTurn<'_>) -> Vec<Value> {
         json!({"role": "tool", "tool_name": call.tool, "tool_call_id": call.id,
              "content": call.result.text})
     });
-    [message].into_iter().chain(results).collect()
+    [message].into_iter().chain(results).chain(turn.later.iter().map(opening_message)).collect()
 }
 
 #[derive(Debug, Deserialize)]

@@ -8,7 +8,7 @@ use super::{add, counts, fields, functions, gemini::PLACEHOLDER_SIGNATURE};
 use crate::{
     Effort,
     answer::{self, Answer, Cutting, FinishReason, add_pieces},
-    dialect::{Change, Dialect, PastCall, PastTurn, VendorPart, VendorRequest},
+    dialect::{Change, Dialect, PastCall, PastTurn, VendorMessage, VendorPart, VendorRequest},
 };
 
 /// The `system_fingerprint` of Ollama, which cuts long prompts in this wire format.
@@ -16,12 +16,13 @@ const OLLAMA_FINGERPRINT: &str = "fp_ollama";
 
 pub(super) fn body(request: &VendorRequest<'_>) -> Value {
     let system = (!request.system.is_empty()).then(|| json!({"role": "system", "content": request.system}));
-    let opening = request.messages.iter();
-    let opening = opening.map(|message| {
-        fields([("role", Some(message.role().into())), ("content", Some(message.content(part)))])
-    });
+    let message = |message: &VendorMessage<'_>| message.written(part);
+    let opening = request.messages.iter().map(message);
     let dialect = request.dialect;
-    let turns = request.turns.iter().flat_map(|past| turn(past, dialect));
+    let turns = request
+        .turns
+        .iter()
+        .flat_map(|past| turn(past, dialect).into_iter().chain(past.later.iter().map(message)));
     let messages: Vec<Value> = system.into_iter().chain(opening).chain(turns).collect();
     let limit = request.max_tokens.map(Value::from);
     let (older, newer) = if dialect.has(Change::NewLimitName) { (None, limit) } else { (limit, None) };

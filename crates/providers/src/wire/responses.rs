@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use super::{counts, fields, parse};
 use crate::{
     answer::{Answer, Call, FinishReason},
-    dialect::{Change, PastBlock, PastTurn, VendorPart, VendorRequest},
+    dialect::{Change, PastBlock, PastTurn, VendorMessage, VendorPart, VendorRequest},
 };
 
 /// The field in which the items of reasoning are kept.
@@ -24,11 +24,11 @@ pub(super) fn body(request: &VendorRequest<'_>) -> Value {
             "parameters": tool.arguments, "strict": false})
     });
     let tools: Vec<Value> = tools.collect();
-    let opening = request.messages.iter();
-    let opening = opening.map(|message| {
-        fields([("role", Some(message.role().into())), ("content", Some(message.content(part)))])
-    });
-    let input: Vec<Value> = opening.chain(request.turns.iter().flat_map(turn)).collect();
+    let message = |message: &VendorMessage<'_>| message.written(part);
+    let opening = request.messages.iter().map(message);
+    let turns =
+        request.turns.iter().flat_map(|past| turn(past).into_iter().chain(past.later.iter().map(message)));
+    let input: Vec<Value> = opening.chain(turns).collect();
     // The vendor does not store the session, so its reasoning is sent back. Only the vendor can decrypt it.
     let wants_thoughts = !tools.is_empty() && !request.dialect.has(Change::NoEncryptedReasoning);
     let thoughts = wants_thoughts.then(|| json!(["reasoning.encrypted_content"]));

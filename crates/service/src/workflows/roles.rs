@@ -122,7 +122,8 @@ fn is_misspelling(name: &str, known: &str) -> bool {
 /// The roles of the agents of a workflow, wherever they are nested.
 fn used_by(definition: &Definition) -> BTreeSet<String> {
     let role = |spec: &str| match Spec::parse(spec) {
-        Ok(Spec { task: Task::Agent(agent), .. }) => Some(agent.role),
+        // `provider/model` names a model by itself.
+        Ok(Spec { task: Task::Agent(agent), .. }) if !agent.role.contains('/') => Some(agent.role),
         _ => None,
     };
     definition.nodes.iter().filter_map(|node| role(&node.spec)).collect()

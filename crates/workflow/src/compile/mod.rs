@@ -186,6 +186,13 @@ impl Compiler<'_> {
         if document.has_profiles {
             self.requires(machine::Feature::Profiles);
         }
+        if document.is_exposed {
+            self.requires(machine::Feature::Endpoints);
+            if document.name.value.starts_with("orchestra_") {
+                let message = "names that begin with `orchestra_` are those of the MCP server's own tools";
+                self.diagnostics.add(document.name.at, message);
+            }
+        }
         let limits = &document.limits;
         if limits.on_exceeded.is_some() {
             self.requires(machine::Feature::Pauses);

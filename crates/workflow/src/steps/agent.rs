@@ -182,6 +182,7 @@ impl Agent {
             prompt: self.prompt.as_ref().map(|text| text.value.clone()).unwrap_or_default(),
             messages: self.messages.as_ref().map(|text| text.value.clone()),
             files: self.files.as_ref().map(|text| text.value.clone()),
+            request: None,
             effort: self.effort.map(|effort| effort.0.to_owned()),
             no_transcript: !self.transcript,
             conversation: self.conversation.and_then(|at| compiler.join_conversation(at)),
@@ -195,7 +196,7 @@ impl Agent {
     }
 }
 
-fn cache_use(compiler: &Compiler<'_>, text: &Text) -> Option<CacheUse> {
+pub(super) fn cache_use(compiler: &Compiler<'_>, text: &Text) -> Option<CacheUse> {
     let found = match text.value.as_str() {
         "true" => Some(CacheUse::Allowed),
         "false" => Some(CacheUse::Never),

@@ -10,6 +10,7 @@ mod http;
 mod map;
 mod mcp;
 mod memory;
+mod relay;
 mod repeat;
 mod task;
 mod template;
@@ -34,6 +35,7 @@ use crate::{
 #[derive(Debug)]
 pub(crate) enum Action {
     Agent(Box<Agent>),
+    Relay(Box<relay::Relay>),
     Task(Box<Task>),
     Value(Text),
     Template(Box<template::Template>),
@@ -52,7 +54,7 @@ type ReadAction = fn(&mut Fields<'_, '_>) -> Option<Action>;
 
 /// The field of a step that says what it does, and how to read it.
 pub(crate) const KINDS: [(&str, ReadAction); 13] = [
-    ("agent", |fields| fields.optional("agent").map(Action::Agent)),
+    ("agent", |fields| fields.optional("agent").map(|relay::AgentAction(action)| action)),
     ("task", |fields| fields.optional("task").map(Action::Task)),
     ("value", |fields| fields.optional("value").map(Action::Value)),
     ("template", |fields| fields.optional("template").map(Action::Template)),
@@ -77,6 +79,7 @@ impl Action {
     ) -> (NodeKind, spec::Task) {
         match self {
             Self::Agent(agent) => agent.compile(compiler, scope, depth),
+            Self::Relay(relay) => relay.compile(compiler, scope),
             Self::Task(task) => task.compile(compiler, scope),
             Self::Value(value) => {
                 compiler.expression(value, scope);

@@ -100,8 +100,12 @@ impl Sessions {
     }
 }
 
-/// The text of an agent's output: the string itself for text and code, and else its JSON.
+/// The text of an agent's output: the string itself for text and code, the content of a message, and else its JSON.
 fn answer_text(format: &Format, json: &[u8]) -> String {
+    if matches!(format, Format::Message | Format::Vectors) {
+        let content = workflow::payload::field(json, "content");
+        return content.and_then(|content| serde_json::from_slice(&json[content]).ok()).unwrap_or_default();
+    }
     let is_string = matches!(format, Format::Text | Format::Code);
     let string = is_string.then(|| serde_json::from_slice::<String>(json).ok()).flatten();
     string.unwrap_or_else(|| String::from_utf8_lossy(json).into_owned())

@@ -1,0 +1,214 @@
+//! Requests that a client has written in OpenAI's format, and that go to a vendor of any wire format.
+
+mod history;
+mod parse;
+
+use serde::Serialize;
+use serde_json::{Value, json};
+
+pub use self::parse::{parse_chat, parse_texts};
+use crate::{CallError, Wire};
+
+/// The failure code of a request with a parameter that would have no effect.
+pub const UNSUPPORTED_PARAMETER: &str = "unsupported_parameter";
+
+/// What only a client's own request has. The client gets the answer as it is, also if that is empty or truncated, and
+/// none of its parameters is left out to please a vendor.
+#[derive(Debug, Clone, PartialEq, Default, Serialize)]
+pub struct Relay {
+    top_p: Option<f64>,
+    stop: Vec<String>,
+    seed: Option<i64>,
+    presence_penalty: Option<f64>,
+    frequency_penalty: Option<f64>,
+    tool_choice: Option<ToolChoice>,
+    /// Whether the model may call only one tool in an answer.
+    is_serial: bool,
+    /// The tools whose arguments have to satisfy their schemas.
+    pub strict_tools: Vec<String>,
+}
+
+/// How the model's choice of tools is restricted.
+#[derive(Debug, Clone, PartialEq, Serialize)]
+enum ToolChoice {
+    None,
+    Required,
+    Named(String),
+}
+
+impl Relay {
+    /// Adds the parameters to the body of a request.
+    ///
+    /// # Errors
+    ///
+    /// The wire format has no place for one of them.
+    pub(crate) fn write(&self, wire: Wire, body: &mut Value) -> Result<(), CallError> {
+        let stop = (!self.stop.is_empty()).then(|| json!(self.stop));
+        let parameters = [
+            ("top_p", self.top_p.map(Value::from)),
+            ("stop", stop),
+            ("seed", self.seed.map(Value::from)),
+            ("presence_penalty", self.presence_penalty.map(Value::from)),
+            ("frequency_penalty", self.frequency_penalty.map(Value::from)),
+            ("tool_choice", self.tool_choice.as_ref().map(|choice| choice.written(wire))),
+            ("parallel_tool_calls", self.is_serial.then_some(false.into())),
+        ];
+        for (name, value) in parameters {
+            let Some(value) = value else { continue };
+            match (wire, name) {
+                (Wire::OpenAi, _)
+                | (Wire::Responses, "top_p" | "tool_choice" | "parallel_tool_calls")
+                | (Wire::Anthropic, "top_p" | "tool_choice") => body[name] = value,
+                (Wire::Anthropic, "stop") => body["stop_sequences"] = value,
+                (Wire::Anthropic, "parallel_tool_calls") => match &self.tool_choice {
+                    None => body["tool_choice"] = json!({"type": "auto", "disable_parallel_tool_use": true}),
+                    Some(ToolChoice::None) => {}
+                    Some(_) => body["tool_choice"]["disable_parallel_tool_use"] = true.into(),
+                },
+                (Wire::Gemini, "top_p") => body["generationConfig"]["topP"] = value,
+                (Wire::Gemini, "stop") => body["generationConfig"]["stopSequences"] = value,
+                (Wire::Gemini, "seed") => body["generationConfig"]["seed"] = value,
+                (Wire::Gemini, "presence_penalty") => body["generationConfig"]["presencePenalty"] = value,
+                (Wire::Gemini, "frequency_penalty") => body["generationConfig"]["frequencyPenalty"] = value,
+                (Wire::Gemini, "tool_choice") => body["toolConfig"]["functionCallingConfig"] = value,
+                (Wire::Ollama, "top_p" | "stop" | "seed" | "presence_penalty" | "frequency_penalty") => {
+                    body["options"][name] = value;
+                }
+                _ => {
+                    let message = format!("{name}: the wire format {} has no such parameter", wire.name());
+                    return Err(CallError::permanent(UNSUPPORTED_PARAMETER, message));
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+impl ToolChoice {
+    fn written(&self, wire: Wire) -> Value {
+        match (wire, self) {
+            (Wire::Anthropic, Self::None) => json!({"type": "none"}),
+            (Wire::Anthropic, Self::Required) => json!({"type": "any"}),
+            (Wire::Anthropic, Self::Named(name)) => json!({"type": "tool", "name": name}),
+            (Wire::Gemini, Self::None) => json!({"mode": "NONE"}),
+            (Wire::Gemini, Self::Required) => json!({"mode": "ANY"}),
+            (Wire::Gemini, Self::Named(name)) => json!({"mode": "ANY", "allowedFunctionNames": [name]}),
+            (Wire::Responses, Self::Named(name)) => json!({"type": "function", "name": name}),
+            (_, Self::None) => "none".into(),
+            (_, Self::Required) => "required".into(),
+            (_, Self::Named(name)) => json!({"type": "function", "function": {"name": name}}),
+        }
+    }
+}
+
+/// A parameter that is wrong, or would have no effect.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{path}: {reason}")]
+pub struct InvalidParameter {
+    /// Where it is, such as `tools[2].function.name`.
+    pub path: String,
+    /// What is wrong, and what is expected.
+    pub reason: String,
+    /// Whether OpenAI would accept it.
+    pub is_unsupported: bool,
+}
+
+impl InvalidParameter {
+    fn wrong(path: &str, reason: impl Into<String>) -> Self {
+        Self { path: path.to_owned(), reason: reason.into(), is_unsupported: false }
+    }
+
+    /// A parameter that would have no effect.
+    #[must_use]
+    pub fn unsupported(path: &str) -> Self {
+        let reason = "this parameter or value would have no effect here; leave it out".to_owned();
+        Self { path: path.chars().take(128).collect(), reason, is_unsupported: true }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::dialect::Dialect;
+
+    fn chat(more: Value) -> Value {
+        let tools = json!([{"type": "function", "function": {"name": "look"}}]);
+        let mut chat = json!({"messages": [{"role": "user", "content": "first"}], "tools": tools});
+        chat.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
+        chat
+    }
+
+    const WIRES: [Wire; 5] = [Wire::OpenAi, Wire::Responses, Wire::Anthropic, Wire::Gemini, Wire::Ollama];
+
+    #[test]
+    fn every_parameter_changes_the_request_or_is_refused_by_name() {
+        let parameters = json!({"top_p": 0.5, "stop": "END", "seed": 7, "presence_penalty": 1, "frequency_penalty": 1,
+            "tool_choice": "required", "parallel_tool_calls": false});
+        for (name, value) in parameters.as_object().unwrap() {
+            let relay = parse_chat(chat(json!({name: value}))).unwrap().relay.unwrap();
+            for wire in WIRES {
+                let mut body = json!({});
+                match relay.write(wire, &mut body) {
+                    Ok(()) => assert_ne!(body, json!({}), "{name} for {wire:?}"),
+                    Err(error) => assert!(wire != Wire::OpenAi && error.message.starts_with(name), "{error}"),
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn mistakes_and_parameters_without_effect_are_named() {
+        let picture =
+            json!({"type": "image_url", "image_url": {"url": "data:image/png;base64,YQ==", "detail": "low"}});
+        for (more, path, is_unsupported) in [
+            (json!({"n": 2}), "n", true),
+            (json!({"logit_bias": {"1": 2}}), "logit_bias", true),
+            (json!({"temprature": 1}), "temprature", true),
+            (json!({"tools": [{"type": "custom"}]}), "tools[0].type", true),
+            (
+                json!({"messages": [{"role": "user", "content": [picture]}]}),
+                "messages[0].content[0].image_url.detail",
+                true,
+            ),
+            (json!({"temperature": 3}), "temperature", false),
+            (json!({"max_tokens": "many"}), "max_tokens", false),
+            (json!({"tool_choice": {"type": "function", "function": {"name": "see"}}}), "tool_choice", false),
+            (json!({"messages": []}), "messages", false),
+            (
+                json!({"messages": [{"role": "user", "content": "a"}, {"role": "king"}]}),
+                "messages[1].role",
+                false,
+            ),
+            (
+                json!({"messages": [{"role": "tool", "tool_call_id": "a", "content": "b"}]}),
+                "messages[0].tool_call_id",
+                false,
+            ),
+        ] {
+            let error = parse_chat(chat(more)).unwrap_err();
+            assert_eq!((error.path.as_str(), error.is_unsupported), (path, is_unsupported), "{error}");
+        }
+        assert!(
+            parse_chat(chat(json!({"n": 1, "logprobs": false, "logit_bias": {}, "audio": null}))).is_ok()
+        );
+    }
+
+    #[test]
+    fn earlier_calls_and_the_messages_after_them_keep_their_order_in_every_wire_format() {
+        let call =
+            |id: &str| json!({"id": id, "type": "function", "function": {"name": "look", "arguments": "{}"}});
+        let request = parse_chat(chat(json!({"messages": [
+            {"role": "user", "content": "first"},
+            {"role": "assistant", "content": null, "tool_calls": [call("a"), call("b")]},
+            {"role": "tool", "tool_call_id": "b", "content": "third"},
+            {"role": "tool", "tool_call_id": "a", "content": [{"type": "text", "text": "second"}]},
+            {"role": "assistant", "content": "fourth"},
+            {"role": "user", "content": "fifth"},
+        ]})));
+        for wire in WIRES {
+            let body = Dialect::default().body(wire, request.as_ref().unwrap()).to_string();
+            let places = ["first", "second", "third", "fourth", "fifth"].map(|text| body.find(text).unwrap());
+            assert!(places.is_sorted() && !body.contains("[tool call"), "{body}");
+        }
+    }
+}
