@@ -38,12 +38,16 @@ codes! {
     INVALID_START = "invalid_start", 422, "The fields that say when the session may begin contradict each other, or its id. The detail names them.";
     NUMBER_TOO_LONG = "number_too_long", 422, "An integer has more than 64 bits and would lose precision. The detail says where it is: put it in quotes.";
     NOT_SUPPORTED = "not_supported", 400, "The field or value is valid, but this version does not support it.";
+    UNSUPPORTED_PARAMETER = "unsupported_parameter", 400, "A parameter of an OpenAI-compatible request would have no effect. The detail names it: leave it out.";
+    CALL_REFUSED = "call_refused", 400, "No model accepts the OpenAI-compatible request. The body has the code of the failure, and the vendor's reason.";
     UNAUTHENTICATED = "unauthenticated", 401, "The request has no valid bearer token.";
+    BUDGET_EXCEEDED = "budget_exceeded", 402, "The session of an OpenAI-compatible request has reached a limit, or its tenant the monthly budget. The detail names it.";
     FORBIDDEN = "forbidden", 403, "The token is valid but does not allow this request, or the request was sent by a web page of another site. The detail says which.";
     UNSUPPORTED_TYPE = "unsupported_type", 415, "The `Content-Type` of the body is not accepted. Send JSON, or YAML for a workflow.";
     NOT_FOUND = "not_found", 404, "The resource does not exist, belongs to another tenant, or is past its retention.";
     METHOD_NOT_ALLOWED = "method_not_allowed", 405, "The path exists but does not support this method. `Allow` lists those that it supports.";
     UNKNOWN_WORKFLOW = "unknown_workflow", 404, "No workflow has this name. Create it with `orchestra workflows apply FILE`.";
+    MODEL_NOT_FOUND = "model_not_found", 404, "No role, model or exposed workflow has this name. `GET /v1/models` lists them.";
     KEY_REUSED = "idempotency_key_reused", 409, "The idempotency key has already been used for a different request.";
     ID_REUSED = "id_reused", 409, "The session id has already been used for a different session.";
     LOCKED = "locked", 409, "The lock that the session needs is held. The detail names the session that got it last. Repeat the request later.";
@@ -70,6 +74,7 @@ codes! {
     NOT_COPIED = "geo_pending", 503, "The session is to survive the loss of a region, and no other region has its latest state yet. The request may have been applied: repeat it, with the same idempotency key.";
     UNAVAILABLE = "unavailable", 503, "The shard has no leader at the moment, or the node is stopping. Retry the request: with an idempotency key this is safe.";
     REGION_UNAVAILABLE = "region_unavailable", 503, "No node of the region takes requests, as far as the router knows. Retry the request, or start the session in another region.";
+    CALL_FAILED = "call_failed", 502, "The session of an OpenAI-compatible request has no answer. The body has the code of its failure, and `X-Request-Id` its id.";
     INTERNAL = "internal", 500, "Stored data cannot be read. See the log of the node.";
 }
 

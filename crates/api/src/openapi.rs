@@ -28,6 +28,8 @@ const RESOURCES: &[(&str, &[&dyn Describe])] = &[
     ("Streams", stream::ENDPOINTS),
     ("Approvals", approvals::ENDPOINTS),
     ("Forks, exports and imports", history::ENDPOINTS),
+    ("OpenAI-compatible endpoint", crate::openai::ENDPOINTS),
+    ("MCP server", crate::mcp::ENDPOINTS),
     ("Workflows", workflows::ENDPOINTS),
     ("Schedules", schedules::ENDPOINTS),
     ("Memory", memory::ENDPOINTS),

@@ -18,6 +18,10 @@ pub const MESSAGE_BYTES_MAX: usize = 4 << 20;
 pub const fn carries_value(operation: Operation) -> bool {
     use Operation::{ApproveStep, SignalSession, StartSession, StartSessions};
     matches!(operation, StartSession | StartSessions | SignalSession | ApproveStep)
+        || matches!(
+            operation,
+            Operation::CreateChatCompletion | Operation::CreateEmbeddings | Operation::ServeMcp
+        )
 }
 
 /// Refuses `what` for exceeding a limit in bytes.

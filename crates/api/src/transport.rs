@@ -18,10 +18,28 @@ const RETRY_AFTER_SECONDS_MAX: u64 = 120;
 
 impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
-        let body = serde_json::to_string(&self.problem()).unwrap_or_default();
-        let mut response = (self.status(), body).into_response();
+        let mut response = self.response("application/problem+json", &self.problem());
+        // For a layer that answers in another protocol.
+        response.extensions_mut().insert(self);
+        response
+    }
+}
+
+impl IntoResponse for crate::openai::Error {
+    fn into_response(self) -> Response {
+        let mut response = self.error.response("application/json", &self.body());
+        if self.is_final {
+            response.headers_mut().insert("x-should-retry", HeaderValue::from_static("false"));
+        }
+        response
+    }
+}
+
+impl ApiError {
+    fn response(&self, content_type: &'static str, body: &impl serde::Serialize) -> Response {
+        let mut response = (self.status(), serde_json::to_string(body).unwrap_or_default()).into_response();
         let headers = response.headers_mut();
-        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/problem+json"));
+        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
         headers.insert(crate::headers::CODE, HeaderValue::from_static(self.code.name));
         if let Some(ms) = self.retry_after_ms {
             let seconds = ms.div_ceil(1000).clamp(1, RETRY_AFTER_SECONDS_MAX);

@@ -214,10 +214,12 @@ fn text(headers: &HeaderMap, name: impl header::AsHeaderName) -> Option<String> 
 
 /// Runs [`Edge::check`] as a middleware.
 pub async fn check(State(edge): State<Edge>, request: Request, next: Next) -> Response {
-    match edge.check(&request) {
+    let uri = request.uri().clone();
+    let response = match edge.check(&request) {
         Ok(()) => next.run(request).await,
         Err(refused) => refused.into_response(),
-    }
+    };
+    crate::problem::for_path(uri.path(), response)
 }
 
 #[cfg(test)]

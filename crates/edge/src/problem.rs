@@ -30,3 +30,14 @@ pub async fn from_framework(response: Response) -> Response {
     }
     problem
 }
+
+/// Gives an error of the layers before a handler the shape that the clients of its path expect.
+#[must_use]
+pub fn for_path(path: &str, mut response: Response) -> Response {
+    let error = response.extensions_mut().remove::<ApiError>().filter(|_| api::openai::has_path(path));
+    let Some(error) = error else { return response };
+    let (mut head, _) = response.into_parts();
+    head.headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    head.headers.remove(header::CONTENT_LENGTH);
+    (head, crate::Json(api::openai::Error::from(error).body())).into_response()
+}

@@ -65,7 +65,12 @@ async fn within_scope(
     request: &Outgoing,
 ) -> Result<Response, ApiError> {
     use Operation::{GetWorkflow, ListWorkflows, SetSchedule, StartSession};
-    if matches!(request.plan().operation, Some(StartSession | GetWorkflow | ListWorkflows | SetSchedule)) {
+    if matches!(request.plan().operation, Some(StartSession | GetWorkflow | ListWorkflows | SetSchedule))
+        || matches!(
+            request.plan().operation,
+            Some(Operation::CreateChatCompletion | Operation::ListModels | Operation::ServeMcp)
+        )
+    {
         catalog::bring_up_to_date(router, caller).await;
     }
     let before = caller.regions();

@@ -89,13 +89,25 @@ impl Plan {
     pub(crate) fn from_http(request: &Parts, body: &[u8]) -> Self {
         let (method, path) = (&request.method, request.uri.path());
         let operation = Operation::from_http(method, path);
-        let (policy, session) = match operation.and_then(Operation::http) {
+        let (mut policy, session) = match operation.and_then(Operation::http) {
             Some(route) => (route.policy, path_parameter(path, "id")),
             None => (unlisted::http_policy(method, path), unlisted::session_id(path)),
         };
         let key = request.headers.get(KEY_HEADER);
         let subject = match policy.region {
             Placement::Session => session_subject(session),
+            Placement::Start if operation == Some(Operation::ServeMcp) => {
+                let keys = StartKeys {
+                    lock: None,
+                    idempotency: key.map(|key| Bytes::copy_from_slice(key.as_bytes())),
+                };
+                if api::mcp::method(body)
+                    .is_some_and(|method| !["tools/call", "tasks/update"].contains(&&*method))
+                {
+                    policy.retry = Retry::Idempotent;
+                }
+                api::mcp::session(body).map_or(Subject::Start(keys), Subject::Session)
+            }
             Placement::Start => {
                 let start: StartFields = serde_json::from_slice(body).unwrap_or_default();
                 let lock_key = start.lock_key.and_then(Lenient::text).filter(|key| !key.is_empty());

@@ -122,6 +122,13 @@ impl<'a> Doc<'a> {
         self.empty(status, description).media::<Problem>(status, PROBLEM)
     }
 
+    /// Declares the errors of an operation that speaks another protocol.
+    pub(crate) fn errors<T: JsonSchema>(&mut self) -> &mut Self {
+        self.responses["default"]["content"][JSON] = json!({"schema": self.schemas.response::<T>()});
+        self.responses["default"]["description"] = "An error in the form of the protocol".into();
+        self
+    }
+
     /// Adds a media type to a response.
     pub(crate) fn media<T: JsonSchema>(&mut self, status: u16, media_type: &str) -> &mut Self {
         let response = &mut self.responses[status.to_string()];
@@ -145,10 +152,10 @@ impl<'a> Doc<'a> {
         if let Some(body) = body {
             operation["requestBody"] = body;
         }
-        responses["default"] = json!({
-            "description": "Problem details (RFC 9457)",
-            "content": {PROBLEM: {"schema": schemas.response::<Problem>()}},
-        });
+        if responses["default"].is_null() {
+            responses["default"]["description"] = "Problem details (RFC 9457)".into();
+        }
+        responses["default"]["content"][PROBLEM] = json!({"schema": schemas.response::<Problem>()});
         operation["responses"] = responses;
         operation
     }

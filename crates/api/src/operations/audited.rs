@@ -39,6 +39,9 @@ impl Operation {
             // The daily work of programs, which has a history of its own.
             Self::StartSession
             | Self::StartSessions
+            | Self::CreateChatCompletion
+            | Self::CreateEmbeddings
+            | Self::ServeMcp
             | Self::SignalSession
             | Self::ContinueImport
             | Self::WriteRecords

@@ -188,6 +188,19 @@ operations! {
     FollowChanges: Api, ClusterRead,
         http(GET "/v1/changes", Local, Read, Counted);
 
+    // Other protocols. A router adds no idempotency key, because a session with one outlives its client.
+    CreateChatCompletion: Api, SessionsStart,
+        http(POST "/v1/chat/completions", Start, WithClientKey, Counted);
+    CreateEmbeddings: Api, SessionsStart,
+        http(POST "/v1/embeddings", Start, WithClientKey, Counted);
+    ListModels: Api, SessionsStart,
+        http(GET "/v1/models", Nearest, Read, Timed);
+    GetModel: Api, SessionsStart,
+        http(GET "/v1/models/{*model}", Nearest, Read, Timed);
+    // A message about a session goes to its region, and also passes the row of the operation that it stands for.
+    ServeMcp: Api, SessionsStart,
+        http(POST "/mcp", Start, WithClientKey, Counted);
+
     // Workflows and schedules.
     ListWorkflows: Api, WorkflowsRead,
         http(GET "/v1/workflows", Nearest, Read, Timed)

@@ -55,10 +55,11 @@ pub(super) async fn admit_and_measure(
         Some(trail) if admitted.is_ok() => trail.begin_with_body(&mut request).await,
         _ => admitted,
     };
-    let mut response = match admitted {
+    let response = match admitted {
         Ok(()) => decoding::scope(run_metered(&gateway, next, request, operation)).await,
         Err(refusal) => refusal.into_response(),
     };
+    let mut response = edge::problem::for_path(uri.path(), response);
     admission.add_headers(response.headers_mut());
     if let Some(trail) = &mut trail {
         trail.end(response.status().as_u16(), response.headers()).await;

@@ -1,6 +1,7 @@
 //! The HTTP API.
 
 mod approvals;
+mod attended;
 mod audit;
 mod backups;
 pub mod bootstrap;
@@ -16,8 +17,10 @@ mod events;
 mod health;
 mod history;
 mod large;
+mod mcp;
 mod memory;
 mod middleware;
+mod openai;
 mod routes;
 mod schedules;
 mod sessions;

@@ -12,8 +12,8 @@ use axum::{
 
 use super::{
     approvals, audit, backups, budgets, cache, calls, changes, clock, cluster, conversations, doctor, events,
-    health, history, large, memory, middleware, schedules, sessions, slos, standby, status, stream, system,
-    tenants, timeline, tokens, workers, workflows,
+    health, history, large, mcp, memory, middleware, openai, schedules, sessions, slos, standby, status,
+    stream, system, tenants, timeline, tokens, workers, workflows,
 };
 use crate::state::Gateway;
 
@@ -88,6 +88,11 @@ fn handler(operation: Operation, method: MethodFilter) -> Option<MethodRouter<Ar
         Operation::BeginImport => on(method, history::begin_import).layer(import_limit()),
         Operation::ContinueImport => on(method, history::continue_import).layer(import_limit()),
         Operation::FollowChanges => on(method, changes::changes),
+        Operation::CreateChatCompletion => on(method, openai::chat),
+        Operation::CreateEmbeddings => on(method, openai::embeddings),
+        Operation::ListModels => on(method, openai::models),
+        Operation::GetModel => on(method, openai::model),
+        Operation::ServeMcp => on(method, mcp::serve),
         Operation::ListWorkflows => on(method, workflows::list),
         Operation::ApplyWorkflow => on(method, workflows::apply),
         Operation::GetWorkflow => on(method, workflows::get),

@@ -3,6 +3,7 @@
 mod admission;
 mod approvals;
 pub(crate) mod approvers;
+mod attended;
 mod calls;
 mod conversations;
 mod declared;
@@ -16,6 +17,7 @@ mod history;
 mod large;
 mod links;
 mod list;
+mod openai;
 mod outline;
 mod output;
 mod profile;
@@ -51,11 +53,13 @@ pub use self::{
     admission::{Begin, BeginFields},
     approvals::ApprovalRef,
     approvers::Decider,
+    attended::{Arrival, Attended},
     export_check::{ExportCheck, check_export},
     exporter::Exporter,
     filter::Filter,
     large::{Chunks, INLINE_BYTES_MAX, Rendered, output_placeholder},
     links::{link_session, linked_event},
+    openai::{Chat, Embeddings},
     output::Output,
     skipping::SkippingClock,
     stream::SessionStream,
@@ -88,6 +92,8 @@ pub struct Sessions {
     pub(crate) started: Counter,
     workers: Arc<Workers>,
     providers: Arc<providers::Router>,
+    /// `provider/model`, if one is configured.
+    embedding_model: Option<String>,
     specs: Arc<SpecCache>,
     waiters: Arc<ended::Waiters>,
     wait_limit: WaitLimit,
@@ -126,6 +132,7 @@ impl Sessions {
             started,
             workers: Arc::clone(&services.workers),
             providers: Arc::clone(&services.router),
+            embedding_model: services.memory.embedding_model().map(str::to_owned),
             specs: Arc::clone(&services.specs),
             waiters: Arc::default(),
             stream_limit: wait_limit.separate(),

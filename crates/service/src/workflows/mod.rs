@@ -1,5 +1,6 @@
 //! Workflows: resolving names and sources to definitions.
 
+mod exposed;
 pub(crate) mod graph;
 mod policy;
 mod roles;

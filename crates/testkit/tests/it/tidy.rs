@@ -113,6 +113,7 @@ const MAY_USE: [(&str, &[&str]); 40] = [
             "machine",
             "offload",
             "proto",
+            "random",
             "regions",
             "service",
             "telemetry",

@@ -1,0 +1,138 @@
+//! Approvals as requests for input. They are forms for a person, so no tool lets a model decide one.
+//!
+//! **Invariant:** an answer decides only the value that its form has shown.
+
+use api::{ApiError, Operation, Result, Right, error, mcp::SEPARATOR, sessions::PendingStep};
+use ids::SessionId;
+use machine::{Decision, SessionRow, hash};
+use serde_json::{Value, json};
+use service::sessions::{ApprovalRef, Attended};
+
+use super::{exchange::Exchange, protocol::Error};
+use crate::rights;
+
+/// Maximum size of a value that a form shows. Larger ones are decided in the inbox.
+const SHOWN_BYTES_MAX: usize = 64 << 10;
+/// Number of hexadecimal digits of a seal.
+pub(super) const SEAL_LEN: usize = 32;
+
+/// A step that waits for an approval which the caller may give.
+pub(super) struct Approval {
+    pub(super) path: String,
+    /// Stands for the step and its value. A path may come again, with another value.
+    pub(super) seal: String,
+    digest: String,
+    message: String,
+}
+
+/// What a session waits for.
+#[derive(Default)]
+pub(super) struct Waits {
+    /// The approvals for which the caller can be asked.
+    pub(super) own: Vec<Approval>,
+    /// Whether it waits for any approval.
+    pub(super) needs_person: bool,
+    /// All that it waits for, in words.
+    pub(super) words: Vec<String>,
+}
+
+impl Approval {
+    /// The form, as `method` and `params`.
+    pub(super) fn request(&self) -> Value {
+        let properties = json!({
+            "confirm": {"type": "boolean", "title": "Approve", "default": true},
+            "reason": {"type": "string", "title": "If not, why"},
+        });
+        let schema = json!({"type": "object", "properties": properties});
+        let params = json!({"mode": "form", "message": self.message, "requestedSchema": schema});
+        json!({"method": "elicitation/create", "params": params})
+    }
+}
+
+impl Exchange {
+    pub(super) async fn waits(&self, id: SessionId, row: &SessionRow) -> Result<Waits> {
+        let mut waits = Waits::default();
+        waits.words.extend(row.paused().map(|_| "it has paused at a limit of its budget".to_owned()));
+        if row.waiting == 0 {
+            return Ok(waits);
+        }
+        for step in self.gateway.sessions.describe(&self.caller.tenant, id).await?.pending {
+            waits.needs_person |= step.approval;
+            waits.own.extend(self.approval(&row.workflow, &step));
+            waits.words.push(format!("step {} waits for {}", step.path, step.waits_for));
+        }
+        Ok(waits)
+    }
+
+    fn approval(&self, workflow: &str, step: &PendingStep) -> Option<Approval> {
+        // The client that is asked is the one that has started the session.
+        let is_excluded = step.by.as_ref().is_some_and(|by| {
+            by.not_starter
+                || by.role.as_ref().is_some_and(|role| !self.caller.roles.contains(role))
+                || by.approved.iter().any(|subject| **subject == *self.caller.subject)
+        });
+        let shown =
+            step.shown.as_ref().filter(|_| !is_excluded && self.caller.has(Right::SessionsApprove))?;
+        let value = shown
+            .value
+            .as_ref()
+            .map(|value| format!("{value:#}"))
+            .filter(|text| text.len() <= SHOWN_BYTES_MAX)?;
+        let (number, digest) = (step.number.to_string(), shown.digest.to_string());
+        let prompt = shown.prompt.clone().filter(|prompt| !prompt.is_empty());
+        let prompt = prompt.unwrap_or_else(|| format!("Approve step {} of {workflow}?", step.path));
+        Some(Approval {
+            path: step.path.clone(),
+            seal: format!("{:0SEAL_LEN$x}", hash(&[&number, &digest])),
+            digest,
+            message: format!("{prompt}\n\n{value}"),
+        })
+    }
+
+    /// Decides the approvals of a session for which `answer` has the result of a form.
+    pub(super) async fn decide<'a>(
+        &self,
+        session: &mut Attended,
+        answer: impl Fn(&Approval) -> Option<&'a Value>,
+    ) -> Result<()> {
+        let (id, row) = (session.id, session.row().await?);
+        for approval in self.waits(id, &row).await?.own {
+            let Some(decision) = answer(&approval).map(decision).transpose()? else { continue };
+            let target = ApprovalRef { step: Some(&approval.path), digest: Some(&approval.digest) };
+            let decision = (rights::decider(&self.gateway, &self.caller), decision);
+            let deciding = self.gateway.sessions.approve(&self.caller.tenant, id, target, decision, None);
+            match self.act(Operation::ApproveStep, Some(id), deciding).await {
+                // Somebody else was faster, or an earlier answer has ended the session.
+                Err(late) if [error::ALREADY_DECIDED, error::ALREADY_ENDED].contains(&late.code) => {}
+                decided => decided?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes the response to a form that was sent on the stream of a call, perhaps by another node.
+    pub(super) async fn take_response(&self, result: &Value) -> std::result::Result<(), Error> {
+        let Some((session, seal)) = self.id.as_str().and_then(|id| id.split_once(SEPARATOR)) else {
+            return Err(ApiError::invalid("id: the server has sent no such request").into());
+        };
+        let mut session = self.session(Some(session)).await?;
+        // A client that fails to show the form has decided nothing, and the step stays in the inbox.
+        Ok(self
+            .decide(&mut session, |approval| (approval.seal == seal && !result.is_null()).then_some(result))
+            .await?)
+    }
+}
+
+fn decision(result: &Value) -> Result<Decision> {
+    let reason = |otherwise: &str| result["content"]["reason"].as_str().unwrap_or(otherwise).to_owned();
+    match (result["action"].as_str(), &result["content"]["confirm"]) {
+        (Some("accept"), Value::Null | Value::Bool(true)) => Ok(Decision::Approve),
+        (Some("accept"), Value::Bool(false)) | (Some("decline"), _) => {
+            Ok(Decision::Reject { reason: reason("declined") })
+        }
+        (Some("cancel"), _) => Ok(Decision::Reject { reason: reason("the form was dismissed") }),
+        _ => Err(ApiError::invalid(
+            "expected the action accept, decline or cancel, and true or false as `confirm`",
+        )),
+    }
+}

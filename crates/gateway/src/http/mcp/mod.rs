@@ -1,0 +1,82 @@
+//! The MCP server, over streamable HTTP. Exposed workflows are its tools, and a task is a session under the same id.
+//!
+//! The official SDK keeps tasks and the clients of revision 2025-11-25 in the memory of one process, so it is not used.
+//!
+//! - **Invariant:** a node keeps nothing between two messages, so any node can answer any of them.
+//! - **Invariant:** a message reaches only sessions that were started here, with the right of the operation that it
+//!   stands for.
+
+mod approvals;
+mod call;
+mod exchange;
+mod protocol;
+mod results;
+mod tasks;
+mod tools;
+
+use std::sync::Arc;
+
+use axum::{
+    extract::{ConnectInfo, State},
+    http::{StatusCode, request::Parts},
+    response::{IntoResponse as _, Response},
+};
+use edge::Endpoints;
+use offload::offload;
+use serde_json::{Value, json};
+
+use self::{
+    exchange::Exchange,
+    protocol::{Client, Error, Message, SESSION_HEADER},
+};
+use super::{Body, Caller, Json, parse};
+use crate::state::Gateway;
+
+pub(super) async fn serve(
+    State(gateway): State<Arc<Gateway>>,
+    Caller(caller): Caller,
+    ConnectInfo(endpoints): ConnectInfo<Endpoints>,
+    request: Parts,
+    body: Body,
+) -> Response {
+    let len = body.as_ref().map_or(0, |body| body.len());
+    let message = offload(len, || parse(body)).map_err(Error::unreadable).and_then(Message::read);
+    let (id, message) = match message {
+        Ok(read) => read,
+        Err(error) => return error.response(&Value::Null),
+    };
+    let client = match Client::new(&request.headers, &message) {
+        Ok(client) => client,
+        Err(error) => return error.response(&id),
+    };
+    let address = gateway.edge.client(endpoints.client.ip(), &request.headers);
+    let exchange = Exchange { gateway, caller, address, request, client, id: id.clone() };
+    Box::pin(answer(exchange, message)).await.unwrap_or_else(|error| error.response(&id))
+}
+
+async fn answer(exchange: Exchange, message: Message) -> Result<Response, Error> {
+    let accepted = |()| StatusCode::ACCEPTED.into_response();
+    let (method, params) = match message {
+        Message::Request(method, params) => (method, params),
+        Message::Notification(method, params) if method == "notifications/cancelled" => {
+            return exchange.cancel_call(&params["requestId"]).await.map(accepted);
+        }
+        Message::Notification(..) => return Ok(accepted(())),
+        Message::Response(result) => return exchange.take_response(&result).await.map(accepted),
+    };
+    let result = match (method.as_str(), exchange.client.is_stateless) {
+        ("initialize", false) => {
+            let (session, result) = protocol::initialize(&params);
+            return Ok(([(SESSION_HEADER, session)], Json(exchange.response(result))).into_response());
+        }
+        ("ping", false) => json!({}),
+        ("server/discover", true) => protocol::discovery(),
+        ("tools/list", _) => exchange.list_tools().await?,
+        ("tools/call", _) => return exchange.call_tool(params).await,
+        ("tasks/get" | "tasks/update" | "tasks/cancel", true) => {
+            exchange.serve_task(&method, &params).await?
+        }
+        _ => return Err(Error::unknown_method(&method, &exchange.client)),
+    };
+    Ok(Json(exchange.response(result)).into_response())
+}

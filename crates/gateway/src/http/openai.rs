@@ -1,0 +1,107 @@
+//! Routes of the OpenAI-compatible endpoint.
+
+use std::{future::ready, sync::Arc};
+
+use api::openai::{Error, Object};
+use axum::{
+    extract::{Path, State},
+    http::{HeaderMap, HeaderValue, header},
+    response::{IntoResponse as _, Response},
+};
+use futures_util::{StreamExt as _, stream};
+use ids::{SessionId, TraceContext};
+use offload::offload;
+use serde_json::{Value, json};
+use service::sessions::Chat;
+
+use super::{
+    Body, Caller, Json, Tenant,
+    attended::{arrival, event_stream},
+    parse,
+};
+use crate::{decoding, pipeline::About, state::Gateway};
+
+type Reply<T = Response> = Result<T, Error>;
+
+pub(super) async fn chat(
+    State(gateway): State<Arc<Gateway>>,
+    Caller(caller): Caller,
+    headers: HeaderMap,
+    body: Body,
+) -> Reply {
+    let (arrival, (body, len)) = (arrival(&gateway, &caller, &headers)?, object(body)?);
+    let trace = arrival.trace;
+    let chat = gateway.sessions.chat(arrival, body, len).await?;
+    decoding::release();
+    let id = chat.id();
+    let response = match chat.is_streamed {
+        true => chunks(chat).await,
+        false => chat.completion().await.map(|completion| Json(completion).into_response()),
+    };
+    Ok(of_session(response, id, trace))
+}
+
+/// The head of the response waits for the first chunk, so that an error before it has its status.
+async fn chunks(chat: Chat) -> Reply {
+    let mut chunks = Box::pin(chat.chunks()).await.boxed();
+    let first = chunks.next().await.transpose()?;
+    let texts = stream::iter(first).map(Ok).chain(chunks).map(|chunk| chunk.map(|chunk| chunk.to_string()));
+    let texts = texts.chain(stream::iter([Ok("[DONE]".to_owned())])).scan(
+        false,
+        |has_failed, text: Reply<String>| {
+            let is_over = std::mem::replace(has_failed, text.is_err());
+            ready((!is_over).then(|| text.unwrap_or_else(|error| json!(error.body()).to_string())))
+        },
+    );
+    Ok(event_stream(texts))
+}
+
+pub(super) async fn embeddings(
+    State(gateway): State<Arc<Gateway>>,
+    Caller(caller): Caller,
+    headers: HeaderMap,
+    body: Body,
+) -> Reply {
+    let (arrival, (body, len)) = (arrival(&gateway, &caller, &headers)?, object(body)?);
+    let trace = arrival.trace;
+    let embeddings = gateway.sessions.embed(arrival, body, len).await?;
+    decoding::release();
+    let id = embeddings.id();
+    let list = embeddings.list().await;
+    Ok(of_session(
+        list.map(|text| ([(header::CONTENT_TYPE, "application/json")], text).into_response()),
+        id,
+        trace,
+    ))
+}
+
+pub(super) async fn models(
+    State(gateway): State<Arc<Gateway>>,
+    Tenant(tenant): Tenant,
+) -> Reply<Json<Value>> {
+    gateway.sessions.list_models(&tenant).await.map(Json)
+}
+
+pub(super) async fn model(
+    State(gateway): State<Arc<Gateway>>,
+    Tenant(tenant): Tenant,
+    Path(name): Path<String>,
+) -> Reply<Json<Value>> {
+    gateway.sessions.get_model(&tenant, &name).await.map(Json)
+}
+
+/// A body, and the size of its text.
+fn object(body: Body) -> Reply<(Object, usize)> {
+    let len = body.as_ref().map_or(0, |body| body.len());
+    Ok((offload(len, || parse(body))?, len))
+}
+
+/// Names the session in the header that OpenAI's clients keep of every response, also of an error.
+fn of_session(response: Reply, id: SessionId, trace: Option<TraceContext>) -> Response {
+    let mut response = response.into_response();
+    if let Ok(id) = HeaderValue::try_from(id.to_string()) {
+        response.headers_mut().insert("x-request-id", id);
+    }
+    response.extensions_mut().insert(About(id, trace));
+    response
+}
