@@ -106,6 +106,10 @@ adapter-test: setup ## Tests the Python SDK's adapters with the real frameworks 
 	$(BUILD)
 	crates/sdk/python/adapter-tests/run.sh $(TARGET)/debug/orchestra -k "$(ONLY)"
 
+client-test: setup ## Runs the official OpenAI and MCP clients against three nodes, and the MCP conformance suite: ONLY=part-of-a-name. Needs micromamba.
+	$(BUILD)
+	BINARY="$(abspath $(TARGET))/debug/orchestra" crates/gateway/client-test/run.sh -k "*$(ONLY)*"
+
 deploy-test: build ## Checks the Compose files, and all that `deploy generate` writes, with Compose, Helm and systemd. Needs micromamba.
 	BINARY="$(abspath $(TARGET))/debug/orchestra" deploy/dev/deploy-test.sh
 
@@ -275,12 +279,17 @@ bench-adapters: setup ## Measures what each adapter for an agent framework adds 
 	crates/sdk/typescript/bench.sh $(TARGET)/release/orchestra || status=1; \
 	exit $$status
 
+bench-chat: setup ## Compares chat calls through Orchestra and LiteLLM's proxy with those to the vendor itself: QUICK=1 for one short round.
+	$(RELEASE)
+	loadtest/chat/run.sh $(TARGET)/release/orchestra $(if $(QUICK),--quick)
+
 bench-memory: setup ## Compares agent memory with that of OrKa, which needs an empty Redis with the query engine: REDIS=url.
 	@[ -n "$(REDIS)" ] || { echo "error: set REDIS to the URL of an empty Redis with the query engine, such as Redis 8 from redis.io" >&2; exit 1; }
 	$(RELEASE)
 	python=$$(deploy/dev/orka.sh "$(abspath $(TARGET))") && $(TARGET)/release/loadtest memory --orka "$$python" --redis "$(REDIS)" --directory $(TARGET)
 
 .PHONY: help setup build release dist dist-test demo cluster regions test reference docs-test ui ui-test api-test \
+  client-test bench-chat \
   sdk-test deploy-test compat-test chart-test manifests kube-test model-test balancer-test s3-test sim fuzz lint fix \
   crash cluster-test soak chaos-suite redis-suite region-suite majority dr-drill sizes long-history mutants \
   secrets-test vendor-chaos bench bench-regions bench-previous load bench-peers bench-sdks bench-queues bench-memory \
