@@ -30,6 +30,9 @@ definitions:
       priority: &priority {enum: [highest, high, normal, low, lowest]}
       fairness: {$ref: "#/definitions/fairness"}
       conversation: {$ref: "#/definitions/conversation"}
+      expose:
+        description: The endpoints that offer the workflow, as a tool or as a model.
+        anyOf: [&endpoint {enum: [mcp, openai]}, {type: array, items: *endpoint}]
       profile: {type: string, description: The profile that is in effect.}
       profiles: {type: object, additionalProperties: {$ref: "#/definitions/profile"}}
       steps: *steps
@@ -140,7 +143,9 @@ definitions:
     additionalProperties: false
     required: [role]
     properties:
-      role: *name
+      role: {type: string, description: "A role. With `request` or `embed`, also provider/model."}
+      request: *expression
+      embed: *expression
       prompt: *template
       system: *template
       messages: *expression

@@ -15,6 +15,7 @@ lock: {key: k}
 fairness: {key: k}
 profiles: {p: {retention: 1d}}
 profile: p
+expose: [mcp]
 steps:
   - id: a
     agent:
@@ -32,6 +33,7 @@ steps:
   - {id: h, wait: {approval: a, by: {count: 2}}}
   - {id: i, memory: {namespace: n, write: w}}
   - {id: j, memory: {namespace: n, search: s}}
+  - {id: k, agent: {role: p/m, embed: input}}
 "#;
 const TALK: &str =
     "{name: w, conversation: {name: c}, steps: [{id: a, agent: {role: r, prompt: p, conversation: true}}]}";
