@@ -123,7 +123,7 @@ export function Graph({ nodes, visits }: { nodes: GraphNode[]; visits?: Map<numb
           <figure class="graph" tabIndex={0} aria-label={`Graph of ${plural(nodes.length, 'step')}`}>
             <svg
               viewBox={`0 0 ${drawn.width} ${drawn.height}`}
-              style={{ maxWidth: `${drawn.width}px`, minWidth: `${0.6 * drawn.width}px` }}
+              style={{ maxWidth: `${drawn.width}px`, minWidth: `${0.5 * drawn.width}px` }}
             >
               <title>Steps</title>
               <marker

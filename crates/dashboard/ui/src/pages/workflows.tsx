@@ -184,8 +184,12 @@ function Versions({ workflow, query }: { workflow: Api.Workflow; query: URLSearc
                 ),
             ],
             ['Applied', (row) => <Time at={row.applied_at} />],
-            ['Sessions', ({ sessions }) => count(sessions.length), 'number'],
-            ['Failed', ({ sessions }) => count(sessions.filter(({ status }) => status === 'failed').length), 'number'],
+            ['Sessions', ({ sessions }) => sample.data && count(sessions.length), 'number'],
+            [
+              'Failed',
+              ({ sessions }) => sample.data && count(sessions.filter(({ status }) => status === 'failed').length),
+              'number',
+            ],
             ['Median', ({ median }) => ms(median), 'number'],
             [
               'Mean cost',

@@ -59,6 +59,7 @@ function Nested({ id, depth }: { id: string; depth: number }): JSX.Element {
         </a>
       </p>
       <Notice>{store.error?.message}</Notice>
+      {!store.session && !store.error && <p class="quiet loading">Loading …</p>}
       <Steps store={store} depth={depth} steps={store.inside(null)} />
     </>
   );
@@ -227,7 +228,7 @@ export function Entry({ isTerse, ...props }: StepProps & { isTerse?: boolean }):
       <Live {...props} />
       {waitsFor?.map(({ waits_for: what }) => (
         <p key={what} class="quiet">
-          Waits for {what.replace(/(?<=until )\S+Z$/, time)}.
+          Waits for {what.replace(/\d{4}-\d\d-\d\dT[\d:.]+Z/g, time)}.
         </p>
       ))}
     </article>
@@ -255,7 +256,8 @@ export function Conversation({ store }: { store: SessionStore }): JSX.Element {
       <section class="panel" aria-label="Conversation">
         <Notice>{store.live.error && `Lost the stream: ${store.live.error}`}</Notice>
         <Steps store={store} depth={0} steps={store.inside(null)} />
-        {store.steps.length === 0 && <Empty>No step has begun.</Empty>}
+        {store.steps.length === 0 &&
+          (session ? <Empty>No step has begun.</Empty> : <p class="empty loading">Loading …</p>)}
       </section>
       <div class="stack">
         <section class="panel" aria-label="Input">

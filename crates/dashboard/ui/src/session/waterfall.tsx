@@ -104,7 +104,8 @@ export function Waterfall({ store, query }: { store: SessionStore; query: URLSea
     const top = place * ROW_PX;
     if (place >= 0 && (top < scrollTop - ROW_PX || top > scrollTop + clientHeight)) list.current?.scrollTo(0, top);
   }, [place]);
-  if (!description || steps.length === 0) return <Empty>No step has begun.</Empty>;
+  if (!description || steps.length === 0)
+    return store.session ? <Empty>No step has begun.</Empty> : <p class="empty loading">Loading …</p>;
   // Steps that were copied from another session are older than this one.
   const begin = Math.min(Date.parse(description.created_at), Date.parse(steps[0]?.ready_at ?? description.created_at));
   const length = Math.max(1, timeOf(description.ended_at, store.now) - begin);
