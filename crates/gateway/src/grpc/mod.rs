@@ -36,17 +36,18 @@ const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 type HttpRequest = axum::http::Request<Body>;
 type HttpResponse = axum::http::Response<Body>;
 
-/// Serves connections until `stopped` completes.
+/// Serves connections until `stopped` completes. `http` has the routes that `CallHttp` reaches.
 ///
 /// # Errors
 ///
 /// The server has failed.
 pub async fn serve<Io: AsyncRead + AsyncWrite + Connected + Unpin + Send + 'static>(
     gateway: Arc<Gateway>,
+    http: axum::Router,
     incoming: impl Stream<Item = io::Result<Io>>,
     stopped: impl Future<Output = ()>,
 ) -> Result<(), String> {
-    let services = Arc::new(Services::new(&gateway)?);
+    let services = Arc::new(Services::new(&gateway, http)?);
     // Not a middleware of axum, which would box every call twice more.
     let service = service_fn(move |request| {
         let services = Arc::clone(&services);

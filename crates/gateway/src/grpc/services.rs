@@ -52,7 +52,7 @@ pub(super) struct Services {
 }
 
 impl Services {
-    pub(super) fn new(gateway: &Arc<Gateway>) -> Result<Self, String> {
+    pub(super) fn new(gateway: &Arc<Gateway>, http: axum::Router) -> Result<Self, String> {
         let (reporter, health) = tonic_health::server::health_reporter();
         tokio::spawn(report_health(Arc::clone(gateway), reporter));
         let reflection = tonic_reflection::server::Builder::configure()
@@ -68,7 +68,6 @@ impl Services {
             .add_service(gateway.regions.witness())
             .add_service(health.max_decoding_message_size(PUBLIC_MESSAGE_BYTES_MAX))
             .add_service(reflection.max_decoding_message_size(PUBLIC_MESSAGE_BYTES_MAX));
-        let http = crate::http::routes(Arc::clone(gateway));
         Ok(Self { gateway: Arc::clone(gateway), sessions, large_sessions, others: others.prepare(), http })
     }
 

@@ -7,7 +7,7 @@ use edge::{
     listeners::ListenError,
 };
 use futures_util::{Stream, StreamExt as _, future::Either, stream};
-use gateway::{Gateway, grpc};
+use gateway::{Gateway, grpc, http};
 use tls::{Incoming, ListenerKind, Tls};
 use tokio::{net::TcpListener, sync::watch, task::JoinHandle};
 use tokio_util::task::AbortOnDropHandle;
@@ -64,6 +64,7 @@ pub(super) fn serve_grpc(
         }
         Some(tls) => Either::Right(accept::gated(incoming(listener, tls)?.into_stream(), gate)),
     };
+    let routes = http::routes(Arc::clone(&gateway));
     Ok(tokio::spawn(async move {
         let closing = until_stopping(stopping.clone());
         let stopped = async move {
@@ -71,8 +72,12 @@ pub(super) fn serve_grpc(
             tokio::time::sleep(GOAWAY_DELAY).await;
         };
         let served = match incoming {
-            Either::Left(incoming) => grpc::serve(gateway, close_after(incoming, closing), stopped).await,
-            Either::Right(incoming) => grpc::serve(gateway, close_after(incoming, closing), stopped).await,
+            Either::Left(incoming) => {
+                grpc::serve(gateway, routes, close_after(incoming, closing), stopped).await
+            }
+            Either::Right(incoming) => {
+                grpc::serve(gateway, routes, close_after(incoming, closing), stopped).await
+            }
         };
         if let Err(error) = served {
             tracing::error!(%error, "gRPC server failed");
