@@ -120,6 +120,9 @@ async fn retries_forks_and_cancellations_treat_children_and_questions_rightly() 
         client.session(post(&client, &original, "fork", json!({"at": at})).await["id"].as_str().unwrap());
     crate::children::until_children(&node, fork.id(), "waiting", 1).await;
     let digest = &until_asked(&client, &fork, "sure?").await["digest"];
+    let wrong = json!({"decision": "approve", "digest": "0".repeat(64)});
+    let (_, refusal) = node.post(&format!("/v1/sessions/{}/approve", fork.id()), &wrong).await;
+    assert_eq!(refusal["code"], "approval_changed");
     post(&client, &fork, "approve", json!({"decision": "approve", "digest": digest})).await;
     assert!(result(&fork).await == Ok(json!([[1, ["approve", large, ""]]])));
     assert_eq!(statuses_of_children(&client, &fork).await, json!(["canceled"]));

@@ -1,7 +1,7 @@
 //! The questions that tasks ask people. Clients see each as an approval, whose path is that of its task and its name.
 
 use api::{
-    Result, Text,
+    ApiError, Result, Text, error,
     sessions::{PendingStep, Shown},
 };
 use engine::values::Values;
@@ -71,13 +71,14 @@ pub(super) fn find(
     name: Option<&str>,
     digest: Option<Digest>,
 ) -> Result<Option<(StepId, Seq)>> {
-    let (values, mut found, mut approvals) = (Values::new(view, id, definition), Vec::new(), 0);
+    let (values, mut found) = (Values::new(view, id, definition), Vec::new());
+    let (mut has_named, mut approvals) = (false, 0);
     let [from, to] = [id, id.successor()].map(|id| Key::Pending(id, StepId::default()));
     for (key, _) in view.scan(&from, &to, usize::MAX) {
         let Key::Pending(_, step) = key else { continue };
         let Some(row) = view.step(id, step) else { continue };
-        let is_any = name.is_none() && digest.is_none();
-        approvals += usize::from(is_any && row.status == StepStatus::Waiting && values.is_approval(step));
+        approvals +=
+            usize::from(name.is_none() && row.status == StepStatus::Waiting && values.is_approval(step));
         for question in row.questions() {
             let task = values.path(step);
             let is_named =
@@ -85,6 +86,7 @@ pub(super) fn find(
             if !name.is_none_or(is_named) {
                 continue;
             }
+            has_named = true;
             if digest.is_none()
                 || digest == Some(*read_question(view, (id, definition), question, &mut 0)?.digest)
             {
@@ -92,11 +94,16 @@ pub(super) fn find(
             }
         }
     }
-    match (&found[..], found.len() + approvals) {
-        ([], _) => Ok(None),
-        ([question], 1) => Ok(Some(*question)),
-        (_, count) => {
-            Err(Refusal::NotAwaitingApproval { waiting: count.try_into().unwrap_or(u32::MAX) }.into())
+    // No approval of a step has the digest of a question.
+    let count = found.len() + if digest.is_none() { approvals } else { 0 };
+    match found[..] {
+        [] if has_named && approvals == 0 => {
+            let detail =
+                format!("no question that this decision is for has this digest: look at session {id} again");
+            Err(ApiError::new(error::APPROVAL_CHANGED, detail))
         }
+        [] => Ok(None),
+        [question] if count == 1 => Ok(Some(question)),
+        _ => Err(Refusal::NotAwaitingApproval { waiting: count.try_into().unwrap_or(u32::MAX) }.into()),
     }
 }
