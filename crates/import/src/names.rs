@@ -1,6 +1,6 @@
 //! Names, and texts within expressions and templates.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use serde_json::Value;
 
@@ -15,11 +15,21 @@ pub(crate) fn identifier(text: &str) -> String {
     let words =
         text.split(|char: char| !char.is_ascii_alphanumeric() && char != '_').filter(|word| !word.is_empty());
     let mut name = words.collect::<Vec<_>>().join("_");
-    name.truncate(NAME_BYTES_MAX);
+    if !text.is_ascii() || name.len() > NAME_BYTES_MAX {
+        // Names that differ only in what is left out stay different.
+        name.truncate(NAME_BYTES_MAX);
+        name = format!("{name}_{}", fingerprint(text));
+    }
     if !name.starts_with(|first: char| first.is_ascii_alphabetic() || first == '_') {
         name.insert(0, '_');
     }
     if RESERVED.split(' ').any(|word| word == name) { name + "_" } else { name }
+}
+
+/// A few hexadecimal digits that depend on the whole text.
+pub(crate) fn fingerprint(text: &str) -> String {
+    let digest = workflow::digest(text).to_string();
+    digest[digest.len() - 8..].to_owned()
 }
 
 /// The name of a workflow or a queue, which may also have `-`.
@@ -28,9 +38,9 @@ pub(crate) fn title(text: &str) -> String {
     if is_valid { text.to_owned() } else { identifier(text) }
 }
 
-/// The ids of a workflow's steps.
+/// The ids of a workflow's steps, each with the highest number that was appended to it.
 #[derive(Debug, Default)]
-pub(crate) struct Ids(BTreeSet<String>);
+pub(crate) struct Ids(BTreeMap<String, u32>);
 
 impl Ids {
     /// Maximum number of steps. Routes that share their agents can multiply them.
@@ -38,12 +48,14 @@ impl Ids {
 
     /// An id like this one that no other step has.
     pub(crate) fn fresh(&mut self, wanted: &str) -> String {
-        let (base, mut number) = (identifier(wanted), 1);
+        let base = identifier(wanted);
         let mut id = base.clone();
-        while !self.0.insert(id.clone()) {
-            number += 1;
+        while self.0.contains_key(&id) {
+            let number = self.0.entry(base.clone()).or_default();
+            *number += 1;
             id = format!("{base}_{number}");
         }
+        self.0.insert(id.clone(), 1);
         id
     }
 

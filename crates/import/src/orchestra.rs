@@ -53,7 +53,7 @@ pub(crate) fn variables_as_yaml(text: &str) -> Option<String> {
         let value = value.split(" #").next().unwrap_or_default().trim().trim_matches(['"', '\'']);
         Some(format!("{}: {}\n", name.trim(), Value::from(value)))
     };
-    text.lines().map(line).collect()
+    text.replace("\r\n", "\n").split(['\n', '\r']).map(line).collect()
 }
 
 fn is_variable(name: &str) -> bool {

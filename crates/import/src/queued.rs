@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::names::title;
+use crate::names::{fingerprint, title};
 
 /// A system whose queued work can be imported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -109,8 +109,7 @@ pub fn schedule(key: &str, json: &[u8]) -> Result<Schedule, String> {
     let (queue, input) =
         (title(text(&item, "task_name")?), context(parse(text(&item, "context")?.as_bytes())?));
     // The key is the task, the pattern and a hash of the context.
-    let hash = workflow::digest(key).to_string();
-    let id = format!("{queue}-{}", &hash[hash.len() - 8..]);
+    let id = format!("{queue}-{}", fingerprint(key));
     let label = |(name, value): (&String, &Value)| {
         (name.clone(), value.as_str().map_or_else(|| value.to_string(), str::to_owned))
     };

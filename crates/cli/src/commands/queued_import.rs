@@ -158,7 +158,9 @@ impl Importer {
             Err(reason) => return Ok(Err(reason)),
         };
         let is_missing = |error: &anyhow::Error| {
-            error.downcast_ref().is_some_and(|problem: &Problem| problem.code.starts_with("unknown_"))
+            error
+                .downcast_ref()
+                .is_some_and(|problem: &Problem| ["not_found", "unknown_workflow"].contains(&&*problem.code))
         };
         let set = async {
             match self.client.call(&schedules::GET).path(&work.id).send_when_allowed().await {

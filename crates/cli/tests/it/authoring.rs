@@ -79,7 +79,7 @@ steps:
     assert_eq!(command("workflows diff sums.yaml").0, 4, "it is new");
     let session = output("run sums.yaml");
     assert_eq!(session["output"], json!([{"sum": "6", "year": "20"}]));
-    assert!(node.get("/v1/memory/sums/records/k").await.1["expires_at"].is_string());
+    assert!(node.get("/v1/memory/sums/record?key=k").await.1["expires_at"].is_string());
     let in_pairs = output("start --workflow sums --profile pairs --wait")["output"].take();
     assert_eq!((&in_pairs[0]["sum"], &in_pairs[1]["sum"]), (&json!("3"), &json!("3")));
     assert_eq!(command("workflows diff sums.yaml"), (0, String::new()));

@@ -125,7 +125,7 @@ async fn queued_work_is_imported_in_its_order_and_only_once() {
     for command in [
         &["LPUSH", "agentexec_tasks", &task("first"), "{broken", &task("second")][..],
         &["RPUSH", "agentexec_tasks", &task("high")],
-        &["LPUSH", "agentexec_tasks:user:7", &task("locked")],
+        &["LPUSH", "agentexec_tasks:user:7", &task("locked"), &task("behind")],
         &["SET", "agentexec_tasks:user:7:lock", "1"],
         &["HSET", "agentexec:schedules:data", "sweep:0 2 1 1 *:0a1b", &schedule],
         &["RPUSH", "oao_jobs", &job("old"), &job("new")],
@@ -134,9 +134,10 @@ async fn queued_work_is_imported_in_its_order_and_only_once() {
         redis.run(command).unwrap();
     }
     let url = format!("redis://{}", redis.address());
-    for (system, code, order) in
-        [("agentexec", 3, &["locked", "high", "first", "second"][..]), ("oao", 0, &["taken", "old", "new"])]
-    {
+    for (system, code, order) in [
+        ("agentexec", 3, &["locked", "behind", "high", "first", "second"][..]),
+        ("oao", 0, &["taken", "old", "new"]),
+    ] {
         let [first, again] = [(); 2].map(|()| run(&node, &["import", "--from", system, &url]));
         let printed = text(&first);
         let ids: Vec<&str> = printed.lines().filter_map(|line| Some(line.split_once(" -> ")?.0)).collect();
@@ -144,11 +145,9 @@ async fn queued_work_is_imported_in_its_order_and_only_once() {
         assert_eq!(printed.contains("agentexec_tasks[1]: lost: expected JSON"), code == 3, "{printed}");
         assert_eq!(text(&again), printed);
     }
-    assert_eq!(node.get("/v1/sessions").await.1["sessions"].as_array().unwrap().len(), 7);
-    let (_, found) = node.get("/v1/sessions?label=agentexec_id%3Dlocked").await;
-    let (_, locked) =
-        node.get(&format!("/v1/sessions/{}", found["sessions"][0]["id"].as_str().unwrap())).await;
-    assert_eq!((&locked["workflow"], &locked["lock_key"]), (&json!("mail"), &json!("user:7")), "{locked}");
+    assert_eq!(node.get("/v1/sessions").await.1["sessions"].as_array().unwrap().len(), 8);
+    let behind = node.get("/v1/sessions?label=agentexec_id%3Dbehind").await.1["sessions"][0].take();
+    assert_eq!((&behind["workflow"], &behind["status"]), (&json!("mail"), &json!("queued")), "{behind}");
     let schedules: Value = node.get("/v1/schedules").await.1["schedules"].take();
     assert_eq!(
         (&schedules[0]["input"], &schedules[0]["max_runs"]),

@@ -143,7 +143,7 @@ impl<'a> Converter<'a, '_> {
                 add("memory_object", json!({"type": ["object", "null"]}), true);
             }
             _ if is_declared => {}
-            _ => add("response", json!({}), true),
+            _ => add("response", json!({"type": "string"}), true),
         }
         for field in self.reads.get(id).into_iter().flatten().filter(|field| *field != "*") {
             properties.entry(field).or_insert_with(|| json!({}));

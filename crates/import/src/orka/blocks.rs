@@ -90,6 +90,7 @@ pub(super) fn orchestrator(orchestrator: &Node, notes: &mut Notes) {
 
 fn memory(block: &Node, notes: &mut Notes) {
     notes.unused(block, &STORAGE, "records are stored and indexed by the nodes");
+    notes.unused(block, &["enabled"], IGNORED);
     let decay = block.get("decay");
     notes.unused(decay, &DECAY_WITHOUT_EFFECT, "it changes no record's life");
     // These become the `ttl` of each write.

@@ -8,7 +8,7 @@ use minijinja::machinery::{
     parse_expr,
 };
 
-use super::{List, Output, Reads, Shape};
+use super::{ACROSS, List, Output, Reads, Shape};
 use crate::names::{identifier, list, quoted};
 
 /// Filters that give the first of some texts that is a number, or 0.
@@ -260,9 +260,8 @@ impl Translator<'_, '_> {
             (Term::Outputs(_), "past_loops") if repeat.is_some() => self.past_loops(),
             (Term::Outputs(mut runs), _) => {
                 runs.retain(|output| output.agent == name);
-                if runs.is_empty() && self.list.beside.contains(&name) && self.has_run_beside(name) {
-                    return self
-                        .lose(format!("reads `{name}` of another branch, which runs at the same time"));
+                if runs.is_empty() && self.list.beside.contains(&name) {
+                    self.reads.entry(ACROSS.to_owned()).or_default().insert(name.to_owned());
                 }
                 if runs.is_empty() { Term::Missing } else { Term::Agent(runs) }
             }
@@ -281,14 +280,6 @@ impl Translator<'_, '_> {
             (of, _) if identifier(name) == name => self.lookup(of, &format!(".{name}")),
             (of, _) => self.lookup(of, &format!("[{}]", quoted(name))),
         }
-    }
-
-    /// OrKa runs the branches of a fork one after another, the last one first.
-    fn has_run_beside(&self, name: &str) -> bool {
-        let beside = &self.list.beside;
-        let latest =
-            beside.iter().rposition(|agent| self.list.outputs.iter().any(|output| output.agent == *agent));
-        beside.iter().rposition(|agent| *agent == name) > latest
     }
 
     fn field_of(&mut self, output: &Output, name: &str) -> Term {

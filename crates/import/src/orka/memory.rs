@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use workflow::yaml::Node;
 
 use super::{Converter, IGNORED, List, Shape, expression::Term};
-use crate::names::{compact, duration};
+use crate::names::{compact, duration, identifier};
 
 /// The hours that a record lives, for the short and the long term.
 const PRESETS: [(&str, f64, f64); 6] = [
@@ -29,8 +29,9 @@ impl Converter<'_, '_> {
         let config = agent.get("config");
         let name = agent.get("namespace").or(config.get("namespace")).text().unwrap_or("default");
         let is_valid = |char: char| char.is_ascii_alphanumeric() || "._-:@".contains(char);
-        let namespace = name.replace(|char| !is_valid(char), "_");
-        let namespace = namespace.trim_start_matches(|char: char| !char.is_ascii_alphanumeric());
+        let is_kept =
+            name.chars().all(is_valid) && name.starts_with(|first: char| first.is_ascii_alphanumeric());
+        let namespace = &*if is_kept { name.to_owned() } else { format!("orka.{}", identifier(name)) };
         let operation = config
             .get("operation")
             .scalar("read or write", |text| ["read", "write"].contains(&text).then_some(text));

@@ -1,8 +1,8 @@
 //! OrKa: a queue of agents, to which routers and forks add others.
 //!
 //! An OrKa prompt can read every agent that has run. So routes become steps with `when`, and forks steps with `after`,
-//! which keeps them all in one list. The file is converted twice: the first pass learns what prompts read of each
-//! agent, which decides what its step has to produce.
+//! which keeps them all in one list. Two trial conversions learn what prompts read: first which forks must keep their
+//! order, and then what the step of each agent has to produce.
 
 mod agents;
 mod blocks;
@@ -91,7 +91,7 @@ struct List<'a> {
     after: Option<Vec<String>>,
     /// The routes that lead to the next step.
     guards: Vec<Guard>,
-    /// The agents in the other branches of the forks around the next step.
+    /// The agents in the branches of the forks around the next step.
     beside: Vec<&'a str>,
     /// The outputs of each fork's branches.
     forks: BTreeMap<&'a str, Vec<Output>>,
@@ -152,6 +152,8 @@ fn by_agent<'o>(outputs: impl IntoIterator<Item = &'o Output>) -> String {
 
 /// The fields that prompts read, by agent; `*` for all of its output.
 type Reads = BTreeMap<String, BTreeSet<String>>;
+/// The entry of [`Reads`] with the agents that another branch of their fork reads.
+const ACROSS: &str = "";
 
 struct Converter<'a, 'b> {
     root: &'a Node,
@@ -178,9 +180,10 @@ pub(crate) fn convert(
         let error = notes.error(root, "an OrKa workflow requires `orchestrator` and `agents`");
         return is_fragment.then_some(None).ok_or(error);
     }
-    let (mut reads, mut first) = (Reads::new(), (notes.clone(), settings.clone()));
-    let mut workflow = Value::Null;
-    for (notes, settings) in [(&mut first.0, &mut first.1), (notes, settings)] {
+    let (mut reads, mut workflow) = (Reads::new(), Value::Null);
+    let mut trials = [(); 2].map(|()| (notes.clone(), settings.clone()));
+    let trials = trials.iter_mut().map(|(notes, settings)| (notes, settings));
+    for (notes, settings) in trials.chain([(notes, settings)]) {
         let (ids, open, converted, defined) = Default::default();
         let mut converter = Converter { root, notes, settings, ids, reads, open, converted, defined };
         workflow = converter.workflow().map_err(|error| converter.notes.error(root, &error))?;
@@ -323,11 +326,19 @@ impl<'a> Converter<'a, '_> {
     }
 
     fn fork(&mut self, id: &'a str, agent: &'a Node, list: &mut List<'a>) -> Result<(), String> {
-        agent.get("mode").text();
+        let is_parallel = agent.get("mode").text() == Some("parallel");
         self.notes.unused(agent, &["group"], IGNORED);
         let (branches, start, known) = (agent.get("targets").items(), list.ends(), list.outputs.len());
         let (mut outputs, mut ends, outer) = (Vec::new(), Vec::new(), list.beside.len());
         list.beside.extend(branches.iter().flat_map(Node::texts));
+        // Unless told otherwise, OrKa runs the last branch first, and each one sees what those before it have given.
+        let is_read = |name: &&str| self.reads.get(ACROSS).is_some_and(|agents| agents.contains(*name));
+        if !is_parallel && list.beside[outer..].iter().any(is_read) {
+            branches.iter().rev().flat_map(Node::items).try_for_each(|name| self.named(name, list))?;
+            list.beside.truncate(outer);
+            list.forks.insert(id, list.outputs[known..].to_vec());
+            return Ok(());
+        }
         for branch in branches {
             list.after = Some(start.clone());
             branch.items().iter().try_for_each(|name| self.named(name, list))?;
