@@ -16,7 +16,7 @@ const SHOWN_BYTES_MAX: usize = 64 << 10;
 /// Number of hexadecimal digits of a seal.
 pub(super) const SEAL_LEN: usize = 32;
 
-/// A step that waits for an approval which the caller may give.
+/// A step that waits for an approval, and whose value a form can show.
 pub(super) struct Approval {
     pub(super) path: String,
     /// Stands for the step and its value. A path may come again, with another value.
@@ -30,6 +30,8 @@ pub(super) struct Approval {
 pub(super) struct Waits {
     /// The approvals for which the caller can be asked.
     pub(super) own: Vec<Approval>,
+    /// Those for which it is not asked. If it answers one, it is told why it may not.
+    others: Vec<Approval>,
     /// Whether it waits for any approval.
     pub(super) needs_person: bool,
     /// All that it waits for, in words.
@@ -37,6 +39,24 @@ pub(super) struct Waits {
 }
 
 impl Approval {
+    fn new(workflow: &str, step: &PendingStep) -> Option<Self> {
+        let shown = step.shown.as_ref()?;
+        let value = shown
+            .value
+            .as_ref()
+            .map(|value| format!("{value:#}"))
+            .filter(|text| text.len() <= SHOWN_BYTES_MAX)?;
+        let (number, digest) = (step.number.to_string(), shown.digest.to_string());
+        let prompt = shown.prompt.clone().filter(|prompt| !prompt.is_empty());
+        let prompt = prompt.unwrap_or_else(|| format!("Approve step {} of {workflow}?", step.path));
+        Some(Self {
+            path: step.path.clone(),
+            seal: format!("{:0SEAL_LEN$x}", hash(&[&number, &digest])),
+            digest,
+            message: format!("{prompt}\n\n{value}"),
+        })
+    }
+
     /// The form, as `method` and `params`.
     pub(super) fn request(&self) -> Value {
         let properties = json!({
@@ -58,35 +78,21 @@ impl Exchange {
         }
         for step in self.gateway.sessions.describe(&self.caller.tenant, id).await?.pending {
             waits.needs_person |= step.approval;
-            waits.own.extend(self.approval(&row.workflow, &step));
+            let approvals = if self.may_approve(&step) { &mut waits.own } else { &mut waits.others };
+            approvals.extend(Approval::new(&row.workflow, &step));
             waits.words.push(format!("step {} waits for {}", step.path, step.waits_for));
         }
         Ok(waits)
     }
 
-    fn approval(&self, workflow: &str, step: &PendingStep) -> Option<Approval> {
+    fn may_approve(&self, step: &PendingStep) -> bool {
         // The client that is asked is the one that has started the session.
         let is_excluded = step.by.as_ref().is_some_and(|by| {
             by.not_starter
                 || by.role.as_ref().is_some_and(|role| !self.caller.roles.contains(role))
                 || by.approved.iter().any(|subject| **subject == *self.caller.subject)
         });
-        let shown =
-            step.shown.as_ref().filter(|_| !is_excluded && self.caller.has(Right::SessionsApprove))?;
-        let value = shown
-            .value
-            .as_ref()
-            .map(|value| format!("{value:#}"))
-            .filter(|text| text.len() <= SHOWN_BYTES_MAX)?;
-        let (number, digest) = (step.number.to_string(), shown.digest.to_string());
-        let prompt = shown.prompt.clone().filter(|prompt| !prompt.is_empty());
-        let prompt = prompt.unwrap_or_else(|| format!("Approve step {} of {workflow}?", step.path));
-        Some(Approval {
-            path: step.path.clone(),
-            seal: format!("{:0SEAL_LEN$x}", hash(&[&number, &digest])),
-            digest,
-            message: format!("{prompt}\n\n{value}"),
-        })
+        !is_excluded && self.caller.has(Right::SessionsApprove)
     }
 
     /// Decides the approvals of a session for which `answer` has the result of a form.
@@ -96,7 +102,8 @@ impl Exchange {
         answer: impl Fn(&Approval) -> Option<&'a Value>,
     ) -> Result<()> {
         let (id, row) = (session.id, session.row().await?);
-        for approval in self.waits(id, &row).await?.own {
+        let Waits { own, others, .. } = self.waits(id, &row).await?;
+        for approval in own.into_iter().chain(others) {
             let Some(decision) = answer(&approval).map(decision).transpose()? else { continue };
             let target = ApprovalRef { step: Some(&approval.path), digest: Some(&approval.digest) };
             let decision = (rights::decider(&self.gateway, &self.caller), decision);
