@@ -286,10 +286,10 @@ class Clients(Nodes):
             self.assertEqual(api(url, "POST", "/mcp", {}, "wrong")[0], 401)
 
     def test_z_calls_and_tasks_outlast_a_node(self):
-        """It comes last, because the node stays down."""
+        # It comes last, because the node stays down.
         wait_until(
             "three voters",
-            lambda: all(len(shard["voters"]) == 3 for shard in api(self.urls[0], "GET", "/v1/cluster")[1]["shards"]),
+            lambda: all(len(shard["voters"]) == 3 for shard in api(self.urls[0], "GET", "/v1/cluster")[1]["shards"].values()),
         )
         task = self.rpc(self.urls[0], "tools/call", name="refund", arguments={"amount": 80})["taskId"]
         script = shutil.copy(HERE / "clients.ts", NPM_PROGRAMS.parent.parent / "clients.mts")
@@ -373,7 +373,7 @@ class Conformance(Nodes):
         used, unexpected = set(), []
         for scenario, check in checks:
             if check["status"] in ("FAILURE", "WARNING"):
-                excuses = {name for name in named if fnmatch(scenario, name) or name == f"{scenario}:{check['id']}"}
+                excuses = {name for name in named if fnmatch(scenario, name) or fnmatch(f"{scenario}:{check['id']}", name)}
                 used |= excuses
                 if not excuses:
                     unexpected.append(f"{scenario}:{check['id']}: {check.get('errorMessage')}")
