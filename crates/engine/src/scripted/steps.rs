@@ -126,6 +126,9 @@ impl Session {
         }
         Ok(Need::Nothing(match &spec.task {
             Task::Agent(agent) => {
+                if let Some(request) = &agent.request {
+                    return Ok(Need::Answer(value(request)?, None));
+                }
                 agent.messages.iter().chain(&agent.files).try_for_each(|text| value(text).map(drop))?;
                 let texts = [render(&agent.system)?, render(&agent.prompt)?];
                 return Ok(Need::Answer(texts.join("\n").trim_start_matches('\n').into(), None));
