@@ -41,10 +41,29 @@ class NotSupported(Error):
     code = "not_supported"
 
 
+class UnsupportedParameter(Error):
+    """A parameter of an OpenAI-compatible request would have no effect. The detail names it: leave it out."""
+
+    code = "unsupported_parameter"
+
+
+class CallRefused(Error):
+    """No model accepts the OpenAI-compatible request. The body has the code of the failure, and the vendor's reason."""
+
+    code = "call_refused"
+
+
 class Unauthenticated(Error):
     """The request has no valid bearer token."""
 
     code = "unauthenticated"
+
+
+class BudgetExceeded(Error):
+    """The session of an OpenAI-compatible request has reached a limit, or its tenant the monthly budget. The detail
+    names it."""
+
+    code = "budget_exceeded"
 
 
 class Forbidden(Error):
@@ -76,6 +95,12 @@ class UnknownWorkflow(Error):
     """No workflow has this name. Create it with `orchestra workflows apply FILE`."""
 
     code = "unknown_workflow"
+
+
+class ModelNotFound(Error):
+    """No role, model or exposed workflow has this name. `GET /v1/models` lists them."""
+
+    code = "model_not_found"
 
 
 class IdempotencyKeyReused(Error):
@@ -244,6 +269,13 @@ class RegionUnavailable(Error):
     another region."""
 
     code = "region_unavailable"
+
+
+class CallFailed(Error):
+    """The session of an OpenAI-compatible request has no answer. The body has the code of its failure, and `X-Request-
+    Id` its id."""
+
+    code = "call_failed"
 
 
 class Internal(Error):

@@ -21,6 +21,30 @@ export class ApprovalChanged extends OrchestraError {
 }
 
 /**
+ * The session of an OpenAI-compatible request has reached a limit, or its tenant the monthly budget. The
+ * detail names it.
+ */
+export class BudgetExceeded extends OrchestraError {
+  static readonly code = "budget_exceeded";
+}
+
+/**
+ * The session of an OpenAI-compatible request has no answer. The body has the code of its failure, and
+ * `X-Request-Id` its id.
+ */
+export class CallFailed extends OrchestraError {
+  static readonly code = "call_failed";
+}
+
+/**
+ * No model accepts the OpenAI-compatible request. The body has the code of the failure, and the vendor's
+ * reason.
+ */
+export class CallRefused extends OrchestraError {
+  static readonly code = "call_refused";
+}
+
+/**
  * A limit in `[capacity]` of the configuration is reached. The detail names it. Retry after `Retry-After`
  * seconds, if that is given.
  */
@@ -106,6 +130,11 @@ export class Locked extends OrchestraError {
 /** The path exists but does not support this method. `Allow` lists those that it supports. */
 export class MethodNotAllowed extends OrchestraError {
   static readonly code = "method_not_allowed";
+}
+
+/** No role, model or exposed workflow has this name. `GET /v1/models` lists them. */
+export class ModelNotFound extends OrchestraError {
+  static readonly code = "model_not_found";
 }
 
 /** No step is waiting for approval, or several are and the request names none. */
@@ -219,6 +248,11 @@ export class Unavailable extends OrchestraError {
 /** No workflow has this name. Create it with `orchestra workflows apply FILE`. */
 export class UnknownWorkflow extends OrchestraError {
   static readonly code = "unknown_workflow";
+}
+
+/** A parameter of an OpenAI-compatible request would have no effect. The detail names it: leave it out. */
+export class UnsupportedParameter extends OrchestraError {
+  static readonly code = "unsupported_parameter";
 }
 
 /** The `Content-Type` of the body is not accepted. Send JSON, or YAML for a workflow. */
