@@ -117,7 +117,7 @@ impl Call {
 
     /// The result that tells the client how to go on with the session; `None` if the call waits further.
     fn handover(&self, row: &SessionRow, is_late: bool) -> Result<Option<Value>> {
-        let (client, id, Waits { own, needs_person, words }) =
+        let (client, id, Waits { own, needs_person, words, .. }) =
             (&self.exchange.client, self.session.id, &self.waits);
         let can_ask = client.has_forms && !own.is_empty();
         Ok(if client.has_tasks {
