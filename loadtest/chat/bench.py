@@ -13,6 +13,7 @@ import json
 import multiprocessing
 import os
 import re
+import secrets
 import socket
 import statistics
 import struct
@@ -24,7 +25,7 @@ from pathlib import Path
 from typing import cast
 
 import uvloop
-from harness import Node, Process, free_address
+from harness import Process, free_address, wait_until
 
 CLIENTS = 64
 ADDED_MS_MAX = 3.0
@@ -47,9 +48,10 @@ def completion(kind: str, field: str) -> str:
     return json.dumps({"id": "a", "object": kind, "created": 1, "model": "m", "choices": [choice], "usage": USAGE})
 
 
+KEY = f"sk-{secrets.token_hex(32)}"
 MESSAGES = [{"role": "system", "content": "Be brief. " * 90}, {"role": "user", "content": "Where is order 7?"}]
 REQUEST = message(
-    "POST /v1/chat/completions HTTP/1.1\r\nhost: localhost",
+    f"POST /v1/chat/completions HTTP/1.1\r\nhost: localhost\r\nauthorization: Bearer {KEY}",
     "application/json",
     json.dumps({"model": "default", "messages": MESSAGES}),
 )
@@ -140,25 +142,33 @@ def start_all(program: Path, directory: Path, stack: ExitStack) -> dict[str, str
     vendor = multiprocessing.get_context("fork").Process(target=lambda: uvloop.run(serve_vendor(listener)))
     vendor.start()
     stack.callback(vendor.kill)
-    direct, proxy = f"127.0.0.1:{listener.getsockname()[1]}", free_address()
+    direct, http, proxy = f"127.0.0.1:{listener.getsockname()[1]}", free_address(), free_address()
 
-    node = Node(program, directory / "orchestra")
-    stack.callback(node.kill)
     provider = f'{{ wire = "openai", base_url = "http://{direct}/v1/", concurrency = {CLIENTS} }}'
-    node.start(f'providers.mock = {provider}\nroles.default = ["mock/m"]\n')
+    tokens = 'tokens = [{ tenant = "shop", token_env = "KEY" }]'
+    (directory / "node.toml").write_text(f'providers.mock = {provider}\nroles.default = ["mock/m"]\n{tokens}\n')
+    options = f"--config node.toml --data-dir data --http {http} --grpc {free_address()} --peer {free_address()}"
+    node = Process([program, "node", "--found", *options.split()], directory / "node.log", {"KEY": KEY})
+    stack.callback(node.kill)
+    node.until_answers(f"http://{http}/health/ready")
 
     model = {"model": "openai/m", "api_base": f"http://{direct}/v1", "api_key": "unused"}
     (directory / "litellm.yaml").write_text(
         json.dumps({"model_list": [{"model_name": "default", "litellm_params": model}]})
     )
     options = f"--config litellm.yaml --host 127.0.0.1 --port {proxy.split(':')[1]}"
+    # By default, a worker that needs more than five seconds to answer its parent is replaced, also while it starts.
+    options += " --timeout_worker_healthcheck 120"
     command = [str(Path(sys.executable).with_name("litellm")), *options.split(), "--num_workers", str(cores())]
-    environment = {"LITELLM_LOCAL_MODEL_COST_MAP": "True", "LITELLM_MODE": "PRODUCTION", "LITELLM_LOG": "ERROR"}
+    environment = {"LITELLM_LOCAL_MODEL_COST_MAP": "True", "LITELLM_MODE": "PRODUCTION", "LITELLM_MASTER_KEY": KEY}
     environment |= {"LITELLM_TELEMETRY_DISABLED": "true", "LITELLM_LOCAL_ANTHROPIC_BETA_HEADERS": "True"}
     litellm = Process(command, directory / "litellm.log", environment)
     stack.callback(litellm.kill)
-    litellm.until_answers(f"http://{proxy}/health/liveliness")
-    return {"directly": direct, "Orchestra": node.http, "LiteLLM": proxy}
+    try:
+        wait_until("all workers of LiteLLM", lambda: litellm.log.read_text().count("startup complete") >= cores())
+    except TimeoutError:
+        sys.exit(f"LiteLLM has not started:\n{litellm.log.read_text()[-4000:]}")
+    return {"directly": direct, "Orchestra": http, "LiteLLM": proxy}
 
 
 def cores() -> int:
