@@ -145,7 +145,8 @@ async fn every_role_may_do_what_the_table_says_and_only_in_its_tenant() {
     let node = node_with(&holders).await;
     let (channel, developer) = (channel(&node).await, token("a", "developer"));
     let steps = format!("[{{id: a, value: \"'{CANARY}'\"}}, {{id: b, wait: {{approval: a}}}}]");
-    apply(&node, &developer, format!("name: thing\nsteps: {steps}")).await;
+    let source = format!("name: thing\nsteps: {steps}");
+    apply(&node, &developer, source.clone()).await;
     let schedule = json!({"cron": "0 0 1 1 *", "workflow": "thing", "input": CANARY});
     let request = node.request(Method::PUT, "/v1/schedules/thing").bearer_auth(&developer).json(&schedule);
     assert_eq!(node.send(request).await.0, StatusCode::OK);
@@ -172,6 +173,9 @@ async fn every_role_may_do_what_the_table_says_and_only_in_its_tenant() {
                 assert_eq!(has_canary, tenant == "a" && allowed, "{cell}");
             }
             cells += 1;
+        }
+        if operation == Operation::DeleteWorkflow {
+            apply(&node, &developer, source.clone()).await;
         }
     }
     for (operation, rpc) in Operation::ALL.iter().filter_map(|of| Some((*of, of.grpc()?))) {
