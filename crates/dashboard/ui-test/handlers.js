@@ -39,7 +39,8 @@ export async function checkHandlers({ grpc, call, open, visit, sound }) {
     await card.getByText('May I move the hike?').waitFor();
     await button(card, 'Approve').click();
     const conversation = section(page, 'Conversation');
-    await conversation.getByText('We go on Sunday.').waitFor();
+    // The output of the step repeats the last message.
+    await conversation.locator('.message').getByText('We go on Sunday.').waitFor();
     const said = await conversation.locator('.message .prose').allTextContents();
     assert.deepEqual(said, [
       'Can we hike on Saturday?',
