@@ -289,7 +289,9 @@ class Clients(Nodes):
         # It comes last, because the node stays down.
         wait_until(
             "three voters",
-            lambda: all(len(shard["voters"]) == 3 for shard in api(self.urls[0], "GET", "/v1/cluster")[1]["shards"].values()),
+            lambda: all(
+                len(shard["voters"]) == 3 for shard in api(self.urls[0], "GET", "/v1/cluster")[1]["shards"].values()
+            ),
         )
         task = self.rpc(self.urls[0], "tools/call", name="refund", arguments={"amount": 80})["taskId"]
         script = shutil.copy(HERE / "clients.ts", NPM_PROGRAMS.parent.parent / "clients.mts")
@@ -340,7 +342,7 @@ class Clients(Nodes):
         def audited():
             entries = api(self.url, "GET", "/v1/audit?action=ApproveStep")[1]["entries"]
             return any(
-                (entry["object"], entry["subject"], entry["outcome"]) == (task, "ann", "done") for entry in entries
+                (entry.get("object"), entry["subject"], entry["outcome"]) == (task, "ann", "done") for entry in entries
             )
 
         wait_until("the decision in the audit log", audited)
@@ -373,7 +375,9 @@ class Conformance(Nodes):
         used, unexpected = set(), []
         for scenario, check in checks:
             if check["status"] in ("FAILURE", "WARNING"):
-                excuses = {name for name in named if fnmatch(scenario, name) or fnmatch(f"{scenario}:{check['id']}", name)}
+                excuses = {
+                    name for name in named if fnmatch(scenario, name) or fnmatch(f"{scenario}:{check['id']}", name)
+                }
                 used |= excuses
                 if not excuses:
                     unexpected.append(f"{scenario}:{check['id']}: {check.get('errorMessage')}")

@@ -56,7 +56,11 @@ steps:
 ---
 name: test_tool_with_progress
 expose: mcp
-steps: [{id: a, wait: {for: 150ms}}, {id: b, wait: {for: 150ms}}, {id: c, wait: {for: 150ms}}, {id: d, wait: {for: 150ms}}]
+steps:
+  - {id: a, wait: {for: 150ms}}
+  - {id: b, wait: {for: 150ms}}
+  - {id: c, wait: {for: 150ms}}
+  - {id: d, wait: {for: 150ms}}
 ---
 name: slow_compute
 expose: mcp
