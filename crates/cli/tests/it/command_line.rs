@@ -358,8 +358,9 @@ async fn errors_have_clear_messages_and_exit_codes() {
     assert!(text(&output).contains("choose another address: Address already in use"), "{}", text(&output));
     assert!(!node.directory().join("other").exists());
     // So is a data directory in use.
-    let http = testkit::free_address().unwrap().to_string();
-    let output = run(&node, &["node", "--data-dir", "data", "--http", &http, "--grpc", &grpc]);
+    let [http, peer] = [(); 2].map(|()| testkit::free_address().unwrap().to_string());
+    let output =
+        run(&node, &["node", "--data-dir", "data", "--http", &http, "--grpc", &grpc, "--peer", &peer]);
     assert!(text(&output).contains("in use by another process"), "{}", text(&output));
     // Flags can complete a configuration that is not valid without them.
     let config =
