@@ -59,7 +59,7 @@ pub struct Imported {
 /// agents: [{id: greet, type: openai-answer, prompt: 'Greet {{ get_input() }}', colour: red}]";
 /// let files = [import::File { name: "hello.yml", text }];
 /// let imported = import::workflow(import::System::Orka, &files, &mut import::Settings::default()).unwrap();
-/// assert!(imported.workflow.unwrap().contains("prompt: Greet {{ input }}"));
+/// assert!(imported.workflow.unwrap().contains(r#"prompt: "Greet {{ input }}""#));
 /// assert!(imported.notes.iter().any(|note| note.kind == import::Kind::Lost && note.line == 2));
 /// ```
 ///
