@@ -197,7 +197,7 @@ export async function trade({ call }, minutes) {
     );
   for (let minute = 1; minute < minutes; minute += 1) {
     const asked = Array.from({ length: Math.round(7 + 3 * Math.sin(minute / 6) + (minute % 3)) }, (_, place) =>
-      ask(minute * 12 + place, minute > minutes - 9 && place < 3 ? ', sent abroad' : ''),
+      ask(minute * 12 + place, minute > minutes - 16 && place < 5 ? ', sent abroad' : ''),
     );
     await Promise.all([
       ...asked,
