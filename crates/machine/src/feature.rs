@@ -128,6 +128,8 @@ pub enum Feature {
     Quotas,
     /// A node may encrypt the data that it already has. Nothing replicated changes.
     Encryption,
+    /// A node stores an ended session as one record. Nothing replicated changes.
+    Packs,
 }
 
 impl Feature {
@@ -187,6 +189,7 @@ impl Feature {
             | Self::TenantBudgets
             | Self::Quotas
             | Self::Encryption
+            | Self::Packs
             | Self::Archive => 4,
         }
     }

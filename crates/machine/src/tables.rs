@@ -135,9 +135,9 @@ pub enum Key {
 impl Key {
     /// The details of a session, in key order: the rows of which it keeps any number until it is removed.
     ///
-    /// The last are its holdings. Whoever deletes one must also release its chunk.
+    /// Its holdings are not among them, because whoever deletes one must also release its chunk.
     #[must_use]
-    pub fn details(session: SessionId) -> [Range<Self>; 7] {
+    pub fn details(session: SessionId) -> [Range<Self>; 6] {
         let range = |first: fn(SessionId) -> Self| first(session)..first(session.successor());
         [
             range(|id| Self::Scope(id, ScopeId(0))),
@@ -146,11 +146,10 @@ impl Key {
             range(|id| Self::Event(id, Seq(0))),
             range(|id| Self::Signal(id, String::new(), Seq(0))),
             range(|id| Self::SignalId(id, 0)),
-            range(|id| Self::Holding(id, Digest::default())),
         ]
     }
 
-    /// The session whose [`Key::details`] contain this key.
+    /// The session that has this key among its [`Key::details`] or its holdings.
     #[must_use]
     pub fn detail_of(&self) -> Option<SessionId> {
         match self {

@@ -14,8 +14,9 @@ use crate::{
     Error, RowDigest, StateDb,
     buffer::{Buffered, Memory, Rows, StoredRow},
     keys,
-    removal::Removal,
-    rows::{decode, keep_first, merge, scan_latest, session_gap},
+    pack::{Dropped, DroppedPack, PackReader, packed_with},
+    removal::{Details, Removal, changed_sessions},
+    rows::{decode, keep_first, scan_latest, session_gap},
 };
 
 /// Number of rows that a typical command changes.
@@ -29,6 +30,9 @@ pub struct Batch<'a> {
     memory: &'a RwLock<Memory>,
     /// Changed rows, and keys that are known to have none.
     overlay: RefCell<Rows>,
+    /// The packs that it has removed.
+    dropped: Dropped,
+    packs: PackReader<'a>,
     /// Created when the batch first removes a session.
     removal: Option<Removal<'a>>,
     error: Cell<Option<Error>>,
@@ -42,6 +46,8 @@ impl<'a> Batch<'a> {
             shard,
             memory: db.memory(shard),
             overlay: RefCell::default(),
+            dropped: Dropped::new(),
+            packs: PackReader::new(db.ring()),
             removal: None,
             error: Cell::new(None),
         }
@@ -78,7 +84,7 @@ impl<'a> Batch<'a> {
         let mut memory = self.memory.write();
         let current = keys::prefix(self.shard, self.db.incarnation(self.shard));
         assert_eq!(self.prefix, current, "the rows of shard {} were replaced during a batch", self.shard);
-        memory.add(self.overlay.into_inner(), Bytes::copy_from_slice(applied));
+        memory.add(self.overlay.into_inner(), self.dropped, Bytes::copy_from_slice(applied));
         if !memory.buffer.is_full() {
             return Ok(());
         }
@@ -91,11 +97,18 @@ impl Read for Batch<'_> {
         if let Some(changed) = self.overlay.borrow().get(key) {
             return changed.row.clone();
         }
-        let in_memory = self.memory.read().get(key);
-        if let Some(row) = in_memory {
+        let memory = self.memory.read();
+        if let Some(row) = memory.get(key) {
             return row;
         }
-        // There is no concurrent writer, so the stored row is current.
+        let version = memory.cache.lock().version();
+        let may_be_packed =
+            memory.packed_with(key).is_some_and(|session| !self.dropped.contains_key(&session));
+        drop(memory);
+        if let Some(found) = self.packs.recent(key, version).filter(|_| may_be_packed) {
+            return found.map_or_else(|error| keep_first(&self.error, error), Some);
+        }
+        // No other batch changes the stored row, but a reader's write of the buffer may move it into a pack.
         let full = keys::stored_key(self.prefix, key);
         let hash = |bytes: &[u8]| RowDigest::row(&full[self.prefix.len()..], bytes);
         let read = match self.db.db.get_pinned(&full) {
@@ -107,10 +120,17 @@ impl Read for Batch<'_> {
         };
         match read {
             Ok(Some((row, hash))) => {
-                self.memory.read().cache.lock().insert_current(key.clone(), row.clone(), hash);
+                self.memory.read().cache.lock().insert_seen(key.clone(), row.clone(), hash, version);
                 Some(row)
             }
             Ok(None) => {
+                if may_be_packed {
+                    match self.packs.get_latest(&self.db.db, (self.prefix, version), key) {
+                        Ok(None) => {}
+                        Ok(found) => return found,
+                        Err(error) => return keep_first(&self.error, error),
+                    }
+                }
                 let mut memory = self.memory.write();
                 memory.remember_absent(key);
                 if let Key::Session(id) = key {
@@ -131,12 +151,11 @@ impl Read for Batch<'_> {
             return Vec::new();
         }
         let range = from.clone()..to.clone();
-        let (mut buffered, stored) = scan_latest(self.db, self.shard, self.memory, &range);
         let mut overlay = self.overlay.borrow_mut();
-        buffered.extend(
-            overlay.range(&range).into_iter().map(|(key, changed)| (key.clone(), changed.row.clone())),
-        );
-        merge(buffered, stored, limit, &self.error)
+        let changed =
+            overlay.range(&range).into_iter().map(|(key, changed)| (key.clone(), changed.row.clone()));
+        let changes = (changed.collect(), &self.dropped);
+        scan_latest((self.db, self.shard, &self.packs), changes, &range, limit, &self.error)
     }
 }
 
@@ -154,11 +173,19 @@ impl Tables for Batch<'_> {
         let overlay = self.overlay.get_mut();
         let removal = self.removal.get_or_insert_with(|| {
             let memory = self.memory.read();
-            Removal::new(&self.db.db, self.db.ring(), self.prefix, memory.buffer.keys().chain(overlay.keys()))
+            let changed = changed_sessions(&memory.buffer).chain(overlay.keys().filter_map(packed_with));
+            Removal::new(&self.db.db, self.db.ring(), self.prefix, changed)
         });
         let found = removal.take(session, limit).unwrap_or_else(|error| keep_first(&self.error, error));
-        let Some(rows) = found else { return self.delete_ranges(&Key::details(session), limit) };
-        let deleted = rows.len();
+        let Some(Details { rows, pack }) = found else {
+            return self.delete_ranges(&Key::details(session), limit);
+        };
+        let mut deleted = rows.len();
+        if let Some(summary) = pack {
+            deleted += summary.rows as usize;
+            self.dropped
+                .insert(session, DroppedPack { digest: summary.digest, blob_bytes: summary.blob_bytes });
+        }
         for (key, hash) in rows {
             touch(overlay, key, StoredRow::Stored(hash)).row = None;
         }

@@ -1,22 +1,19 @@
-//! Blob files, which keep the bytes of chunks out of the tables, so that compactions do not rewrite them.
+//! Blob files, which keep chunks and large packs out of the tables, so that compactions do not rewrite them.
 //!
-//! They are turned on by the first chunk that is written, so a directory without chunks stays as earlier releases know
+//! They are turned on by the first of these that is written, so a directory without them stays as earlier releases know
 //! it. From then on, other large rows go there too.
 //!
 //! A blob is garbage once a compaction has met its deletion, and a file is deleted once it has only garbage.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use hashbrown::HashSet;
-use ids::Digest;
-use machine::Key;
 use parking_lot::Mutex;
 use rocksdb::{Cache, DBCompressionType, Options};
 
-use crate::{Error, StateDb, keys};
+use crate::{Error, StateDb};
 
 /// Size in bytes from which a row is a blob: less than the smallest chunk, when that is packed.
-const BLOB_BYTES_MIN: u64 = 20 << 10;
+pub(crate) const BLOB_BYTES_MIN: u64 = 20 << 10;
 /// Size of a blob file in bytes. The chunks of a small one are more likely to be removed together.
 const FILE_BYTES: u64 = 32 << 20;
 /// Live blobs are moved to new files while more than one in this many bytes is garbage.
@@ -31,10 +28,6 @@ pub(crate) struct Blobs {
     is_collecting: AtomicBool,
     /// Held while `is_collecting` is changed, or has to stay as it is.
     collection: Mutex<()>,
-    /// Whether [`StateDb::reclaim`] has run.
-    has_reclaimed: AtomicBool,
-    /// Prefixes of the incarnations with deleted chunks that no compaction may have met yet.
-    deleted: Mutex<HashSet<[u8; 6]>>,
 }
 
 /// Sets the options that have no effect until blob files are turned on.
@@ -49,7 +42,7 @@ pub(crate) fn configure(options: &mut Options, cache: &Cache) {
 }
 
 impl StateDb {
-    /// Turns blob files on. Called before a chunk is written.
+    /// Turns blob files on. Called before a chunk or a large pack is written.
     pub(crate) fn enable_blobs(&self) {
         if self.blobs.is_enabled.load(Ordering::SeqCst) {
             return;
@@ -61,11 +54,6 @@ impl StateDb {
         }
     }
 
-    /// Records that a deletion of chunks of an incarnation has been written.
-    pub(crate) fn chunks_deleted(&self, prefix: [u8; 6]) {
-        self.blobs.deleted.lock().insert(prefix);
-    }
-
     /// Total size of the blob files in bytes.
     pub(crate) fn blob_bytes(&self) -> u64 {
         self.number("rocksdb.total-blob-file-size")
@@ -75,31 +63,18 @@ impl StateDb {
         self.db.property_int_value(property).ok().flatten().unwrap_or(0)
     }
 
-    /// Frees the space of removed chunks, which ordinary compactions may not get to for as long as little is written.
-    ///
-    /// Call it regularly, and not from async code: it waits for compactions. Files that also have live chunks go in the
-    /// background, until at most a quarter of all is garbage.
-    ///
-    /// # Errors
-    ///
-    /// The options cannot be stored.
-    pub fn reclaim(&self) -> Result<(), Error> {
-        let is_first = !self.blobs.has_reclaimed.swap(true, Ordering::SeqCst);
-        if self.blob_bytes() == 0 && !self.blobs.is_enabled.load(Ordering::SeqCst) {
-            return Ok(());
+    /// Turns blob files on if there are any, and returns whether they are on. After a restart, compactions would
+    /// otherwise move blobs back into tables.
+    pub(crate) fn resume_blobs(&self) -> bool {
+        let has_blobs = self.blob_bytes() > 0 || self.blobs.is_enabled.load(Ordering::SeqCst);
+        if has_blobs {
+            self.enable_blobs();
         }
-        // Otherwise collecting garbage after a restart would move blobs back into tables.
-        self.enable_blobs();
-        let mut prefixes = std::mem::take(&mut *self.blobs.deleted.lock());
-        if is_first {
-            // Nothing records what was deleted before the database was opened.
-            prefixes.extend(self.used_shards().map(|shard| keys::prefix(shard, self.incarnation(shard))));
-        }
-        for prefix in prefixes {
-            let tables = [Key::Chunk(Digest::default()), Key::ChunkHolders(Digest::default())];
-            let [from, to] = tables.map(|key| keys::stored_key(prefix, &key));
-            self.db.compact_range(Some(from), Some(to));
-        }
+        has_blobs
+    }
+
+    /// Has live blobs moved to new files in the background, for as long as over a quarter of all is garbage.
+    pub(crate) fn collect_blobs(&self) -> Result<(), Error> {
         let total = self.number("rocksdb.live-blob-file-size");
         let garbage = self.number("rocksdb.live-blob-file-garbage-size");
         // One compaction may move all live blobs before it deletes a file.

@@ -17,6 +17,7 @@ use crate::{
     cache::{RowCache, is_catalog_key, is_hot, session_of},
     empty_ranges::EmptyRanges,
     keys,
+    pack::{Dropped, packed_with},
     recent::{Gap, RecentSessions},
     row_map::RowMap,
 };
@@ -59,6 +60,8 @@ pub(crate) type SortedRows = BTreeMap<Key, Option<Row>>;
 #[derive(Default)]
 pub(crate) struct WriteBuffer {
     rows: Rows,
+    /// Removed packs. Their rows are gone, unless `rows` has new ones with the same keys.
+    pub(crate) dropped: Dropped,
     bytes: usize,
     /// The applied position, including these rows; `None` if everything is written.
     applied: Option<Bytes>,
@@ -156,9 +159,10 @@ impl Memory {
         }
     }
 
-    /// Adds the rows of a batch to the buffer, and sets the applied position.
-    pub(crate) fn add(&mut self, rows: Rows, applied: Bytes) {
+    /// Adds the rows of a batch and the packs that it has removed to the buffer, and sets the applied position.
+    pub(crate) fn add(&mut self, rows: Rows, dropped: Dropped, applied: Bytes) {
         let Self { cache, buffer, absent: missed, recent, .. } = self;
+        buffer.dropped.extend(dropped);
         for (key, Buffered { row, mut before }) in rows.into_rows() {
             if row.is_some() && is_often_missed(&key) {
                 missed.remove(&key);
@@ -187,6 +191,20 @@ impl Memory {
             None if self.is_absent(key) => Some(None),
             None => self.cache.lock().get(key).map(Some),
         }
+    }
+
+    /// The session in whose pack a row may be, unless that is removed.
+    pub(crate) fn packed_with(&self, key: &Key) -> Option<SessionId> {
+        packed_with(key).filter(|session| !self.buffer.dropped.contains_key(session))
+    }
+
+    /// Whether a session may have a pack that is not removed. Certain only while no rows are being written.
+    pub(crate) fn may_have_pack(&self, session: SessionId) -> bool {
+        let key = Key::Session(session);
+        let is_unstored = self.buffer.rows.get(&key).is_some_and(|row| row.before == StoredRow::Absent);
+        let is_running =
+            || matches!(self.cache.lock().get(&key), Some(Row::Session(row)) if !row.status.is_ended());
+        !(is_unstored || self.buffer.dropped.contains_key(&session) || is_running())
     }
 
     /// Caches a row that was read through a view of this version of the cache. Only rows of the catalog, so that
@@ -284,6 +302,16 @@ impl WriteBuffer {
         self.applied.as_ref()
     }
 
+    /// The total size of the values in bytes.
+    pub(crate) fn value_bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Whether a row is changed or deleted.
+    pub(crate) fn contains(&self, key: &Key) -> bool {
+        self.rows.get(key).is_some()
+    }
+
     pub(crate) fn keys(&self) -> impl Iterator<Item = &Key> {
         self.rows.keys()
     }
@@ -313,9 +341,10 @@ impl WriteBuffer {
             .collect()
     }
 
-    /// Copies all rows.
-    pub(crate) fn copy_all(&self) -> SortedRows {
-        self.rows.iter().map(|(key, buffered)| (key.clone(), buffered.row.clone())).collect()
+    /// Copies the rows of some keys.
+    pub(crate) fn copy_where(&self, is_wanted: impl Fn(&Key) -> bool) -> SortedRows {
+        let wanted = self.rows.iter().filter(|(key, _)| is_wanted(key));
+        wanted.map(|(key, buffered)| (key.clone(), buffered.row.clone())).collect()
     }
 }
 

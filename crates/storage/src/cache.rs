@@ -73,18 +73,10 @@ impl RowCache {
         Some(taken)
     }
 
-    /// Caches a row that was read from the database and is still current.
-    pub(crate) fn insert_current(&mut self, key: Key, row: Row, hash: u128) {
-        if is_hot(&key) && is_small(&row) {
-            let since = self.version;
-            self.insert(key, Cached { row, hash, since });
-        }
-    }
-
-    /// Caches a row that was read through a view of this version, unless rows were written since.
+    /// Caches a row that was read from the database at this version, unless rows were written since.
     pub(crate) fn insert_seen(&mut self, key: Key, row: Row, hash: u128, version: u64) {
-        if version == self.version {
-            self.insert_current(key, row, hash);
+        if version == self.version && is_hot(&key) && is_small(&row) {
+            self.insert(key, Cached { row, hash, since: version });
         }
     }
 

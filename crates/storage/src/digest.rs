@@ -5,12 +5,20 @@
 //! depend on the order of writes, and changing a row costs two hashes. Replicas that have applied the same entries
 //! have the same digest, and the rows read back from disk must add up to it.
 
-use ids::ShardId;
+use std::fmt;
+
+use ids::{SessionId, ShardId};
 use keyring::Ring;
+use machine::Key;
 use rocksdb::{Direction, IteratorMode, ReadOptions, Snapshot};
 use twox_hash::XxHash3_128;
 
-use crate::{Error, StateDb, keys, sealing::open_row, state::applied_key};
+use crate::{
+    Error, StateDb, keys,
+    pack::{Pack, Summary, Table},
+    sealing::open_row,
+    state::applied_key,
+};
 
 /// Number of bytes that a scrub reads between two pauses.
 const SCRUB_BYTES: usize = 1 << 20;
@@ -56,8 +64,8 @@ impl RowDigest {
     }
 }
 
-impl std::fmt::Display for RowDigest {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+impl fmt::Display for RowDigest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:032x}", self.0)
     }
 }
@@ -137,29 +145,91 @@ fn digest_rows(
     options.set_iterate_upper_bound(keys::prefix(shard, incarnation + 1));
     options.fill_cache(false);
     options.set_verify_checksums(true);
-    let (mut digest, mut rows, mut bytes) = (RowDigest::default(), 0, 0);
-    let mut last = None;
+    let (mut sum, mut bytes, mut last) = (RowSum::default(), 0, None);
+    let corrupt = |place: String, reason| Error::corrupt(format!("state of shard {shard}, {place}"), reason);
     for item in snapshot.iterator_opt(IteratorMode::From(&from, Direction::Forward), options) {
-        let after = |last: &Option<machine::Key>| match last {
-            Some(key) => format!("state of shard {shard}, the row after {key:?}"),
-            None => format!("state of shard {shard}, its first row"),
-        };
-        let (full, value) = item.map_err(|error| Error::corrupt(after(&last), error))?;
-        let key = keys::decode_key(&full[from.len()..])
-            .ok_or_else(|| Error::corrupt(after(&last), "invalid key"))?;
+        let next =
+            || last.as_ref().map_or_else(|| "its first row".into(), |last| format!("the row after {last}"));
+        let (full, value) = item.map_err(|error| corrupt(next(), error.to_string()))?;
         let value = open_row(ring, &full, &value)?;
-        proto::record::decode_row(&key, &value)
-            .map_err(|error| Error::corrupt(format!("state of shard {shard}, {key:?}"), error))?;
-        digest.add(RowDigest::row(&full[from.len()..], &value));
-        rows += 1;
+        let added = sum.add(&full[from.len()..], &value);
+        last = Some(added.map_err(|(place, reason)| corrupt(place.unwrap_or_else(next), reason))?);
         bytes += full.len() + value.len();
         if bytes >= SCRUB_BYTES {
             bytes = 0;
             pause();
         }
-        last = Some(key);
     }
-    Ok(ScrubResult { rows, digest })
+    if sum.packed != sum.summarized {
+        return Err(corrupt("its packs".into(), "they do not match their summaries".into()));
+    }
+    Ok(ScrubResult { rows: sum.rows, digest: sum.digest })
+}
+
+/// What a key of a shard stands for.
+#[derive(Debug)]
+pub(crate) enum Stored {
+    Row(Key),
+    Pack(Table, SessionId),
+}
+
+impl fmt::Display for Stored {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Row(key) => write!(f, "{key:?}"),
+            Self::Pack(Table::Packs, session) => write!(f, "the pack of {session}"),
+            Self::Pack(Table::Summaries, session) => write!(f, "the summary of {session}"),
+        }
+    }
+}
+
+/// The place of a fault, if the key names one, and what is wrong there.
+type Fault = (Option<String>, String);
+
+/// Adds up the rows of a shard from what is stored, and checks that each can be decoded.
+#[derive(Debug, Default)]
+pub(crate) struct RowSum {
+    pub(crate) digest: RowDigest,
+    rows: u64,
+    /// The digest and the number of the packed rows, as they are and as the summaries have them.
+    packed: (RowDigest, u64),
+    summarized: (RowDigest, u64),
+}
+
+impl RowSum {
+    /// Adds a key without its shard prefix, and its plaintext.
+    pub(crate) fn add(&mut self, key: &[u8], value: &[u8]) -> Result<Stored, Fault> {
+        let Some((table, session)) = Table::decode_key(key) else {
+            return self.add_row(key, value).map(|(key, _)| Stored::Row(key));
+        };
+        let stored = Stored::Pack(table, session);
+        let invalid = || (Some(stored.to_string()), "invalid format".to_owned());
+        match table {
+            Table::Summaries => {
+                let summary = Summary::decode(value).ok_or_else(invalid)?;
+                self.summarized.0.add(summary.digest);
+                self.summarized.1 += u64::from(summary.rows);
+            }
+            Table::Packs => {
+                for (key, record) in Pack::decode(value.to_vec()).ok_or_else(invalid)?.rows() {
+                    let (_, hash) = self.add_row(key, record)?;
+                    self.packed.0.add(hash);
+                    self.packed.1 += 1;
+                }
+            }
+        }
+        Ok(stored)
+    }
+
+    fn add_row(&mut self, encoded: &[u8], record: &[u8]) -> Result<(Key, u128), Fault> {
+        let key = keys::decode_key(encoded).ok_or_else(|| (None, "invalid key".to_owned()))?;
+        proto::record::decode_row(&key, record)
+            .map_err(|error| (Some(format!("{key:?}")), error.to_string()))?;
+        let hash = RowDigest::row(encoded, record);
+        self.digest.add(hash);
+        self.rows += 1;
+        Ok((key, hash))
+    }
 }
 
 /// Result of a scrub.

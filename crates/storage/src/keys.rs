@@ -72,6 +72,10 @@ enum Tag {
     Tenures = 245,
 }
 
+/// The tags of the tables of [`crate::pack`], which have no variants of [`Key`].
+pub(crate) const SUMMARY_TAG: u8 = 250;
+pub(crate) const PACK_TAG: u8 = 251;
+
 /// Key prefix of one incarnation of a shard.
 pub(crate) fn prefix(shard: ShardId, incarnation: u32) -> [u8; 6] {
     let mut prefix = [0; 6];
@@ -299,6 +303,15 @@ pub fn decode_key(bytes: &[u8]) -> Option<Key> {
         _ => return None,
     };
     read.0.is_empty().then_some(key)
+}
+
+pub(crate) fn append_session(out: &mut Vec<u8>, id: SessionId) {
+    Writer(out).session(id);
+}
+
+pub(crate) fn decode_session(bytes: &[u8]) -> Option<SessionId> {
+    let mut read = Reader(bytes);
+    read.session().filter(|_| read.0.is_empty())
 }
 
 struct Writer<'a>(&'a mut Vec<u8>);

@@ -24,8 +24,10 @@ mod keys;
 mod log;
 mod node_metadata;
 mod orphans;
+mod pack;
 mod properties;
 mod recent;
+mod reclaim;
 mod removal;
 mod rewrite;
 mod row_map;
@@ -35,6 +37,7 @@ mod set_aside;
 mod snapshot;
 mod state;
 mod view;
+mod write;
 
 pub use batch::Batch;
 pub use checkpoint::CheckpointFile;

@@ -1,8 +1,9 @@
 //! Finds the stored rows of sessions that a batch removes.
 //!
-//! A node that is older than its sessions' retention removes as many as it starts. Ordinary scans would open six
-//! iterators for each, sort the write buffer, decode every row, and read it again for the digest. But an expired
-//! session has no buffered rows, and its stored ones are next to those of the others that expire with it.
+//! A node that is older than its sessions' retention removes as many as it starts. For those with a pack, its summary
+//! is all that has to be read. For the others, ordinary scans would open six iterators each, sort the write buffer,
+//! decode every row, and read it again for the digest. But an expired session has no buffered rows, and its stored ones
+//! are next to those of the others that expire with it.
 
 use std::ops::Range;
 
@@ -12,7 +13,14 @@ use keyring::Ring;
 use machine::Key;
 use rocksdb::{DB, DBRawIterator, ErrorKind, ReadOptions};
 
-use crate::{Error, RowDigest, keys, rows::decode_stored_key, sealing::open_row};
+use crate::{
+    Error, RowDigest,
+    buffer::WriteBuffer,
+    keys,
+    pack::{Summary, read_summary},
+    rows::decode_stored_key,
+    sealing::open_row,
+};
 
 /// Number of deleted rows in a run at which a cursor gives up. Only the end of its table bounds it, and any number of
 /// removed sessions may follow the one that it reads.
@@ -23,11 +31,25 @@ pub(crate) struct Removal<'a> {
     db: &'a DB,
     ring: Option<&'a Ring>,
     prefix: [u8; 6],
-    /// Sessions with details in the write buffer or the batch. The stored rows of all others are current, and stay so
-    /// until the batch commits.
+    /// Sessions with changes in the write buffer or the batch. The stored rows of all others are current, and stay
+    /// where they are until the batch commits.
     changed: HashSet<SessionId>,
     /// By the tag of their table.
     cursors: HashMap<u8, Cursor<'a>>,
+}
+
+/// Stored details of a session.
+pub(crate) struct Details {
+    /// The keys and digest hashes of those that have keys of their own.
+    pub(crate) rows: Vec<(Key, u128)>,
+    /// The summary of the pack with the others.
+    pub(crate) pack: Option<Summary>,
+}
+
+/// The sessions whose stored details the next write of a buffer may change or move.
+pub(crate) fn changed_sessions(buffer: &WriteBuffer) -> impl Iterator<Item = SessionId> {
+    let session = |key: &Key| if let Key::Session(id) = key { Some(*id) } else { key.detail_of() };
+    buffer.keys().filter_map(session).chain(buffer.dropped.keys().copied())
 }
 
 /// An iterator over one table.
@@ -38,20 +60,13 @@ struct Cursor<'a> {
 }
 
 impl<'a> Removal<'a> {
-    /// `changed` are all keys in the write buffer and the batch.
-    pub(crate) fn new<'k>(
+    pub(crate) fn new(
         db: &'a DB,
         ring: Option<&'a Ring>,
         prefix: [u8; 6],
-        changed: impl Iterator<Item = &'k Key>,
+        changed: impl Iterator<Item = SessionId>,
     ) -> Self {
-        Self {
-            db,
-            ring,
-            prefix,
-            changed: changed.filter_map(Key::detail_of).collect(),
-            cursors: HashMap::new(),
-        }
+        Self { db, ring, prefix, changed: changed.collect(), cursors: HashMap::new() }
     }
 
     /// Records that the batch changes a row.
@@ -59,12 +74,26 @@ impl<'a> Removal<'a> {
         self.changed.extend(key.detail_of());
     }
 
-    /// The keys and digest hashes of a session's first `limit` details, which the caller must delete. `None` if only
-    /// ordinary scans can find them.
-    pub(crate) fn take(&mut self, id: SessionId, limit: usize) -> Result<Option<Vec<(Key, u128)>>, Error> {
+    /// A session's first `limit` details, which the caller must delete. `None` if only ordinary scans can find them.
+    pub(crate) fn take(&mut self, id: SessionId, limit: usize) -> Result<Option<Details>, Error> {
         if !self.changed.insert(id) {
             return Ok(None);
         }
+        let Some(summary) = read_summary(self.db, self.ring, self.prefix, id)? else {
+            return Ok(self.unpacked(id, limit)?.map(|rows| Details { rows, pack: None }));
+        };
+        if summary.details() > limit {
+            return Ok(None);
+        }
+        let outside = |(key, hash): &(Vec<u8>, u128)| {
+            Ok((decode_stored_key(&[&self.prefix[..], key].concat())?, *hash))
+        };
+        let rows = summary.outside.iter().map(outside).collect::<Result<_, Error>>()?;
+        Ok(Some(Details { rows, pack: Some(summary) }))
+    }
+
+    /// The same for a session without a pack.
+    fn unpacked(&mut self, id: SessionId, limit: usize) -> Result<Option<Vec<(Key, u128)>>, Error> {
         let mut found = Vec::new();
         for Range { start, end } in Key::details(id) {
             let [from, to] = [start, end].map(|key| keys::stored_key(self.prefix, &key));
@@ -126,8 +155,8 @@ mod tests {
         for number in 1..2 * TOMBSTONES_MAX {
             db.delete(keys::stored_key(prefix, &Key::SignalId(ids[2], number.into()))).unwrap();
         }
-        let mut removal = Removal::new(&db, None, prefix, [&Key::SignalId(ids[1], 9)].into_iter());
-        let found = ids.map(|id| removal.take(id, 10).unwrap().map(|rows| rows.len()));
+        let mut removal = Removal::new(&db, None, prefix, [ids[1]].into_iter());
+        let found = ids.map(|id| removal.take(id, 10).unwrap().map(|found| found.rows.len()));
         assert_eq!(found, [Some(1), None, None, Some(1)]);
     }
 }

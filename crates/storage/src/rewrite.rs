@@ -273,10 +273,7 @@ impl Rewrite for StateDb {
     }
 
     fn rewrite(&self, key: KeyId, pace: Pace<'_>) -> Result<(), Error> {
-        // After a restart, chunks would otherwise go back into tables.
-        if self.blob_bytes() > 0 {
-            self.enable_blobs();
-        }
+        self.resume_blobs();
         let reseal = |at: &[u8], old: &[u8]| -> Result<Vec<u8>, Error> {
             let (record, mut sealing) = (open_row(self.ring(), at, old)?, Sealing::new(self.ring()));
             Ok(sealing.row(at, &record).to_vec())

@@ -5,14 +5,14 @@ use std::{borrow::Cow, cell::Cell, ops::Range};
 use ids::{ScopeId, SessionId, ShardId};
 use keyring::Ring;
 use machine::{Key, Row};
-use parking_lot::RwLock;
 use rocksdb::{DB, DBRawIterator, ReadOptions, Snapshot};
 
 use crate::{
     Error, StateDb,
-    buffer::{Memory, SortedRows},
+    buffer::SortedRows,
     empty_ranges::is_queue,
     keys,
+    pack::{Dropped, PackReader, Source, has_details},
     recent::Gap,
     sealing::open_row,
 };
@@ -25,8 +25,11 @@ pub(crate) fn decode<'a>(
     stored: &'a [u8],
 ) -> Result<(Row, Cow<'a, [u8]>), Error> {
     let record = open_row(ring, full, stored)?;
-    let row = proto::record::decode_row(key, &record);
-    Ok((row.map_err(|error| Error::corrupt(format!("state, {key:?}"), error))?, record))
+    Ok((decode_record(key, &record)?, record))
+}
+
+pub(crate) fn decode_record(key: &Key, record: &[u8]) -> Result<Row, Error> {
+    proto::record::decode_row(key, record).map_err(|error| Error::corrupt(format!("state, {key:?}"), error))
 }
 
 pub(crate) fn keep_first<T>(slot: &Cell<Option<Error>>, error: Error) -> Option<T> {
@@ -89,16 +92,28 @@ fn decode_stored(ring: Option<&Ring>, full: &[u8], value: &[u8]) -> Result<(Key,
     Ok((key, row))
 }
 
-/// The buffered and the stored rows of a shard in a range of keys, as of this call.
-pub(crate) fn scan_latest<'a>(
-    db: &'a StateDb,
-    shard: ShardId,
-    memory: &RwLock<Memory>,
+/// The first `limit` rows of a shard in a range of keys, as of this call. `changed` and `dropped` are the rows in that
+/// range that a batch has changed, and the packs that it has removed.
+pub(crate) fn scan_latest(
+    (db, shard, packs): (&StateDb, ShardId, &PackReader<'_>),
+    (changed, dropped): (SortedRows, &Dropped),
     range: &Range<Key>,
-) -> (SortedRows, impl Iterator<Item = Result<(Key, Row), Error>> + use<'a>) {
+    limit: usize,
+    error: &Cell<Option<Error>>,
+) -> Vec<(Key, Row)> {
     // Under this lock, no row moves from the buffer to the database, and no import replaces the rows.
-    let mut memory = memory.write();
+    let mut memory = db.memory(shard).write();
     let prefix = keys::prefix(shard, db.incarnation(shard));
+    let mut buffered = memory.buffer.copy(range);
+    buffered.extend(changed);
+    if has_details(range) {
+        let (snapshot, version) = (db.db.snapshot(), memory.cache.get_mut().version());
+        let unwritten = memory.buffer.dropped.clone();
+        drop(memory);
+        let is_dropped = |session| dropped.contains_key(&session) || unwritten.contains_key(&session);
+        let at = Source { snapshot: &snapshot, prefix, version, is_exact: false };
+        return merge(buffered, packs.scan(at, range, &is_dropped), limit, error);
+    }
     let from = memory.empty.skip(&range.start);
     let stored = (*from < range.end).then(|| scan_db(&db.db, db.ring(), prefix, from, &range.end));
     let mut stored = stored.into_iter().flatten().peekable();
@@ -110,7 +125,8 @@ pub(crate) fn scan_latest<'a>(
             Some(Err(_)) => {}
         }
     }
-    (memory.buffer.copy(range), stored)
+    drop(memory);
+    merge(buffered, stored, limit, error)
 }
 
 /// The gap between stored sessions around an id that is not stored.

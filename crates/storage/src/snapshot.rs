@@ -11,9 +11,11 @@ use machine::Key;
 use rocksdb::{Direction, IteratorMode, ReadOptions, WriteBatch};
 
 use crate::{
-    Error, RowDigest, StateDb,
-    digest::digest_key,
+    Error, StateDb,
+    digest::{RowSum, Stored, digest_key},
     keys,
+    pack::Table,
+    reclaim::Deletions,
     sealing::{Sealing, open_row},
     state::{applied_key, incarnation_key},
 };
@@ -26,7 +28,7 @@ const PART_BYTES: usize = 1 << 20;
 pub enum Exported {
     /// The applied position of the shard. Always the first part.
     Applied(Bytes),
-    /// About 1 MiB of encoded rows, without their shard prefix.
+    /// About 1 MiB of encoded rows and packs, without their shard prefix.
     Rows(Vec<(Bytes, Bytes)>),
 }
 
@@ -94,8 +96,8 @@ impl StateDb {
         };
         // The sweep may have been unable to read as far as the rows of an earlier import with this number.
         self.remove(shard, incarnation)?;
-        let (db, digest) = (Arc::clone(self), RowDigest::default());
-        Ok(Import { db, shard, incarnation, applied, rows: 0, crc32c: 0, digest, installed: false })
+        let (db, sum) = (Arc::clone(self), RowSum::default());
+        Ok(Import { db, shard, incarnation, applied, rows: 0, crc32c: 0, sum, installed: false })
     }
 
     /// Replaces the rows of a damaged shard with none, without reading them. Durable when it returns.
@@ -137,7 +139,7 @@ impl StateDb {
                 batch.delete_range(&keys::prefix(shard, incarnation)[..], &after[..]);
                 batch.delete(applied_key(shard, incarnation));
                 batch.delete(digest_key(shard, incarnation));
-                self.chunks_deleted(keys::prefix(shard, incarnation));
+                self.garbage.add(keys::prefix(shard, incarnation), Deletions::ALL);
             }
             next = after.to_vec();
         }
@@ -154,7 +156,7 @@ impl StateDb {
         batch.delete(applied_key(shard, incarnation));
         batch.delete(digest_key(shard, incarnation));
         self.write_ranges(batch)?;
-        self.chunks_deleted(keys::prefix(shard, incarnation));
+        self.garbage.add(keys::prefix(shard, incarnation), Deletions::ALL);
         Ok(())
     }
 }
@@ -168,7 +170,7 @@ pub struct Import {
     applied: Bytes,
     rows: u64,
     crc32c: u32,
-    digest: RowDigest,
+    sum: RowSum,
     installed: bool,
 }
 
@@ -198,17 +200,16 @@ impl Import {
         let prefix = keys::prefix(self.shard, self.incarnation);
         let (mut batch, mut sealing) = (WriteBatch::default(), Sealing::new(self.db.ring()));
         for (key, value) in rows {
-            let decoded = keys::decode_key(&key)
-                .ok_or_else(|| Error::corrupt(format!("snapshot, key {key:02x?}"), "invalid key"))?;
-            proto::record::decode_row(&decoded, &value)
-                .map_err(|error| Error::corrupt(format!("snapshot, {decoded:?}"), error))?;
-            if matches!(decoded, Key::Chunk(_)) {
+            let stored = self.sum.add(&key, &value).map_err(|(place, reason)| {
+                let place = place.unwrap_or_else(|| format!("key {key:02x?}"));
+                Error::corrupt(format!("snapshot, {place}"), reason)
+            })?;
+            if matches!(stored, Stored::Row(Key::Chunk(_)) | Stored::Pack(Table::Packs, _)) {
                 self.db.enable_blobs();
             }
             let full = [&prefix[..], &key].concat();
             batch.put(&full, sealing.row(&full, &value));
             self.rows += 1;
-            self.digest.add(RowDigest::row(&key, &value));
             self.crc32c = row_checksum(self.crc32c, &key, &value);
         }
         self.db.write(batch)
@@ -238,7 +239,7 @@ impl Import {
         let (db, shard, incarnation) = (Arc::clone(&self.db), self.shard, self.incarnation);
         let mut batch = WriteBatch::default();
         batch.put(applied_key(shard, incarnation), &self.applied);
-        batch.put(digest_key(shard, incarnation), self.digest.0.to_be_bytes());
+        batch.put(digest_key(shard, incarnation), self.sum.digest.0.to_be_bytes());
         db.write(batch)?;
         db.flush()?;
         let set_current = |to: u32| {

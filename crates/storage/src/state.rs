@@ -15,9 +15,8 @@ use std::{
 
 use bytes::Bytes;
 use hashbrown::HashMap;
-use ids::ShardId;
+use ids::{SessionId, ShardId};
 use keyring::Ring;
-use machine::Key;
 use parking_lot::{Mutex, RwLock};
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, DB, DBCompressionType, FlushOptions, IteratorMode,
@@ -25,12 +24,12 @@ use rocksdb::{
 };
 
 use crate::{
-    Batch, Error, Latest, RowDigest, View,
+    Batch, Error, Latest, View,
     blobs::{self, Blobs},
-    buffer::{Frozen, Memory, StoredRow, Written, cache_updates},
-    digest::digest_key,
+    buffer::Memory,
     keys,
-    sealing::{Sealing, check_unlocked, open_row},
+    reclaim::Garbage,
+    sealing::check_unlocked,
     snapshot::Leftover,
 };
 
@@ -47,8 +46,6 @@ const LEVEL_FACTOR: f64 = 100.0;
 /// Size of a block in bytes, before compression. Larger ones need smaller indexes, which took half of the block cache
 /// with the usual 4 KiB.
 const BLOCK_BYTES: usize = 16 << 10;
-/// Typical size of a row in bytes, with its key.
-const ROW_BYTES: usize = 160;
 
 /// Options of the state database.
 #[derive(Debug, Clone)]
@@ -68,6 +65,7 @@ pub struct StateDb {
     /// Incarnations whose rows the next flush removes.
     pub(crate) leftovers: Mutex<Vec<Leftover>>,
     pub(crate) blobs: Blobs,
+    pub(crate) garbage: Garbage,
     /// A slot for every shard id, so that readers find theirs without a lock.
     memories: Box<[OnceLock<Box<RwLock<Memory>>>]>,
     options: StateOptions,
@@ -142,6 +140,7 @@ impl StateDb {
             last_imports: Mutex::default(),
             leftovers: Mutex::default(),
             blobs: Blobs::default(),
+            garbage: Garbage::default(),
             memories: (0..=u16::MAX).map(|_| OnceLock::new()).collect(),
             options,
             ring,
@@ -191,6 +190,14 @@ impl StateDb {
         View::new(self, shard)
     }
 
+    /// A view in which only the rows of one session are consistent, and all others as in [`StateDb::latest`].
+    ///
+    /// It neither writes nor waits for a write, however busy the shard is.
+    #[must_use]
+    pub fn session_view(&self, shard: ShardId, session: SessionId) -> View<'_> {
+        View::for_session(self, shard, session)
+    }
+
     /// The current rows of a shard, without a consistent view.
     ///
     /// For callers that read a single row, or tolerate changes between reads.
@@ -237,71 +244,6 @@ impl StateDb {
     pub(crate) fn used_shards(&self) -> impl Iterator<Item = ShardId> {
         let used = (0..=u16::MAX).zip(&self.memories).filter(|(_, memory)| memory.get().is_some());
         used.map(|(shard, _)| ShardId(shard))
-    }
-
-    /// Writes the buffered rows. If this fails, they stay in the buffer.
-    pub(crate) fn write_buffer(&self, shard: ShardId, memory: &mut Frozen<'_>) -> Result<(), Error> {
-        let Some(applied) = memory.buffer.applied() else { return Ok(()) };
-        memory.cache.lock().begin_write();
-        let mut encoded = Vec::new();
-        let mut rows = memory.buffer.to_write(&mut encoded);
-        self.write_rows(shard, &mut rows, &encoded, applied)?;
-        let to_cache = cache_updates(&rows);
-        let written = memory.with_upgraded(|memory| memory.finish_write(to_cache));
-        // Freeing the rows takes too long to block readers. The lock admits no new rows meanwhile.
-        let emptied = written.emptied();
-        memory.with_upgraded(|memory| memory.buffer = emptied);
-        Ok(())
-    }
-
-    /// Writes rows, the digest and the applied position in one batch. Sets the digest hashes of the rows.
-    fn write_rows(
-        &self,
-        shard: ShardId,
-        rows: &mut [Written<'_>],
-        encoded: &[u8],
-        applied: &[u8],
-    ) -> Result<(), Error> {
-        let incarnation = self.incarnation(shard);
-        let prefix = keys::prefix(shard, incarnation);
-        let mut batch = WriteBatch::with_capacity_bytes(rows.len() * ROW_BYTES);
-        let mut digest = self.stored_digest(shard, incarnation)?;
-        let (mut full, mut scratch) = (prefix.to_vec(), Vec::new());
-        let (mut sealing, mut deletes_chunks) = (Sealing::new(self.ring()), false);
-        for Written { key, place, buffered, hash: written, .. } in rows {
-            full.truncate(prefix.len());
-            full.extend_from_slice(&encoded[place.clone()]);
-            match buffered.before {
-                StoredRow::Absent => {}
-                StoredRow::Stored(hash) => digest.remove(hash),
-                StoredRow::Unknown => {
-                    if let Some(before) = self.db.get_pinned(&full)? {
-                        let before = open_row(self.ring(), &full, &before)?;
-                        digest.remove(RowDigest::row(&full[prefix.len()..], &before));
-                    }
-                }
-            }
-            if matches!(**key, Key::Chunk(_)) {
-                self.enable_blobs();
-                deletes_chunks |= buffered.row.is_none();
-            }
-            let Some(row) = &buffered.row else {
-                batch.delete(&full);
-                continue;
-            };
-            let encode = |out: &mut Vec<u8>| proto::record::append_row(out, row);
-            let (hash, value) = RowDigest::written_row(&mut scratch, &full[prefix.len()..], encode);
-            digest.add(hash);
-            *written = hash;
-            batch.put(&full, sealing.row(&full, value));
-        }
-        batch.put(digest_key(shard, incarnation), digest.0.to_be_bytes());
-        batch.put(applied_key(shard, incarnation), applied);
-        self.write(batch)?;
-        if deletes_chunks {
-            self.chunks_deleted(prefix);
-        }
-        Ok(())
     }
 
     /// Makes everything applied so far durable, and removes the rows that interrupted imports have left.
@@ -463,7 +405,7 @@ impl Drop for StateDb {
 mod tests {
     use std::time::Duration;
 
-    use machine::{Row, Tables as _};
+    use machine::{Key, Row, Tables as _};
 
     use super::*;
 

@@ -1,8 +1,8 @@
 //! Read access to rows: through a consistent view, or in their latest state.
 
-use std::{cell::Cell, fmt};
+use std::{cell::Cell, fmt, mem::discriminant};
 
-use ids::ShardId;
+use ids::{SessionId, ShardId};
 use keyring::Ring;
 use machine::{Key, Read, Row};
 use parking_lot::RwLock;
@@ -12,6 +12,7 @@ use crate::{
     Error, StateDb,
     buffer::{Memory, SortedRows},
     keys,
+    pack::{Dropped, PackReader, Source, has_details, packed_with},
     rows::{decode, keep_first, merge, scan_db, scan_latest},
 };
 
@@ -23,25 +24,73 @@ pub struct View<'a> {
     memory: &'a RwLock<Memory>,
     /// Version of the cache when the view was created.
     version: u64,
-    /// Buffered rows that could not be written to the database when the view was created, for example because
+    /// Buffered rows that were not written to the database when the view was created: those of its session, or all if
     /// the disk was full. They take precedence over stored rows.
     unwritten: SortedRows,
+    /// The packs that were removed with them.
+    dropped: Dropped,
+    packs: PackReader<'a>,
+    /// The session, if the view is only of one, and the source of all other rows.
+    session: Option<(SessionId, Latest<'a>)>,
     error: Cell<Option<Error>>,
 }
 
 impl<'a> View<'a> {
     pub(crate) fn new(db: &'a StateDb, shard: ShardId) -> Self {
-        let shared = db.memory(shard);
-        let mut memory = shared.upgradable_read();
+        let mut memory = db.memory(shard).upgradable_read();
         // Reads keep working while writes fail. The apply path reports the error.
-        let unwritten = match db.write_buffer(shard, &mut memory) {
-            Ok(()) => SortedRows::new(),
-            Err(_) => memory.buffer.copy_all(),
+        let _ = db.write_buffer(shard, &mut memory);
+        Self {
+            unwritten: memory.buffer.copy_where(|_| true),
+            dropped: memory.buffer.dropped.clone(),
+            ..Self::stored(db, shard, &memory)
+        }
+    }
+
+    pub(crate) fn for_session(db: &'a StateDb, shard: ShardId, session: SessionId) -> Self {
+        // The buffer may be on its way to the database. Whether the snapshot has it or not, its copy takes precedence.
+        let memory = db.memory(shard).read();
+        Self {
+            unwritten: memory.buffer.copy_where(|key| owner(key) == Some(session)),
+            dropped: memory.buffer.dropped.get(&session).map(|pack| (session, *pack)).into_iter().collect(),
+            session: Some((session, Latest::new(db, shard))),
+            ..Self::stored(db, shard, &memory)
+        }
+    }
+
+    /// A view of the stored rows. The caller holds the lock of `memory`.
+    fn stored(db: &'a StateDb, shard: ShardId, memory: &Memory) -> Self {
+        let version = memory.cache.lock().version();
+        Self {
+            snapshot: db.db.snapshot(),
+            ring: db.ring(),
+            prefix: keys::prefix(shard, db.incarnation(shard)),
+            memory: db.memory(shard),
+            version,
+            unwritten: SortedRows::new(),
+            dropped: Dropped::new(),
+            packs: PackReader::new(db.ring()),
+            session: None,
+            error: Cell::new(None),
+        }
+    }
+
+    fn source(&self) -> Source<'_> {
+        Source { snapshot: &self.snapshot, prefix: self.prefix, version: self.version, is_exact: true }
+    }
+
+    fn get_stored(&self, key: &Key) -> Result<Option<Row>, Error> {
+        if let Some(found) = self.packs.recent(key, self.version) {
+            return found.map(Some);
+        }
+        let full = keys::stored_key(self.prefix, key);
+        let Some(bytes) = self.snapshot.get_pinned(&full)? else {
+            let is_dropped = packed_with(key).is_some_and(|session| self.dropped.contains_key(&session));
+            return if is_dropped { Ok(None) } else { self.packs.get(self.source(), key) };
         };
-        let (version, snapshot) = (memory.cache.lock().version(), db.db.snapshot());
-        let prefix = keys::prefix(shard, db.incarnation(shard));
-        drop(memory);
-        View { snapshot, ring: db.ring(), prefix, memory: shared, version, unwritten, error: Cell::new(None) }
+        let (row, record) = decode(self.ring, key, &full, &bytes)?;
+        self.memory.read().cache_catalog_row(key, &row, &record, self.version);
+        Ok(Some(row))
     }
 
     fn has_failed(&self) -> bool {
@@ -57,8 +106,24 @@ impl<'a> View<'a> {
     ///
     /// A read failed.
     pub fn check(&self) -> Result<(), Error> {
-        self.error.take().map_or(Ok(()), Err)
+        self.error.take().map_or(Ok(()), Err)?;
+        self.session.as_ref().map_or(Ok(()), |(_, others)| others.check())
     }
+}
+
+/// The session that a row belongs to, if its table is ordered by session.
+fn owner(key: &Key) -> Option<SessionId> {
+    match key {
+        Key::Session(id) | Key::Pending(id, _) | Key::Listener(id, ..) | Key::Queued(id) => Some(*id),
+        _ => key.detail_of(),
+    }
+}
+
+/// Whether a range begins with the rows of a session, and ends where those of the next one begin at the latest.
+fn is_within(session: SessionId, from: &Key, to: &Key) -> bool {
+    owner(from) == Some(session)
+        && discriminant(from) == discriminant(to)
+        && owner(to) <= Some(session.successor())
 }
 
 impl Read for View<'_> {
@@ -66,33 +131,31 @@ impl Read for View<'_> {
         if self.has_failed() {
             return None;
         }
+        if let Some((_, others)) = self.session.as_ref().filter(|(session, _)| owner(key) != Some(*session)) {
+            return others.get(key);
+        }
         if let Some(row) = self.unwritten.get(key) {
             return row.clone();
         }
         let cached = self.memory.read().cache.lock().get_at(key, self.version);
-        if cached.is_some() {
-            return cached;
-        }
-        let full = keys::stored_key(self.prefix, key);
-        match self.snapshot.get_pinned(&full) {
-            Ok(Some(bytes)) => match decode(self.ring, key, &full, &bytes) {
-                Ok((row, record)) => {
-                    self.memory.read().cache_catalog_row(key, &row, &record, self.version);
-                    Some(row)
-                }
-                Err(error) => keep_first(&self.error, error),
-            },
-            Ok(None) => None,
-            Err(error) => keep_first(&self.error, error.into()),
-        }
+        cached.or_else(|| self.get_stored(key).unwrap_or_else(|error| keep_first(&self.error, error)))
     }
 
     fn scan(&self, from: &Key, to: &Key, limit: usize) -> Vec<(Key, Row)> {
         if from >= to || self.has_failed() {
             return Vec::new();
         }
-        let unwritten = self.unwritten.range(from.clone()..to.clone());
+        if let Some((_, others)) = self.session.as_ref().filter(|(session, _)| !is_within(*session, from, to))
+        {
+            return others.scan(from, to, limit);
+        }
+        let range = from.clone()..to.clone();
+        let unwritten = self.unwritten.range(range.clone());
         let unwritten = unwritten.map(|(key, row)| (key.clone(), row.clone())).collect();
+        if has_details(&range) {
+            let is_dropped = |session| self.dropped.contains_key(&session);
+            return merge(unwritten, self.packs.scan(self.source(), &range, &is_dropped), limit, &self.error);
+        }
         merge(unwritten, scan_db(&self.snapshot, self.ring, self.prefix, from, to), limit, &self.error)
     }
 }
@@ -108,12 +171,19 @@ pub struct Latest<'a> {
     db: &'a StateDb,
     shard: ShardId,
     memory: &'a RwLock<Memory>,
+    packs: PackReader<'a>,
     error: Cell<Option<Error>>,
 }
 
 impl<'a> Latest<'a> {
     pub(crate) fn new(db: &'a StateDb, shard: ShardId) -> Self {
-        Latest { db, shard, memory: db.memory(shard), error: Cell::new(None) }
+        Latest {
+            db,
+            shard,
+            memory: db.memory(shard),
+            packs: PackReader::new(db.ring()),
+            error: Cell::new(None),
+        }
     }
 
     /// Returns the first read error. Call this before using what was read.
@@ -144,31 +214,33 @@ impl Read for Latest<'_> {
         if let Some(row) = memory.get(key) {
             return row;
         }
-        let version = memory.cache.lock().version();
+        let (version, may_be_packed) = (memory.cache.lock().version(), memory.packed_with(key).is_some());
         drop(memory);
-        let (read, full) = self.with_prefix(|prefix| {
+        let read = |prefix: &[u8; 6]| -> Result<Option<Row>, Error> {
+            if let Some(found) = self.packs.recent(key, version).filter(|_| may_be_packed) {
+                return found.map(Some);
+            }
             let full = keys::stored_key(*prefix, key);
-            (self.db.db.get_pinned(&full), full)
-        });
-        match read {
-            Ok(Some(bytes)) => match decode(self.db.ring(), key, &full, &bytes) {
-                Ok((row, record)) => {
-                    self.memory.read().cache_catalog_row(key, &row, &record, version);
-                    Some(row)
-                }
-                Err(error) => keep_first(&self.error, error),
-            },
-            Ok(None) => None,
-            Err(error) => keep_first(&self.error, error.into()),
-        }
+            let Some(bytes) = self.db.db.get_pinned(&full)? else {
+                return if may_be_packed {
+                    self.packs.get_latest(&self.db.db, (*prefix, version), key)
+                } else {
+                    Ok(None)
+                };
+            };
+            let (row, record) = decode(self.db.ring(), key, &full, &bytes)?;
+            self.memory.read().cache_catalog_row(key, &row, &record, version);
+            Ok(Some(row))
+        };
+        self.with_prefix(read).unwrap_or_else(|error| keep_first(&self.error, error))
     }
 
     fn scan(&self, from: &Key, to: &Key, limit: usize) -> Vec<(Key, Row)> {
         if from >= to {
             return Vec::new();
         }
-        let (buffered, stored) = scan_latest(self.db, self.shard, self.memory, &(from.clone()..to.clone()));
-        merge(buffered, stored, limit, &self.error)
+        let (range, unchanged) = (from.clone()..to.clone(), (SortedRows::new(), &Dropped::new()));
+        scan_latest((self.db, self.shard, &self.packs), unchanged, &range, limit, &self.error)
     }
 }
 

@@ -19,7 +19,7 @@ pub(crate) mod watchers;
 use std::{sync::Arc, time::Duration};
 
 use futures_util::future::{BoxFuture, Either};
-use ids::{NodeId, ShardId, Timestamp};
+use ids::{NodeId, SessionId, ShardId, Timestamp};
 use machine::{Command, Effect, Outcome, Refusal};
 use openraft::async_runtime::watch::WatchReceiver as _;
 use parking_lot::Mutex;
@@ -453,6 +453,12 @@ impl Group {
     #[must_use]
     pub fn view(&self) -> View<'_> {
         self.state.view(self.shard)
+    }
+
+    /// A cheaper view, in which only the rows of one session are consistent. All others are as in [`Group::latest`].
+    #[must_use]
+    pub fn session_view(&self, session: SessionId) -> View<'_> {
+        self.state.session_view(self.shard, session)
     }
 
     /// The shard as this node has applied it. Each row is as of its read, so this is not a consistent view.

@@ -280,13 +280,13 @@ pub(crate) async fn flush_loop(watcher: Watcher) {
     }
 }
 
-/// Frees the disk space of removed chunks. Apart from the flushes, which must not wait for its compactions.
+/// Frees the disk space of removed rows. Apart from the flushes, which must not wait for its compactions.
 pub(crate) async fn reclaim_loop(watcher: Watcher) {
     loop {
         tokio::time::sleep(watcher.flush_interval).await;
         let state = Arc::clone(&watcher.state);
         if let Ok(Err(error)) = tokio::task::spawn_blocking(move || state.reclaim()).await {
-            tracing::warn!(%error, "cannot free the space of removed chunks; retrying");
+            tracing::warn!(%error, "cannot free the space of removed rows; retrying");
         }
     }
 }

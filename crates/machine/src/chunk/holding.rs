@@ -132,8 +132,8 @@ fn session_is_full(limits: &SessionLimits) -> Refusal {
     }
 }
 
-/// Removes the first `limit` rows of [`Key::details`], and releases the chunks of those that hold one. Returns how many
-/// it removed.
+/// Removes the first `limit` rows of a session's [`Key::details`] and holdings, and releases the chunks of those.
+/// Returns how many it removed.
 ///
 /// The holdings go last, so that no row is left that refers to a missing chunk.
 pub(crate) fn remove_details(
@@ -143,12 +143,12 @@ pub(crate) fn remove_details(
     limit: usize,
     effects: &mut Vec<Effect>,
 ) -> usize {
+    let removed = tables.delete_details(session, limit);
     if usage.chunks == 0 {
-        return tables.delete_details(session, limit);
+        return removed;
     }
-    let [others @ .., holdings] = Key::details(session);
-    let removed = tables.delete_ranges(&others, limit);
-    let held = tables.scan(&holdings.start, &holdings.end, limit - removed);
+    let [from, to] = [session, session.successor()].map(|id| Key::Holding(id, Digest::default()));
+    let held = tables.scan(&from, &to, limit - removed);
     let mut is_due = false;
     for (key, _) in &held {
         tables.delete(key);

@@ -38,7 +38,7 @@ fn delete_chunks(db: &StateDb, numbers: std::ops::Range<u8>) {
     db.flush().unwrap();
 }
 
-fn blob_files(directory: &Path) -> BTreeSet<OsString> {
+pub(crate) fn blob_files(directory: &Path) -> BTreeSet<OsString> {
     let names = std::fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().file_name());
     names.filter(|name| Path::new(name).extension().is_some_and(|extension| extension == "blob")).collect()
 }

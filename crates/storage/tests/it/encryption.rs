@@ -21,7 +21,7 @@ const SHARD: ShardId = ShardId(1);
 const ROWS: u32 = 1_000;
 const CANARY: &str = "canary-of-a-value";
 
-fn masters(directory: &Path) -> Masters {
+pub(crate) fn masters(directory: &Path) -> Masters {
     let file = MasterFile::new(directory.join("master"));
     file.add_key().unwrap();
     Masters::new(vec![Arc::new(file)])

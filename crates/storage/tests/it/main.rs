@@ -7,6 +7,7 @@ mod directory;
 mod encryption;
 mod full_disk;
 mod log;
+mod packs;
 mod queues;
 mod random;
 mod removal;

@@ -63,7 +63,7 @@ fn row(key: &Key, value: u8) -> Row {
 }
 
 /// The row of a session that has ended after an odd number of steps.
-fn session_row(steps: u8) -> SessionRow {
+pub(crate) fn session_row(steps: u8) -> SessionRow {
     SessionRow {
         tenant: "t".into(),
         workflow: "w".into(),

@@ -99,5 +99,5 @@ fn removal_finds_the_rows_behind_thousands_of_tombstones() {
 #[test]
 fn every_range_of_details_belongs_to_its_session() {
     let id = session(7);
-    assert_eq!(Key::details(id).map(|range| range.start.detail_of()), [Some(id); 7]);
+    assert_eq!(Key::details(id).map(|range| range.start.detail_of()), [Some(id); 6]);
 }
