@@ -19,6 +19,10 @@ use crate::attribute::{Attribute, Value};
 pub(crate) const CHAT: &str = "chat";
 /// Operation name of a session. Followed by the workflow's name, it forms the span name.
 pub(crate) const INVOKE_WORKFLOW: &str = "invoke_workflow";
+/// Attributes with the content of a model call, each as JSON.
+pub(crate) const SYSTEM_INSTRUCTIONS: &str = "gen_ai.system_instructions";
+pub(crate) const INPUT_MESSAGES: &str = "gen_ai.input.messages";
+pub(crate) const OUTPUT_MESSAGES: &str = "gen_ai.output.messages";
 
 /// Attributes of a session's span.
 pub(crate) fn session_attributes(workflow: &str) -> [Attribute<'_>; 2] {

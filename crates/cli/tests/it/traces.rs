@@ -18,6 +18,7 @@ use opentelemetry_proto::tonic::{
     common::v1::any_value::Value as Any,
 };
 use prost::Message as _;
+use providers::simulated::{Options, Rule};
 use serde_json::{Value, json};
 use testkit::{Cluster, wait_until};
 use tokio::task::AbortHandle;
@@ -251,6 +252,48 @@ async fn steps_have_the_same_attributes_in_both_naming_schemes() {
                    "messaging.destination.name": "q"}),
         ];
         assert_eq!(steps.map(|span| json!(span.attributes)), expected);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn model_calls_have_their_content_only_if_the_node_and_the_agent_allow_it() {
+    let text = |content: &str| json!([{"type": "text", "content": content}]);
+    for (setting, transcript) in [("content = true", true), ("content = true", false), ("", true)] {
+        let (otlp, received) = receiver().await;
+        let rules = vec![Rule { contains: "sent on Monday".into(), reply: "On its way.".into() }];
+        let extra = format!("[traces]\notlp = \"{otlp}\"\n{setting}\n");
+        let node = Fixture::with_vendor(Options::default(), rules, &extra).await;
+        let steps = json!([{"id": "r", "value": "'sent on Monday'"}]);
+        let agent = json!({"role": "r", "system": "Be brief.", "prompt": "Where is {{ input.n }}?",
+            "tools": [{"name": "orders", "description": "Finds.", "steps": steps}], "transcript": transcript});
+        let workflow = json!({"name": "w", "steps": [{"id": "a", "agent": agent}]});
+        node.start_inline(&workflow, &json!({"n": "7"})).await;
+        let calls = wait_until("the spans of both turns", TIMEOUT, async || {
+            let mut spans = received.lock().unwrap().clone();
+            spans.retain(|span| span.name.starts_with("chat "));
+            <[Span; 2]>::try_from(spans).ok()
+        });
+        let calls = calls.await.unwrap_or_else(|error| panic!("{error}\n{}", node.node.log_tail()));
+        let [first, second] = calls.map(|span| {
+            ["gen_ai.system_instructions", "gen_ai.input.messages", "gen_ai.output.messages"].map(|name| {
+                span.attributes.get(name).map(|json| serde_json::from_str::<Value>(json).unwrap())
+            })
+        });
+        if setting.is_empty() || !transcript {
+            assert!(first.iter().chain(&second).all(Option::is_none), "{first:?} {second:?}");
+            continue;
+        }
+        let [system, input, output] = first.map(Option::unwrap);
+        assert_eq!(system, text("Be brief."));
+        assert_eq!(input, json!([{"role": "user", "parts": text("Where is 7?")}]));
+        let call = output[0]["parts"].as_array().unwrap().last().unwrap();
+        assert_eq!(output[0]["finish_reason"], "tool_call");
+        assert_eq!(
+            json!([call["type"], call["name"], call["arguments"]]),
+            json!(["tool_call", "orders", {}])
+        );
+        let answer = json!([{"role": "assistant", "parts": text("On its way."), "finish_reason": "stop"}]);
+        assert_eq!(second, [None, None, Some(answer)]);
     }
 }
 

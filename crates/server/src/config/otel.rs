@@ -90,6 +90,7 @@ impl Variables {
             share,
             client_flag,
             span_names: file.span_names,
+            content: file.content,
         }))
     }
 

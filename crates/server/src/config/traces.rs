@@ -24,6 +24,9 @@ pub struct Traces {
     pub share: Option<f64>,
     /// Naming scheme for the spans of steps. Default: `orchestra`.
     pub span_names: SpanNames,
+    /// Whether the spans of model calls have the request and the answer, for all tenants. Calls without a transcript
+    /// never do. Default: false.
+    pub content: bool,
 }
 
 impl Config {
@@ -49,6 +52,7 @@ impl Config {
             protocol: Some(export.protocol),
             share: Some(export.share),
             span_names: export.span_names,
+            content: export.content,
         })
     }
 }

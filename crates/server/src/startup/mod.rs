@@ -133,7 +133,7 @@ impl Server {
         let router = Arc::new(vendors::router(&config, vendor.as_ref(), redactor, observer, redis.clone())?);
         let mut options =
             node_options(&config, identity, [http, grpc, peer], (access.tls.clone(), partner.as_deref()))?;
-        let traces = parts::start_traces(&config, &options.member.name, &metrics)?;
+        let traces = parts::start_traces(&config, &options.member.name, &metrics, router.redactor())?;
         options.observer = Arc::new(NodeObserver::new(&metrics, Arc::clone(&slos), traces.clone()));
 
         let name = options.member.name.clone();

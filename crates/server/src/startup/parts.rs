@@ -193,9 +193,10 @@ pub(super) fn start_traces(
     config: &Config,
     node: &str,
     metrics: &Metrics,
+    redactor: &Redactor,
 ) -> Result<Option<Arc<Traces>>, StartError> {
     let (export, _) = config.trace_export().map_err(StartError::Traces)?;
-    let traces = export.map(|export| Traces::new(&export, node, metrics)).transpose();
+    let traces = export.map(|export| Traces::new(&export, node, metrics, redactor)).transpose();
     Ok(traces.map_err(|error| StartError::Traces(format!("[traces]: {error}")))?.map(Arc::new))
 }
 

@@ -186,6 +186,7 @@ mod tests {
             share: 1.0,
             client_flag: ClientFlag::Required,
             span_names: SpanNames::default(),
+            content: false,
         };
         Exporter::new(&options, "node", Counter::default()).unwrap()
     }

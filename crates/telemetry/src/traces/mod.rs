@@ -6,6 +6,7 @@
 //! client talks to exports the span of the request. Span ids are computed ([`ids::TraceContext`]), so that the
 //! spans of different nodes form one trace, whoever leads.
 
+mod content;
 mod encode;
 mod export;
 mod grpc;
@@ -29,11 +30,12 @@ use ids::{Digest, SessionId, ShardId, StepId, TRACE_LABEL, Timestamp, TraceConte
 use machine::{Event, EventData, Failure, Node, NodeKind, ObservedSession, Report, SessionRow};
 use opentelemetry_proto::tonic::trace::v1::span::SpanKind;
 use parking_lot::Mutex;
+use providers::Redactor;
 use tokio::sync::watch;
 use workflow::{Spec, Task};
 
 pub use self::options::{ClientFlag, SpanNames, TraceExport, TraceProtocol};
-use self::{export::Exporter, queue::Queue, span::Span};
+use self::{content::Content, export::Exporter, queue::Queue, span::Span};
 use crate::{attribute::Value, gen_ai, metrics::Metrics};
 
 /// Kinds of spans besides those of steps. Span ids are derived from them.
@@ -54,6 +56,8 @@ pub struct Traces {
     /// Share of traces to export, as an upper bound for the last 56 bits of their ids.
     sampled_below: u64,
     client_flag: ClientFlag,
+    /// Removes secrets from the content of model calls; `None` if that is not exported.
+    content: Option<Redactor>,
     /// Roles of the agents of recent workflows, by definition and node.
     roles: Mutex<HashMap<(Digest, u16), Option<String>>>,
     started: OnceLock<Started>,
@@ -86,7 +90,12 @@ impl Traces {
     /// # Errors
     ///
     /// The client of the receiver cannot be built.
-    pub fn new(config: &TraceExport, node: &str, metrics: &Metrics) -> Result<Self, String> {
+    pub fn new(
+        config: &TraceExport,
+        node: &str,
+        metrics: &Metrics,
+        redactor: &Redactor,
+    ) -> Result<Self, String> {
         #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "checked to be a share")]
         let sampled_below = (config.share * (1u64 << 56) as f64) as u64;
         let exporter = Exporter::new(config, node, metrics.dropped_spans.because("export_failed"))?;
@@ -95,6 +104,7 @@ impl Traces {
             names: config.span_names,
             sampled_below,
             client_flag: config.client_flag,
+            content: config.content.then(|| redactor.clone()),
             roles: Mutex::default(),
             started: OnceLock::new(),
         })
@@ -203,7 +213,7 @@ impl Traces {
                     (dispatched_at, started_at),
                 ));
             }
-            self.work(session, (step, parent, root), (started_at, event.at), what);
+            self.work(session, (step, parent, root), (started_at, event), what);
         }
         self.commit(started, replica, (session.session, event), parent);
         if event.data.ends_session() {
@@ -273,7 +283,7 @@ impl Traces {
         &self,
         session: &ObservedSession<'_>,
         (step, context, parent): (StepId, TraceContext, TraceContext),
-        (from, to): (Timestamp, Timestamp),
+        (from, event): (Timestamp, &Event),
         (attempt, report, failure): (u32, Option<&Report>, Option<&Failure>),
     ) {
         let Some(node) = session.definition.nodes.get(usize::from(step.node)) else { return };
@@ -295,18 +305,30 @@ impl Traces {
         self.queue.push(&Span {
             attributes: if queue.is_some() { &of_task } else { of_step },
             failed: failure.map(|failure| failure.code.as_str()),
-            ..Span::within(parent, context, &name, (from, to))
+            ..Span::within(parent, context, &name, (from, event.at))
         });
         if let Some(report) = report.filter(|report| !report.calls.is_empty()) {
             let role = self.role((session.definition.hash, step.node), node);
-            self.calls(context, from, report, role.as_deref());
+            let content = self.content.as_ref().and_then(|redactor| Content::of(&event.data, redactor));
+            self.calls(context, from, report, role.as_deref(), content.as_ref());
         }
     }
 
     /// Exports the spans of a step's provider calls, which were made one after the other.
-    fn calls(&self, step: TraceContext, mut from: Timestamp, report: &Report, role: Option<&str>) {
-        for (number, call) in (0..).zip(&report.calls) {
+    fn calls(
+        &self,
+        step: TraceContext,
+        mut from: Timestamp,
+        report: &Report,
+        role: Option<&str>,
+        content: Option<&Content>,
+    ) {
+        for (number, call) in (0_u64..).zip(&report.calls) {
             let to = from.plus_millis(call.latency_ms);
+            let mut attributes = gen_ai::call_attributes(call, report, role);
+            if let Some(content) = content {
+                attributes.extend(content.attributes(number + 1 == report.calls.len() as u64));
+            }
             self.queue.push(&Span {
                 name: &[gen_ai::CHAT, " ", &call.model],
                 kind: SpanKind::Client,
@@ -314,7 +336,7 @@ impl Traces {
                 parent: step.span,
                 from,
                 to,
-                attributes: &gen_ai::call_attributes(call, report, role),
+                attributes: &attributes,
                 failed: call.failure.as_ref().map(|failure| failure.code.as_str()),
             });
             from = to;

@@ -25,6 +25,8 @@ pub struct TraceExport {
     pub client_flag: ClientFlag,
     /// How the spans of steps are named.
     pub span_names: SpanNames,
+    /// Whether the spans of model calls have the request and the answer.
+    pub content: bool,
 }
 
 /// What the flag `sampled` in a client's `traceparent` means.
