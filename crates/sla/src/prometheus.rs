@@ -249,6 +249,10 @@ fn thresholds(text: &mut String, alerts: &[Rule]) {
                 format!("({} {comparator} {limit}) and on() ({all})", missed(of, window))
             }
             Metric::Count(of) => format!("{} {comparator} {limit}", all(of, window)),
+            // No exported series has these, so the rule follows the cluster's own alert, from when that is pending.
+            Metric::Max(_) | Metric::SessionCost(_) | Metric::SessionTokens(_) => {
+                format!("max(orchestra_alert{{rule={}}}) > 0", quoted(&rule.name))
+            }
             Metric::FallbackRate => {
                 let of = |indicator: Indicator, function| {
                     let name = indicator.name();

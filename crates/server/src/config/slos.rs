@@ -90,6 +90,9 @@ pub struct Alerts {
     /// balancer. Default: `/runbooks` on this node, at its advertised address.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub runbooks_url: Option<String>,
+    /// Further rules, written like those in the file `rules`. Each replaces any other rule of the same name.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub custom: Vec<sla::alert::RuleConfig>,
 }
 
 impl Default for Alerts {
@@ -102,6 +105,7 @@ impl Default for Alerts {
             webhook: None,
             heartbeat: None,
             runbooks_url: None,
+            custom: Vec::new(),
         }
     }
 }
@@ -217,6 +221,9 @@ impl Alerts {
                     .into(),
             );
         }
+        for rule in &self.custom {
+            rule.parse().map_err(|error| format!("alerts.custom: {error}"))?;
+        }
         self.webhook.as_ref().map_or(Ok(()), |webhook| webhook.receiver().check())
     }
 
@@ -240,7 +247,7 @@ impl Alerts {
             .map_err(|error| format!("alerts.webhook: {error}"))
     }
 
-    /// All alert rules: documented ones, burn rates, and those of the file.
+    /// All alert rules: documented ones, burn rates, those of the file, and the custom ones.
     ///
     /// # Errors
     ///
@@ -250,11 +257,16 @@ impl Alerts {
         if self.budgets {
             all.extend(sla::alert::burn_rate_rules(objectives));
         }
-        if let Some(path) = &self.rules {
-            for rule in sla::alert::parse(&read(path)?)? {
-                all.retain(|documented| documented.name != rule.name);
-                all.push(rule);
-            }
+        let mut own = match &self.rules {
+            Some(path) => sla::alert::parse(&read(path)?)?,
+            None => Vec::new(),
+        };
+        for rule in &self.custom {
+            own.push(rule.parse()?);
+        }
+        for rule in own {
+            all.retain(|known| known.name != rule.name);
+            all.push(rule);
         }
         Ok(all)
     }
@@ -319,6 +331,18 @@ mod tests {
         );
         let alerts = Alerts { rules: Some("/nowhere/alerts.toml".into()), ..Alerts::default() };
         assert!(alerts.rules(&[]).unwrap_err().to_string().starts_with("/nowhere/alerts.toml: "));
+    }
+
+    #[test]
+    fn rules_can_be_written_in_the_configuration() {
+        let config = |when: &str| {
+            let rule = format!("name = 'queue depth'\nwhen = '{when}'\nseverity = 'warning'");
+            Config::parse(&format!("[[alerts.custom]]\n{rule}")).unwrap()
+        };
+        let mut rules = config("queue_depth > 7").alerts.rules(&[]).unwrap();
+        rules.retain(|rule| rule.name == "queue depth");
+        assert_eq!((rules.len(), rules[0].text.as_str()), (1, "queue_depth > 7"));
+        assert!(config("queue_depth").check().unwrap_err().to_string().contains("alerts.custom: "));
     }
 
     #[test]

@@ -5,7 +5,8 @@
 //! - **metric**: a statistic of an indicator, such as `api_latency.p95`, `task_duration.mean`,
 //!   `recovery.count`, `session_completion.failed` (the share of failures) or `uptime.ratio` (the share of
 //!   successes), optionally limited by labels, as in `agent_response{role=auditor,provider=a}.p95`;
-//!   `fallback_rate`, the share of agents' answers that came after a fallback to another provider; or a
+//!   `session_completion.max`, the longest duration; `session_cost_usd.mean` or `session_tokens.mean`, with the same
+//!   labels; `fallback_rate`, the share of agents' answers that came after a fallback to another provider; or a
 //!   [`Gauge`].
 //! - **comparator**: `>` or `<`.
 //! - **value**: a duration (`500ms`, `5s`, `5m`, `1h`), a share (`5%` or `0.05`), or a number.
@@ -21,11 +22,11 @@ mod runbook;
 use std::sync::Arc;
 
 use ids::Timestamp;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 pub use self::{
     gauge::{Gauge, Gauges},
-    parse::parse,
+    parse::{RuleConfig, parse},
     runbook::link_runbooks,
 };
 use crate::{
@@ -49,7 +50,7 @@ pub const BURN_RATES: [(Window, Window, f64, Severity); 3] = [
 ];
 
 /// How severe an alert is.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Severity {
     /// Needs attention soon.
@@ -124,6 +125,12 @@ pub enum Metric {
     Count(Objective),
     /// The share of failures.
     Failed(Objective),
+    /// The longest duration.
+    Max(Objective),
+    /// What the selected agents have cost for each session that has ended, in US dollars.
+    SessionCost(Objective),
+    /// Like [`Metric::SessionCost`], for the tokens that were sent and received.
+    SessionTokens(Objective),
     /// The share of agents' answers that came after a fallback to another provider.
     FallbackRate,
     /// A value that nodes report about themselves.
@@ -192,9 +199,10 @@ impl Metric {
     fn unit(&self) -> Unit {
         match self {
             Self::Statistic(of) if of.statistic != Statistic::Ratio => Unit::Duration,
+            Self::Max(_) => Unit::Duration,
             Self::Statistic(_) | Self::Failed(_) | Self::FallbackRate => Unit::Share,
             Self::Gauge(gauge) if gauge.is_share() => Unit::Share,
-            Self::Count(_) | Self::Gauge(_) => Unit::Number,
+            Self::Count(_) | Self::SessionCost(_) | Self::SessionTokens(_) | Self::Gauge(_) => Unit::Number,
         }
     }
 }
@@ -232,6 +240,12 @@ impl Rule {
 fn value(metric: &Metric, measured: &Measured, gauges: &Gauges, over: Window, now: Timestamp) -> Option<f64> {
     let cell = |of: &Objective| measured.for_objective(of, over, now);
     let with_enough = |cell: Arc<Cell>, least: u64| (cell.count() >= least).then_some(cell);
+    // Usage is counted with the agents, and sessions have neither a role nor a provider.
+    let per_session = |used: u64, of: &Objective| {
+        let (indicator, role, provider) = (Indicator::SessionCompletion, String::new(), String::new());
+        let ended = with_enough(cell(&Objective { indicator, role, provider, ..of.clone() }), 1)?;
+        Some(used as f64 / ended.count() as f64)
+    };
     match metric {
         Metric::Statistic(of) => {
             let least = match of.statistic {
@@ -245,6 +259,14 @@ fn value(metric: &Metric, measured: &Measured, gauges: &Gauges, over: Window, no
         Metric::Failed(of) => {
             let cell = with_enough(cell(of), SAMPLES_MIN)?;
             Some(cell.bad as f64 / cell.count() as f64)
+        }
+        Metric::Max(of) => Cell::max(&cell(of)).map(|micros| micros as f64),
+        Metric::SessionCost(of) => {
+            per_session(cell(of).usage.cost_microusd, of).map(|microusd| microusd.round() / 1e6)
+        }
+        Metric::SessionTokens(of) => {
+            let usage = cell(of).usage;
+            per_session(usage.tokens_in.saturating_add(usage.tokens_out), of).map(f64::round)
         }
         Metric::FallbackRate => {
             let of = |indicator| Arc::new(measured.of(|series| series.indicator == indicator, over, now));
@@ -380,6 +402,33 @@ mod tests {
     }
 
     #[test]
+    fn rules_watch_the_usage_of_a_workflow_and_its_longest_session() {
+        let (recorder, gauges) = (Recorder::default(), Gauges::default());
+        let (memo, other) = (Labels { workflow: "memo", ..Labels::default() }, Labels::default());
+        let usage = machine::Usage { tokens_in: 70, tokens_out: 20, cost_microusd: 60_000 };
+        recorder.record_usage(Labels { role: "writer", ..memo }, at(0), usage);
+        recorder.record_usage(other, at(0), usage);
+        recorder.record_duration(Indicator::SessionCompletion, other, at(0), 9_000_000);
+        let cost = "session_cost_usd{workflow=memo}.mean > 0.019 over 24h";
+        assert_eq!(holds(cost, &recorder, &gauges), None, "no session has ended");
+        recorder.record_duration(Indicator::SessionCompletion, memo, at(0), 1_000_000);
+        recorder.record_duration(Indicator::SessionCompletion, memo, at(0), 3_000_000);
+        recorder.record_outcome(Indicator::SessionCompletion, memo, at(0), false);
+        for (when, expected) in [
+            (cost, true),
+            ("session_cost_usd{workflow=memo}.mean > 0.02", false),
+            ("session_tokens{workflow=memo,role=writer}.mean > 29", true),
+            ("session_tokens{workflow=memo}.mean < 30", false),
+            ("session_completion{workflow=memo}.max > 2900ms", true),
+            ("session_completion{workflow=memo}.max > 3100ms", false),
+        ] {
+            assert_eq!(holds(when, &recorder, &gauges), Some(expected), "{when}");
+        }
+        let exported = crate::prometheus::rules(&[], &[rule(cost).unwrap()]);
+        assert!(exported.contains(r#"max(orchestra_alert{rule=\"x\"}) > 0"#), "{exported}");
+    }
+
+    #[test]
     fn burn_rate_alerts_need_both_windows() {
         let objectives = objectives(3);
         let rules = burn_rate_rules(&objectives);
@@ -414,6 +463,8 @@ mod tests {
         assert!(refused("api_latency.p95 > 5ms over 2h").contains("24h"));
         assert!(refused("api_latency.p95 > 5ms during 2h").contains("over window"));
         assert!(refused("queue_depth > 5 over 1h").contains("instead of `over`"));
+        assert!(refused("uptime.max > 5ms").contains("uptime.ratio"));
+        assert!(refused("session_tokens.p95 > 5").contains("session_tokens.mean"));
         assert!(refused("uptime.p95 > 5ms").contains("uptime.ratio"));
         assert!(refused("api_latency{color=red}.p95 > 5ms").contains("tenant, workflow"));
     }

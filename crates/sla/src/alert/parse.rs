@@ -1,6 +1,6 @@
 //! Parses alert rules.
 
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use super::{Condition, Gauge, Metric, Rule, Severity, Unit};
 use crate::{
@@ -8,21 +8,52 @@ use crate::{
     objective::{DURATION, parse_duration},
 };
 
+/// Metrics of what the agents of a session use.
+const SESSION_COST: &str = "session_cost_usd";
+const SESSION_TOKENS: &str = "session_tokens";
+
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Document {
     alerts: Vec<RuleConfig>,
 }
 
-#[derive(Deserialize)]
+/// An alert rule as it is configured.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct RuleConfig {
-    name: String,
-    when: String,
-    severity: Severity,
-    #[serde(default)]
-    action: String,
-    runbook_url: Option<String>,
+pub struct RuleConfig {
+    /// The name of the alert.
+    pub name: String,
+    /// The condition: `metric comparator value [over window] [for duration]`.
+    pub when: String,
+    /// How severe the alert is.
+    pub severity: Severity,
+    /// Advice that is shown with the alert. The cluster does not act on it.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub action: String,
+    /// The page that says what to do, `http://` or `https://`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub runbook_url: Option<String>,
+}
+
+impl RuleConfig {
+    /// Parses and checks it.
+    ///
+    /// # Errors
+    ///
+    /// It is invalid. The error says what is wrong and what was expected.
+    pub fn parse(&self) -> Result<Rule, Error> {
+        let fail = |problem: String| Error::Alert { name: self.name.clone(), problem };
+        let (condition, hold_ms) = condition(&self.when).map_err(fail)?;
+        if let Some(url) = &self.runbook_url
+            && !url.starts_with("http://")
+            && !url.starts_with("https://")
+        {
+            return Err(fail(format!("runbook_url {url:?}: expected http:// or https://")));
+        }
+        let Self { name, when: text, severity, action, runbook_url } = self.clone();
+        Ok(Rule { name, condition, hold_ms, severity, action, text, runbook_url })
+    }
 }
 
 /// Parses alert rules from TOML.
@@ -35,19 +66,7 @@ struct RuleConfig {
 /// The text is invalid. The error says what is wrong and what was expected.
 pub fn parse(text: &str) -> Result<Vec<Rule>, Error> {
     let document: Document = toml::from_str(text).map_err(|error| Error::Form(error.to_string()))?;
-    let read = |of: RuleConfig| {
-        let fail = |problem: String| Error::Alert { name: of.name.clone(), problem };
-        let (condition, hold_ms) = condition(&of.when).map_err(fail)?;
-        if let Some(url) = &of.runbook_url
-            && !url.starts_with("http://")
-            && !url.starts_with("https://")
-        {
-            return Err(fail(format!("runbook_url {url:?}: expected http:// or https://")));
-        }
-        let RuleConfig { name, when: text, severity, action, runbook_url } = of;
-        Ok(Rule { name, condition, hold_ms, severity, action, text, runbook_url })
-    };
-    document.alerts.into_iter().map(read).collect()
+    document.alerts.iter().map(RuleConfig::parse).collect()
 }
 
 fn condition(text: &str) -> Result<(Condition, u64), String> {
@@ -126,7 +145,12 @@ impl Metric {
         let known = || {
             let indicators = Indicator::ALL.map(|of| format!("{}.p95", of.name()));
             let gauges = Gauge::ALL.map(|of| of.name().to_owned());
-            [&indicators[..], &["fallback_rate".to_owned()], &gauges[..]].concat().join(", ")
+            let others = [
+                format!("{SESSION_COST}.mean"),
+                format!("{SESSION_TOKENS}.mean"),
+                "fallback_rate".to_owned(),
+            ];
+            [&indicators[..], &others[..], &gauges[..]].concat().join(", ")
         };
         let unknown = || format!("metric {text:?}: expected one such as {}", known());
         let (series, statistic) = text.rsplit_once('.').ok_or_else(unknown)?;
@@ -134,7 +158,10 @@ impl Metric {
             None => (series, ""),
             Some((name, labels)) => (name, labels.strip_suffix('}').ok_or_else(unknown)?),
         };
-        let indicator = Indicator::named(name).ok_or_else(unknown)?;
+        let indicator = match name {
+            SESSION_COST | SESSION_TOKENS => Indicator::AgentResponse,
+            _ => Indicator::named(name).ok_or_else(unknown)?,
+        };
         let mut of = Objective {
             name: text.to_owned(),
             indicator,
@@ -157,18 +184,25 @@ impl Metric {
                 _ => return Err(format!("label {key:?}: expected tenant, workflow, role or provider")),
             }
         }
-        match statistic {
-            "count" => return Ok(Self::Count(of)),
-            "failed" => return Ok(Self::Failed(of)),
+        let no_durations =
+            || format!("{name} has no durations: write {name}.ratio, {name}.failed or {name}.count");
+        match (name, statistic) {
+            (SESSION_COST, "mean") => return Ok(Self::SessionCost(of)),
+            (SESSION_TOKENS, "mean") => return Ok(Self::SessionTokens(of)),
+            (SESSION_COST | SESSION_TOKENS, _) => {
+                return Err(format!("{name} has only a mean: write {name}.mean"));
+            }
+            (_, "count") => return Ok(Self::Count(of)),
+            (_, "failed") => return Ok(Self::Failed(of)),
+            (_, "max") if indicator.kind() == Kind::Ratio => return Err(no_durations()),
+            (_, "max") => return Ok(Self::Max(of)),
             _ => {}
         }
         of.statistic = Statistic::parse(statistic).ok_or_else(|| {
-            format!("statistic {statistic:?}: expected a percentile (p95), mean, ratio, failed or count")
+            format!("statistic {statistic:?}: expected a percentile (p95), mean, max, ratio, failed or count")
         })?;
         if of.statistic != Statistic::Ratio && indicator.kind() == Kind::Ratio {
-            return Err(format!(
-                "{name} has no durations: write {name}.ratio, {name}.failed or {name}.count"
-            ));
+            return Err(no_durations());
         }
         Ok(Self::Statistic(of))
     }
