@@ -19,6 +19,9 @@ const PROVIDERS: [(&str, &str, &str, Option<&str>); 5] = [
     ("lm_studio", "openai", "http://localhost:1234/v1/", None),
 ];
 
+/// Maximum length of an alert's name, in bytes. With a number appended, nodes can still store it.
+const ALERT_NAME_BYTES_MAX: usize = 120;
+
 /// The configuration of a node, which several imports may add to.
 #[derive(Debug, Clone, Default)]
 pub struct Settings {
@@ -56,6 +59,19 @@ impl Settings {
             *key.split('.').fold(&mut self.values, |table, key| &mut table[key]) = value.into();
             notes.setup(node, &format!("is `{key}` in the settings"));
         }
+    }
+
+    /// Adds an alert rule under the first name like `wanted` that is free, and returns that name.
+    pub(crate) fn alert(&mut self, wanted: &str, mut rule: Value) -> String {
+        let base = &wanted[..wanted.floor_char_boundary(ALERT_NAME_BYTES_MAX)];
+        let mut rules = self.values["alerts"]["custom"].as_array().cloned().unwrap_or_default();
+        let mut names = (1..=rules.len() + 1)
+            .map(|number| if number == 1 { base.to_owned() } else { format!("{base} {number}") });
+        let name = names.find(|name| rules.iter().all(|known| known["name"] != *name)).unwrap_or_default();
+        rule["name"] = name.clone().into();
+        rules.push(rule);
+        self.values["alerts"]["custom"] = rules.into();
+        name
     }
 
     /// Adds an entry to a table, under the first name like `wanted` that is free or has the same value.

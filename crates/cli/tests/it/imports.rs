@@ -112,6 +112,34 @@ fn settings_and_profiles_are_imported() {
     assert!(read("b/orchestra.toml").contains("per_tenant_per_minute = 900"));
 }
 
+#[test]
+fn nodes_accept_the_alerts_and_traces_of_an_import() {
+    let agents = "flow: {name: my-memo}
+nodes: [{id: a, prompt: p, llm: {provider: ollama, model: small}}]
+edges: [{from: START, to: a}, {from: a, to: END}]
+config:
+  observability: {mlflow: {enabled: true}}
+  gates:
+    - {metric: cost_usd_avg, threshold: 0.02, action: BLOCK_DEPLOY}
+    - {metric: total_tokens_avg, min_threshold: 10}
+    - {metric: duration_ms, max: 172800000}
+    - {metric: duration_ms_avg, threshold: 1500.5}
+    - {metric: p99_duration_ms, threshold: 0}
+    - {metric: success_rate, min: 0.9}
+    - {metric: error_rate, max: 0.1}
+";
+    let temp = directory(&[("agents.yml", agents)]);
+    for line in
+        ["workflows import --from configurable-agents agents.yml --out a", "config check a/orchestra.toml"]
+    {
+        let (code, printed) = offline(temp.path(), line);
+        assert_eq!(code, 0, "{line}: {printed}");
+    }
+    let settings = fs::read_to_string(temp.path().join("a/orchestra.toml")).unwrap();
+    assert_eq!(settings.matches("[[alerts.custom]]").count(), 7, "{settings}");
+    assert!(settings.contains("content = true"), "{settings}");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn queued_work_is_imported_in_its_order_and_only_once() {
     let (node, redis) = (Fixture::start("").await, RedisServer::start(&[]).await.unwrap());

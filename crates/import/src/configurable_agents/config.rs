@@ -1,9 +1,9 @@
-//! The blocks beside the graph: limits, gates, A/B tests, and the settings of a deployment.
+//! The blocks beside the graph: limits, A/B tests, and the settings of a deployment.
 
 use serde_json::{Value, json};
 use workflow::yaml::Node;
 
-use super::{Converter, IGNORED, State};
+use super::{Converter, IGNORED, State, gates::Maxima};
 use crate::{
     Kind, Settings,
     names::{compact, duration, title},
@@ -22,7 +22,7 @@ pub(super) fn settings(root: &Node, notes: &mut Notes, settings: &mut Settings) 
         settings.carry(notes, level, "log.level", name);
         notes.setup(block.get("metrics"), "nodes have durations, costs and failures at `/metrics`");
         if mlflow.get("enabled").flag() == Some(true) {
-            tracking((mlflow, is_read), notes, settings);
+            tracking(root, (mlflow, is_read), notes, settings);
         } else {
             notes.add(Kind::Unused, mlflow, "it is not enabled");
         }
@@ -36,7 +36,7 @@ pub(super) fn settings(root: &Node, notes: &mut Notes, settings: &mut Settings) 
 }
 
 /// MLflow takes traces by OTLP, but only through its server.
-fn tracking((mlflow, is_read): (&Node, bool), notes: &mut Notes, settings: &mut Settings) {
+fn tracking(root: &Node, (mlflow, is_read): (&Node, bool), notes: &mut Notes, settings: &mut Settings) {
     let uri = mlflow.get("tracking_uri").text().unwrap_or("sqlite:///mlflow.db");
     let is_server = uri.starts_with("http");
     if !is_server {
@@ -51,45 +51,40 @@ fn tracking((mlflow, is_read): (&Node, bool), notes: &mut Notes, settings: &mut 
     let message = "give nodes the experiment's id: OTEL_EXPORTER_OTLP_HEADERS=x-mlflow-experiment-id=ID";
     notes.setup(mlflow.get("experiment_name").or(mlflow.get("enabled")), message);
     notes.unused(mlflow, &["async_logging"], "traces are always sent in the background");
-    let texts = [mlflow.get("log_prompts"), mlflow.get("log_artifacts")];
-    if texts.map(Node::flag) != [Some(false); 2] && is_read {
-        let message = "the traces have no prompts and answers; `orchestra sessions calls` shows those";
-        notes.lost(texts[0].or(mlflow.get("enabled")), message);
+    let (prompts, artifacts) = (mlflow.get("log_prompts"), mlflow.get("log_artifacts"));
+    let mut nodes = root.get("nodes").items().iter();
+    if prompts.flag() != Some(false) || nodes.any(|node| node.get("log_prompts").flag() == Some(true)) {
+        settings.carry(notes, prompts.or(mlflow.get("enabled")), "traces.content", Some(true));
+    }
+    if artifacts.flag() == Some(true) && is_read {
+        notes.lost(artifacts, "MLflow gets no files with summaries of costs; each call's span has its cost");
     }
 }
 
 impl<'a> Converter<'a, '_> {
-    /// The fields `limits` and `retry`.
-    pub(super) fn limits(&mut self) -> (Value, Value) {
-        let (config, mut limits) = (self.root.get("config"), Value::Null);
-        let (execution, gates) = (config.get("execution"), config.get("gates"));
-        let mut seconds = execution.get("timeout").or(execution.get("timeout_seconds")).number();
-        let (list, action) = match gates.is_list() {
-            true => (gates, None),
-            false => (gates.get("gates"), gates.get("on_fail").text()),
-        };
-        for gate in list.items() {
-            gate.get("name").text();
-            let action = gate.get("action").text().or(action).unwrap_or("warn").to_lowercase();
-            let (max, metric) = (gate.get("max").or(gate.get("threshold")), gate.get("metric").text());
-            match (gate.get("enabled").flag(), &*action, metric, max.number()) {
-                (Some(false), ..) => self.notes.add(Kind::Unused, gate, "it is not enabled"),
-                (_, "fail", Some("cost_usd"), Some(max)) => limits["cost_usd"] = max.into(),
-                (_, "fail", Some("total_tokens"), Some(_)) => limits["tokens"] = max.whole().into(),
-                (_, "fail", Some("duration_ms"), Some(max)) => {
-                    seconds = Some(seconds.unwrap_or(max).min(max / 1e3))
-                }
-                _ => self.notes.lost(
-                    gate,
-                    "only gates that fail a run at a maximum of its cost, tokens or time are limits",
-                ),
-            }
-        }
-        if let Some(seconds) = seconds {
-            limits["duration"] = duration(seconds).into();
-        }
+    /// Whether the prompts and answers of a node may be recorded.
+    pub(super) fn logs_prompts(&self, node: &Node) -> bool {
+        let [read, documented] = [self.root.get("config"), self.root]
+            .map(|of| of.get("observability").get("mlflow").get("log_prompts"));
+        node.get("log_prompts").or(read).or(documented).flag() != Some(false)
+    }
+
+    /// The fields `limits` and `retry` of the workflow with this name.
+    pub(super) fn limits(&mut self, workflow: &str) -> (Value, Value) {
+        let execution = self.root.get("config").get("execution");
+        let seconds = execution.get("timeout").or(execution.get("timeout_seconds")).number();
+        let mut maxima = Maxima { seconds, ..Maxima::default() };
+        self.gates(workflow, &mut maxima);
+        #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "read as 0 to 1e15")]
+        let tokens = maxima.tokens.map(|tokens| tokens as u64);
+        let limits = compact(
+            json!({"cost_usd": maxima.cost_usd, "tokens": tokens, "duration": maxima.seconds.map(duration)}),
+        );
         let attempts = execution.get("max_retries").whole().filter(|attempts| *attempts != 3);
-        (compact(limits), attempts.map(|attempts| json!({"max_attempts": attempts.max(1)})).into())
+        (
+            Some(limits).filter(|limits| *limits != json!({})).into(),
+            attempts.map(|attempts| json!({"max_attempts": attempts.max(1)})).into(),
+        )
     }
 
     /// The A/B tests, each with the node to which it belongs.

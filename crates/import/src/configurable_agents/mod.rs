@@ -7,7 +7,10 @@ mod condition;
 mod config;
 mod edges;
 mod flow;
+mod gates;
 mod node;
+#[cfg(test)]
+mod tests;
 mod types;
 
 use std::collections::BTreeSet;
@@ -136,10 +139,11 @@ impl Converter<'_, '_> {
         for block in [root, flow] {
             self.notes.unused(block, &["version", "tags", "author"], "it changes no run");
         }
-        let (limits, retry) = self.limits();
+        let name = title(flow.get("name").or(root.get("name")).text().unwrap_or("workflow"));
+        let (limits, retry) = self.limits(&name);
         self.other_variants();
         Ok(compact(json!({
-            "name": title(flow.get("name").or(root.get("name")).text().unwrap_or("workflow")),
+            "name": name,
             "description": flow.get("description").or(root.get("description")).text(),
             "inputs": inputs,
             "limits": limits,

@@ -58,7 +58,7 @@ impl<'a> Converter<'a, '_> {
         let (step, mut outputs) = (self.ids.fresh(id), node.get("outputs").texts());
         outputs.extend(outputs.is_empty().then_some(id));
         node.get("description").text();
-        self.notes.unused(node, &["optimize", "log_prompts", "log_artifacts", "mlflow", "gates"], IGNORED);
+        self.notes.unused(node, &["optimize", "log_artifacts", "mlflow", "gates"], IGNORED);
         let (mut schema, output) = (types::schema(node.get("output_schema")), format!("steps.{step}.output"));
         if let Some(code) = node.get("code").text() {
             let steps = self.code((&step, code), node, state);
@@ -96,6 +96,7 @@ impl<'a> Converter<'a, '_> {
             "temperature": setting("temperature").number(),
             "max_tokens": setting("max_tokens").whole(),
             "cache": ttl.filter(|_| is_cached != Some(false)).map_or_else(|| is_cached.into(), Value::from),
+            "transcript": (!self.logs_prompts(node)).then_some(false),
             "system": wanted.map(|wanted| format!("Answer with only this: {}", verbatim(wanted))),
             "prompt": prompt,
             "tools": (!tools.is_empty()).then(|| tools.iter().filter_map(|tool| self.tool(tool)).collect::<Vec<_>>()),
@@ -169,7 +170,11 @@ impl<'a> Converter<'a, '_> {
 
     fn code(&mut self, (step, code): (&str, &str), node: &Node, state: &State) -> Vec<Value> {
         self.notes.setup(node.get("code"), &format!("the code {WORKER}"));
-        self.notes.unused(node, &["prompt", "llm", "tools"], "a node with `code` asks no model");
+        self.notes.unused(
+            node,
+            &["prompt", "llm", "tools", "log_prompts"],
+            "a node with `code` asks no model",
+        );
         let (sandbox, source) = (node.get("sandbox"), self.ids.fresh(&format!("{step}_code")));
         if !sandbox.exists() || sandbox.get("enabled").flag() == Some(false) {
             self.notes.lost(sandbox, "the code runs in the sandbox all the same");
