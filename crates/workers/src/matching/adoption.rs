@@ -8,13 +8,13 @@ use machine::{NodeKind, Read as _, Work};
 use proto::peer::{self, Empty, answer, question};
 use tokio::time::Instant;
 
-use super::{Ended, Key, Matching, Placement, Start, Unclaimed};
+use super::{Ended, Key, Matching, Placement, STEPS_PER_LOCK, Start, Unclaimed, keys_of};
 use crate::{QueueKey, TaskId, redispatch, request::request};
 
 impl Matching {
     /// Registers steps that an earlier leader may have assigned to workers.
     pub fn register_unclaimed(&self, group: &Group, pending: &[Work]) {
-        let view = group.view();
+        let view = group.latest();
         let queue_of = |work: &Work| {
             let session = view.session(work.session)?;
             let definition = view.definition(session.definition)?;
@@ -25,11 +25,16 @@ impl Matching {
                 _ => None,
             }
         };
-        let queues: Vec<_> = pending.iter().map(|work| (*work, queue_of(work).unwrap_or_default())).collect();
-        let mut state = self.state.lock();
-        for (work, queue) in queues {
-            if !state.has_lease(work.into()) {
-                state.unclaimed.insert((work.session, work.step), Unclaimed { work, queue, is_lost: false });
+        for page in pending.chunks(STEPS_PER_LOCK) {
+            let queues: Vec<_> =
+                page.iter().map(|work| (*work, queue_of(work).unwrap_or_default())).collect();
+            let mut state = self.state.lock();
+            for (work, queue) in queues {
+                if !state.has_lease(work.into()) {
+                    state
+                        .unclaimed
+                        .insert((work.session, work.step), Unclaimed { work, queue, is_lost: false });
+                }
             }
         }
     }
@@ -38,7 +43,12 @@ impl Matching {
     pub async fn adopt(self: &Arc<Self>, group: &Group) {
         let lost = self.wait_for_claims(group.shard()).await;
         while !redispatch(group, &lost).await {}
-        self.state.lock().unclaimed.retain(|(session, _), _| session.shard() != group.shard());
+        for page in lost.chunks(STEPS_PER_LOCK) {
+            let mut state = self.state.lock();
+            for work in page {
+                state.unclaimed.remove(&(work.session, work.step));
+            }
+        }
     }
 
     /// Asks every node which tasks of a shard its workers hold, and waits for workers that may still reconnect.
@@ -47,8 +57,7 @@ impl Matching {
     /// dispatches.
     async fn wait_for_claims(self: &Arc<Self>, shard: ShardId) -> Vec<Work> {
         let began = Instant::now();
-        let of_shard = |(session, _): &Key| session.shard() == shard;
-        if !self.state.lock().unclaimed.keys().any(of_shard) {
+        if keys_of(&self.state.lock().unclaimed, shard).next().is_none() {
             return Vec::new();
         }
         let waits = self.peers.nodes().into_iter().map(|node| async move {
@@ -60,11 +69,15 @@ impl Matching {
         });
         let longest = futures_util::future::join_all(waits).await.into_iter().max().unwrap_or_default();
         tokio::time::sleep_until(began + longest).await;
-        let mut state = self.state.lock();
+        let keys: Vec<Key> = keys_of(&self.state.lock().unclaimed, shard).collect();
         let mut lost = Vec::new();
-        for (_, task) in state.unclaimed.iter_mut().filter(|(key, _)| of_shard(key)) {
-            task.is_lost = true;
-            lost.push(task.work);
+        for page in keys.chunks(STEPS_PER_LOCK) {
+            let mut state = self.state.lock();
+            for key in page {
+                let Some(task) = state.unclaimed.get_mut(key) else { continue };
+                task.is_lost = true;
+                lost.push(task.work);
+            }
         }
         lost
     }
@@ -159,7 +172,10 @@ mod tests {
     use tokio::sync::mpsc;
 
     use super::*;
-    use crate::{Lease, TaskResult, fixture::Fixture};
+    use crate::{
+        Lease, TaskResult,
+        fixture::{self, Fixture},
+    };
 
     /// Starts a task, and lets a worker claim it.
     async fn adopted_task(fixture: &Fixture, unique: u128) -> (Work, Lease) {
@@ -209,6 +225,46 @@ mod tests {
         matching.adopt(group).await;
         assert_eq!(group.latest().step(work.session, work.step).unwrap().dispatch, Dispatch(2));
         assert!(!matching.is_tracked(&work));
+        fixture.stop().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_lease_ends_if_no_worker_returns_to_its_restarted_node() {
+        let fixture = Fixture::start().await;
+        let matching = &fixture.workers.matching;
+        let (_, mut lease) = adopted_task(&fixture, 1).await;
+        let node = NodeId(99);
+        assert_eq!(matching.claim([lease.id].into_iter(), None, node, 1), [lease.id]);
+        for incarnation in [1, 2] {
+            matching.announced(peer::Announce { node: node.0, incarnation, queues: Vec::new() });
+        }
+        let ended = tokio::time::timeout(fixture::TIMEOUT, lease.ended()).await.unwrap();
+        assert!(matches!(ended, Ended::Lost), "{ended:?}");
+        assert!(matching.state.lock().deadlines.is_empty(), "no further sweep searches the leases");
+        fixture.stop().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_listing_follows_the_tasks_that_wait_and_run() {
+        let fixture = Fixture::start().await;
+        let (matching, (queue, rank)) = (&fixture.workers.matching, fixture::queue());
+        let listed = || -> Vec<_> {
+            let queues = matching.list().into_iter();
+            queues.map(|queue| (queue.waiting, queue.running, queue.stranded)).collect()
+        };
+        let (running, lease) = adopted_task(&fixture, 1).await;
+        assert_eq!(listed(), [(0, 1, None)]);
+        let waiting = fixture.start_task(2).await;
+        assert!(matching.reserve_or_enqueue(&queue, waiting, &rank).is_none());
+        assert_eq!(listed(), [(1, 1, Some([waiting.session.to_string()].into()))]);
+        assert_eq!(matching.stranded(), 1);
+        let has_started = |work: Work| -> Vec<bool> {
+            matching.running(work.session).iter().map(|step| step.started_at.is_some()).collect()
+        };
+        assert_eq!([running, waiting].map(has_started), [[true], [false]]);
+        matching.recall(waiting.session, waiting.step);
+        drop(lease);
+        assert_eq!((listed(), matching.stranded()), (Vec::new(), 0));
         fixture.stop().await;
     }
 

@@ -1,13 +1,12 @@
 //! The steps of a queue that wait for a worker, in the order in which they get one.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet},
     sync::Arc,
     time::Duration,
 };
 
 use hashbrown::HashMap;
-use ids::Dispatch;
 use machine::Priority;
 use tokio::time::Instant;
 
@@ -20,8 +19,8 @@ use super::Key;
 pub(super) struct Line {
     /// By fairness key. No key is without steps.
     waiting: HashMap<Arc<str>, Backlog>,
-    /// All keys of `waiting`, in the order of their next turns.
-    turns: VecDeque<Arc<str>>,
+    /// All keys of `waiting`, by the numbers of their next turns, so that any of them can leave without a search.
+    turns: BTreeMap<i64, Arc<str>>,
     /// Number of steps in all backlogs.
     len: usize,
 }
@@ -32,13 +31,14 @@ pub(super) struct Step {
     /// Its place among the steps of its fairness key: see [`Rank::due`].
     pub(super) due: Instant,
     pub(super) key: Key,
-    pub(super) dispatch: Dispatch,
 }
 
 /// The steps of one fairness key.
 #[derive(Default)]
 struct Backlog {
-    steps: BTreeMap<(Instant, Key), Dispatch>,
+    steps: BTreeSet<(Instant, Key)>,
+    /// Its number in `turns`.
+    turn: i64,
     /// That of the step that came last.
     weight: u32,
     /// Steps left in its turn; 0 between turns.
@@ -64,61 +64,75 @@ impl Rank {
 }
 
 impl Line {
-    pub(super) fn push(&mut self, step: Step, rank: &Rank) {
+    /// Adds a step. Returns the line's copy of its fairness key, so that the caller need not keep one for each step.
+    pub(super) fn push(&mut self, step: Step, rank: &Rank) -> Arc<str> {
+        let last = self.last_turn();
         let backlog = self.waiting.entry(Arc::clone(&rank.key)).or_default();
         if backlog.steps.is_empty() {
-            self.turns.push_back(Arc::clone(&rank.key));
+            backlog.turn = last + 1;
         }
         backlog.weight = rank.weight;
-        self.len += usize::from(backlog.steps.insert((step.due, step.key), step.dispatch).is_none());
+        self.len += usize::from(backlog.steps.insert((step.due, step.key)));
+        Arc::clone(self.turns.entry(backlog.turn).or_insert_with(|| Arc::clone(&rank.key)))
     }
 
-    /// Puts a step that got no worker back in its place. Its fairness key has its turn again.
-    pub(super) fn put_back(&mut self, step: Step, rank: &Rank) {
-        let backlog = self.waiting.entry(Arc::clone(&rank.key)).or_default();
-        let has_turn = !backlog.steps.is_empty();
-        self.len += usize::from(backlog.steps.insert((step.due, step.key), step.dispatch).is_none());
-        backlog.weight = rank.weight;
-        backlog.credit = (backlog.credit + 1).min(rank.weight);
-        // Its last turn was a moment ago, so it is usually near the end.
-        if has_turn && let Some(turn) = self.turns.iter().rposition(|key| *key == rank.key) {
-            self.turns.remove(turn);
+    /// Like [`Self::push`], for a step that got no worker. Its fairness key has its turn again.
+    pub(super) fn put_back(&mut self, step: Step, rank: &Rank) -> Arc<str> {
+        let key = self.push(step, rank);
+        let first = self.turns.first_key_value().map_or(0, |(turn, _)| *turn);
+        if let Some(backlog) = self.waiting.get_mut(&key) {
+            backlog.credit = (backlog.credit + 1).min(rank.weight);
+            self.turns.remove(&backlog.turn);
+            backlog.turn = first - 1;
+            self.turns.insert(backlog.turn, Arc::clone(&key));
         }
-        self.turns.push_front(Arc::clone(&rank.key));
+        key
+    }
+
+    fn last_turn(&self) -> i64 {
+        self.turns.last_key_value().map_or(0, |(turn, _)| *turn)
     }
 
     pub(super) fn first(&self) -> Option<Step> {
-        let backlog = self.waiting.get(self.turns.front()?)?;
-        backlog.steps.first_key_value().map(|(&(due, key), &dispatch)| Step { due, key, dispatch })
+        let backlog = self.waiting.get(self.turns.first_key_value()?.1)?;
+        backlog.steps.first().map(|&(due, key)| Step { due, key })
     }
 
-    /// Removes the first step. If it was `served`, it counts towards the turn of its fairness key.
-    pub(super) fn remove_first(&mut self, served: bool) {
-        let Some(key) = self.turns.pop_front() else { return };
+    /// Removes the first step, which counts towards the turn of its fairness key.
+    pub(super) fn remove_first(&mut self) {
+        let last = self.last_turn();
+        let Some((_, key)) = self.turns.pop_first() else { return };
         let Some(backlog) = self.waiting.get_mut(&key) else { return };
         backlog.steps.pop_first();
         self.len -= 1;
+        if backlog.steps.is_empty() {
+            self.waiting.remove(&key);
+            return;
+        }
         if backlog.credit == 0 {
             backlog.credit = backlog.weight;
         }
-        backlog.credit = backlog.credit.saturating_sub(served.into());
+        backlog.credit = backlog.credit.saturating_sub(1);
+        if backlog.credit == 0 {
+            backlog.turn = last + 1;
+        }
+        self.turns.insert(backlog.turn, key);
+    }
+
+    /// Removes a step that needs no worker any more. That costs its fairness key no turn.
+    pub(super) fn remove(&mut self, step: Step, fairness_key: &str) {
+        let Some(backlog) = self.waiting.get_mut(fairness_key) else { return };
+        self.len -= usize::from(backlog.steps.remove(&(step.due, step.key)));
         if backlog.steps.is_empty() {
-            self.waiting.remove(&key);
-        } else if backlog.credit == 0 {
-            self.turns.push_back(key);
-        } else {
-            self.turns.push_front(key);
+            self.turns.remove(&backlog.turn);
+            self.waiting.remove(fairness_key);
         }
     }
 
-    /// Removes the steps that `keep` refuses. The others keep their places.
-    pub(super) fn retain(&mut self, keep: impl Fn(Key, Dispatch) -> bool) {
-        self.waiting.retain(|_, backlog| {
-            backlog.steps.retain(|&(_, key), &mut dispatch| keep(key, dispatch));
-            !backlog.steps.is_empty()
-        });
-        self.turns.retain(|key| self.waiting.contains_key(key));
-        self.len = self.waiting.values().map(|backlog| backlog.steps.len()).sum();
+    /// All steps, by fairness key, and oldest first within each.
+    pub(super) fn steps(&self) -> impl Iterator<Item = Key> {
+        let backlogs = self.turns.values().filter_map(|key| self.waiting.get(key));
+        backlogs.flat_map(|backlog| backlog.steps.iter().map(|(_, key)| *key))
     }
 
     pub(super) fn len(&self) -> usize {
@@ -137,9 +151,11 @@ mod tests {
 
     use super::*;
 
-    fn push(line: &mut Line, number: u128, priority: Priority, key: &str) {
+    fn push(line: &mut Line, number: u128, priority: Priority, key: &str) -> Step {
         let rank = Rank { priority, key: key.into(), weight: 1 };
-        line.push(Step { due: rank.due(), key: id(number), dispatch: Dispatch(1) }, &rank);
+        let step = Step { due: rank.due(), key: id(number) };
+        line.push(step, &rank);
+        step
     }
 
     fn put_back(line: &mut Line, step: Step, key: &str) {
@@ -147,7 +163,7 @@ mod tests {
     }
 
     fn pop(line: &mut Line) -> Option<Step> {
-        line.first().inspect(|_| line.remove_first(true))
+        line.first().inspect(|_| line.remove_first())
     }
 
     fn id(number: u128) -> Key {
@@ -199,16 +215,17 @@ mod tests {
             let ranks = ["a", "b", "c"].map(rank);
             for number in 0..3 * STEPS {
                 let rank = &ranks[(number / STEPS) as usize];
-                line.push(Step { due: rank.due(), key: id(number.into()), dispatch: Dispatch(number) }, rank);
+                line.push(Step { due: rank.due(), key: id(number.into()) }, rank);
             }
             let mut served = [0; 3];
-            while let Some(step @ Step { dispatch, .. }) = pop(&mut line) {
-                let key = (dispatch.0 / STEPS) as usize;
+            while let Some(step) = pop(&mut line) {
+                let number = u32::try_from(step.key.0.unique()).expect("a small number");
+                let key = (number / STEPS) as usize;
                 if random.random_bool(0.3) {
                     line.put_back(step, &ranks[key]);
                     continue;
                 }
-                assert_eq!(dispatch.0 % STEPS, served[key], "seed {seed}");
+                assert_eq!(number % STEPS, served[key], "seed {seed}");
                 served[key] += 1;
                 let turns = |key: usize| served[key] / ranks[key].weight;
                 let is_fair = |other: usize| served[other] == STEPS || turns(key).abs_diff(turns(other)) <= 1;
@@ -221,13 +238,14 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn removing_steps_keeps_the_order_of_the_others() {
         let mut line = Line::default();
-        for (number, key) in [(10, "a"), (11, "a"), (12, "a"), (13, "a"), (21, "b"), (30, "c"), (32, "c")] {
-            push(&mut line, number, Priority::Normal, key);
-        }
+        let steps = [(10, "a"), (11, "a"), (12, "a"), (13, "a"), (21, "b"), (30, "c"), (32, "c")]
+            .map(|(number, key)| (push(&mut line, number, Priority::Normal, key), key));
         let declined = pop(&mut line).expect("a step");
         put_back(&mut line, declined, "a");
         assert_eq!(line.len(), 7);
-        line.retain(|(session, _), _| session.unique() % 2 == 0);
+        for (step, key) in steps.into_iter().filter(|(step, _)| step.key.0.unique() % 2 == 1) {
+            line.remove(step, key);
+        }
         assert_eq!(line.len(), 4);
         assert_eq!(order(&mut line), [10, 30, 12, 32]);
         assert_eq!((line.len(), line.waiting.len()), (0, 0));
@@ -243,7 +261,8 @@ mod tests {
         push(&mut line, 21, Priority::Normal, "few");
         push(&mut line, 30, Priority::Normal, "");
         // Nobody gets a worker for a step that was canceled, so its key still has its turn.
-        line.remove_first(false);
+        let canceled = line.first().expect("a step");
+        line.remove(canceled, "many");
         assert_eq!(order(&mut line), [11, 21, 30, 12, 20, 13, 14]);
         assert!(line.is_empty() && line.waiting.is_empty());
 

@@ -1,6 +1,7 @@
 //! The leader's part: queues of waiting steps, and leases of tasks that workers have.
 
 mod adoption;
+mod backlog;
 mod line;
 mod nodes;
 mod offer;
@@ -11,7 +12,7 @@ mod show;
 mod usage;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, VecDeque},
     sync::{Arc, OnceLock},
 };
 
@@ -29,15 +30,18 @@ use tokio::{
     time::Instant,
 };
 
-pub use self::{line::Rank, offer::OfferResult};
 use self::{
+    backlog::{Waiting, keys_of},
     line::{Line, Step},
     nodes::{NodeSlots, release_slot},
 };
+pub use self::{line::Rank, offer::OfferResult};
 use crate::{Delivery, QueueKey, TaskId, Timeouts, delivery::LocalPool, request::request};
 
 /// Number of lost workers at which an attempt fails.
 const LOSSES_MAX: u32 = 3;
+/// Number of steps that a change of the leader adds or removes before it lets others have the lock.
+const STEPS_PER_LOCK: usize = 1_024;
 
 pub(crate) use nodes::expire_leases;
 pub use outcome::resolution;
@@ -63,11 +67,13 @@ struct State {
     engines: HashMap<ShardId, mpsc::UnboundedSender<Start>>,
     queues: HashMap<Arc<QueueKey>, Queue>,
     waiting: BTreeMap<Key, Waiting>,
-    leased: HashMap<Key, Leased>,
+    leased: BTreeMap<Key, Leased>,
+    /// The times that were given to leases as `lost_at`, earliest first. Only then are the leases searched.
+    deadlines: VecDeque<Instant>,
     /// Steps that an earlier leader may have assigned. A worker may still reconnect with them.
     unclaimed: BTreeMap<Key, Unclaimed>,
     /// How often the current attempt lost its worker.
-    losses: HashMap<Key, u32>,
+    losses: BTreeMap<Key, u32>,
     heartbeats: HashMap<NodeId, Heartbeat>,
 }
 
@@ -87,11 +93,6 @@ pub enum Placement {
     Slot(Slot),
     /// A worker that has had the task since before this node led.
     Adopted(Lease),
-}
-
-struct Waiting {
-    work: Work,
-    queue: Arc<QueueKey>,
 }
 
 struct Unclaimed {
@@ -146,10 +147,11 @@ pub enum Ended {
 
 #[derive(Default)]
 struct Queue {
-    /// Entries that are not in `waiting` under this dispatch are stale: they are skipped, or pruned.
     entries: Line,
     nodes: BTreeMap<NodeId, NodeSlots>,
-    /// Number of leases whose slots are released already.
+    /// Number of its leases.
+    leases: u32,
+    /// Number of those whose slots are released already.
     released: u32,
 }
 
@@ -227,45 +229,6 @@ impl State {
         Some(node)
     }
 
-    /// Removes steps from the front of a queue while there are free slots.
-    fn dequeue(&mut self, queue: &Arc<QueueKey>, me: NodeId) -> Vec<(Work, NodeId, Instant)> {
-        let mut taken = Vec::new();
-        loop {
-            let front = self.queues.get(queue).and_then(|queue| queue.entries.first());
-            let Some(Step { due, key, dispatch }) = front else { break };
-            let is_waiting = self.waiting.get(&key).is_some_and(|task| task.work.dispatch == dispatch);
-            let node = if is_waiting { self.reserve(queue, me) } else { None };
-            if is_waiting && node.is_none() {
-                break;
-            }
-            if let Some(queue) = self.queues.get_mut(queue) {
-                queue.entries.remove_first(is_waiting);
-            }
-            let waiting = is_waiting.then(|| self.waiting.remove(&key)).flatten();
-            if let (Some(node), Some(waiting)) = (node, waiting) {
-                taken.push((waiting.work, node, due));
-            }
-        }
-        if let Some(queue) = self.queues.get_mut(queue)
-            && queue.entries.is_empty()
-        {
-            // Nothing waits any more, so the next step may try every node again.
-            queue.nodes.values_mut().for_each(|slots| (slots.full, slots.credit) = (false, 0));
-        }
-        taken
-    }
-
-    /// Removes the stale entries of all queues once they outnumber the others. A queue without free slots never
-    /// skips them.
-    fn prune(&mut self) {
-        let Self { queues, waiting, .. } = self;
-        if queues.values().map(|queue| queue.entries.len()).sum::<usize>() > 2 * waiting.len() {
-            let is_waiting =
-                |key, dispatch| waiting.get(&key).is_some_and(|task| task.work.dispatch == dispatch);
-            queues.values_mut().for_each(|queue| queue.entries.retain(is_waiting));
-        }
-    }
-
     fn has_lease(&self, id: TaskId) -> bool {
         self.leased.get(&(id.session, id.step)).is_some_and(|task| task.dispatch == id.dispatch)
     }
@@ -300,12 +263,14 @@ impl Matching {
     /// Drops the state of a shard that this node no longer leads.
     pub fn stop_leading(&self, shard: ShardId) {
         let mut state = self.state.lock();
+        // The engine stays until no step of the shard waits, so that every free slot has somewhere to go.
+        while state.remove_waiting_of(shard, STEPS_PER_LOCK) {
+            parking_lot::MutexGuard::bump(&mut state);
+        }
         state.engines.remove(&shard);
-        state.waiting.retain(|(session, _), _| session.shard() != shard);
         state.unclaimed.retain(|(session, _), _| session.shard() != shard);
         state.losses.retain(|(session, _), _| session.shard() != shard);
-        let ended: Vec<Key> =
-            state.leased.keys().filter(|(session, _)| session.shard() == shard).copied().collect();
+        let ended: Vec<Key> = keys_of(&state.leased, shard).collect();
         for key in ended {
             if let Some(leased) = state.leased.remove(&key) {
                 release_slot(&mut state, &leased);
@@ -324,8 +289,8 @@ impl Matching {
     /// The steps of a shard that have state here but may have no job.
     pub fn steps_without_lease(&self, shard: ShardId) -> Vec<Key> {
         let state = self.state.lock();
-        let all = state.waiting.keys().chain(state.unclaimed.keys()).chain(state.losses.keys());
-        all.filter(|(session, _)| session.shard() == shard).copied().collect()
+        let all = keys_of(&state.waiting, shard).chain(keys_of(&state.unclaimed, shard));
+        all.chain(keys_of(&state.losses, shard)).collect()
     }
 
     /// Whether the job of a step has learned how its lease ended, and is acting on that.
@@ -337,7 +302,7 @@ impl Matching {
     pub fn forget(&self, id: TaskId) {
         let (mut state, key) = (self.state.lock(), (id.session, id.step));
         if state.waiting.get(&key).is_some_and(|task| task.work.dispatch == id.dispatch) {
-            state.waiting.remove(&key);
+            state.remove_waiting(key);
         }
         state.losses.remove(&key);
     }
@@ -355,12 +320,11 @@ impl Matching {
         state.unclaimed.remove(&key);
         // The tasks of a queue share its name, instead of keeping a copy each.
         let queue = &Arc::clone(state.queues.get_key_value(queue).map_or(queue, |(shared, _)| shared));
-        let step = Step { due: rank.due(), key, dispatch: work.dispatch };
+        let due = rank.due();
         if let Some(node) = state.reserve(queue, self.peers.me()) {
-            return Some(self.slot(queue, node, step.due));
+            return Some(self.slot(queue, node, due));
         }
-        state.waiting.insert(key, Waiting { work, queue: Arc::clone(queue) });
-        state.queues.entry(Arc::clone(queue)).or_default().entries.push(step, rank);
+        state.enqueue(queue, work, (due, rank), Line::push);
         None
     }
 
@@ -384,6 +348,7 @@ impl Matching {
             is_released: false,
             is_lost: false,
         };
+        state.queues.entry(Arc::clone(queue)).or_default().leases += 1;
         if let Some(before) = state.leased.insert((id.session, id.step), leased) {
             release_slot(state, &before);
         }
@@ -430,7 +395,7 @@ impl Matching {
         let key = (session, step);
         {
             let mut state = self.state.lock();
-            state.waiting.remove(&key);
+            state.remove_waiting(key);
             state.unclaimed.remove(&key);
             state.losses.remove(&key);
         }

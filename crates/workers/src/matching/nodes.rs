@@ -66,6 +66,7 @@ impl NodeSlots {
 /// Frees the slot of a lease that has ended.
 pub(super) fn release_slot(state: &mut State, leased: &Leased) {
     let Some(queue) = state.queues.get_mut(&leased.queue) else { return };
+    queue.leases = queue.leases.saturating_sub(1);
     if leased.is_released {
         queue.released = queue.released.saturating_sub(1);
     } else if let Some(slots) = queue.nodes.get_mut(&leased.node) {
@@ -114,6 +115,7 @@ impl Matching {
             let is_stale =
                 |leased: &&mut Leased| leased.node == node && leased.incarnation != announce.incarnation;
             state.leased.values_mut().filter(is_stale).for_each(|leased| leased.lost_at = Some(lost_at));
+            state.deadlines.push_back(lost_at);
         }
         let mut capacities: HashMap<Arc<QueueKey>, (u32, bool, Option<u32>)> = HashMap::new();
         for served in announce.queues {
@@ -129,7 +131,9 @@ impl Matching {
                 queue.nodes.retain(|_, slots| slots.capacity > 0 || slots.limited || slots.used > 0);
             }
         }
-        state.queues.retain(|_, queue| !queue.entries.is_empty() || !queue.nodes.is_empty());
+        state
+            .queues
+            .retain(|_, queue| !queue.entries.is_empty() || !queue.nodes.is_empty() || queue.leases > 0);
         for (key, capacity) in &capacities {
             let queue = state.queues.entry(Arc::clone(key)).or_default();
             let slots = queue.nodes.entry(node).or_default();
@@ -165,14 +169,13 @@ impl Matching {
 }
 
 /// Ends the leases of silent nodes, and of tasks that no worker claimed in time after a restart of their
-/// node. Also prunes the queues.
+/// node.
 pub(crate) async fn expire_leases(matching: Arc<Matching>) {
     let mut tick = tokio::time::interval(CHECK_INTERVAL);
     loop {
         tick.tick().await;
         let now = Instant::now();
         let mut state = matching.state.lock();
-        state.prune();
         let is_silent = |heartbeat: &Heartbeat| now.duration_since(heartbeat.at) > matching.timeouts.lease;
         let silent = state.heartbeats.iter().filter(|(_, heartbeat)| is_silent(heartbeat));
         let gone: Vec<NodeId> = silent.map(|(node, _)| *node).collect();
@@ -182,6 +185,11 @@ pub(crate) async fn expire_leases(matching: Arc<Matching>) {
             for queue in state.queues.values_mut() {
                 queue.nodes.remove(node);
             }
+        }
+        let passed = state.deadlines.partition_point(|at| *at <= now);
+        state.deadlines.drain(..passed);
+        if gone.is_empty() && passed == 0 {
+            continue;
         }
         for leased in state.leased.values_mut() {
             if gone.contains(&leased.node) || leased.lost_at.is_some_and(|at| at <= now) {
@@ -221,7 +229,7 @@ mod tests {
                 matching.recall(work.session, work.step);
             }
         }
-        until("one task to be left", || matching.state.lock().queues[&queue].entries.len() == 1).await;
+        assert_eq!(matching.state.lock().queues[&queue].entries.len(), 1);
         matching.stop_leading(fixture.group().shard());
         until("the queue to go", || matching.state.lock().queues.is_empty()).await;
         fixture.stop().await;

@@ -7,7 +7,7 @@ use ids::NodeId;
 use machine::Work;
 use proto::peer::{self, answer, question};
 
-use super::{Lease, Matching, Rank, Slot, Waiting, line::Step};
+use super::{Lease, Line, Matching, Rank, Slot};
 use crate::{Assignment, request::request, unsent};
 
 /// The result of offering a task to a node.
@@ -61,8 +61,7 @@ impl Matching {
                     // Until the node announces itself again.
                     slots.capacity = 0;
                 }
-                queue.entries.put_back(Step { due: slot.due, key, dispatch: work.dispatch }, rank);
-                state.waiting.insert(key, Waiting { work, queue: Arc::clone(&slot.queue) });
+                state.enqueue(&slot.queue, work, (slot.due, rank), Line::put_back);
                 drop(state);
                 drop(lease);
                 OfferResult::Declined

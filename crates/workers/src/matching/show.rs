@@ -1,25 +1,37 @@
 //! Human-readable queues and leases.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use ids::{SessionId, StepId};
 
-use super::{Matching, NodeSlots, State, Waiting};
+use super::{Matching, NodeSlots, Queue, State};
 use crate::{QueueEntry, QueueKey, Running};
 
 /// Maximum number of stranded sessions that a leader lists for each queue.
 const STRANDED_MAX: usize = 100;
+/// Number of steps that are searched for them. One session may have many.
+const SEARCHED_MAX: usize = 10_000;
 
-impl State {
-    /// The tasks that wait in a queue without workers.
-    fn stranded(&self) -> impl Iterator<Item = &Waiting> {
-        let is_served = |queue: &QueueKey| self.slots(queue).any(|slots| slots.capacity > 0 || slots.limited);
-        let unserved: BTreeSet<_> = self.queues.keys().filter(|queue| !is_served(queue)).collect();
-        // Usually there is none, and many tasks may wait.
-        let tasks = (!unserved.is_empty()).then(|| self.waiting.values());
-        tasks.into_iter().flatten().filter(move |task| unserved.contains(&task.queue))
+impl Queue {
+    /// Whether tasks wait in it, and no worker serves it.
+    fn is_stranded(&self) -> bool {
+        !self.entries.is_empty() && !self.nodes.values().any(|slots| slots.capacity > 0 || slots.limited)
     }
 
+    /// Some of the sessions that wait in it.
+    fn waiting_sessions(&self) -> BTreeSet<String> {
+        let mut sessions = BTreeSet::new();
+        for (session, _) in self.entries.steps().take(SEARCHED_MAX) {
+            sessions.insert(session);
+            if sessions.len() == STRANDED_MAX {
+                break;
+            }
+        }
+        sessions.iter().map(SessionId::to_string).collect()
+    }
+}
+
+impl State {
     fn slots(&self, queue: &QueueKey) -> impl Iterator<Item = &NodeSlots> {
         self.queues.get(queue).into_iter().flat_map(|queue| queue.nodes.values())
     }
@@ -55,8 +67,7 @@ impl Matching {
             detail: "the worker that may still run it to reconnect".into(),
             progress: String::new(),
         });
-        let leased: BTreeMap<_, _> = state.leased.iter().filter(|(key, _)| range.contains(key)).collect();
-        let leased = leased.into_iter().map(|(key, task)| Running {
+        let leased = state.leased.range(range).map(|(key, task)| Running {
             step: key.1,
             dispatch: task.dispatch,
             started_at: Some(task.since),
@@ -77,33 +88,27 @@ impl Matching {
     }
 
     pub(crate) fn stranded(&self) -> usize {
-        self.state.lock().stranded().count()
+        let state = self.state.lock();
+        state.queues.values().filter(|queue| queue.is_stranded()).map(|queue| queue.entries.len()).sum()
     }
 
     /// The queues of this leader.
     pub(crate) fn list(&self) -> Vec<QueueEntry> {
         let state = self.state.lock();
-        let mut counts: BTreeMap<&QueueKey, (u64, u64)> = BTreeMap::new();
-        state.waiting.values().for_each(|task| counts.entry(&task.queue).or_default().0 += 1);
-        state
-            .leased
-            .values()
-            .filter(|task| !task.is_released)
-            .for_each(|task| counts.entry(&task.queue).or_default().1 += 1);
-        let mut stranded: BTreeMap<&QueueKey, BTreeSet<String>> = BTreeMap::new();
-        for task in state.stranded() {
-            let sessions = stranded.entry(&task.queue).or_default();
-            if sessions.len() < STRANDED_MAX {
-                sessions.insert(task.work.session.to_string());
-            }
-        }
-        let shown = |(key, (waiting, running)): (&QueueKey, (u64, u64))| QueueEntry {
+        let used = state
+            .queues
+            .iter()
+            .filter(|(_, queue)| !queue.entries.is_empty() || queue.leases > queue.released);
+        let shown = used.map(|(key, queue)| QueueEntry {
             tenant: key.tenant.clone(),
             queue: key.queue.clone(),
-            waiting,
-            running,
-            stranded: stranded.remove(key),
-        };
-        counts.into_iter().map(shown).collect()
+            waiting: queue.entries.len() as u64,
+            running: queue.leases.saturating_sub(queue.released).into(),
+            stranded: queue.is_stranded().then(|| queue.waiting_sessions()),
+        });
+        let mut queues: Vec<QueueEntry> = shown.collect();
+        drop(state);
+        queues.sort_unstable_by(|a, b| (&a.tenant, &a.queue).cmp(&(&b.tenant, &b.queue)));
+        queues
     }
 }
