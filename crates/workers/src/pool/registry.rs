@@ -1,16 +1,19 @@
 //! The workers connected to this node and their tasks: the bookkeeping, without the network.
 
+mod held;
+
 use std::{
     collections::{BTreeSet, VecDeque},
     sync::Arc,
     time::Duration,
 };
 
-use hashbrown::HashMap;
+use hashbrown::{HashMap, HashSet};
 use ids::{NodeId, ShardId};
 use machine::QueueLimit;
 use tokio::{sync::mpsc, time::Instant};
 
+use self::held::HeldTask;
 use super::{
     super::{Assignment, QueueKey, TaskId, WorkerEntry, unsent::Unsent},
     Hello, ToWorker,
@@ -26,9 +29,13 @@ pub(super) type WaitingLeader = (NodeId, Arc<QueueKey>);
 #[derive(Default)]
 pub(super) struct Registry {
     workers: HashMap<u64, Worker>,
+    /// The workers by tenant and instance.
+    instances: HashMap<(Arc<str>, String), u64>,
     last_worker: u64,
     queues: HashMap<Arc<QueueKey>, QueueState>,
     tasks: HashMap<TaskId, HeldTask>,
+    /// The tasks without a worker.
+    orphans: BTreeSet<TaskId>,
     pub(super) shares: Shares,
     leaving: bool,
 }
@@ -36,6 +43,8 @@ pub(super) struct Registry {
 struct Worker {
     hello: Hello,
     queues: Vec<Arc<QueueKey>>,
+    /// The tasks that name it as their worker.
+    tasks: HashSet<TaskId>,
     busy: u32,
     messages: mpsc::Sender<ToWorker>,
     unsent: Unsent,
@@ -44,25 +53,13 @@ struct Worker {
 
 #[derive(Default)]
 struct QueueState {
-    /// Round robin.
-    workers: VecDeque<u64>,
+    workers: BTreeSet<u64>,
+    /// Includes all workers with a free slot. A full one leaves when its turn comes, so it is passed over only once.
+    candidates: BTreeSet<u64>,
+    /// The worker that had the last turn (round robin).
+    last_turn: u64,
     /// Leaders to notify of free slots, in the order of their requests.
     waiting_leaders: VecDeque<NodeId>,
-}
-
-struct HeldTask {
-    tenant: Arc<str>,
-    /// Its queue. For a task from another node: all queues of its worker, until the leader has named the right one.
-    queues: Vec<Arc<QueueKey>>,
-    worker: Option<u64>,
-    /// When its worker disconnected. `None` also for a worker that was silent for a whole lease.
-    orphaned_at: Option<Instant>,
-    /// Its outcome is being sent to the leader, and the worker's slot is free.
-    finishing: bool,
-    /// Its loss is being reported to the leader.
-    reporting: bool,
-    /// Its last worker disconnected after announcing that it was stopping.
-    handed_back: bool,
 }
 
 /// Tasks without a worker that are reported to their leader together.
@@ -71,32 +68,6 @@ pub(super) struct Loss {
     pub(super) shard: ShardId,
     pub(super) tenant: Arc<str>,
     pub(super) handed_back: bool,
-}
-
-impl HeldTask {
-    fn new(tenant: &Arc<str>, queues: Vec<Arc<QueueKey>>, worker: Option<u64>) -> Self {
-        Self {
-            tenant: Arc::clone(tenant),
-            queues,
-            worker,
-            orphaned_at: None,
-            finishing: false,
-            reporting: false,
-            handed_back: false,
-        }
-    }
-
-    /// Counts the task against the limit of its queue, or stops doing so.
-    fn count(&self, id: TaskId, shares: &mut Shares, is_running: bool) {
-        for queue in &self.queues {
-            let Some(share) = shares.get_mut(queue.as_ref()) else { continue };
-            if is_running {
-                share.running.insert(id);
-            } else {
-                share.running.remove(&id);
-            }
-        }
-    }
 }
 
 /// A worker that was added.
@@ -114,15 +85,13 @@ impl Registry {
             return None;
         }
         // Drop an older connection of the same worker, which broke unnoticed.
-        let same =
-            |other: &Worker| other.hello.instance == hello.instance && other.hello.tenant == hello.tenant;
-        let before = self.workers.iter().filter(|(_, other)| same(other));
-        let before: Vec<u64> = before.map(|(id, _)| *id).collect();
-        for id in before {
-            self.remove(id, false);
+        let instance = (Arc::clone(&hello.tenant), hello.instance.clone());
+        if let Some(before) = self.instances.get(&instance).copied() {
+            self.remove(before, false);
         }
         self.last_worker += 1;
         let worker = self.last_worker;
+        self.instances.insert(instance, worker);
         let (sender, messages) =
             mpsc::channel(2 * (hello.capacity as usize + hello.tasks.len()) + SPARE_MESSAGES);
         let queues: BTreeSet<&String> = hello.queues.iter().collect();
@@ -130,7 +99,7 @@ impl Registry {
             |queue: &String| Arc::new(QueueKey { tenant: hello.tenant.to_string(), queue: queue.clone() });
         let queues: Vec<Arc<QueueKey>> = queues.into_iter().map(key).collect();
         for queue in &queues {
-            self.queues.entry(Arc::clone(queue)).or_default().workers.push_back(worker);
+            self.queues.entry(Arc::clone(queue)).or_default().workers.insert(worker);
         }
         let mut tasks: HashMap<ShardId, Vec<TaskId>> = HashMap::new();
         let mut busy = 0;
@@ -140,27 +109,41 @@ impl Registry {
             if held.tenant != hello.tenant {
                 continue;
             }
+            if let Some(before) = held.worker.and_then(|before| self.workers.get_mut(&before)) {
+                before.tasks.remove(task);
+            }
+            self.orphans.remove(task);
             (held.worker, held.orphaned_at) = (Some(worker), None);
             held.count(*task, &mut self.shares, !held.finishing);
             busy += u32::from(!held.finishing);
             tasks.entry(task.session.shard()).or_default().push(*task);
         }
         let (unsent, last_seen) = (Unsent::new(), Instant::now());
-        self.workers.insert(worker, Worker { hello, queues, busy, messages: sender, unsent, last_seen });
+        let own = tasks.values().flatten().copied().collect();
+        let added = Worker { hello, queues, tasks: own, busy, messages: sender, unsent, last_seen };
+        added.enlist(worker, &mut self.queues);
+        self.workers.insert(worker, added);
         Some(Added { worker, messages, tasks })
     }
 
     /// Removes a worker. One that is `lost` was silent for a whole lease, and gets no more time to reconnect.
     pub(super) fn remove(&mut self, id: u64, lost: bool) {
         let Some(worker) = self.workers.remove(&id) else { return };
+        self.instances.remove(&(Arc::clone(&worker.hello.tenant), worker.hello.instance.clone()));
         for queue in &worker.queues {
-            if let Some(state) = self.queues.get_mut(queue) {
-                state.workers.retain(|other| *other != id);
+            let Some(state) = self.queues.get_mut(queue) else { continue };
+            state.workers.remove(&id);
+            state.candidates.remove(&id);
+            if state.workers.is_empty() {
+                self.queues.remove(queue);
             }
         }
-        self.queues.retain(|_, state| !state.workers.is_empty());
         let now = Instant::now();
-        for held in self.tasks.values_mut().filter(|held| held.worker == Some(id)) {
+        for task in &worker.tasks {
+            let Some(held) = self.tasks.get_mut(task).filter(|held| held.worker == Some(id)) else {
+                continue;
+            };
+            self.orphans.insert(*task);
             held.worker = None;
             held.orphaned_at = Some(now).filter(|_| !lost);
             held.handed_back = worker.hello.capacity == 0;
@@ -195,9 +178,10 @@ impl Registry {
         }
     }
 
-    pub(super) fn set_capacity(&mut self, worker: u64, capacity: u32) {
-        if let Some(worker) = self.workers.get_mut(&worker).filter(|worker| worker.hello.capacity > 0) {
+    pub(super) fn set_capacity(&mut self, id: u64, capacity: u32) {
+        if let Some(worker) = self.workers.get_mut(&id).filter(|worker| worker.hello.capacity > 0) {
             worker.hello.capacity = capacity;
+            worker.enlist(id, &mut self.queues);
         }
     }
 
@@ -205,13 +189,14 @@ impl Registry {
     pub(super) fn assign(&mut self, mut assignment: Box<Assignment>) -> Option<Arc<str>> {
         let has_room = self.shares.get(assignment.queue.as_ref()).is_none_or(Share::has_room);
         let (queue, state) = self.queues.get_key_value_mut(&assignment.queue).filter(|_| has_room)?;
-        for _ in 0..state.workers.len() {
-            state.workers.rotate_left(1);
-            let Some(&id) = state.workers.back() else { break };
-            let Some(worker) = self.workers.get_mut(&id) else { continue };
-            if worker.busy >= worker.hello.capacity {
+        for _ in 0..state.candidates.len() {
+            let next = state.candidates.range(state.last_turn + 1..).next();
+            let Some(&id) = next.or_else(|| state.candidates.first()) else { break };
+            state.last_turn = id;
+            let Some(worker) = self.workers.get_mut(&id).filter(|worker| worker.has_free_slot()) else {
+                state.candidates.remove(&id);
                 continue;
-            }
+            };
             let Ok(room) = worker.messages.try_reserve() else { continue };
             if !worker.unsent.admit(&mut assignment) {
                 continue;
@@ -221,6 +206,7 @@ impl Registry {
                 share.start(assignment.id, Instant::now());
             }
             self.tasks.insert(assignment.id, held);
+            worker.tasks.insert(assignment.id);
             room.send(ToWorker::Task(assignment));
             worker.busy += 1;
             return Some(Arc::clone(&worker.hello.name));
@@ -239,8 +225,13 @@ impl Registry {
 
     /// Frees a slot of a worker, and returns the leader to notify.
     fn free_slot(&mut self, worker: Option<u64>) -> Option<WaitingLeader> {
-        let worker = self.workers.get_mut(&worker?)?;
+        let id = worker?;
+        let worker = self.workers.get_mut(&id)?;
+        let was_full = !worker.has_free_slot();
         worker.busy = worker.busy.saturating_sub(1);
+        if was_full {
+            worker.enlist(id, &mut self.queues);
+        }
         // One slot goes to one leader: the first that waits for any of the worker's queues, in their order. Those with
         // a limit go first, as far as it allows.
         let has_room = |queue: &Arc<QueueKey>| self.shares.get(queue.as_ref()).map(Share::has_room);
@@ -290,6 +281,10 @@ impl Registry {
     /// Removes a task and sends its worker the reason. Returns the leader to notify of the free slot.
     pub(super) fn remove_task(&mut self, task: TaskId, reason: ToWorker) -> Option<WaitingLeader> {
         let held = self.tasks.remove(&task)?;
+        self.orphans.remove(&task);
+        if let Some(worker) = held.worker.and_then(|worker| self.workers.get_mut(&worker)) {
+            worker.tasks.remove(&task);
+        }
         held.count(task, &mut self.shares, false);
         let freed = if held.finishing { None } else { self.free_slot(held.worker) };
         self.send(held.worker, reason);
@@ -306,8 +301,8 @@ impl Registry {
 
     /// Time since a worker with a task of the shard last disconnected, if it has not reconnected.
     pub(super) fn last_orphaned(&self, shard: u32) -> Option<Duration> {
-        let of_shard = self.tasks.iter().filter(|(id, _)| u32::from(id.session.shard().0) == shard);
-        of_shard.filter_map(|(_, held)| Some(held.orphaned_at?.elapsed())).min()
+        let of_shard = self.orphans.iter().filter(|id| u32::from(id.session.shard().0) == shard);
+        of_shard.filter_map(|id| Some(self.tasks.get(id)?.orphaned_at?.elapsed())).min()
     }
 
     /// The queues that are served, and how many tasks each can take at a time.
@@ -390,7 +385,8 @@ impl Registry {
     pub(super) fn take_lost(&mut self, reconnect: Duration) -> HashMap<Loss, Vec<TaskId>> {
         let now = Instant::now();
         let mut lost: HashMap<Loss, Vec<TaskId>> = HashMap::new();
-        for (id, held) in &mut self.tasks {
+        for id in &self.orphans {
+            let Some(held) = self.tasks.get_mut(id) else { continue };
             let waits = held.orphaned_at.is_some_and(|since| now.duration_since(since) < reconnect);
             if held.worker.is_none() && !waits && !held.finishing && !held.reporting {
                 held.reporting = true;
@@ -411,7 +407,11 @@ impl Registry {
             if held.worker.is_some() || held.finishing {
                 back.push(id);
             } else if is_known {
-                self.shares.values_mut().for_each(|share| share.give_up(id));
+                for queue in &held.queues {
+                    if let Some(share) = self.shares.get_mut(queue.as_ref()) {
+                        share.give_up(id);
+                    }
+                }
                 self.remove_task(id, ToWorker::Revoked(id));
             }
         }
@@ -439,6 +439,19 @@ impl Registry {
 }
 
 impl Worker {
+    fn has_free_slot(&self) -> bool {
+        self.busy < self.hello.capacity
+    }
+
+    /// Makes it a candidate for the tasks of its queues, if it has a free slot.
+    fn enlist(&self, id: u64, queues: &mut HashMap<Arc<QueueKey>, QueueState>) {
+        for queue in self.queues.iter().filter(|_| self.has_free_slot()) {
+            if let Some(state) = queues.get_mut(queue) {
+                state.candidates.insert(id);
+            }
+        }
+    }
+
     fn send(&self, message: ToWorker) {
         // If a worker does not read its messages, it soon counts as silent.
         let _ = self.messages.try_send(message);

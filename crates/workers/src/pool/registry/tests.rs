@@ -182,3 +182,38 @@ fn a_worker_that_does_not_read_gets_no_further_large_tasks() {
     drop(added.messages.try_recv().unwrap());
     assert!(registry.assign(large(4)).is_some());
 }
+
+#[test]
+fn an_assignment_does_not_visit_workers_that_stay_busy() {
+    let mut registry = Registry::default();
+    let added: Vec<Added> =
+        (0..100).map(|number| registry.add(hello(&number.to_string(), 1, vec![])).unwrap()).collect();
+    assert_eq!((0..101).filter_map(|number| registry.assign(assignment(number, "a"))).count(), 100);
+    let candidates = |registry: &Registry| registry.queues[&queue("a")].candidates.len();
+    assert_eq!(candidates(&registry), 0);
+    registry.finish(added[40].worker, task(40)).unwrap();
+    registry.set_capacity(added[70].worker, 2);
+    assert_eq!(candidates(&registry), 2);
+    let took = [101, 102, 103].map(|number| registry.assign(assignment(number, "a")));
+    assert_eq!(took, [Some("40".into()), Some("70".into()), None]);
+}
+
+#[test]
+fn only_the_tasks_of_a_worker_that_has_left_are_searched_for_losses() {
+    let mut registry = Registry::default();
+    let left = registry.add(hello("left", 3, vec![task(1), task(2), task(3)])).unwrap();
+    let stays = registry.add(hello("stays", 3, vec![task(3), task(4)])).unwrap();
+    registry.remove_task(task(2), ToWorker::Revoked(task(2)));
+    assert_eq!(registry.workers[&left.worker].tasks.len(), 1);
+    registry.remove(left.worker, true);
+    assert_eq!(registry.orphans, BTreeSet::from([task(1)]));
+    registry.reported(vec![task(1)], true);
+    assert!(registry.orphans.is_empty());
+
+    let again = registry.add(hello("stays", 3, vec![task(3)])).unwrap();
+    assert_eq!(registry.orphans, BTreeSet::from([task(4)]));
+    registry.remove(stays.worker, false);
+    assert_eq!((registry.len(), registry.instances.len()), (1, 1), "the old connection ends late");
+    registry.remove(again.worker, false);
+    assert!(registry.queues.is_empty() && registry.instances.is_empty());
+}
