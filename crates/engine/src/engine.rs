@@ -11,7 +11,7 @@ use std::{
 
 use consensus::{Clock, Group, Leadership};
 use evaluator::Evaluator;
-use hashbrown::{HashMap, HashSet};
+use hashbrown::HashSet;
 use ids::{Dispatch, SessionId, ShardId, StepId, Timestamp};
 use machine::{Effect, Work, pending_effects};
 use parking_lot::Mutex;
@@ -41,10 +41,13 @@ struct Task {
     external: bool,
     /// Why it is held back. Such a task does not count as running, so nothing waits for it to end.
     hold: Option<Hold>,
+    /// A copy of [`Context::running`], if it counts as running.
+    #[allow(dead_code, reason = "it counts by being kept")]
+    counted: Option<Arc<()>>,
     abort: AbortHandle,
 }
 
-type Tasks = Arc<Mutex<HashMap<(SessionId, StepId), Task>>>;
+type Tasks = Arc<Mutex<BTreeMap<(SessionId, StepId), Task>>>;
 
 /// Services that all engines of a node share.
 #[derive(Clone)]
@@ -131,7 +134,8 @@ impl Engine {
     pub fn running(&self, session: SessionId) -> Vec<Running> {
         let mut running = self.context.services.workers.running(session);
         let tasks = self.tasks.lock();
-        let of_session = tasks.iter().filter(|((owner, _), _)| *owner == session);
+        let of_session =
+            tasks.range((session, StepId::default())..).take_while(|((owner, _), _)| *owner == session);
         let own = of_session.filter(|(_, task)| !task.external || task.hold.is_some());
         running.extend(own.map(|((_, step), task)| {
             let is_waiting = self.context.permits.is_waiting(session, *step);
@@ -150,7 +154,7 @@ impl Engine {
     /// Number of tasks running on this node, without those of workers, which outlive it.
     #[must_use]
     pub fn running_count(&self) -> usize {
-        self.tasks.lock().values().filter(|task| !task.external && task.hold.is_none()).count()
+        self.context.running_count()
     }
 
     /// Stops starting work. Running tasks continue; what is unfinished when the node stops is re-sent later.
@@ -167,7 +171,8 @@ impl Drop for Engine {
 }
 
 fn stop_all(tasks: &Tasks) {
-    for (_, task) in tasks.lock().drain() {
+    let stopped = std::mem::take(&mut *tasks.lock());
+    for task in stopped.into_values() {
         task.abort.abort();
     }
 }
@@ -338,6 +343,7 @@ impl Runner {
                 job.context.services.guard.released(key.0, key.1).await;
                 if let Some(task) = tasks.lock().get_mut(&key).filter(|task| task.serial == serial) {
                     task.hold = None;
+                    task.counted = (!work.external).then(|| Arc::clone(&job.context.running));
                 }
             }
             // Work that waits for another region does not occupy a permit.
@@ -359,7 +365,8 @@ impl Runner {
         // Boxed, because Tokio moves the state of a task whenever its stage changes.
         let task = tokio::spawn(Box::pin(run));
         let (dispatch, external, abort) = (work.dispatch, work.external, task.abort_handle());
-        let task = Task { serial, dispatch, started_at: None, external, hold, abort };
+        let counted = (!external && hold.is_none()).then(|| Arc::clone(&self.context.running));
+        let task = Task { serial, dispatch, started_at: None, external, hold, counted, abort };
         if let Some(before) = slot.insert(key, task) {
             // The outcome of an older dispatch would be refused.
             before.abort.abort();
@@ -379,109 +386,4 @@ struct Term {
 }
 
 #[cfg(test)]
-mod tests {
-    use workers::{Connection, Hello, TaskResult, ToWorker};
-
-    use super::*;
-    use crate::fixture::{Fixture, TIMEOUT, until};
-
-    /// An engine that gets no effects, as after an overflow.
-    fn runner(fixture: &Fixture) -> (Runner, mpsc::UnboundedReceiver<Start>) {
-        let (engine, starts) = mpsc::unbounded_channel();
-        fixture.context.services.workers.matching.start_leading(fixture.group().shard(), engine);
-        let context = Arc::clone(&fixture.context);
-        (Runner { context, tasks: Tasks::default(), serial: 0.into(), draining: Arc::default() }, starts)
-    }
-
-    /// Starts a task while no worker is free.
-    async fn queued_task(fixture: &Fixture, runner: &Runner, unique: u128) -> Work {
-        let work = fixture.start_task(unique).await;
-        runner.start_work(work, None);
-        until("its job to end", || !runner.tasks.lock().contains_key(&(work.session, work.step))).await;
-        work
-    }
-
-    struct Worker(Connection, mpsc::Receiver<ToWorker>);
-
-    impl Worker {
-        fn connect(fixture: &Fixture, capacity: u32) -> Self {
-            let (tenant, name, instance) = ("test".into(), "worker".into(), "instance-1".into());
-            let hello =
-                Hello { tenant, name, instance, queues: vec!["q".into()], capacity, tasks: Vec::new() };
-            let (connection, messages) = fixture.context.services.workers.pool().connect(hello).unwrap();
-            Self(connection, messages)
-        }
-
-        async fn next(&mut self) -> (&'static str, TaskId) {
-            match tokio::time::timeout(TIMEOUT, self.1.recv()).await.expect("a message in time").unwrap() {
-                ToWorker::Task(task) => ("task", task.id),
-                ToWorker::Recorded(id) => ("recorded", id),
-                ToWorker::Revoked(id) => ("revoked", id),
-                other => panic!("unexpected {other:?}"),
-            }
-        }
-
-        /// Connects, and takes the task that is queued.
-        async fn with_task(
-            fixture: &Fixture,
-            runner: &Runner,
-            starts: &mut mpsc::UnboundedReceiver<Start>,
-        ) -> Self {
-            let mut worker = Self::connect(fixture, 1);
-            let Start { work, placement } = starts.recv().await.unwrap();
-            runner.start_work(work, Some(placement));
-            assert_eq!(worker.next().await, ("task", work.into()));
-            worker
-        }
-    }
-
-    #[tokio::test(flavor = "multi_thread")]
-    async fn after_an_overflow_each_pending_task_starts_once() {
-        let fixture = Fixture::start().await;
-        let (runner, mut starts) = runner(&fixture);
-        let (queued, missed) = (queued_task(&fixture, &runner, 1).await, fixture.start_task(2).await);
-        let mut worker = Worker::connect(&fixture, 3);
-        until("the queued task to get a slot", || !starts.is_empty()).await;
-
-        let jobs_before = runner.serial.load(Ordering::Relaxed);
-        runner.catch_up(vec![queued, missed], &mut starts);
-        assert_eq!((runner.serial.load(Ordering::Relaxed) - jobs_before, starts.len()), (2, 0));
-        let mut received = [worker.next().await, worker.next().await];
-        received.sort();
-        assert_eq!(received, [("task", queued.into()), ("task", missed.into())]);
-        stop_all(&runner.tasks);
-        fixture.stop().await;
-    }
-
-    #[tokio::test(flavor = "multi_thread")]
-    async fn after_an_overflow_canceled_tasks_are_recalled() {
-        let fixture = Fixture::start().await;
-        let (runner, mut starts) = runner(&fixture);
-        let assigned = queued_task(&fixture, &runner, 1).await;
-        let mut worker = Worker::with_task(&fixture, &runner, &mut starts).await;
-        let (needed, queued) =
-            (queued_task(&fixture, &runner, 2).await, queued_task(&fixture, &runner, 3).await);
-        fixture.cancel(assigned).await;
-        fixture.cancel(queued).await;
-
-        runner.catch_up(vec![needed], &mut starts);
-        assert!(!fixture.context.services.workers.matching.is_tracked(&queued));
-        assert_eq!(worker.next().await, ("revoked", assigned.into()));
-        stop_all(&runner.tasks);
-        fixture.stop().await;
-    }
-
-    // On one thread, the job cannot confirm the result before the engine catches up.
-    #[tokio::test]
-    async fn after_an_overflow_a_reported_result_is_not_recalled() {
-        let fixture = Fixture::start().await;
-        let (runner, mut starts) = runner(&fixture);
-        let work = queued_task(&fixture, &runner, 1).await;
-        let mut worker = Worker::with_task(&fixture, &runner, &mut starts).await;
-
-        worker.0.finished(work.into(), TaskResult::Output("1".into()));
-        runner.catch_up(Vec::new(), &mut starts);
-        assert_eq!(worker.next().await, ("recorded", work.into()));
-        fixture.stop().await;
-    }
-}
+mod tests;

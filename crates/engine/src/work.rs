@@ -45,6 +45,8 @@ pub(crate) struct Context {
     pub(crate) inherited: Inherited,
     pub(crate) permits: Permits,
     pub(crate) reservations: Reservations,
+    /// Each job that runs on this node has a copy, so that they are counted without a walk under their lock.
+    pub(crate) running: Arc<()>,
 }
 
 impl Context {
@@ -55,7 +57,12 @@ impl Context {
             inherited: Inherited::default(),
             permits: Permits::new(),
             reservations: Reservations::default(),
+            running: Arc::default(),
         }
+    }
+
+    pub(crate) fn running_count(&self) -> usize {
+        Arc::strong_count(&self.running) - 1
     }
 }
 
