@@ -59,7 +59,7 @@ impl StoredTokens {
     pub async fn get(&self, id: TokenId) -> Result<Option<TokenRow>> {
         let catalog = self.catalog()?;
         self.shards.read(catalog).await?;
-        let view = catalog.view();
+        let view = catalog.latest();
         let row = read_token(&view, id);
         view.check().map_err(errors::storage)?;
         Ok(row)
@@ -73,7 +73,7 @@ impl StoredTokens {
     pub async fn list(&self, tenant: Option<&str>) -> Result<Vec<TokenRow>> {
         let catalog = self.catalog()?;
         self.shards.read(catalog).await?;
-        let view = catalog.view();
+        let view = catalog.latest();
         let mut rows = read_tokens(&view, tenant);
         view.check().map_err(errors::storage)?;
         rows.sort_by(|a, b| a.token.tenant.cmp(&b.token.tenant).then(a.created_at.cmp(&b.created_at)));

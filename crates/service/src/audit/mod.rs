@@ -291,8 +291,9 @@ impl Audit {
         }
         self.shards.check_level(group, Feature::Audit.level(), "the audit log needs").await?;
         self.shards.read(group).await?;
+        // No snapshot is needed: the head is read first, and the update is void if that has changed since.
         let update = {
-            let (view, (_, entries)) = (group.view(), self.spool.waiting(0, ENTRIES_PER_COMMAND));
+            let (view, (_, entries)) = (group.latest(), self.spool.waiting(0, ENTRIES_PER_COMMAND));
             let update = chain::extend(&view, &self.keys, self.now(), &entries);
             view.check().map_err(errors::storage)?;
             update

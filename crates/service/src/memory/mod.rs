@@ -151,7 +151,7 @@ impl AgentMemory {
     pub async fn record(&self, tenant: &str, name: &str, key: &str) -> Result<Record> {
         let group = self.group_of_memory(tenant, name)?;
         self.shards.read(group).await?;
-        let view = group.view();
+        let view = group.latest();
         let found = machine::namespace(&view, tenant, name);
         let record = found.and_then(|(id, _)| view.get(&Key::Memory(id, key.into())));
         view.check().map_err(errors::storage)?;
@@ -177,7 +177,7 @@ impl AgentMemory {
         let from = after.map_or_else(String::new, |after| format!("{after}\0"));
         let (from, to) =
             (Key::Memory(id, from.max(prefix.into())), Key::Memory(NamespaceId(id.0 + 1), String::new()));
-        let view = group.view();
+        let view = group.latest();
         let (mut records, mut room, mut is_last) = (Vec::<Record>::new(), PAGE_BYTES, true);
         for (key, row) in view.scan(&from, &to, limit + 1) {
             let (Key::Memory(_, key), Row::Memory(row)) = (key, row) else { continue };
@@ -336,7 +336,7 @@ impl AgentMemory {
         let group = self.group_of_memory(tenant, name)?;
         self.shards.read(group).await?;
         let (id, _) = self.find_namespace(group, tenant, name)?;
-        let view = group.view();
+        let view = group.latest();
         let hour = view.shard().now.0 / 3_600_000_000;
         // Older rows remain until there is a new one.
         let oldest = hour.saturating_sub(limits::MEMORY_USAGE_HOURS);
@@ -364,7 +364,7 @@ impl AgentMemory {
     }
 
     fn find_namespace(&self, group: &Group, tenant: &str, name: &str) -> Result<(NamespaceId, NamespaceRow)> {
-        let view = group.view();
+        let view = group.latest();
         let found = machine::namespace(&view, tenant, name);
         view.check().map_err(errors::storage)?;
         found.ok_or_else(|| ApiError::not_found(format!("namespace {name:?}")))

@@ -149,7 +149,7 @@ impl Sessions {
         let mut role = None;
         if question.is_none() && (target.step.is_some() || digest.is_some() || has_rules) {
             self.shards.read(group).await?;
-            let view = group.view();
+            let view = group.session_view(id);
             let found = block_in_place(|| self.find_approval(&view, (tenant, id), target.step, digest));
             let found = found.and_then(|step| {
                 let (row, definition) = self.owned(&view, tenant, id)?;
@@ -179,7 +179,9 @@ impl Sessions {
             return Err(refused);
         }
         let is_meant = |decided, _: &str| step.is_none_or(|step| step == decided);
-        Err(self.decided_before(&group.view(), (tenant, id), is_meant).map_or(refused, |(_, before)| before))
+        Err(self
+            .decided_before(&group.session_view(id), (tenant, id), is_meant)
+            .map_or(refused, |(_, before)| before))
     }
 
     /// The question of a task that a decision is meant for, if there is one.
@@ -196,7 +198,7 @@ impl Sessions {
         }
         self.shards.read(group).await?;
         let found = block_in_place(|| {
-            let view = group.view();
+            let view = group.session_view(id);
             let found = match request.was_applied(&view, id) {
                 true => Ok(None),
                 false => questions::find(&view, (id, &definition), name, digest),

@@ -36,7 +36,7 @@ impl Sessions {
         let (group, redactor) = (group.clone(), self.providers.redactor().clone());
         // A transcript may have megabytes.
         let reading = read_in_turn(move || -> Result<CallPage> {
-            let view = group.view();
+            let view = group.session_view(id);
             let values = Values::new(&view, id, &definition);
             let text_bytes_max = if query.full { usize::MAX } else { TEXT_BYTES_MAX };
             let reader = Reader { view: &view, values, id, redactor, text_bytes_max, bytes: 0 };

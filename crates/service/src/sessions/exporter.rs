@@ -104,7 +104,7 @@ impl Sessions {
         (tenant, id): (&str, SessionId),
         until: Option<Seq>,
     ) -> Result<Exporter> {
-        let view = group.view();
+        let view = group.session_view(id);
         let (row, _) = self.owned(&view, tenant, id)?;
         check_until(id, row.next_seq, until)?;
         let last = until.unwrap_or(Seq(row.next_seq.0 - 1));

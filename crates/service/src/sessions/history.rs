@@ -100,7 +100,7 @@ impl Sessions {
         if !stale {
             self.shards.read(group).await?;
         }
-        let view = group.view();
+        let view = group.session_view(id);
         let (row, definition) = self.owned(&view, tenant, id)?;
         check_until(id, row.next_seq, until)?;
         if row.usage.chunks > 0 || row.corrections.is_some() {
@@ -197,7 +197,7 @@ impl Sessions {
 
     /// What a client gets to know about a new session.
     pub(super) async fn started(&self, group: &Group, session: SessionId, created: bool) -> Result<Started> {
-        let view = group.view();
+        let view = group.latest();
         let row = view.session(session);
         let row =
             row.ok_or_else(|| ApiError::not_found(format!("session {session}: it is past its retention")))?;

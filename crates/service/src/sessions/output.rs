@@ -52,8 +52,7 @@ impl Sessions {
     /// Output of a completed session as JSON text, or the path to read it from. The caller has checked status and
     /// owner.
     pub(super) fn output(&self, id: SessionId) -> Result<Output> {
-        // The rows of an ended session no longer change, so there is no need for a consistent view, which would
-        // first write pending rows.
+        // The rows of an ended session no longer change, so there is no need for a consistent view.
         let view = self.shards.group_of(id)?.latest();
         let row = view.session(id).ok_or_else(|| ApiError::not_found(format!("session {id}")))?;
         let definition = view.definition(row.definition);
@@ -93,7 +92,7 @@ impl Sessions {
         let group = self.shards.group_of(id)?;
         self.shards.read(group).await?;
         let has_value = {
-            let view = group.view();
+            let view = group.session_view(id);
             self.owned(&view, tenant, id)?;
             // The turn of an agent is stored in a form that is not part of the API.
             let data = view.event(id, seq).map(|event| event.data);
@@ -131,7 +130,7 @@ impl Sessions {
     pub async fn stream_output(&self, tenant: &str, id: SessionId) -> Result<Chunks> {
         let group = self.shards.group_of(id)?;
         self.shards.read(group).await?;
-        let (row, _) = self.owned(&group.view(), tenant, id)?;
+        let (row, _) = self.owned(&group.latest(), tenant, id)?;
         self.until_durable(id).await?;
         if row.status != SessionStatus::Completed {
             let detail = format!("session {id} is {} and has no output", row.status.name());
@@ -166,7 +165,7 @@ impl Sessions {
         let group = self.shards.group_of(id)?;
         self.shards.read(group).await?;
         let output = {
-            let view = group.view();
+            let view = group.session_view(id);
             let (_, definition) = self.owned(&view, tenant, id)?;
             let values = Values::new(&view, id, &definition);
             let has_waited = view.step(id, step).is_some_and(|row| row.started_at.is_some());

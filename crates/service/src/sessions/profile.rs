@@ -56,7 +56,7 @@ impl Sessions {
         let group = self.shards.group_of(id)?;
         self.shards.read(group).await?;
         let active = block_in_place(|| {
-            let view = group.view();
+            let view = group.latest();
             self.owned(&view, tenant, id).map(|_| active_sessions(&view, id))
         })?;
         let asked = active.into_iter().map(async |id| (id, self.running(id).await));

@@ -38,7 +38,9 @@ impl Sessions {
             self.shards.read(group).await?;
         }
         let running = self.running(id).await;
-        let view = group.view();
+        // Before the session, so that what is shown is at least as recent.
+        let as_of = stale.then(|| Text(group.latest().shard().now));
+        let view = group.session_view(id);
         let (row, definition) = self.owned(&view, tenant, id)?;
         let values = Values::new(&view, id, &definition);
         let unavailable = |error: engine::values::Error| json!({"unavailable": error.to_string()});
@@ -60,7 +62,6 @@ impl Sessions {
             Some(stored) if machine::is_chunked(&stored) => large::placeholder(Seq(0)),
             _ => values.input().unwrap_or_else(unavailable),
         };
-        let as_of = stale.then(|| Text(view.shard().now));
         view.check().map_err(errors::storage)?;
         let progress = progress::latest(&running).filter(|_| row.status == SessionStatus::Running);
         let summary = Summary { progress, ..show::summary(id, row) };
@@ -89,8 +90,8 @@ impl Sessions {
         if linearizable {
             self.shards.read(group).await?;
         }
-        // Streams read after every commit, and a view would write out the shard's buffer each time. The latest rows are
-        // as good, unless the session gains or loses events during the read.
+        // Streams read after every commit, and mostly few events. The latest rows are as good as a view, unless the
+        // session gains or loses events during the read.
         let latest = group.latest();
         if let Ok((page, head)) = self.event_page(&latest, (tenant, id), from, limit)
             && latest.session(id).is_some_and(|row| row.head == head)
@@ -98,7 +99,7 @@ impl Sessions {
             latest.check().map_err(errors::storage)?;
             return Ok(page);
         }
-        let view = group.view();
+        let view = group.session_view(id);
         let page = self.event_page(&view, (tenant, id), from, limit);
         view.check().map_err(errors::storage)?;
         Ok(page?.0)
@@ -148,7 +149,7 @@ impl Sessions {
     pub(super) async fn read_audit(&self, tenant: &str, id: SessionId) -> Result<Audit> {
         let group = self.shards.group_of(id)?;
         self.shards.read(group).await?;
-        let view = group.view();
+        let view = group.session_view(id);
         let (row, _) = self.owned(&view, tenant, id)?;
         let (mut at, mut digest) = (0u64, Digest::default());
         let mut broken = None;
@@ -198,7 +199,7 @@ impl Sessions {
         let group = self.shards.group_of(id)?;
         self.shards.read(group).await?;
         let running = self.running(id).await;
-        let view = group.view();
+        let view = group.session_view(id);
         let (row, definition) = self.owned(&view, tenant, id)?;
         let values = Values::new(&view, id, &definition);
         let (mut pending_steps, mut room) = (Vec::new(), SHOWN_BYTES_MAX);

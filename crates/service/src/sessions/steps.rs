@@ -32,7 +32,7 @@ impl Sessions {
         self.shards.read(group).await?;
         let running = self.running(id).await;
         let page = block_in_place(|| {
-            let view = group.view();
+            let view = group.session_view(id);
             let (row, definition) = self.owned(&view, tenant, id)?;
             let now = self.shards.node().clock().wall().max(row.updated_at);
             let from = query.cursor.unwrap_or_default().0;

@@ -194,7 +194,7 @@ impl Workflows {
     pub async fn workflows(&self, tenant: &str) -> Result<WorkflowList> {
         let group = self.shards.group(ShardId(0))?;
         self.shards.read(group).await?;
-        let view = group.view();
+        let view = group.latest();
         let from = Key::Workflow(tenant.into(), String::new());
         let to = Key::Workflow(format!("{tenant}\0"), String::new());
         let mut deleted = BTreeMap::new();
