@@ -14,6 +14,8 @@ mod cache;
 mod cache_encryption;
 pub mod capacity;
 mod cluster;
+#[cfg(test)]
+mod counting;
 mod demand;
 mod errors;
 mod memory;

@@ -1,7 +1,8 @@
 //! Finding a page of sessions.
 //!
 //! The indexes of all shards are walked side by side, newest first, until the page is full or the time is up. Only
-//! those sessions are read whose [`Sketch`] may match.
+//! those sessions are read whose [`Sketch`] may match. The search reads the latest rows instead of a snapshot, so each
+//! session is shown and filtered as it was at some moment of the request.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -14,7 +15,6 @@ use consensus::Group;
 use futures_util::future::try_join_all;
 use ids::{SessionId, StepId, Timestamp};
 use machine::{Durability, Key, Read, Row, SessionStatus, Sketch, Term};
-use storage::View;
 use tokio::{task::block_in_place, time::Instant};
 
 use super::{Filter, Sessions, show};
@@ -33,6 +33,9 @@ const TURN_READS_MAX: usize = 512;
 const LIVE_ROWS_MAX: usize = 20_000;
 /// Up to this many live sessions are read first, so that the walk can end with the last one that matches.
 const LIVE_READS_MAX: usize = 500;
+/// More live sessions than that are looked up only by a walk that has read this many sessions. Most pages of a busy
+/// shard are full long before.
+const READS_BEFORE_LOOKUP: usize = 1_024;
 
 /// A `geo` session on whose state a page depends, and when it last changed.
 type Dependency = (SessionId, Timestamp);
@@ -79,8 +82,8 @@ struct Search<'a> {
 }
 
 /// How far the index of one shard has been searched.
-struct Walk<'a> {
-    view: View<'a>,
+struct Walk<R> {
+    view: R,
     /// The next place to consider; `None` at the end.
     next: Option<Place>,
     end: Key,
@@ -90,6 +93,8 @@ struct Walk<'a> {
     batch: usize,
     /// If known, the only sessions ahead that can have the wanted status.
     live: Option<BTreeSet<SessionId>>,
+    /// Number of sessions that it reads before it tries once more to fill `live`; `None` if it will not.
+    reads_until_lookup: Option<usize>,
     /// Whether the state of `geo` sessions may be unconfirmed, so that it is no reason to pass over them.
     has_copies: bool,
     found: Vec<(Place, Summary)>,
@@ -99,7 +104,8 @@ struct Walk<'a> {
 impl Search<'_> {
     fn run(&self, groups: &[&Group]) -> Result<(SessionPage, Vec<Dependency>)> {
         let deadline = Instant::now() + SEARCH_TIMEOUT;
-        let mut walks: Vec<Walk<'_>> = groups.iter().map(|group| self.begin(group)).collect();
+        let mut walks: Vec<_> =
+            groups.iter().map(|group| self.begin(group.latest(), group.has_copies())).collect();
         let mut considered = 0;
         // A page can only reach as far as the walk that is furthest behind.
         while let Some(last) = (0..walks.len())
@@ -129,8 +135,7 @@ impl Search<'_> {
         Ok((page, geo.into_iter().map(|((_, id), changed)| (id, changed)).collect()))
     }
 
-    fn begin<'g>(&self, group: &'g Group) -> Walk<'g> {
-        let view = group.view();
+    fn begin<R: Read>(&self, view: R, has_copies: bool) -> Walk<R> {
         let Filter { mut since, mut until, parent, .. } = *self.filter;
         // Children were started while their parent ran.
         if let Some(parent) = parent.and_then(|id| view.session(id)).filter(|row| row.tenant == self.tenant) {
@@ -144,8 +149,8 @@ impl Search<'_> {
             Some(since) => self.key(before(since)),
             None => Key::ByTenant(format!("{}\0", self.tenant), 0, SessionId::default()),
         };
-        let live = self.filter.status.and_then(|status| self.live_sessions(&view, status, next));
-        let (has_copies, batch) = (group.has_copies(), self.limit + 2);
+        let live = self.live_sessions(&view, next, LIVE_READS_MAX);
+        let (reads_until_lookup, batch) = (live.is_none().then_some(READS_BEFORE_LOOKUP), self.limit + 2);
         Walk {
             view,
             next: Some(next),
@@ -153,6 +158,7 @@ impl Search<'_> {
             reached: None,
             batch,
             live,
+            reads_until_lookup,
             has_copies,
             found: Vec::new(),
             geo: Vec::new(),
@@ -160,7 +166,11 @@ impl Search<'_> {
     }
 
     /// Takes a turn in one shard, and returns how many sessions it has considered.
-    fn advance(&self, walk: &mut Walk<'_>) -> usize {
+    fn advance(&self, walk: &mut Walk<impl Read>) -> usize {
+        if let (Some(0), Some(next)) = (walk.reads_until_lookup, walk.next) {
+            walk.live = self.live_sessions(&walk.view, next, LIVE_ROWS_MAX);
+            walk.reads_until_lookup = None;
+        }
         let is_exhausted = !walk.has_copies && walk.live.as_ref().is_some_and(BTreeSet::is_empty);
         let Some(from) = walk.next.take().filter(|_| !is_exhausted) else { return 0 };
         let entries = walk.view.scan(&self.key(from), &walk.end, walk.batch);
@@ -182,11 +192,12 @@ impl Search<'_> {
         if considered < scanned || scanned == walk.batch {
             walk.next = walk.reached.map(successor);
         }
+        walk.reads_until_lookup = walk.reads_until_lookup.map(|left| left.saturating_sub(reads));
         walk.batch = (2 * considered).clamp(1, TURN_ENTRIES_MAX);
         considered
     }
 
-    fn read(&self, walk: &mut Walk<'_>, place @ (_, id): Place) {
+    fn read(&self, walk: &mut Walk<impl Read>, place @ (_, id): Place) {
         let Some(row) = walk.view.session(id).filter(|row| self.filter.matches_start(id, row)) else {
             return;
         };
@@ -198,22 +209,17 @@ impl Search<'_> {
         }
     }
 
-    /// The sessions that may have a status, if that is not a final one and there are few enough. The sketches cannot
-    /// tell, but a session that has not ended is either queued or has a pending step.
-    fn live_sessions(
-        &self,
-        view: &impl Read,
-        status: SessionStatus,
-        from: Place,
-    ) -> Option<BTreeSet<SessionId>> {
+    /// The sessions that may have the wanted status, if that is not a final one and they have at most `rows_max` rows.
+    /// The sketches cannot tell, but a session that has not ended is either queued or has a pending step.
+    fn live_sessions(&self, view: &impl Read, from: Place, rows_max: usize) -> Option<BTreeSet<SessionId>> {
+        let status = self.filter.status?;
         let (id, step) = (SessionId::default(), StepId::default());
         let (first, end) = match status {
             SessionStatus::Queued => (Key::Queued(id), Key::Lock(String::new(), String::new())),
             _ if status.is_ended() => return None,
             _ => (Key::Pending(id, step), Key::Listener(id, String::new(), step)),
         };
-        let rows =
-            Some(view.scan(&first, &end, LIVE_ROWS_MAX + 1)).filter(|rows| rows.len() <= LIVE_ROWS_MAX)?;
+        let rows = Some(view.scan(&first, &end, rows_max + 1)).filter(|rows| rows.len() <= rows_max)?;
         let session = |(key, _): (Key, Row)| match key {
             Key::Queued(id) | Key::Pending(id, _) => Some(id),
             _ => None,
@@ -235,4 +241,46 @@ impl Search<'_> {
 
 fn successor((age, id): Place) -> Place {
     (age, id.successor())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::counting::Counting;
+
+    /// The number of running sessions that a search for a page of 20 finds, and the number of rows that it reads.
+    fn search(tables: &Counting) -> (usize, usize) {
+        let query = serde_json::from_value(json!({"status": "running"})).unwrap();
+        let filter = Filter::new(&query).unwrap();
+        let (sketch, geo) = (filter.sketch(), Sketch::from_iter([Term::Geo]));
+        let search =
+            Search { tenant: "t", filter: &filter, sketch, geo, limit: 20, after: None, now: Timestamp(0) };
+        let mut walk = search.begin(tables, false);
+        while walk.next.is_some() && walk.found.len() <= search.limit {
+            search.advance(&mut walk);
+        }
+        (walk.found.len(), tables.take_reads())
+    }
+
+    #[test]
+    fn a_page_of_running_sessions_costs_the_same_among_more_of_them() {
+        let mut tables = Counting::new();
+        tables.start("t", 0..1_000);
+        let among_few = search(&tables);
+        tables.start("t", 1_000..4_000);
+        assert_eq!((search(&tables), among_few.0), (among_few, 21));
+    }
+
+    #[test]
+    fn a_long_walk_stops_reading_sessions_that_have_ended() {
+        let mut tables = Counting::new();
+        tables.start("t", 0..600);
+        tables.start("t", 600..6_600);
+        tables.end(600..6_600);
+        let (found, reads) = search(&tables);
+        // Each entry of the index counts once, and would count twice with its session.
+        assert!(found == 21 && reads < 12_000, "{found} sessions in {reads} rows");
+    }
 }

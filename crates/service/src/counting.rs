@@ -1,0 +1,83 @@
+//! The tables of a shard in memory, for tests that count the rows which a request reads.
+
+use std::{cell::Cell, ops::Range, sync::Arc};
+
+use ids::{Digest, RegionId, SessionId, ShardId, Timestamp};
+use machine::{
+    Admission, Command, Durability, Input, Key, MemoryTables, Outcome, Read, Row, SessionLimits, StartSession,
+};
+
+pub(crate) struct Counting {
+    tables: MemoryTables,
+    /// The workflow of its sessions, which has one task.
+    definition: Digest,
+    now: Timestamp,
+    reads: Cell<usize>,
+}
+
+impl Counting {
+    pub(crate) fn new() -> Self {
+        let source = "name: task\nsteps:\n  - {id: a, task: {queue: q, input: input}}\n";
+        let definition = Arc::new(workflow::compile("test", source).unwrap());
+        let (tables, now) = (MemoryTables::default(), Timestamp::from_millis(1_000));
+        let mut counting = Self { tables, definition: definition.hash, now, reads: Cell::new(0) };
+        counting.apply(Command::Finalize { machine_version: machine::MACHINE_VERSION });
+        counting.apply(Command::PutDefinition(definition));
+        counting
+    }
+
+    /// Applies a command a millisecond after the one before.
+    pub(crate) fn apply(&mut self, command: Command) {
+        self.now = self.now.plus_millis(1);
+        let outcome = machine::apply(&mut self.tables, &Input { now: self.now, command }).outcome;
+        assert!(!matches!(outcome, Outcome::Refused(_)), "{outcome:?}");
+    }
+
+    /// Starts a session for each number.
+    pub(crate) fn start(&mut self, tenant: &str, numbers: Range<u128>) {
+        for number in numbers {
+            let start = StartSession {
+                session: id(number),
+                tenant: tenant.into(),
+                workflow: "task".into(),
+                definition: self.definition,
+                input: "null".into(),
+                labels: Vec::new(),
+                limits: SessionLimits::default(),
+                durability: Durability::Local,
+                idempotency: None,
+                admission: Admission::default(),
+            };
+            self.apply(Command::StartSession(Arc::new(start)));
+        }
+    }
+
+    /// Cancels the sessions with these numbers.
+    pub(crate) fn end(&mut self, numbers: Range<u128>) {
+        for number in numbers {
+            self.apply(Command::Cancel { session: id(number), reason: String::new() });
+        }
+    }
+
+    /// The number of rows that were read since the last call.
+    pub(crate) fn take_reads(&self) -> usize {
+        self.reads.take()
+    }
+}
+
+fn id(number: u128) -> SessionId {
+    SessionId::new(RegionId(0), ShardId(0), number + 1)
+}
+
+impl Read for &Counting {
+    fn get(&self, key: &Key) -> Option<Row> {
+        self.reads.set(self.reads.get() + 1);
+        self.tables.get(key)
+    }
+
+    fn scan(&self, from: &Key, to: &Key, limit: usize) -> Vec<(Key, Row)> {
+        let rows = self.tables.scan(from, to, limit);
+        self.reads.set(self.reads.get() + rows.len());
+        rows
+    }
+}
