@@ -3,24 +3,29 @@
 use std::{
     num::{NonZeroU32, NonZeroU64},
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
     time::Duration,
 };
 
 use api::{ApiError, error};
-use consensus::Node;
+use consensus::{Clock, Group, Node};
 use engine::{FILES, FileLimit};
-use ids::{SessionId, StepId};
-use machine::{Key, Read, SessionLimits};
+use ids::{SessionId, StepId, Timestamp};
+use machine::{Key, Read, Row, SessionLimits, TallyCursor, tally_cursor};
 use parking_lot::Mutex;
-use tokio::time::Instant;
+use tokio::{
+    task::spawn_blocking,
+    time::{Instant, sleep},
+};
 use workflow::payload::Payload;
 
-/// Cache lifetimes of the session count and of the measured disk usage. Sessions admitted meanwhile are added.
+/// Cache lifetime of the session count. Sessions admitted meanwhile are added.
 const COUNT_TTL: Duration = Duration::from_secs(1);
-const DISK_TTL: Duration = Duration::from_secs(10);
-/// Cache lifetime of the age of the oldest session.
-const AGE_TTL: Duration = Duration::from_secs(10);
+/// Interval between measurements of the disk usage and of the age of the oldest session.
+const MEASURE_INTERVAL: Duration = Duration::from_secs(10);
 /// Retry delay for refused requests.
 const RETRY_AFTER_MS: u64 = 1_000;
 /// Rows per scan.
@@ -47,8 +52,9 @@ pub struct Capacity {
     limits: Options,
     data: PathBuf,
     sessions: Mutex<Option<(Instant, u64)>>,
-    disk: Mutex<Option<(Instant, u64)>>,
-    minutes: Mutex<Option<(Instant, u64)>>,
+    /// This and `minutes` are measured in the background, so that no request waits for them.
+    disk_bytes: AtomicU64,
+    minutes: AtomicU64,
     files: Arc<FileLimit>,
 }
 
@@ -66,8 +72,37 @@ pub struct Usage {
 impl Capacity {
     /// Limits for the node with this data directory. The engines share the limit on `files`.
     pub fn new(limits: &Options, files: Arc<FileLimit>, data: &Path) -> Self {
-        let (sessions, disk, minutes) = (Mutex::default(), Mutex::default(), Mutex::default());
-        Self { limits: limits.clone(), data: data.to_owned(), sessions, disk, minutes, files }
+        let disk_bytes = AtomicU64::new(limits.disk_mib.map_or(0, |_| bytes_below(data)));
+        let (sessions, minutes) = (Mutex::default(), AtomicU64::new(0));
+        Self { limits: limits.clone(), data: data.to_owned(), sessions, disk_bytes, minutes, files }
+    }
+
+    /// Whether sessions are counted, which is cheap only in shards that keep tallies.
+    pub(crate) fn counts_sessions(&self) -> bool {
+        self.limits.sessions.is_some()
+    }
+
+    /// Keeps the disk usage and the age of the oldest session up to date, as far as they are limited.
+    pub(crate) async fn keep_measuring(self: Arc<Self>, groups: Vec<Group>, clock: Arc<dyn Clock>) {
+        while self.limits.minutes.is_some() || self.limits.disk_mib.is_some() {
+            // Each is repeated in the next round if it fails.
+            if self.limits.minutes.is_some() {
+                let (groups, now) = (groups.clone(), clock.wall());
+                let began_at =
+                    move || groups.iter().filter_map(|group| first_began_at(&group.latest())).min();
+                if let Ok(began_at) = spawn_blocking(began_at).await {
+                    let age = now.since(began_at.unwrap_or(now).min(now));
+                    self.minutes.store(age.as_secs() / 60, Ordering::Relaxed);
+                }
+            }
+            if self.limits.disk_mib.is_some() {
+                let data = self.data.clone();
+                if let Ok(bytes) = spawn_blocking(move || bytes_below(&data)).await {
+                    self.disk_bytes.store(bytes, Ordering::Relaxed);
+                }
+            }
+            sleep(MEASURE_INTERVAL).await;
+        }
     }
 
     /// Checks the files in the input of a new session.
@@ -134,7 +169,7 @@ impl Capacity {
     /// Current usage of every limited resource.
     pub(crate) fn usage(&self, node: &Node) -> Vec<Usage> {
         let minutes = self.limits.minutes.map(|limit| {
-            let used = cached(&self.minutes, AGE_TTL, || oldest_age(node).as_secs() / 60);
+            let used = self.minutes.load(Ordering::Relaxed);
             Usage { name: "minutes of the oldest session", used, limit: limit.get().into() }
         });
         let files = self.files.usage().map(|(used, limit)| Usage { name: "files in a session", used, limit });
@@ -154,7 +189,7 @@ impl Capacity {
             Some(Usage { name: "MiB of memory", used, limit: limit.get() })
         });
         let disk = disk_mib.map(|limit| {
-            let used = cached(&self.disk, DISK_TTL, || bytes_below(&self.data)) / MIB;
+            let used = self.disk_bytes.load(Ordering::Relaxed) / MIB;
             Usage { name: "MiB on the disk", used, limit: limit.get() }
         });
         sessions.into_iter().chain(memory).chain(disk).collect()
@@ -180,36 +215,38 @@ fn cached(cache: &Mutex<Option<(Instant, u64)>>, ttl: Duration, measure: impl Fn
     }
 }
 
-/// Counts the sessions that have not ended, up to `limit`: those with pending steps, and those that have not begun.
-/// This node has a replica of every shard.
+/// Counts the sessions that have not ended, up to `limit`. This node has a replica of every shard.
 fn count_sessions(node: &Node, limit: u64) -> u64 {
-    let pending = |id| Key::Pending(id, StepId::default());
-    let after_pending = Key::Listener(SessionId::default(), String::new(), StepId::default());
-    let after_queued = Key::Lock(String::new(), String::new());
-    let mut count = 0;
-    for group in node.groups().values() {
-        let view = group.view();
-        count += count_rows(&view, pending, &after_pending, limit.saturating_sub(count));
-        count += count_rows(&view, Key::Queued, &after_queued, limit.saturating_sub(count));
-    }
-    count.min(limit)
+    let add =
+        |count: u64, group: &Group| count + count_in_shard(&group.latest(), limit.saturating_sub(count));
+    node.groups().values().fold(0, add).min(limit)
 }
 
-/// For how long the oldest session with pending steps has run. Ids begin with the time, unless clients choose them, so
-/// the first page of each shard is enough.
-fn oldest_age(node: &Node) -> Duration {
+/// Adds up the tallies of the tenants. Until these are complete, it counts up to about `limit` of the sessions that
+/// have not begun and of those with pending steps.
+fn count_in_shard(view: &impl Read, limit: u64) -> u64 {
+    if tally_cursor(view) == Some(TallyCursor::End) {
+        let tallies = view.scan(&Key::Tally(String::new()), &Key::TallyCursor, usize::MAX);
+        let sessions = |(_, row): (Key, Row)| if let Row::Tally(tally) = row { tally.sessions } else { 0 };
+        return tallies.into_iter().map(sessions).sum();
+    }
+    let pending = |id| Key::Pending(id, StepId::default());
+    let after_pending = Key::Listener(SessionId::default(), String::new(), StepId::default());
+    // In this order, a session that begins meanwhile counts twice instead of not at all.
+    let queued = count_rows(view, Key::Queued, &Key::Lock(String::new(), String::new()), limit);
+    queued + count_rows(view, pending, &after_pending, limit.saturating_sub(queued))
+}
+
+/// When the oldest session with pending steps began. Ids begin with the time, unless clients choose them, so the first
+/// page is enough.
+fn first_began_at(view: &impl Read) -> Option<Timestamp> {
     let first = Key::Pending(SessionId::default(), StepId::default());
     let end = Key::Listener(SessionId::default(), String::new(), StepId::default());
-    let now = node.clock().wall();
-    let mut began_at = now;
-    for group in node.groups().values() {
-        let view = group.view();
-        for (key, _) in view.scan(&first, &end, PAGE) {
-            let Key::Pending(session, _) = key else { continue };
-            began_at = view.session(session).map_or(began_at, |row| row.began_at().min(began_at));
-        }
-    }
-    now.since(began_at)
+    let began_at = |(key, _): (Key, Row)| {
+        let Key::Pending(session, _) = key else { return None };
+        Some(view.session(session)?.began_at())
+    };
+    view.scan(&first, &end, PAGE).into_iter().filter_map(began_at).min()
 }
 
 /// Counts the sessions that have rows in a table, up to about `limit`.
@@ -249,7 +286,41 @@ fn bytes_below(directory: &Path) -> u64 {
 mod tests {
     #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
+    use machine::Command;
+
     use super::*;
+    use crate::counting::Counting;
+
+    #[test]
+    fn complete_tallies_give_the_same_count_from_a_row_for_each_tenant() {
+        let mut tables = Counting::new();
+        tables.start("a", 0..500);
+        tables.start("b", 500..700);
+        tables.end(0..100);
+        let count = |tables: &Counting| (count_in_shard(&tables, u64::MAX), tables.take_reads());
+        while tally_cursor(&&tables) != Some(TallyCursor::End) {
+            assert_eq!(count(&tables).0, 600);
+            tables.apply(Command::Tally);
+        }
+        tables.take_reads();
+        assert_eq!(count(&tables), (600, 3));
+        tables.end(100..150);
+        assert_eq!(count(&tables), (550, 3));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_disk_is_measured_without_a_request() {
+        let temp = tempfile::tempdir().unwrap();
+        std::fs::write(temp.path().join("a"), [0; 1_000]).unwrap();
+        let limits = Options { disk_mib: NonZeroU64::new(1), ..Options::default() };
+        let capacity = Arc::new(Capacity::new(&limits, Arc::default(), temp.path()));
+        assert_eq!(capacity.disk_bytes.load(Ordering::Relaxed), 1_000);
+        std::fs::write(temp.path().join("b"), [0; 500]).unwrap();
+        let measuring = Arc::clone(&capacity).keep_measuring(Vec::new(), Arc::new(consensus::SystemClock));
+        // The paused clock does not advance while a measurement runs.
+        assert!(tokio::time::timeout(2 * MEASURE_INTERVAL, measuring).await.is_err());
+        assert_eq!(capacity.disk_bytes.load(Ordering::Relaxed), 1_500);
+    }
 
     #[test]
     fn capacity_limits_the_duration_of_sessions() {

@@ -16,6 +16,7 @@ use evaluator::Evaluator;
 use ids::{SessionId, ShardId};
 use proto::peer::{answer, question};
 use providers::{ProviderStatus, Router};
+use tokio_util::task::AbortOnDropHandle;
 use workers::Workers;
 
 use crate::{
@@ -30,6 +31,7 @@ const DRAIN_POLL: Duration = Duration::from_millis(20);
 pub struct Cluster {
     /// The first field, so that the engines stop before the node is released for its last flush.
     engines: BTreeMap<ShardId, Engine>,
+    _measuring: AbortOnDropHandle<()>,
     shards: Shards,
     workers: Arc<Workers>,
     router: Arc<Router>,
@@ -47,8 +49,11 @@ impl Cluster {
         capacity: Arc<Capacity>,
         backups: Arc<Backups>,
     ) -> Self {
+        let groups = shards.node().groups().values().cloned().collect();
+        let measuring = Arc::clone(&capacity).keep_measuring(groups, shards.node().clock());
         Self {
             engines,
+            _measuring: AbortOnDropHandle::new(tokio::spawn(measuring)),
             shards,
             workers: Arc::clone(&services.workers),
             router: Arc::clone(&services.router),

@@ -49,6 +49,8 @@ pub struct Quotas {
     defaults: QuotaLimits,
     /// Whether any tenant has had a row since the node started. Until then, requests need not look for theirs.
     has_rows: AtomicBool,
+    /// Whether the shards keep tallies even without a quota.
+    tallies_wanted: AtomicBool,
     accounts: Mutex<HashMap<String, Arc<Account>>>,
 }
 
@@ -62,6 +64,7 @@ impl Quotas {
             workers,
             defaults,
             has_rows: AtomicBool::new(false),
+            tallies_wanted: AtomicBool::new(false),
             accounts: Mutex::default(),
         };
         quotas.look_for_rows();
@@ -77,11 +80,17 @@ impl Quotas {
         }
     }
 
+    /// Has the shards keep tallies as soon as their feature level allows it.
+    pub(crate) fn want_tallies(&self) {
+        self.tallies_wanted.store(true, Ordering::Relaxed);
+    }
+
     async fn keep_tallies(&self) {
         let mut has_warned = false;
         loop {
             let mut pause = POLL;
-            let is_needed = self.look_for_rows() || needs_tallies(&self.defaults);
+            let has_quotas = self.look_for_rows() || needs_tallies(&self.defaults);
+            let is_needed = has_quotas || self.tallies_wanted.load(Ordering::Relaxed);
             for group in self.shards.node().groups().values() {
                 if !is_needed || !group.is_leader() {
                     continue;
@@ -92,7 +101,7 @@ impl Quotas {
                     if self.advance_tallies(group).await == Ok(true) {
                         pause = TALLY_PAUSE;
                     }
-                } else if !std::mem::replace(&mut has_warned, true) {
+                } else if has_quotas && !std::mem::replace(&mut has_warned, true) {
                     tracing::warn!("only the quota of workers applies until `orchestra cluster finalize`");
                 }
             }

@@ -116,6 +116,9 @@ impl Sessions {
         options: Options,
     ) -> Self {
         let Options { has_geo, wait_limit, stopping, started, quotas } = options;
+        if capacity.counts_sessions() {
+            quotas.want_tallies();
+        }
         let gate = tree::Gate {
             shards: shards.clone(),
             capacity: Arc::clone(&capacity),
