@@ -7,7 +7,10 @@ use ids::{Digest, ScopeId, Seq, SessionId, StepId};
 use machine::{EventData, Key, NodeKind, OutputRef, Read, Row, StepDetail};
 use offload::offload;
 use providers::{ToolResult, Turn};
-use quick_cache::{Weighter, sync::Cache};
+use quick_cache::{
+    DefaultHashBuilder, OptionsBuilder, Weighter,
+    sync::{Cache, DefaultLifecycle},
+};
 use serde_json::Value;
 
 use super::{CONVERSATION_BYTES_MAX, Error, JsonWriter, Values};
@@ -22,13 +25,29 @@ const RESULT_JSON_BYTES_MAX: usize = 6 * RESULT_BYTES_MAX + 4 * ESCAPED_BYTES_MA
 const CACHE_BYTES: u64 = 128 << 20;
 /// So few that the cache does not divide its memory into parts, of which none would have room for a long one.
 const CONVERSATIONS_EXPECTED: usize = 32;
+/// The part of the cache that keeps entries until others are used repeatedly. Ours are used once, so it fills up with
+/// agents that have ended, and running ones have only the rest. It must have room for the longest conversation.
+const CACHE_HOT_SHARE: f64 = 0.52;
 /// Number of turns from which a conversation is cached. Most agents end before.
 const CACHED_TURNS_MIN: usize = 8;
 
 /// The turns before a turn, by the hash of that turn's event. It covers all earlier events, so no entry is ever out of
 /// date. With these, a turn reads only its own rows and those of the turn before it.
-static CONVERSATIONS: LazyLock<Cache<(SessionId, Digest), Conversation, Size>> =
-    LazyLock::new(|| Cache::with_weighter(CONVERSATIONS_EXPECTED, CACHE_BYTES, Size));
+static CONVERSATIONS: LazyLock<Conversations> = LazyLock::new(conversations);
+
+type Conversations = Cache<(SessionId, Digest), Conversation, Size>;
+
+fn conversations() -> Conversations {
+    let mut options = OptionsBuilder::new();
+    options.estimated_items_capacity(CONVERSATIONS_EXPECTED).weight_capacity(CACHE_BYTES);
+    match options.hot_allocation(CACHE_HOT_SHARE).build() {
+        Ok(options) => {
+            Cache::with_options(options, Size, DefaultHashBuilder::default(), DefaultLifecycle::default())
+        }
+        // Building fails only if a size is not set.
+        Err(_) => Cache::with_weighter(CONVERSATIONS_EXPECTED, CACHE_BYTES, Size),
+    }
+}
 
 #[derive(Clone)]
 struct Size;
@@ -356,6 +375,19 @@ mod tests {
             assert!([0, number / 2, number].iter().all(|turn| turns[*turn].results[0].text == result(*turn)));
             assert!(view.1.get() < 100, "turn {number} reads {} rows", view.1.get());
         }
+    }
+
+    #[test]
+    fn agents_that_have_ended_leave_room_in_the_cache_for_running_ones() {
+        let cache = conversations();
+        let key = |number| (SessionId::new(RegionId(0), ShardId(0), number), Digest::default());
+        for number in 0..5_000 {
+            cache.insert(key(number), Conversation { turns: Vec::new(), bytes: 100_000 });
+        }
+        assert!((4_500..5_000).all(|number| cache.get(&key(number)).is_some()));
+        let longest = CONVERSATION_BYTES_MAX + usize::from(machine::limits::TURNS_MAX) * 1_024;
+        cache.insert(key(5_000), Conversation { turns: Vec::new(), bytes: longest });
+        assert!(cache.get(&key(5_000)).is_some());
     }
 
     #[test]
