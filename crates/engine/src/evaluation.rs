@@ -10,7 +10,10 @@ use machine::{Failure, FailureClass};
 use serde_json::Value;
 use workflow::{evaluate, plain};
 
-use crate::guard::{Guard, Inherited};
+use crate::{
+    guard::{Guard, Inherited},
+    plain_schema,
+};
 
 /// Maximum size of variables, in bytes, for evaluation in this process. Parsed JSON takes much more memory.
 const PLAIN_BYTES_MAX: usize = 512 * 1024;
@@ -83,6 +86,9 @@ impl Evaluation<'_> {
     /// Validates a model's answer against its schema. A mismatch is a transient failure, so the call is
     /// retried.
     pub(crate) async fn schema(&self, schema: &Value, value: &Value) -> Result<(), Failure> {
+        if plain_schema::accepts(schema, value) {
+            return Ok(());
+        }
         let request = EvalRequest::Schema(schema.clone());
         match self.evaluate(&request, value.to_string().as_bytes()).await {
             Ok(_) => Ok(()),

@@ -20,6 +20,7 @@ mod fixture;
 mod guard;
 mod migration;
 mod permits;
+mod plain_schema;
 mod reservations;
 pub mod scripted;
 mod spend;
