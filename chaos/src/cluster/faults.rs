@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// Shards of the clusters under test.
-const SHARDS: u16 = 4;
+pub(super) const SHARDS: u16 = 4;
 
 /// Timeout for a node to be refused by its peers.
 const REFUSED_TIMEOUT: Duration = Duration::from_secs(30);

@@ -91,7 +91,7 @@ pub(super) struct Load {
 }
 
 /// The wall clock of this machine, the reference for the nodes' clocks.
-fn wall() -> Timestamp {
+pub(super) fn wall() -> Timestamp {
     let now = rustix::time::clock_gettime(rustix::time::ClockId::Realtime);
     Timestamp(u64::try_from(now.tv_sec).unwrap_or_default() * 1_000_000 + now.tv_nsec.unsigned_abs() / 1_000)
 }

@@ -16,6 +16,7 @@ mod redis;
 mod regions;
 mod registers;
 mod releases;
+mod retention;
 mod starts;
 mod watch;
 mod workers;
@@ -30,6 +31,8 @@ use std::{
 };
 
 use clap::ValueEnum as _;
+use ids::{RegionId, ShardId};
+use machine::Durability;
 use providers::simulated;
 use sha2::Digest as _;
 use testkit::{Cluster, WithLogs as _, free_address};
@@ -49,12 +52,15 @@ use crate::{
 };
 use agents::{Agents, chunks, teller};
 use load::{Load, Target};
+use retention::Retention;
 use watch::PollCounters;
 
 /// Allowed cluster sizes.
 pub const NODES: std::ops::RangeInclusive<usize> = 3..=9;
 /// Pause between two sessions with a large value.
 const AGENTS_PACE: Duration = Duration::from_secs(1);
+/// Number of clients of each shard whose sessions have a short retention.
+const RETENTION_LANES: usize = 2;
 
 /// Options of a run.
 #[derive(Debug, Clone)]
@@ -182,6 +188,7 @@ async fn run_in_one(options: &Options) -> anyhow::Result<Run> {
     let _workers = Arc::clone(&load).start_workers(&options.scenario);
     // The previous release keeps the cluster below feature level 4.
     let agents = if needs.releases { None } else { Some(start_agents(&load).await?) };
+    let retention = Box::pin(start_retention(&load)).await?;
     let clients = Arc::clone(&load).run(&options.scenario);
     let poll_counters = Arc::new(PollCounters::default());
     let (polled, counters) = (Arc::clone(&load), Arc::clone(&poll_counters));
@@ -194,7 +201,11 @@ async fn run_in_one(options: &Options) -> anyhow::Result<Run> {
     }
     polling.await?;
     load.history.write(&temp.path().join("history.jsonl"))?;
+    // Before the replicas are compared, so that the comparison covers every removal.
+    let removed = Box::pin(judge_retention(retention, &cluster, injected.is_ok())).await;
     let mut verdict = judge::judge(&cluster, &load, &vendor, options, injected).await;
+    let removed = removed.map(|line| verdict.lines.extend(line));
+    verdict.record_error(removed.with_logs(|| cluster.log_tails()));
     if let Some(agents) = agents.filter(|_| verdict.passed()) {
         let judged = Box::pin(judge_agents(agents, &mut cluster, &mut verdict.lines)).await;
         verdict.record_error(judged.with_logs(|| cluster.log_tails()));
@@ -215,10 +226,36 @@ async fn run_in_one(options: &Options) -> anyhow::Result<Run> {
     Ok(Run { verdict, report })
 }
 
-async fn start_agents(load: &Arc<Load>) -> anyhow::Result<Agents> {
+/// A client of the nodes that are in rotation.
+fn retrying_client(load: &Arc<Load>) -> anyhow::Result<agents::Client> {
     let rotation = Arc::clone(load);
-    let client = agents::Client::new(move || rotation.urls(), load.token.as_deref(), load.ca.as_deref())?;
-    Box::pin(Agents::start(client, load.seed, AGENTS_PACE, "local")).await
+    agents::Client::new(move || rotation.urls(), load.token.as_deref(), load.ca.as_deref())
+}
+
+async fn start_agents(load: &Arc<Load>) -> anyhow::Result<Agents> {
+    Box::pin(Agents::start(retrying_client(load)?, load.seed, AGENTS_PACE, "local")).await
+}
+
+async fn start_retention(load: &Arc<Load>) -> anyhow::Result<Retention> {
+    let shards = (0..faults::SHARDS).flat_map(|shard| [(RegionId(0), ShardId(shard)); RETENTION_LANES]);
+    Retention::start(retrying_client(load)?, load.seed, Durability::Local, shards.collect()).await
+}
+
+/// Checks the sessions with a short retention, and returns a line for the verdict. In a cluster that has not recovered
+/// from its faults, each would wait for its timeout.
+async fn judge_retention(
+    retention: Retention,
+    cluster: &Cluster,
+    has_recovered: bool,
+) -> anyhow::Result<Option<String>> {
+    if !has_recovered {
+        return Ok(None);
+    }
+    let mut nodes = Vec::new();
+    for url in cluster.urls() {
+        nodes.push((RegionId(0), retention::node_client(url, cluster.token(), cluster.ca())?));
+    }
+    Ok(Some(retention.judge(&nodes).await?.to_string()))
 }
 
 /// Checks the sessions with large values, streams and children. Then kills the nodes, and checks their chunks.

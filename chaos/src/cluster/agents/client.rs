@@ -1,12 +1,13 @@
 //! A client that repeats each call, at one node or router after another, until it has an answer.
 
 use std::{
+    fmt,
     sync::atomic::{AtomicUsize, Ordering},
     time::Duration,
 };
 
 use anyhow::{Context as _, ensure};
-use reqwest::{Method, RequestBuilder};
+use reqwest::{Method, RequestBuilder, StatusCode};
 use serde_json::Value;
 use tokio::time::Instant;
 
@@ -16,6 +17,31 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 const DEADLINE: Duration = Duration::from_secs(120);
 /// Pause after a failed attempt.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// Nodes and routers take longer than this to give up on an attempt and send it again.
+const PROMPT: Duration = Duration::from_millis(800);
+
+/// The last response to a request.
+pub(in crate::cluster) struct Answer {
+    url: String,
+    pub(in crate::cluster) status: StatusCode,
+    text: String,
+    /// Whether the first attempt got it without delay, so that no copy of the request can still be under way.
+    pub(in crate::cluster) is_prompt: bool,
+}
+
+impl Answer {
+    /// The body of a success.
+    pub(in crate::cluster) fn json(&self) -> anyhow::Result<Value> {
+        ensure!(self.status.is_success(), "{self}");
+        Ok(serde_json::from_str(&self.text)?)
+    }
+}
+
+impl fmt::Display for Answer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {} {:.500}", self.url, self.status, self.text)
+    }
+}
 
 pub(in crate::cluster) struct Client {
     http: reqwest::Client,
@@ -41,37 +67,48 @@ impl Client {
         Ok(self.http.request(method, format!("{url}{path}")))
     }
 
+    /// Repeats a request while its status says that the service is unavailable, or is one of `temporary`.
+    pub(in crate::cluster) async fn send(
+        &self,
+        method: Method,
+        path: &str,
+        temporary: &[u16],
+        complete: impl Fn(RequestBuilder) -> RequestBuilder + Send + Sync,
+    ) -> anyhow::Result<Answer> {
+        let (began, mut is_first) = (Instant::now(), true);
+        loop {
+            let attempt = async {
+                let request = complete(self.request(method.clone(), path)?);
+                let response = request.send().await?;
+                let (url, status) = (response.url().to_string(), response.status());
+                let (code, text) = (status.as_u16(), response.text().await?);
+                let is_temporary = matches!(code, 408 | 421 | 429 | 501..) || temporary.contains(&code);
+                ensure!(!is_temporary, "{status} {text}");
+                anyhow::Ok((url, status, text))
+            };
+            match attempt.await {
+                Ok((url, status, text)) => {
+                    return Ok(Answer { url, status, text, is_prompt: is_first && began.elapsed() < PROMPT });
+                }
+                Err(error) => ensure!(began.elapsed() < DEADLINE, "{method} {path}: {error:#}"),
+            }
+            is_first = false;
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+    }
+
     async fn call(
         &self,
         method: Method,
         path: &str,
         complete: impl Fn(RequestBuilder) -> RequestBuilder + Send + Sync,
     ) -> anyhow::Result<Value> {
-        let until = Instant::now() + DEADLINE;
-        loop {
-            let attempt = async {
-                let request = complete(self.request(method.clone(), path)?);
-                let response = request.send().await?;
-                let (status, text) = (response.status(), response.text().await?);
-                // A region that has taken over may have yet to get the workflow.
-                let is_temporary = status.is_server_error()
-                    || [408, 421, 429].contains(&status.as_u16())
-                    || (status.as_u16() == 404 && method == Method::POST);
-                ensure!(!is_temporary, "{status} {text}");
-                anyhow::Ok((status, text))
-            };
-            match attempt.await {
-                Ok((status, text)) => {
-                    ensure!(status.is_success(), "{method} {path}: {status} {text}");
-                    return Ok(serde_json::from_str(&text)?);
-                }
-                Err(error) => ensure!(Instant::now() < until, "{method} {path}: {error:#}"),
-            }
-            tokio::time::sleep(RETRY_PAUSE).await;
-        }
+        // A region that has taken over may have yet to get the workflow.
+        let temporary: &[u16] = if method == Method::POST { &[404, 500] } else { &[500] };
+        self.send(method, path, temporary, complete).await?.json()
     }
 
-    pub(super) async fn apply(&self, source: String) -> anyhow::Result<()> {
+    pub(in crate::cluster) async fn apply(&self, source: String) -> anyhow::Result<()> {
         self.call(Method::POST, "/v1/workflows", |request| request.body(source.clone())).await.map(drop)
     }
 

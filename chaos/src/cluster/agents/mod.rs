@@ -21,7 +21,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use serde_json::json;
 use tokio::{sync::Notify, task::JoinSet, time::timeout};
 
-pub(super) use self::client::Client;
+pub(super) use self::client::{Answer, Client};
 use self::streams::Transcript;
 use crate::noise;
 

@@ -11,6 +11,7 @@
 //! | all copies, rebuilt ones too, continue one hash chain and end with the same rows | `recovery.rs` |
 //! | standbys add no entry of their own: all copies end at the same position | `recovery.rs` |
 //! | large values, streams and children; the chunks of every node | `../agents/` |
+//! | sessions with a short retention last until it ends, and then leave all copies | `../retention/` |
 //! | three regions: what was acknowledged or read is there, in that order; a step has one outcome | `../judge.rs` |
 //! | three regions: a key has one session at all routers; workers get nothing twice, or that is lost | `outside.rs` |
 //! | three regions: event streams show only what lasts, once and in order | `streams.rs` |
@@ -20,6 +21,7 @@ mod outside;
 mod owners;
 mod plan;
 mod recovery;
+mod retention_load;
 mod stall;
 mod streams;
 pub mod takeover;
@@ -44,6 +46,7 @@ use super::{
     judge,
     load::{Load, Target},
     program_digest,
+    retention::Retention,
 };
 use crate::{
     Verdict,
@@ -168,20 +171,23 @@ async fn with_registers(
     let mut outside = Outside::start(world, &load)?;
     let streams = Streams::start(world, &load);
     let agents = agent_load::start(world, &options.scenario, options.seed).await?;
+    let retention = retention_load::start(world, options.seed).await?;
     let clients = Arc::clone(&load).run(&options.scenario);
-    let survived = inject(world, options, &load.history, injected).await;
+    let survived = inject(world, options, (&load.history, &retention), injected).await;
     load.stop();
     agents.iter().for_each(Agents::stop);
     for client in clients {
         client.await?;
     }
+    let mut verdict = Verdict::default();
     let settled = async {
         survived?;
+        retention_load::judge(world, retention, &mut verdict).await?;
         world.until_equal().await
-    };
-    let mut verdict = Verdict::default();
+    }
+    .await;
     let judged = async {
-        judge::judge_clients(&world.urls(), &load, settled.await, &mut verdict).await?;
+        judge::judge_clients(&world.urls(), &load, settled, &mut verdict).await?;
         outside.judge(world, &load, &mut verdict).await?;
         streams.judge(world, &mut verdict).await?;
         agent_load::judge(world, agents, &mut verdict).await?;
@@ -200,14 +206,16 @@ async fn with_orphans(
     let apis = world.apis()?;
     let clients = Clients::start(&apis, CLIENTS, PACE).await?;
     let agents = agent_load::start(world, &options.scenario, options.seed).await?;
+    let retention = retention_load::start(world, options.seed).await?;
     clients.wait_for(SESSIONS_MIN).await?;
     let history = clients.history();
-    let survived = inject(world, options, &history, injected).await;
+    let survived = inject(world, options, (&history, &retention), injected).await;
     agents.iter().for_each(Agents::stop);
     let sessions = clients.stop().await?;
     let mut verdict = Verdict::default();
     let judged = async {
         survived?;
+        retention_load::judge(world, retention, &mut verdict).await?;
         world.until_equal().await?;
         check_sessions(world, &apis, &sessions, options.seed, &mut verdict).await?;
         agent_load::judge(world, agents, &mut verdict).await?;
@@ -257,7 +265,7 @@ async fn check_sessions(
 async fn inject(
     world: &mut World,
     options: &Options,
-    history: &History,
+    (history, retention): (&History, &Retention),
     injected: &mut Vec<Injected>,
 ) -> anyhow::Result<()> {
     let mut random = StdRng::seed_from_u64(options.seed);
@@ -273,6 +281,7 @@ async fn inject(
         pause(&mut random, least..most).await;
         let from = history.now();
         owners.suspend(fault == Fault::FreezeRegion);
+        let _takeover = may_lose(fault).then(|| retention.expect_takeover());
         let survived = match inject_one(world, fault, &mut random, &options.scenario).await {
             Ok(()) => world.until_whole(may_lose(fault)).await,
             Err(error) => Err(error),
