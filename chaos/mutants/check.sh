@@ -1,19 +1,63 @@
 #!/usr/bin/env bash
-# Checks that the tests catch deliberate bugs: check.sh [PART-OF-A-NAME]
+# Checks that the tests catch deliberate bugs: check.sh [--resume] [--dry-run] [PART-OF-A-NAME...]
 #
 # Each patch in this directory is one bug, and names the test that has to fail with it. `MUTANT` in a patch stands for
 # "this bug is switched on", so that one build of a copy of the source contains them all.
+#
+# --resume skips the patches that were caught with the same source. --dry-run only checks that the patches apply, and
+# lists those that would run.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
-patches=("$PWD"/chaos/mutants/*"${1:-}"*.patch)
-[ -f "${patches[0]}" ] || { echo "error: no patch is named like $1" >&2; exit 1; }
+resume=false dry_run=false parts=()
+for argument in "$@"; do
+  case $argument in
+    --resume) resume=true ;;
+    --dry-run) dry_run=true ;;
+    -*) echo "error: unknown option $argument; expected --resume or --dry-run" >&2; exit 2 ;;
+    *) parts+=("$argument") ;;
+  esac
+done
+[ ${#parts[@]} -gt 0 ] || parts=("")
+chosen=()
+for part in "${parts[@]}"; do
+  found=("$PWD"/chaos/mutants/*"$part"*.patch)
+  [ -f "${found[0]}" ] || { echo "error: no patch is named like $part" >&2; exit 1; }
+  chosen+=("${found[@]}")
+done
+mapfile -t chosen < <(printf '%s\n' "${chosen[@]}" | sort -u)
+
+target=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}")
+results=$target/mutant-results
+# Documents are left out, so that writing down a result does not invalidate it.
+source=$(git ls-files -z -- ':!docs' ':!README.md' ':!chaos/mutants/*.patch' | xargs -0 sha256sum | sha256sum)
+# What a result is valid for.
+stamp() { { echo "$source"; cat "$1"; } | sha256sum; }
+
+patches=() outdated=0
+for patch in "${chosen[@]}"; do
+  name=$(basename "$patch" .patch)
+  if $resume && [ -f "$results/$name.caught" ] && [ "$(cat "$results/$name.caught")" = "$(stamp "$patch")" ]; then
+    echo "$name: caught before"
+  elif patch --quiet --strip=1 --force --dry-run <"$patch" >/dev/null; then
+    patches+=("$patch")
+  else
+    echo "error: $name no longer applies to the source" >&2
+    outdated=1
+  fi
+done
+[ "$outdated" = 0 ] || exit 1
+[ ${#patches[@]} -gt 0 ] || exit 0
+if $dry_run; then
+  basename --multiple --suffix=.patch "${patches[@]}"
+  exit 0
+fi
+
 # With the integration tests, Cargo builds the programs too.
 compile() { cargo test --quiet --locked --workspace --lib --test it --no-run; }
 
 deploy/dev/setup.sh testing
 deploy/dev/redis.sh
 compile
-target=$(realpath "${CARGO_TARGET_DIR:-target}")
 copy=$(mktemp -d "$target/mutants.XXXX")
 trap 'rm -rf "$copy"' EXIT
 # The real build must stay as it is. Starting from a copy of it, only the patched crates and their users are compiled.
@@ -41,20 +85,27 @@ ends() {
   MUTANT=$mutant cargo test --locked --workspace $test >test.log 2>&1 </dev/null || true
   grep -q "^test result: $expected" test.log
 }
-sed -n 's/^Test: //p' "${patches[@]}" | sort -u | while read -r test; do
-  ends "$test" none 'ok. [1-9]' && continue
-  cat test.log
-  echo "error: \`$test\` does not exist, or fails without a bug" >&2
-  exit 1
-done
-missed=0
+mkdir -p "$results"
+declare -A passes
+failed=0
 for patch in "${patches[@]}"; do
   name=$(basename "$patch" .patch)
-  if ends "$(sed -n 's/^Test: //p' "$patch")" "$name" FAILED; then
-    echo "$name: caught $(grep -m1 -o 'at [a-z/_-]*\.rs:[0-9]*' test.log)"
+  test=$(sed -n 's/^Test: //p' "$patch")
+  began=$SECONDS
+  rm -f "$results/$name.caught" "$results/$name.log"
+  if [ -z "${passes[$test]:-}" ] && ! ends "$test" none 'ok. [1-9]'; then
+    problem="NOT CHECKED: \`$test\` does not exist, or fails without a bug"
   else
-    echo "$name: MISSED"
-    missed=1
+    passes[$test]=yes
+    if ends "$test" "$name" FAILED; then
+      echo "$name: caught $(grep -m1 -o 'at [a-z/_-]*\.rs:[0-9]*' test.log) ($((SECONDS - began)) s)"
+      stamp "$patch" >"$results/$name.caught"
+      continue
+    fi
+    problem=MISSED
   fi
+  cp test.log "$results/$name.log"
+  echo "$name: $problem; see $results/$name.log"
+  failed=1
 done
-exit "$missed"
+exit "$failed"
