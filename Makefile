@@ -259,9 +259,10 @@ load: setup ## Runs a load test on a new cluster of three nodes, with a verdict:
 	$(RELEASE)
 	$(TARGET)/release/loadtest run $(SCENARIO) --nodes 3 --directory $(TARGET) --out $(TARGET)/load
 
-bench-peers: release ## Benchmarks the same work on Orchestra, Restate and etcd, and updates the comparison in docs/benchmarks.md.
-	$(OPTIMIZED) --bin loadtest
-	server=$$(deploy/dev/peers.sh "$(abspath $(TARGET))") && BINARY_UNDER_TEST=$(abspath $(TARGET))/dist/orchestra $(TARGET)/release/loadtest peers --restate "$$server" --directory $(TARGET) --write docs/benchmarks.md
+bench-peers: setup ## Benchmarks the same agent on Orchestra and Restate, and updates the comparison in docs/benchmarks.md.
+	$(RELEASE)
+	server=$$(deploy/dev/peers.sh "$(abspath $(TARGET))") && \
+	  loadtest/isolated.sh $(TARGET)/release/loadtest peers --restate "$$server" --directory $(TARGET) --write docs/benchmarks.md
 
 bench-sdks: $(if $(BINARY_UNDER_TEST),,release) ## Compares the Python and TypeScript SDKs with Restate's: BINARY_UNDER_TEST=a finished program, QUICK=1.
 	loadtest/sdks/run.sh "$(or $(BINARY_UNDER_TEST),$(TARGET)/dist/orchestra)" $(if $(QUICK),--quick)

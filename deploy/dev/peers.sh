@@ -1,8 +1,7 @@
 #!/usr/bin/env bash
-# Installs the systems that `make bench-peers` compares with: etcd from Debian, and Restate's server from npm, below the
-# given directory. Prints the path of Restate's server.
+# Installs Restate's server from npm below the given directory, for `make bench-peers`, and prints its path.
 set -euo pipefail
-version=1.7.12
+version=1.8.1
 into="$1/peers/restate-$version"
 "$(dirname "$0")/setup.sh" peers >&2
 server() { find "$into" -type f -path '*/bin/restate-server' -size +1M 2>/dev/null | head -n 1; }

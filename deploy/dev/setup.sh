@@ -55,7 +55,7 @@ if [ "${1:-}" = bench ]; then
   command -v valgrind >/dev/null || missing+=(valgrind)
 fi
 if [ "${1:-}" = peers ]; then
-  command -v etcd >/dev/null || missing+=(etcd-server)
+  command -v ip >/dev/null || missing+=(iproute2)
   command -v npm >/dev/null || missing+=(nodejs npm)
 fi
 if [ "${1:-}" = release ] && [ -z "${LLVM_BOLT:-}" ]; then

@@ -8,7 +8,7 @@ target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 command -v npm >/dev/null || deploy/dev/setup.sh lint
 python=$(deploy/dev/python.sh bench-sdks grpcio==1.86.1 protobuf==7.37.1 \
   restate-sdk==1.5.5 uvicorn==0.59.0 zttp==0.0.35 aiohttp==3.14.5)
-modules=$(dirname "$(deploy/dev/npm.sh restate @restatedev/restate-server@1.7.12 @restatedev/restate-sdk@1.17.2)")
+modules=$(dirname "$(deploy/dev/npm.sh restate @restatedev/restate-server@1.8.1 @restatedev/restate-sdk@1.17.2)")
 restate=$(find "$modules" -type f -path '*/bin/restate-server' -size +1M)
 (cd crates/sdk/typescript && npm ci --silent)
 ln -sfn "$PWD/crates/sdk/typescript" "$modules/orchestra-sdk"
@@ -16,12 +16,5 @@ ln -sfn "$PWD/crates/sdk/typescript" "$modules/orchestra-sdk"
 cp loadtest/sdks/roles.mjs "$modules/.."
 
 export PYTHONPATH=$PWD/crates/sdk/python/src:$PWD/crates/testkit/python
-bench=("$python/python" -B loadtest/sdks/bench.py --orchestra "$program" --restate "$restate"
-  --roles "$modules/../roles.mjs" --directory "$target" "$@")
-# Restate looks for updates. With only loopback, it finds nobody to ask.
-isolated=(unshare --map-root-user --net sh -c 'ip link set lo up && exec "$@"' -)
-if "${isolated[@]}" true 2>/dev/null; then
-  exec "${isolated[@]}" "${bench[@]}"
-fi
-echo "warning: cannot make a network namespace with unshare and ip, so Restate can reach the network" >&2
-exec "${bench[@]}"
+exec loadtest/isolated.sh "$python/python" -B loadtest/sdks/bench.py --orchestra "$program" --restate "$restate" \
+  --roles "$modules/../roles.mjs" --directory "$target" "$@"

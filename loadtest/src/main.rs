@@ -23,7 +23,6 @@ mod queues;
 mod ratio;
 mod recall;
 mod report;
-mod restate;
 mod router;
 mod slo;
 mod soak;
@@ -97,8 +96,8 @@ enum Command {
         #[arg(long, default_value = ".")]
         directory: std::path::PathBuf,
     },
-    /// Runs the same work on Orchestra with one and three nodes, on Restate and on etcd, in alternation. Takes
-    /// about 35 minutes by default. Exit code 1 if a target is missed.
+    /// Runs the sessions of an agent on Orchestra with one and three nodes, and on Restate, while each removes as many
+    /// as it takes in. Takes about 18 minutes by default. Exit code 1 if a target is missed.
     Peers(peers::PeersArgs),
     /// Compares agent memory with that of OrKa. Exit code 1 if it is not ten times as fast.
     Memory(orka::MemoryArgs),

@@ -1,0 +1,173 @@
+//! The work on Orchestra: an agent in YAML, whose tool is a task for a worker in this process.
+
+use std::{path::Path, time::Duration};
+
+use anyhow::{Context as _, ensure};
+use proto::api;
+use reqwest::StatusCode;
+use sdk::{
+    starter::Starter,
+    worker::{self, Failure, Task},
+};
+use serde_json::Value;
+use testkit::Loopback;
+use tokio::task::JoinSet;
+
+use super::{
+    load::{CLIENTS_MAX, Ended, SESSION_TIMEOUT, System},
+    usage::Server,
+    vendor::Vendor,
+    work::{self, TURNS},
+};
+use crate::cluster::BenchCluster;
+
+/// The default retention, within which no run removes anything.
+pub(crate) const WEEK: Duration = Duration::from_hours(7 * 24);
+const QUEUE: &str = "pages";
+
+/// The cluster to start.
+#[derive(Clone, Copy)]
+pub(crate) struct Setup {
+    pub(crate) nodes: usize,
+    pub(crate) shards: u16,
+    pub(crate) retention: Duration,
+}
+
+/// A running cluster, with a worker on every node. Dropping it kills it.
+pub(crate) struct Orchestra {
+    _workers: JoinSet<Result<(), worker::Error>>,
+    starters: Vec<Starter>,
+    nodes: BenchCluster,
+    http: reqwest::Client,
+}
+
+fn workflow(retention: Duration) -> String {
+    let tool = work::tool();
+    format!(
+        "\
+name: reader
+retention: {}s
+steps:
+  - id: answer
+    agent:
+      role: default
+      prompt: '{{{{ input.question }}}}'
+      turns: {TURNS}
+      tools:
+        - name: {}
+          description: {}
+          arguments: {}
+          task: {{queue: {QUEUE}}}
+",
+        retention.as_secs(),
+        tool["name"],
+        tool["description"],
+        tool["parameters"]
+    )
+}
+
+async fn read(task: Task) -> Result<Value, Failure> {
+    work::read(&task.input).map(Value::String).ok_or_else(|| Failure {
+        code: "arguments".into(),
+        message: format!("{} names no page", task.input),
+        permanent: true,
+    })
+}
+
+impl Orchestra {
+    /// Starts nodes with default settings, except that every client may have a model call in flight.
+    pub(crate) async fn start(directory: &Path, setup: Setup, vendor: &Vendor) -> anyhow::Result<Self> {
+        let config = format!(
+            "[log]\nlevel = \"warn\"\n[node]\nshards = {}\n[roles]\ndefault = [\"vendor/m\"]\n\
+             [providers.vendor]\nwire = \"openai\"\nbase_url = {:?}\nconcurrency = {CLIENTS_MAX}\n",
+            setup.shards, vendor.base_url
+        );
+        let nodes =
+            Box::pin(BenchCluster::start_with(Box::new(Loopback), directory, setup.nodes, &config)).await?;
+        nodes.apply(&workflow(setup.retention)).await?;
+        nodes.cluster.until_balanced().await?;
+        let mut workers = JoinSet::new();
+        for number in nodes.cluster.members() {
+            let options = worker::Options {
+                endpoints: vec![nodes.cluster.grpc_url(number)],
+                name: format!("reader-{number}"),
+                queues: vec![QUEUE.into()],
+                capacity: CLIENTS_MAX.into(),
+                ca: None,
+                token: None,
+            };
+            workers.spawn(worker::run(options, read, std::future::pending()));
+        }
+        let starters = nodes.channels.iter().cloned().map(Starter::new).collect();
+        let http = reqwest::Client::builder().timeout(SESSION_TIMEOUT).build()?;
+        Ok(Self { _workers: workers, starters, nodes, http })
+    }
+
+    async fn is_removed(&self, id: &str) -> anyhow::Result<bool> {
+        let response =
+            self.http.get(format!("{}/v1/sessions/{id}", self.nodes.cluster.url(0))).send().await?;
+        if response.status() == StatusCode::NOT_FOUND {
+            return Ok(true);
+        }
+        response.error_for_status()?;
+        Ok(false)
+    }
+}
+
+impl System for Orchestra {
+    async fn session(&self, client: usize, input: String) -> anyhow::Result<Ended> {
+        let request = api::StartSessionRequest {
+            workflow: "reader".into(),
+            input_json: input,
+            wait_ms: SESSION_TIMEOUT.as_millis().try_into()?,
+            ..Default::default()
+        };
+        let session = self.starters[client % self.starters.len()].start(request).await?;
+        ensure!(session.status == "completed", "{} is {}: {:?}", session.id, session.status, session.error);
+        Ok(Ended { output: serde_json::from_str(&session.output_json)?, id: session.id })
+    }
+
+    /// Sessions are removed in the order of their ends, so a few reads find the first one that is still there.
+    async fn removed(&self, ended: &[String]) -> anyhow::Result<usize> {
+        let (mut low, mut high) = (0_usize, ended.len());
+        while low < high {
+            let middle = low.midpoint(high);
+            if self.is_removed(&ended[middle]).await? {
+                low = middle + 1;
+            } else {
+                high = middle;
+            }
+        }
+        Ok(low)
+    }
+
+    fn servers(&self) -> anyhow::Result<Vec<Server>> {
+        let server = |number: usize| -> anyhow::Result<Server> {
+            let data = self.nodes.cluster.directory(number).join("data");
+            let pid = std::fs::read_to_string(data.join("pid")).context("read the node's process id")?;
+            Ok(Server { pid: pid.trim().parse()?, data })
+        };
+        self.nodes.cluster.members().into_iter().map(server).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::peers::load::Load;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn sessions_complete_with_all_their_steps_and_are_removed() {
+        let (temp, vendor) = (tempfile::tempdir().unwrap(), Vendor::start().await.unwrap());
+        let setup = Setup { nodes: 1, shards: 1, retention: Duration::from_secs(2) };
+        let node = Arc::new(Box::pin(Orchestra::start(temp.path(), setup, &vendor)).await.unwrap());
+        let mut load = Load::start(&node, 2);
+        load.until_ended(2).await.unwrap();
+        let ended = load.finish().await.unwrap();
+        assert_eq!(vendor.steps(), ended.len() * work::STEPS);
+        let all = async || (node.removed(&ended).await.unwrap() == ended.len()).then_some(());
+        testkit::wait_until("the sessions to be removed", SESSION_TIMEOUT, all).await.unwrap();
+    }
+}
