@@ -264,6 +264,10 @@ bench-peers: setup ## Benchmarks the same agent on Orchestra and Restate, and up
 	server=$$(deploy/dev/peers.sh "$(abspath $(TARGET))") && \
 	  loadtest/isolated.sh $(TARGET)/release/loadtest peers --restate "$$server" --directory $(TARGET) --write docs/benchmarks.md
 
+bench-scale: setup ## Measures what a step of that agent costs, by shards and by nodes.
+	$(RELEASE)
+	loadtest/isolated.sh $(TARGET)/release/loadtest scale --directory $(TARGET)
+
 bench-sdks: $(if $(BINARY_UNDER_TEST),,release) ## Compares the Python and TypeScript SDKs with Restate's: BINARY_UNDER_TEST=a finished program, QUICK=1.
 	loadtest/sdks/run.sh "$(or $(BINARY_UNDER_TEST),$(TARGET)/dist/orchestra)" $(if $(QUICK),--quick)
 
@@ -294,5 +298,5 @@ bench-memory: setup ## Compares agent memory with that of OrKa, which needs an e
   sdk-test deploy-test compat-test chart-test manifests kube-test model-test balancer-test s3-test sim fuzz lint fix \
   crash cluster-test soak chaos-suite redis-suite region-suite majority dr-drill sizes long-history mutants \
   secrets-test vendor-chaos bench bench-regions bench-previous load bench-peers bench-sdks bench-queues bench-memory \
-  adapter-test bench-adapters \
+  adapter-test bench-adapters bench-scale \
   key-rotation bench-encryption oidc-test jwt-bench

@@ -24,6 +24,7 @@ mod ratio;
 mod recall;
 mod report;
 mod router;
+mod scale;
 mod slo;
 mod soak;
 mod tokens;
@@ -99,6 +100,9 @@ enum Command {
     /// Runs the sessions of an agent on Orchestra with one and three nodes, and on Restate, while each removes as many
     /// as it takes in. Takes about 18 minutes by default. Exit code 1 if a target is missed.
     Peers(peers::PeersArgs),
+    /// Runs the sessions of `peers` with 1, 4 and 16 shards, and on 1, 3 and 5 nodes. Prints what a step costs in
+    /// processor time, disk and network. Takes about three minutes.
+    Scale(scale::ScaleArgs),
     /// Compares agent memory with that of OrKa. Exit code 1 if it is not ten times as fast.
     Memory(orka::MemoryArgs),
     /// Runs the load of a scenario over HTTP, on existing nodes of this machine or on a new cluster, with a
@@ -143,6 +147,7 @@ async fn run(command: Command) -> anyhow::Result<bool> {
             Ok(cost.p99_during_ms <= 2.0 * cost.p99_before_ms && cost.restore_s.max(cost.recover_s) <= 60.0)
         }
         Command::Peers(args) => peers::run(args).await,
+        Command::Scale(args) => scale::run(args).await.map(|()| true),
         Command::Memory(args) => orka::run(args).await,
         Command::Train { directory } => train::run(&directory).await.map(|()| true),
         Command::Run(args) => load::run(args).await,
