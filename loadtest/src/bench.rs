@@ -11,7 +11,7 @@ use crate::{
     answers,
     cluster::{self, BenchCluster, Call, Loss},
     edge, etcd, growth, idle, instructions, large_values, layers, line, lists, local, neighbours, queues,
-    recall,
+    reads, recall,
     report::{
         Bench, Report,
         Target::{AtLeast, AtMost, Reference},
@@ -54,6 +54,7 @@ pub(crate) async fn run(args: BenchArgs) -> anyhow::Result<bool> {
     Box::pin(suite.sizes(directory)).await?;
     Box::pin(suite.streams(directory)).await?;
     Box::pin(suite.lists(directory)).await?;
+    Box::pin(suite.reads(directory)).await?;
     suite.routers(directory).await?;
     Box::pin(suite.quotas(directory)).await?;
     suite.telemetry(directory).await?;
@@ -292,6 +293,19 @@ impl Suite {
         }
         let million = lists::Million::start(directory).await?;
         self.repeat(benches, async || million.times().await).await
+    }
+
+    /// Whether a busy node is slower to read one session.
+    async fn reads(&mut self, directory: &Path) -> anyhow::Result<()> {
+        let benches = [
+            Bench::new("reads, one of a million running sessions, p50", "ms", Reference),
+            Bench::new("reads, the same vs. one of a thousand", "ratio", AtMost(1.5)),
+        ];
+        if !self.report.selects(&benches) {
+            return Ok(());
+        }
+        let nodes = reads::Nodes::start(directory).await?;
+        self.repeat(benches, async || nodes.medians().await).await
     }
 
     /// Cost of a router.

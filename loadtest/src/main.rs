@@ -21,6 +21,7 @@ mod orka;
 mod peers;
 mod queues;
 mod ratio;
+mod reads;
 mod recall;
 mod report;
 mod router;

@@ -7,7 +7,7 @@ use std::io::Write;
 pub(crate) enum Target {
     AtLeast(f64),
     AtMost(f64),
-    /// No target: the figure of another system, for comparison.
+    /// No target: a figure that explains another one.
     Reference,
 }
 
