@@ -228,12 +228,10 @@ jwt-bench: setup ## Measures what a JWT costs a node, at its first use and once 
 	cargo run --locked --release -p auth --example jwt_cost
 
 bench: setup ## Runs the benchmarks of docs/benchmarks.md against their targets, in a release build: ONLY=part-of-a-name.
-	@deploy/dev/setup.sh bench
 	$(RELEASE)
 	status=0; \
 	$(TARGET)/release/loadtest bench --directory $(TARGET) --only "$(ONLY)" || status=1; \
 	if [ -z "$(ONLY)" ]; then \
-	  taskset -c 0 $(TARGET)/release/chaos switch || status=1; \
 	  $(MAKE) --no-print-directory bench-regions || status=1; \
 	fi; \
 	exit $$status

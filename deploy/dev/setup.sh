@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs missing build dependencies. An argument adds more: `testing` for the tests, `browser` for the dashboard
-# tests, `bench` for the benchmarks, `peers` for the comparisons, `release` for the binary to ship, `python` for
-# tools from PyPI, `lint` for shellcheck and npm. Does nothing if everything is installed.
+# tests, `peers` for the comparison with Restate, `release` for the binary to ship, `python` for tools from PyPI,
+# `lint` for shellcheck and npm. Does nothing if everything is installed.
 # `dist` and `dist-test` add what those targets need.
 set -euo pipefail
 
@@ -50,9 +50,6 @@ if [ "${1:-}" = dist-test ]; then
   command -v ip >/dev/null || missing+=(iproute2)
   command -v qemu-x86_64 >/dev/null || missing+=(qemu-user)
   command -v systemd-analyze >/dev/null || missing+=(systemd)
-fi
-if [ "${1:-}" = bench ]; then
-  command -v valgrind >/dev/null || missing+=(valgrind)
 fi
 if [ "${1:-}" = peers ]; then
   command -v ip >/dev/null || missing+=(iproute2)

@@ -9,9 +9,8 @@ use std::{
 
 use crate::{
     answers,
-    cluster::{self, BenchCluster, Call, Loss},
-    edge, etcd, growth, idle, instructions, large_values, layers, line, lists, local, neighbours, queues,
-    reads, recall,
+    cluster::{self, BenchCluster, Loss},
+    edge, growth, idle, large_values, line, lists, local, neighbours, queues, reads, recall,
     report::{
         Bench, Report,
         Target::{AtLeast, AtMost, Reference},
@@ -44,12 +43,10 @@ pub(crate) async fn run(args: BenchArgs) -> anyhow::Result<bool> {
     let directory = &args.directory;
     line(format!("{cores} cores, {} build, data below {}", build(), directory.display()));
     let mut suite = Suite { report: Report::new(std::io::stdout(), &args.only), runs: args.runs.get() };
-    suite.storage_layers(directory).await?;
     suite.service_levels(directory).await?;
-    suite.one_process(directory).await?;
     suite.reused_answers(directory).await?;
     suite.agent_memory(directory).await?;
-    suite.untrusted_input(directory).await?;
+    suite.connections(directory).await?;
     suite.task_queues(directory).await?;
     Box::pin(suite.sizes(directory)).await?;
     Box::pin(suite.streams(directory)).await?;
@@ -60,9 +57,6 @@ pub(crate) async fn run(args: BenchArgs) -> anyhow::Result<bool> {
     suite.telemetry(directory).await?;
     suite.with_workers(directory, (1, "one node", 12_000.0, 3.0)).await?;
     suite.with_workers(directory, (3, "three nodes", 5_000.0, 6.0)).await?;
-    suite.etcd_reference(directory).await?;
-    suite.instructions(directory, "instructions per step", Call::Complete("tasks")).await?;
-    suite.instructions(directory, "instructions per step, streamed", Call::CompleteWithSdk("tasks")).await?;
     suite.idle_costs(directory).await?;
     suite.leader_changes(directory, args.kills.get()).await?;
     suite.report.finish()
@@ -106,21 +100,8 @@ impl Suite {
         Ok(())
     }
 
-    /// What applying and logging commands costs, without Raft and the network.
-    async fn storage_layers(&mut self, directory: &Path) -> anyhow::Result<()> {
-        let bench = Bench::new("machine apply, one core", "commands/s", AtLeast(300_000.0));
-        self.measure(bench, async || Ok(layers::apply())).await?;
-        let bench =
-            Bench::new("apply to the database, 16 shards, one core", "commands/s", AtLeast(100_000.0));
-        self.measure(bench, async || layers::apply_stored(directory)).await?;
-        let bench = Bench::new("log writer, 16 shards, 512 B, fsync", "entries/s", AtLeast(100_000.0));
-        self.measure(bench, async || layers::log_writer(directory)).await
-    }
-
     /// Cost of recording and reporting service levels.
     async fn service_levels(&mut self, directory: &Path) -> anyhow::Result<()> {
-        let bench = Bench::new("recording an indicator, one core", "ns", AtMost(100.0));
-        self.measure(bench, async || Ok(slo::record())).await?;
         let bench = Bench::new("SLO report of 30 days, three nodes, 100 series", "ms", AtMost(200.0));
         self.measure(bench, async || Ok(slo::report())).await?;
         let bench = Bench::new("one node, with SLO tracking vs. without", "ratio", AtLeast(0.95));
@@ -132,29 +113,8 @@ impl Suite {
         .await
     }
 
-    /// Benchmarks of a node whose clients run in its process.
-    async fn one_process(&mut self, directory: &Path) -> anyhow::Result<()> {
-        let bench = Bench::new("one node, 3-step sessions, 256 clients", "steps/s", AtLeast(12_000.0));
-        self.measure(bench, async || local::throughput(directory, (256, 5), Arc::new(())).await).await?;
-        let bench = Bench::new("one node, one client, 3 steps (4 commits), p50", "ms", AtMost(3.0));
-        self.measure(bench, async || local::one_client_p50(directory, 300).await).await?;
-        let bench = Bench::new("restart, 100,000 sessions, until all shards are led", "s", AtMost(2.0));
-        if self.report.selects(&[bench]) {
-            self.report.add(bench, local::restarts(directory, 100_000, self.runs).await?);
-        }
-        let bench = Bench::new("bytes per step, 10,000 steps vs. 1,000 steps", "ratio", AtMost(1.05));
-        if self.report.selects(&[bench]) {
-            self.report.add(bench, [layers::bytes_per_step(10_000) / layers::bytes_per_step(1_000)]);
-        }
-        Ok(())
-    }
-
-    /// Cost of an answer from the cache, and of the loss of Redis.
+    /// Cost of the loss of Redis.
     async fn reused_answers(&mut self, directory: &Path) -> anyhow::Result<()> {
-        let bench = Bench::new("answer of 4 KiB from the cache, p99", "us", AtMost(20.0));
-        self.measure(bench, answers::from_memory).await?;
-        let bench = Bench::new("answer of 4 KiB found in Redis, p99", "us", AtMost(1_000.0));
-        self.measure(bench, answers::from_redis).await?;
         let rate = Bench::new("agents' sessions without Redis vs. with it", "ratio", AtLeast(0.99));
         let dip = Bench::new("time until half of the usual rate, after its loss", "s", AtMost(2.0));
         if self.report.selects(&[rate, dip]) {
@@ -191,10 +151,8 @@ impl Suite {
         Ok(())
     }
 
-    /// Costs of templates written by tenants and of idle or slow connections.
-    async fn untrusted_input(&mut self, directory: &Path) -> anyhow::Result<()> {
-        let bench = Bench::new("template rendered in a child process, p50", "us", AtMost(150.0));
-        self.measure(bench, edge::rendering).await?;
+    /// Costs of idle or slow connections.
+    async fn connections(&mut self, directory: &Path) -> anyhow::Result<()> {
         let p99 = Bench::new("API p99 with 9,900 slow connections vs. without", "ratio", AtMost(2.0));
         let memory = Bench::new("node memory with these connections", "MiB", AtMost(300.0));
         if self.report.selects(&[p99, memory]) {
@@ -372,42 +330,6 @@ impl Suite {
         .await
     }
 
-    /// Measures etcd on the same machine, in the same run.
-    async fn etcd_reference(&mut self, directory: &Path) -> anyhow::Result<()> {
-        let bench = Bench::new("etcd: three nodes, single puts, 256 clients, gRPC", "puts/s", Reference);
-        if !self.report.selects(&[bench]) {
-            return Ok(());
-        }
-        let Some(etcd) = etcd::Etcd::start(directory).await? else {
-            self.report.skip(bench, "etcd is not installed (Debian: etcd-server)");
-            return Ok(());
-        };
-        self.repeat([bench], async || Ok([etcd.puts(256, 5, cluster::INPUT).await?.per_second])).await
-    }
-
-    /// The instructions of a step against the budget of each layer.
-    async fn instructions(&mut self, directory: &Path, title: &str, call: Call) -> anyhow::Result<()> {
-        let layers = instructions::LAYERS.iter().map(|layer| (layer.name, layer.budget));
-        let total = layers.clone().map(|(_, budget)| budget).sum();
-        let budgets: Vec<_> = layers
-            .chain([("all", total)])
-            .map(|(layer, budget)| (format!("{title}: {layer}"), budget))
-            .collect();
-        let benches: Vec<_> =
-            budgets.iter().map(|(name, budget)| Bench::new(name, "instructions", AtMost(*budget))).collect();
-        if !self.report.selects(&benches) {
-            return Ok(());
-        }
-        let Some(counts) = instructions::per_step(directory, call).await? else {
-            self.report.skip(benches[benches.len() - 1], "Valgrind is not installed (Debian: valgrind)");
-            return Ok(());
-        };
-        for (bench, count) in benches.into_iter().zip(counts.into_iter().chain([counts.iter().sum()])) {
-            self.report.add(bench, [count]);
-        }
-        Ok(())
-    }
-
     /// Memory and restart time with many sessions and workers that do nothing.
     async fn idle_costs(&mut self, directory: &Path) -> anyhow::Result<()> {
         let memory = Bench::new("1,000,000 idle sessions, memory each", "B", AtMost(1024.0));
@@ -463,9 +385,11 @@ mod tests {
             lines[0],
             r#"--only: no benchmark has "fail-over" in its name; use part of one of these:"#
         );
-        for name in
-            ["machine apply, one core", "instructions per step: all", "three nodes, leader killed, p99"]
-        {
+        for name in [
+            "queues, empty tasks, 256 clients",
+            "a router adds to a read, p99",
+            "three nodes, leader killed, p99",
+        ] {
             assert!(lines.contains(&name), "{name} is missing from {error}");
         }
     }

@@ -1,9 +1,8 @@
-//! Benchmarks of untrusted input: evaluating templates in child processes, and idle or slow connections.
+//! Benchmarks of idle or slow connections.
 
 use std::{path::Path, time::Duration};
 
 use anyhow::Context as _;
-use evaluator::{EvalRequest, Evaluator, Limits, Options};
 use futures_util::future::join_all;
 use hdrhistogram::Histogram;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -17,26 +16,6 @@ const SLOW_SECONDS: u64 = 60;
 const LISTENERS: usize = 2_000;
 /// Connections opened at once.
 const BATCH: usize = 200;
-
-/// The median time to render a template with variables and loops, in microseconds.
-pub(crate) async fn rendering() -> anyhow::Result<f64> {
-    let evaluator = Evaluator::new(Options::of_this_program(Limits::DEFAULT));
-    let template = "Task: {{ input.task }}\n{% for file in input.files %}=== {{ file.path }}\n{{ file.content }}\n{% endfor %}";
-    let request = EvalRequest::Render(vec![template.to_owned(), String::new()]);
-    let files: Vec<_> =
-        (0..3).map(|n| json!({"path": format!("src/{n}.rs"), "content": "x".repeat(200)})).collect();
-    let variables =
-        json!({"input": {"task": "Add a health endpoint", "files": files}, "steps": {}}).to_string();
-    let mut took = Histogram::<u64>::new(3)?;
-    for round in 0..5_500 {
-        let began = Instant::now();
-        evaluator.evaluate(&request, variables.as_bytes(), || ()).await?;
-        if round >= 500 {
-            took.record(u64::try_from(began.elapsed().as_nanos())?)?;
-        }
-    }
-    Ok(micros(took.value_at_quantile(0.5)))
-}
 
 #[expect(clippy::cast_precision_loss, reason = "nanoseconds far below 2^53")]
 fn micros(nanos: u64) -> f64 {

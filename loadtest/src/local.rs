@@ -1,5 +1,5 @@
-//! Benchmarks of a whole node in this process, with real Raft, a log with fsync and a real engine. The
-//! provider responds immediately.
+//! A whole node in this process, with real Raft, a log with fsync and a real engine. Unlike the program, it can run
+//! without SLO tracking. The provider responds immediately.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -12,28 +12,25 @@ use std::{
     time::Duration,
 };
 
-use anyhow::bail;
+use anyhow::{anyhow, bail};
+use bytes::Bytes;
 use consensus::{Clock, Leadership, Node, NodeOptions, Observer, SystemClock};
 use engine::{Engine, Guard, Services};
 use evaluator::Evaluator;
 use ids::{NodeId, RegionId, SessionId, ShardId, StartNumber};
-use machine::{Command, Definition, Outcome};
+use machine::{Admission, Command, Definition, Durability, Outcome, SessionLimits, StartSession};
 use providers::{
     BreakerOptions, CacheOptions, CallFuture, Completion, Link, Prices, Provider, ProviderOptions, Redactor,
     Request, Router, RouterOptions, Usage,
 };
-use tokio::{
-    sync::{Mutex, oneshot},
-    time::Instant,
-};
+use tokio::sync::{Mutex, oneshot};
 use workers::{Timeouts, Workers};
 
-use crate::{
-    drive,
-    layers::{THREE_STEPS, definition, start_command},
-};
+use crate::{cluster::INPUT, drive};
 
 const SHARDS: u16 = 4;
+const THREE_STEPS: &str = "name: three\nsteps:\n  - {id: a, agent: {role: x, prompt: 'one'}}\n  \
+     - {id: b, agent: {role: x, prompt: 'two'}}\n  - {id: c, agent: {role: x, prompt: 'three'}}\n";
 
 /// An in-process vendor that responds immediately.
 struct ImmediateVendor;
@@ -64,6 +61,21 @@ struct Local {
     next: AtomicU64,
 }
 
+fn start_command(id: SessionId, definition: &Definition) -> Command {
+    Command::StartSession(Arc::new(StartSession {
+        session: id,
+        tenant: "bench".into(),
+        workflow: definition.name.clone(),
+        definition: definition.hash,
+        input: Bytes::from_static(INPUT.as_bytes()),
+        labels: vec![],
+        limits: SessionLimits::default(),
+        durability: Durability::Local,
+        idempotency: None,
+        admission: Admission::default(),
+    }))
+}
+
 /// Starts a node that is a cluster of its own, and waits until it leads all shards.
 pub(crate) async fn start_node(path: &Path, observer: Arc<dyn Observer>) -> anyhow::Result<Node> {
     let options = NodeOptions { observer, ..NodeOptions::standalone(path, SHARDS) };
@@ -76,7 +88,7 @@ pub(crate) async fn start_node(path: &Path, observer: Arc<dyn Observer>) -> anyh
 }
 
 impl Local {
-    async fn start(path: &Path, source: &str, observer: Arc<dyn Observer>) -> anyhow::Result<Self> {
+    async fn start(path: &Path, observer: Arc<dyn Observer>) -> anyhow::Result<Self> {
         let clock: Arc<dyn Clock> = Arc::new(SystemClock);
         let node = start_node(path, observer).await?;
         let provider = ProviderOptions {
@@ -96,7 +108,8 @@ impl Local {
                 observer: None,
             },
         )?);
-        let (definition, waiting) = (definition(source), Waiting::default());
+        let definition = workflow::compile("bench", THREE_STEPS).map_err(|error| anyhow!("{error}"))?;
+        let (definition, waiting) = (Arc::new(definition), Waiting::default());
         let mut engines = Vec::new();
         let groups = node.groups().values().cloned();
         let workers = Workers::start(node.peers(), groups, Arc::clone(&clock), Timeouts::default());
@@ -171,7 +184,7 @@ pub(crate) async fn throughput(
     observer: Arc<dyn Observer>,
 ) -> anyhow::Result<f64> {
     let temp = tempfile::tempdir_in(directory)?;
-    let local = Arc::new(Local::start(temp.path(), THREE_STEPS, observer).await?);
+    let local = Arc::new(Local::start(temp.path(), observer).await?);
     let shared = Arc::clone(&local);
     let call = move |_, _| {
         let local = Arc::clone(&shared);
@@ -182,58 +195,4 @@ pub(crate) async fn throughput(
         local.stop().await;
     }
     Ok(3.0 * stats.per_second)
-}
-
-/// The median duration of a session with one client, in milliseconds.
-pub(crate) async fn one_client_p50(directory: &Path, sessions: u32) -> anyhow::Result<f64> {
-    let temp = tempfile::tempdir_in(directory)?;
-    let local = Local::start(temp.path(), THREE_STEPS, Arc::new(())).await?;
-    for _ in 0..50 {
-        local.session().await?;
-    }
-    let mut latencies = hdrhistogram::Histogram::<u64>::new(3)?;
-    for _ in 0..sessions {
-        let started = Instant::now();
-        local.session().await?;
-        latencies.record(u64::try_from(started.elapsed().as_micros())?)?;
-    }
-    local.stop().await;
-    #[expect(clippy::cast_precision_loss, reason = "microseconds of a session")]
-    let p50 = latencies.value_at_quantile(0.5) as f64 / 1000.0;
-    Ok(p50)
-}
-
-/// Restart times in seconds: from opening a directory with this many waiting sessions to leading all its shards.
-pub(crate) async fn restarts(directory: &Path, sessions: u64, runs: usize) -> anyhow::Result<Vec<f64>> {
-    const WAITS: &str = "name: waits\nsteps:\n  - {id: a, wait: {signal: never}}\n";
-    let temp = tempfile::tempdir_in(directory)?;
-    let local = Arc::new(Local::start(temp.path(), WAITS, Arc::new(())).await?);
-    let starters: Vec<_> = (0..256u64)
-        .map(|starter| {
-            let local = Arc::clone(&local);
-            tokio::spawn(async move {
-                for number in (starter..sessions).step_by(256) {
-                    let shard = ShardId(u16::try_from(number % u64::from(SHARDS))?);
-                    let id = SessionId::new(RegionId(0), shard, number.into());
-                    local.node.groups()[&shard].propose(start_command(id, &local.definition)).await?;
-                }
-                anyhow::Ok(())
-            })
-        })
-        .collect();
-    for starter in starters {
-        starter.await??;
-    }
-    match Arc::into_inner(local) {
-        Some(local) => local.stop().await,
-        None => bail!("the node is still in use"),
-    }
-    let mut seconds = Vec::new();
-    for _ in 0..runs {
-        let started = Instant::now();
-        let local = Local::start(temp.path(), WAITS, Arc::new(())).await?;
-        seconds.push(started.elapsed().as_secs_f64());
-        local.stop().await;
-    }
-    Ok(seconds)
 }

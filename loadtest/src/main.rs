@@ -1,5 +1,5 @@
-//! `loadtest`: load tests of running nodes over HTTP, and benchmarks of individual layers. It sends requests
-//! only to the URLs it is given, and stops by itself.
+//! `loadtest`: load tests of running nodes over HTTP, and benchmarks. It sends requests only to the URLs it is given,
+//! and stops by itself.
 
 mod answers;
 mod bench;
@@ -7,12 +7,9 @@ mod cluster;
 mod cpu;
 mod drive;
 mod edge;
-mod etcd;
 mod growth;
 mod idle;
-mod instructions;
 mod large_values;
-mod layers;
 mod lists;
 mod load;
 mod local;

@@ -165,7 +165,7 @@ mod tests {
     #[test]
     fn report_without_a_measurement_is_an_error() {
         let mut report = Report::new(std::io::sink(), "");
-        report.skip(Bench::new("puts", "puts/s", Target::Reference), "no etcd");
+        report.skip(Bench::new("search", "ms", Target::Reference), "no Redis");
         let error = report.finish().unwrap_err().to_string();
         assert_eq!(error, "none of the selected benchmarks can run on this machine");
     }

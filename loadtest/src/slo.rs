@@ -1,4 +1,4 @@
-//! Benchmarks of SLO tracking alone: recording durations, and evaluating them against objectives.
+//! Benchmarks of SLO tracking: the time for a report, and an observer that records what a node does.
 
 use std::{sync::Arc, time::Duration};
 
@@ -10,30 +10,11 @@ use sla::{Indicator, Labels, Level, Recorder, merge, report, session_events::Ses
 use storage::MetadataEntry;
 use tokio::time::Instant;
 
-const RECORDS: u64 = 1_000_000;
 const DAY: u64 = 86_400;
 /// Labels that distinguish the series.
 const ROLES: [&str; 4] = ["architect", "executor", "auditor", "recovery"];
 const PROVIDERS: [&str; 5] = ["a", "b", "c", "d", "e"];
 const WORKFLOWS: [&str; 5] = ["v", "w", "x", "y", "z"];
-
-#[allow(clippy::cast_precision_loss, reason = "a count far below 2^53")]
-fn nanos_per_record(began: Instant, count: u64) -> f64 {
-    began.elapsed().as_nanos() as f64 / count as f64
-}
-
-/// The time to record one duration, in nanoseconds.
-pub(crate) fn record() -> f64 {
-    let recorder = Recorder::with_edges(sla::prometheus::edges(&sla::built_in(3), &sla::alert::built_in()));
-    let labels = Labels { tenant: "default", workflow: "build", role: "executor", provider: "p", node: "" };
-    let began = Instant::now();
-    for number in 0..RECORDS {
-        // Covers three minutes, with durations from 10 ms to 1 s.
-        let at = Timestamp(number * 180);
-        recorder.record_duration(Indicator::AgentResponse, labels, at, 10_000 + number % 990_000);
-    }
-    nanos_per_record(began, RECORDS)
-}
 
 /// The time to build a report from the data of three nodes, in milliseconds: 31 days of 100 series with 1,000
 /// durations per day.

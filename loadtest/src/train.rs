@@ -1,7 +1,7 @@
 //! The load whose profile guides the optimization of a release (`deploy/release.sh`).
 //!
 //! The compiler treats code that did not run as cold. So this covers what production runs, not only what the benchmarks
-//! do: TLS, HTTP, agents, agent memory, the removal of old sessions, telemetry and routers.
+//! do: TLS, HTTP, agents, tools, agent memory, the removal of old sessions, telemetry and routers.
 
 use std::{path::Path, sync::Arc, time::Duration};
 
@@ -13,7 +13,14 @@ use testkit::{Authority, HostSpec, Hosts, Loopback, free_address};
 
 use crate::{
     cluster::{self, BenchCluster, CONFIG},
-    drive, line, load, router,
+    drive, line, load,
+    peers::{
+        SHARDS,
+        load::Load,
+        orchestra::{Orchestra, Setup},
+        vendor::Vendor,
+    },
+    router,
 };
 
 /// Duration of each kind of load, in seconds.
@@ -64,10 +71,25 @@ pub(crate) async fn run(directory: &Path) -> anyhow::Result<()> {
         loaded.set_retention("2s").await?;
         loaded.sessions(64, SECONDS + 2).await?;
     }
+    line("agents with tools");
+    for nodes in [1, 3] {
+        Box::pin(tools(directory, nodes)).await?;
+    }
     line("mixed sessions, telemetry, a router");
     load::exercise("mixed", directory, 2 * SECONDS).await?;
     cluster::telemetry(directory, 1.0).await?;
     router::overhead(directory).await.map(drop)
+}
+
+/// Runs the sessions of `loadtest peers`, with their large values and their removal.
+async fn tools(directory: &Path, nodes: usize) -> anyhow::Result<()> {
+    let (vendor, retention) = (Vendor::start().await?, Duration::from_secs(2));
+    let setup = Setup { nodes, shards: SHARDS, retention };
+    let orchestra = Arc::new(Box::pin(Orchestra::start(directory, setup, &vendor)).await?);
+    let mut clients = Load::start(&orchestra, 32);
+    clients.until_ended(32).await?;
+    clients.run_for(retention + Duration::from_secs(SECONDS)).await?;
+    clients.finish().await.map(drop)
 }
 
 /// Runs agents over HTTP, and reads their sessions and events.
