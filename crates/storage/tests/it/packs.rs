@@ -105,7 +105,8 @@ fn any_op() -> impl Strategy<Value = Op> {
     let (events, bytes) =
         (prop_oneof![1usize..3, Just(17)], prop_oneof![6 => 1usize..9, 1 => Just(21 << 10)]);
     prop_oneof![
-        6 => (id(), events, bytes, any::<bool>()).prop_map(|(id, count, bytes, ends)| Op::Append(id, count, bytes, ends)),
+        6 => (id(), events, bytes, any::<bool>())
+            .prop_map(|(id, count, bytes, ends)| Op::Append(id, count, bytes, ends)),
         1 => (id(), 0u8..2).prop_map(|(id, signal)| Op::Signal(id, signal)),
         1 => id().prop_map(Op::DeleteItem),
         1 => (id(), any::<bool>()).prop_map(|(id, ends)| Op::SetStatus(id, ends)),
