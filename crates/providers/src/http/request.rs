@@ -100,18 +100,21 @@ impl HttpProvider {
         let call = self.post(&request.model, &wire.path(&request.model), wire.query())?;
         let call = call.header("idempotency-key", dialect.idempotency_key(request));
         let call = call.header(CONTENT_TYPE, "application/json");
-        Ok(offload(request.text_bytes(), || {
+        let text_bytes = request.text_bytes();
+        Ok(offload(text_bytes, || {
             let mut body = dialect.body(self.target(request), request);
             if let Some(model) = self.settings.models.get(&request.model) {
                 fill(&mut body, &model.body);
             }
             fill(&mut body, &self.body);
-            let json = body.to_string();
             if request.attachments().next().is_none() {
+                // With room for escapes and structure, so that a long conversation is not copied while it grows.
+                let mut json = Vec::with_capacity(text_bytes + text_bytes / 4);
+                serde_json::to_writer(&mut json, &body).expect("a JSON value can be written to memory");
                 // The client would keep a body that it can clone until the response arrives, for redirects and retries.
                 return call.body(Body::wrap(Body::from(json)));
             }
-            let pieces = message::splice(&json, request.attachments());
+            let pieces = message::splice(&body.to_string(), request.attachments());
             // Some gateways refuse a body of unknown length.
             let call = call.header(CONTENT_LENGTH, pieces.iter().map(Bytes::len).sum::<usize>());
             call.body(Body::wrap_stream(futures_util::stream::iter(
