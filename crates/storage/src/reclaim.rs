@@ -42,6 +42,9 @@ pub(crate) struct Garbage {
     by_prefix: Mutex<HashMap<[u8; 6], Deletions>>,
     /// Whether [`StateDb::reclaim`] has run.
     has_reclaimed: AtomicBool,
+    /// Held while it runs.
+    reclaiming: Mutex<()>,
+    is_closing: AtomicBool,
 }
 
 impl Garbage {
@@ -96,11 +99,16 @@ impl StateDb {
     ///
     /// The options cannot be stored.
     pub fn reclaim(&self) -> Result<(), Error> {
+        let _reclaiming = self.garbage.reclaiming.lock();
+        if self.garbage.is_closing.load(Ordering::SeqCst) {
+            return Ok(());
+        }
         let has_blobs = self.resume_blobs();
         if !self.garbage.has_reclaimed.swap(true, Ordering::SeqCst) && has_blobs {
-            // Nothing records what was deleted before the database was opened.
+            // Nothing records what was deleted before the database was opened. Removed sessions can wait for the next.
+            let chunks = Deletions { has_chunks: true, ..Deletions::default() };
             for shard in self.used_shards() {
-                self.garbage.add(keys::prefix(shard, self.incarnation(shard)), Deletions::ALL);
+                self.garbage.add(keys::prefix(shard, self.incarnation(shard)), chunks);
             }
         }
         for Compaction { range: [from, to], last_level } in
@@ -112,6 +120,15 @@ impl StateDb {
             self.db.compact_range_opt(Some(from), Some(to), &options);
         }
         if has_blobs { self.collect_blobs() } else { Ok(()) }
+    }
+
+    /// Ends [`StateDb::reclaim`] for good, and breaks off its compaction. Call it after the last flush: no other may
+    /// succeed.
+    pub fn stop_reclaiming(&self) {
+        self.garbage.is_closing.store(true, Ordering::SeqCst);
+        if self.garbage.reclaiming.try_lock().is_none() {
+            self.db.cancel_all_background_work(false);
+        }
     }
 }
 

@@ -190,7 +190,7 @@ impl StateDb {
         View::new(self, shard)
     }
 
-    /// A view in which only the rows of one session are consistent, and all others as in [`StateDb::latest`].
+    /// A view in which only chunks and the rows of one session are consistent. Others are as in [`StateDb::latest`].
     ///
     /// It neither writes nor waits for a write, however busy the shard is.
     #[must_use]

@@ -51,7 +51,7 @@ impl<'a> View<'a> {
         // The buffer may be on its way to the database. Whether the snapshot has it or not, its copy takes precedence.
         let memory = db.memory(shard).read();
         Self {
-            unwritten: memory.buffer.copy_where(|key| owner(key) == Some(session)),
+            unwritten: memory.buffer.copy_where(|key| is_in_view(session, key)),
             dropped: memory.buffer.dropped.get(&session).map(|pack| (session, *pack)).into_iter().collect(),
             session: Some((session, Latest::new(db, shard))),
             ..Self::stored(db, shard, &memory)
@@ -119,6 +119,11 @@ fn owner(key: &Key) -> Option<SessionId> {
     }
 }
 
+/// Whether the view of a session has a row as of its creation. Chunks go with the session, so it has those too.
+fn is_in_view(session: SessionId, key: &Key) -> bool {
+    owner(key) == Some(session) || matches!(key, Key::Chunk(_))
+}
+
 /// Whether a range begins with the rows of a session, and ends where those of the next one begin at the latest.
 fn is_within(session: SessionId, from: &Key, to: &Key) -> bool {
     owner(from) == Some(session)
@@ -131,7 +136,7 @@ impl Read for View<'_> {
         if self.has_failed() {
             return None;
         }
-        if let Some((_, others)) = self.session.as_ref().filter(|(session, _)| owner(key) != Some(*session)) {
+        if let Some((_, others)) = self.session.as_ref().filter(|(session, _)| !is_in_view(*session, key)) {
             return others.get(key);
         }
         if let Some(row) = self.unwritten.get(key) {

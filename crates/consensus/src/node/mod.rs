@@ -346,8 +346,13 @@ impl Node {
             keys.until_idle().await;
         }
         let (state, measurements) = (Arc::clone(&self.state), Arc::clone(&self.measurements));
-        match tokio::task::spawn_blocking(move || measurements.write_all().and_then(|()| state.flush())).await
-        {
+        let flush = move || {
+            let flushed = measurements.write_all().and_then(|()| state.flush());
+            // Aborting its task has not ended a compaction, for which the process would wait.
+            state.stop_reclaiming();
+            flushed
+        };
+        match tokio::task::spawn_blocking(flush).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => {
                 tracing::warn!(%error, "cannot flush the state; the log will be replayed at the next start")

@@ -107,7 +107,7 @@ pub(crate) struct Summary {
     pub(crate) digest: u128,
     /// The size of the session's records that are large enough for blob files.
     pub(crate) blob_bytes: u64,
-    /// The keys and hashes of the details that are too large for the pack.
+    /// The keys and hashes of the details that are not in the pack.
     pub(crate) outside: Vec<(Vec<u8>, u128)>,
 }
 

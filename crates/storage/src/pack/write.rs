@@ -1,7 +1,7 @@
 //! Packs the sessions that have ended, and unpacks those that change again, when a buffer is written.
 
 use hashbrown::HashMap;
-use ids::{Seq, SessionId};
+use ids::{ScopeId, Seq, SessionId};
 use machine::{Feature, Key, Row, SessionRow, limits};
 use rocksdb::{ReadOptions, WriteBatch};
 
@@ -19,26 +19,31 @@ use crate::{
 const DETAILS_MAX: usize = limits::SWEEP_ROWS_PER_COMMAND;
 /// Size in bytes at which a pack takes no more rows. Reading one row means reading all of them.
 const PACK_BYTES: usize = 1 << 20;
-/// A session whose stored details have more bytes stays as it is, since its shard would wait while they are read.
-const READ_BYTES_MAX: usize = 4 << 20;
+/// The most bytes that one write reads for packs, since its shard waits meanwhile. Further sessions stay as they are.
+const READ_BYTES_MAX: usize = 8 << 20;
 /// Stored rows are read for a pack only if the session has this many events or bytes. For smaller sessions, that costs
 /// more than their removal saves.
 const READ_EVENTS_MIN: u64 = 16;
 const READ_BYTES_MIN: u64 = 16 << 10;
+
+/// Rows that leave their keys although they have not changed, with these keys in their stored form.
+type Moved = Vec<(Key, Vec<u8>)>;
 
 /// The packs of one write.
 pub(crate) struct Packing<'a> {
     db: &'a StateDb,
     prefix: [u8; 6],
     packs: HashMap<SessionId, Builder>,
-    /// Rows that leave their keys although they have not changed, with these keys in their stored form.
-    moved: Vec<(Key, Vec<u8>)>,
+    moved: Moved,
+    read_bytes: usize,
 }
 
 /// A pack and its summary, while rows are added.
 struct Builder {
     bytes: Vec<u8>,
     summary: Summary,
+    /// Whether the pack will be too large to be read for a single row of many sessions.
+    is_large: bool,
 }
 
 /// What a write changes of one session.
@@ -61,7 +66,7 @@ impl<'a> Packing<'a> {
         memory: &Memory,
         rows: &[Written<'_>],
     ) -> Result<Self, Error> {
-        let mut packing = Self { db, prefix, packs: HashMap::new(), moved: Vec::new() };
+        let mut packing = Self { db, prefix, packs: HashMap::new(), moved: Vec::new(), read_bytes: 0 };
         if !packing.is_allowed(memory)? {
             return Ok(packing);
         }
@@ -121,14 +126,16 @@ impl<'a> Packing<'a> {
         changes: &Changes<'_>,
     ) -> Result<(), Error> {
         let is_worth_reading = row.next_seq.0 >= READ_EVENTS_MIN || row.usage.bytes >= READ_BYTES_MIN;
+        let may_read = is_worth_reading && self.read_bytes <= READ_BYTES_MAX;
         let is_too_long = changes.kept >= DETAILS_MAX || row.next_seq.0 >= DETAILS_MAX as u64;
         // The ranges of details are empty for the last id, so no removal would count its rows.
-        if is_too_long || !(changes.is_new || is_worth_reading) || session.successor() == session {
+        if is_too_long || !(changes.is_new || may_read) || session.successor() == session {
             return Ok(());
         }
         let values = usize::try_from(row.usage.bytes).unwrap_or(usize::MAX);
         let capacity = values.saturating_add(changes.kept * crate::write::ROW_BYTES).min(PACK_BYTES);
-        let mut pack = Builder { bytes: Pack::begin(capacity), summary: Summary::default() };
+        let is_large = row.usage.bytes >= READ_BYTES_MIN;
+        let mut pack = Builder { bytes: Pack::begin(capacity), summary: Summary::default(), is_large };
         let room = DETAILS_MAX - changes.kept;
         if changes.is_new {
             debug_assert!(
@@ -146,13 +153,13 @@ impl<'a> Packing<'a> {
     /// Adds the stored details that do not change to a pack, and returns those that it takes. Gives up with `None` at
     /// `limit` rows, or if they are too large.
     fn read_stored(
-        &self,
+        &mut self,
         memory: &Memory,
         session: SessionId,
         pack: &mut Builder,
         limit: usize,
-    ) -> Result<Option<Vec<(Key, Vec<u8>)>>, Error> {
-        let (mut moved, mut bytes, mut scratch) = (Vec::new(), 0, Vec::new());
+    ) -> Result<Option<Moved>, Error> {
+        let (mut moved, mut scratch) = (Vec::new(), Vec::new());
         for range in Key::details(session) {
             // An iterator of its own has a bound, which keeps it out of the tombstones of the next sessions.
             let mut options = ReadOptions::default();
@@ -167,11 +174,11 @@ impl<'a> Packing<'a> {
                         (&full[self.prefix.len()..], open_row(self.db.ring(), full, stored)?);
                     let (hash, _) =
                         RowDigest::written_row(&mut scratch, encoded, |out| out.extend_from_slice(&record));
-                    if pack.add(encoded, &record, hash) {
+                    if pack.add((&key, encoded), &record, hash) {
                         moved.push((key, full.to_vec()));
                     }
-                    bytes += record.len();
-                    if pack.summary.details() >= limit || bytes > READ_BYTES_MAX {
+                    self.read_bytes += record.len();
+                    if pack.summary.details() >= limit || self.read_bytes > READ_BYTES_MAX {
                         return Ok(None);
                     }
                 }
@@ -185,7 +192,7 @@ impl<'a> Packing<'a> {
     /// Offers a written row to the pack of its session. If the result is false, the row goes under its own key.
     pub(crate) fn take(&mut self, (key, encoded): (&Key, &[u8]), record: &[u8], hash: u128) -> bool {
         let pack = packed_with(key).and_then(|session| self.packs.get_mut(&session));
-        pack.is_some_and(|pack| pack.add(encoded, record, hash))
+        pack.is_some_and(|pack| pack.add((key, encoded), record, hash))
     }
 
     /// Adds the packs to a write. Returns the keys of the unchanged rows that they have taken.
@@ -194,7 +201,7 @@ impl<'a> Packing<'a> {
         // In key order, which is the fastest for the database.
         packs.sort_unstable_by_key(|(session, _)| *session);
         self.moved.iter().for_each(|(_, full)| batch.delete(full));
-        for (session, Builder { bytes, summary }) in &mut packs {
+        for (session, Builder { bytes, summary, .. }) in &mut packs {
             summary.blob_bytes += blob_bytes(bytes).unwrap_or(0);
             if summary.blob_bytes > 0 {
                 self.db.enable_blobs();
@@ -212,15 +219,17 @@ impl<'a> Packing<'a> {
 
 impl Builder {
     /// Accounts for a row. Returns whether it is in the pack.
-    fn add(&mut self, key: &[u8], record: &[u8], hash: u128) -> bool {
+    fn add(&mut self, (key, encoded): (&Key, &[u8]), record: &[u8], hash: u128) -> bool {
         // A large row may be in a blob file already, and moving it would leave a hole there.
         let large = blob_bytes(record);
-        if large.is_some() || self.bytes.len() >= PACK_BYTES {
+        // A search by text reads the first event of each session, and expiry for the archive its first scope.
+        let is_read_alone = self.is_large && matches!(key, Key::Event(_, Seq(0)) | Key::Scope(_, ScopeId(0)));
+        if large.is_some() || is_read_alone || self.bytes.len() >= PACK_BYTES {
             self.summary.blob_bytes += large.unwrap_or(0);
-            self.summary.outside.push((key.to_vec(), hash));
+            self.summary.outside.push((encoded.to_vec(), hash));
             return false;
         }
-        Pack::append(&mut self.bytes, key, record);
+        Pack::append(&mut self.bytes, encoded, record);
         self.summary.rows += 1;
         self.summary.digest = self.summary.digest.wrapping_add(hash);
         true

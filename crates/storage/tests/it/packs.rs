@@ -183,7 +183,8 @@ proptest! {
         let view = db.view(SHARD);
         (0..4).for_each(|unique| assert_same(&view, &expected, session(unique)));
         prop_assert_eq!(everything(&view), everything(&expected));
-        view.check().and(latest.check()).unwrap();
+        view.check().unwrap();
+        latest.check().unwrap();
         prop_assert_eq!(db.scrub(SHARD).unwrap().rows, expected.iter().len() as u64);
     }
 }
@@ -196,7 +197,7 @@ fn a_session_is_packed_unless_that_costs_more_than_it_saves() {
         (Vec::new(), (1, 0)),
         (small(3).collect(), (0, 4)),
         (small(15).collect(), (1, 0)),
-        (small(1).chain(large()).collect(), (1, 1)),
+        (small(1).chain(large()).collect(), (1, 2)),
         (small(limits::SWEEP_ROWS_PER_COMMAND - 4).collect(), (0, limits::SWEEP_ROWS_PER_COMMAND - 3)),
     ];
     for (before, expected) in cases {
@@ -210,6 +211,20 @@ fn a_session_is_packed_unless_that_costs_more_than_it_saves() {
         commit(&db, |batch| append(batch, session(1), small(1), true));
         assert_eq!(packs_and_events(&db), expected);
     }
+}
+
+#[test]
+fn one_write_reads_a_bounded_amount_for_packs() {
+    let temp = tempfile::tempdir().unwrap();
+    let (db, ids) = (open(temp.path()), || (0..30).map(session));
+    commit(&db, |batch| {
+        set_level(batch, 4);
+        ids().for_each(|id| append(batch, id, vec![Bytes::from(vec![b'1'; 16 << 10]); 60], false));
+    });
+    db.write_out(SHARD).unwrap();
+    commit(&db, |batch| ids().for_each(|id| append(batch, id, small(1), true)));
+    assert_eq!(packs_and_events(&db), (8, 8 + 22 * 61));
+    assert_eq!(db.scrub(SHARD).unwrap().rows, 1 + 30 * 65);
 }
 
 #[test]
@@ -298,7 +313,7 @@ fn a_snapshot_carries_packs_and_a_scrub_notices_one_without_its_summary() {
         import.put(rows).and_then(|()| import.install())
     };
     install(stored(&db)).unwrap();
-    assert_eq!((packs_and_events(&other), other.scrub(SHARD).unwrap()), ((3, 0), db.scrub(SHARD).unwrap()));
+    assert_eq!((packs_and_events(&other), other.scrub(SHARD).unwrap()), ((3, 3), db.scrub(SHARD).unwrap()));
     assert_eq!(everything(&other.view(SHARD)), everything(&db.view(SHARD)));
 
     install(stored(&db).into_iter().filter(|(key, _)| key[0] != SUMMARY_TAG).collect()).unwrap();
@@ -352,6 +367,22 @@ fn a_view_of_a_session_writes_nothing_and_keeps_its_rows() {
     assert_eq!(view.session(id).unwrap().next_seq, Seq(2));
     assert_eq!(view.scan(&Key::Event(id, Seq(0)), &Key::Event(id.successor(), Seq(0)), 9).len(), 2);
     assert!(view.event(session(2), Seq(0)).is_some(), "other rows are the latest");
+}
+
+#[test]
+fn a_view_of_a_session_keeps_the_chunks_that_go_with_it() {
+    let temp = tempfile::tempdir().unwrap();
+    let (db, digests) = (open(temp.path()), [Digest([1; 32]), Digest([2; 32])]);
+    let put = |digest| {
+        commit(&db, |batch| batch.put(Key::Chunk(digest), Row::Chunk(machine::Chunk::new("a b".into()))))
+    };
+    put(digests[0]);
+    db.write_out(SHARD).unwrap();
+    put(digests[1]);
+    let view = db.session_view(SHARD, session(1));
+    commit(&db, |batch| digests.into_iter().for_each(|digest| batch.delete(&Key::Chunk(digest))));
+    db.write_out(SHARD).unwrap();
+    assert_eq!(digests.map(|digest| view.chunk(digest).unwrap()), ["a b"; 2]);
 }
 
 #[test]
