@@ -65,7 +65,7 @@ impl Counting {
     }
 }
 
-fn id(number: u128) -> SessionId {
+pub(crate) fn id(number: u128) -> SessionId {
     SessionId::new(RegionId(0), ShardId(0), number + 1)
 }
 

@@ -184,8 +184,9 @@ pub(super) fn waits_for(view: &impl Read, id: SessionId, session: &SessionRow) -
     };
     let ahead = view.scan(&key(row.first, SessionId::default()), &key(place, id), AHEAD_MAX).len();
     let or_later = if ahead == AHEAD_MAX { " or later" } else { "" };
-    // Of several that hold the lock, the last one may have ended.
-    let is_live = view.session(row.holder).is_some_and(|holder| !holder.status.is_ended());
+    // Of several that hold the lock, the last one may have ended. And the lock may be newer than the session's rows.
+    let is_live =
+        row.holder != id && view.session(row.holder).is_some_and(|holder| !holder.status.is_ended());
     let holder = if is_live { format!(", held by session {}", row.holder) } else { String::new() };
     Some(format!("lock {:?}{holder}: number {}{or_later} in line", lock.key, ahead + 1))
 }

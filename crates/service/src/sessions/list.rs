@@ -197,10 +197,13 @@ impl Search<'_> {
         considered
     }
 
-    fn read(&self, walk: &mut Walk<impl Read>, place @ (_, id): Place) {
-        let Some(row) = walk.view.session(id).filter(|row| self.filter.matches_start(id, row)) else {
+    fn read(&self, walk: &mut Walk<impl Read>, place @ (age, id): Place) {
+        let Some(row) = walk.view.session(id) else { return };
+        // Since its entry was read, the session may have been removed, and even another tenant may have taken its id.
+        let is_same = row.tenant == self.tenant && u64::MAX - row.created_at.0 == age;
+        if !is_same || !self.filter.matches_start(id, &row) {
             return;
-        };
+        }
         if row.durability == Durability::Geo {
             walk.geo.push((place, row.updated_at));
         }
@@ -271,6 +274,23 @@ mod tests {
         let among_few = search(&tables);
         tables.start("t", 1_000..4_000);
         assert_eq!((search(&tables), among_few.0), (among_few, 21));
+    }
+
+    #[test]
+    fn an_entry_whose_id_another_session_has_taken_since_is_left_out() {
+        let mut tables = Counting::new();
+        tables.start("t", 0..1);
+        tables.start("other", 1..2);
+        let filter = Filter::new(&serde_json::from_value(json!({})).unwrap()).unwrap();
+        let (sketch, now) = (filter.sketch(), Timestamp(0));
+        let search = Search { tenant: "t", filter: &filter, sketch, geo: sketch, limit: 9, after: None, now };
+        let mut walk = search.begin(&tables, false);
+        let [own, foreign] = [0, 1].map(crate::counting::id);
+        let age = |id| u64::MAX - (&tables).session(id).unwrap().created_at.0;
+        for place in [(age(foreign), foreign), (age(own) + 1, own), (age(own), own)] {
+            search.read(&mut walk, place);
+        }
+        assert_eq!(walk.found.iter().map(|(place, _)| *place).collect::<Vec<_>>(), [(age(own), own)]);
     }
 
     #[test]
