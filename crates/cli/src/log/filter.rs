@@ -6,7 +6,9 @@ use tracing_subscriber::EnvFilter;
 
 /// Each alias, and a module that it stands for. Submodules that have kept their names need no entry.
 const ALIASES: &[(&str, &str)] = &[
+    ("consensus::net::service", "consensus::net::snapshots"),
     ("engine::workers", "workers"),
+    ("memory::embedding", "memory::backlog"),
     ("server", "api"),
     ("server", "auth"),
     ("server", "edge"),
@@ -27,6 +29,7 @@ const ALIASES: &[(&str, &str)] = &[
     ("server::roles", "service::workflows::roles"),
     ("server::router", "router"),
     ("server::schedules", "service::schedules::firing"),
+    ("server::sessions::output", "service::sessions::large"),
     ("server::sessions::schedules", "service::schedules"),
 ];
 
@@ -94,6 +97,9 @@ mod tests {
             ("server::traces", "telemetry::alerts", false),
             ("warn,server::error=info", "service::errors", true),
             ("warn,server::http=info", "service::cluster::members", true),
+            ("warn,consensus::net::service=info", "consensus::net::snapshots", true),
+            ("warn,memory::embedding=info", "memory::backlog", true),
+            ("warn,server::sessions::output=info", "service::sessions::large", true),
             ("warn,engine=info", "workers::pool", true),
             ("warn,engine::workers::pool=info", "workers::pool::delivery", true),
             ("warn,engine::workers::pool=info", "workers::matching", false),
