@@ -214,6 +214,22 @@ fn a_session_is_packed_unless_that_costs_more_than_it_saves() {
 }
 
 #[test]
+fn no_row_of_a_dropped_pack_is_left_in_the_cache() {
+    let temp = tempfile::tempdir().unwrap();
+    let (db, id) = (open(temp.path()), session(1));
+    for ends in [false, true] {
+        commit(&db, |batch| {
+            set_level(batch, 4);
+            append(batch, id, small(10), ends);
+        });
+        db.write_out(SHARD).unwrap();
+    }
+    assert_eq!(packs_and_events(&db), (1, 0));
+    commit(&db, |batch| assert_eq!(remove(batch, id, 1_000), 23));
+    assert_eq!((0..20).filter_map(|seq| db.latest(SHARD).event(id, Seq(seq))).count(), 0);
+}
+
+#[test]
 fn one_write_reads_a_bounded_amount_for_packs() {
     let temp = tempfile::tempdir().unwrap();
     let (db, ids) = (open(temp.path()), || (0..30).map(session));
