@@ -4,12 +4,14 @@ use api::Right;
 
 const _: () = assert!(Right::ALL.len() <= u64::BITS as usize);
 
-/// Rights, and the queues to which `queues.work` applies. The default allows nothing.
+/// Rights, and the queues to which they apply. The default allows nothing.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Grant {
     rights: u64,
     /// Names of queues. A final `*` stands for any rest.
     queues: Vec<String>,
+    /// The queues on which it may start a task without a workflow, in the same form.
+    start_queues: Vec<String>,
 }
 
 impl Grant {
@@ -25,15 +27,17 @@ impl Grant {
         grant
     }
 
-    /// Confines `queues.work` to the queues that match a pattern.
-    pub(crate) fn on_queues(self, queues: Vec<String>) -> Self {
-        Self { queues, ..self }
+    /// Confines `queues.work` to the queues that match a pattern, and extends `sessions.start` to them.
+    pub(crate) fn on_queues(self, queues: &[String]) -> Self {
+        let with = |right| if self.has(right) { queues.to_vec() } else { Vec::new() };
+        Self { queues: with(Right::QueuesWork), start_queues: with(Right::SessionsStart), ..self }
     }
 
     /// Adds all that another one allows.
     pub(crate) fn add(&mut self, other: &Self) {
         self.rights |= other.rights;
         self.queues.extend(other.queues.iter().cloned());
+        self.start_queues.extend(other.start_queues.iter().cloned());
     }
 
     /// Whether it includes a right.
@@ -62,11 +66,25 @@ impl Grant {
     /// Whether it may serve a queue.
     #[must_use]
     pub fn serves(&self, queue: &str) -> bool {
-        self.queues.iter().any(|pattern| match pattern.strip_suffix('*') {
-            Some(prefix) => queue.starts_with(prefix),
-            None => queue == pattern,
-        })
+        is_among(&self.queues, queue)
     }
+
+    /// The patterns of the queues that its roles name for starts.
+    pub(crate) fn start_queues(&self) -> &[String] {
+        &self.start_queues
+    }
+
+    /// Whether it may start a task on a queue without a workflow. Whoever may apply one could write that task into it.
+    pub(crate) fn starts_on(&self, queue: &str) -> bool {
+        self.has(Right::WorkflowsApply) || is_among(&self.start_queues, queue)
+    }
+}
+
+fn is_among(patterns: &[String], queue: &str) -> bool {
+    patterns.iter().any(|pattern| match pattern.strip_suffix('*') {
+        Some(prefix) => queue.starts_with(prefix),
+        None => queue == pattern,
+    })
 }
 
 const fn bit(right: Right) -> u64 {

@@ -80,6 +80,23 @@ impl Principal {
         Err(ApiError::new(error::FORBIDDEN, detail))
     }
 
+    /// Checks that the principal may start a task directly on a queue, where no approval of a workflow precedes it.
+    ///
+    /// # Errors
+    ///
+    /// It may not. The error says what it needs.
+    pub fn require_queue_start(&self, queue: &str) -> Result<()> {
+        if self.grant.starts_on(queue) {
+            return Ok(());
+        }
+        let (apply, start) = (Right::WorkflowsApply, Right::SessionsStart);
+        let detail = format!(
+            "queue {queue:?}: a start without a workflow needs the right {apply}, or a role of [access_roles] \
+             with {start} that names the queue in `queues`. Start an applied workflow, or ask for such a role"
+        );
+        Err(ApiError::new(error::FORBIDDEN, detail))
+    }
+
     /// Checks that the principal itself has all that it wants to give to another.
     ///
     /// # Errors
@@ -88,7 +105,8 @@ impl Principal {
     pub fn require_grant(&self, wanted: &Grant) -> Result<()> {
         wanted.rights().try_for_each(|right| self.require(right))?;
         // `*` occurs only at the end, so a pattern that matches the text of another matches all of its queues.
-        wanted.queues().iter().try_for_each(|pattern| self.require_queue(pattern))
+        wanted.queues().iter().try_for_each(|pattern| self.require_queue(pattern))?;
+        wanted.start_queues().iter().try_for_each(|pattern| self.require_queue_start(pattern))
     }
 
     /// Checks that the region with this number may store the data of its tenant.
@@ -122,5 +140,30 @@ mod tests {
         assert!(may_give("worker:build-*", "worker:build-arm*"));
         assert!(!may_give("worker:build-*", "worker:build*") && !may_give("worker:build-*", "worker"));
         assert!(!may_give("worker:build", "worker:build*"));
+    }
+
+    #[test]
+    fn a_start_on_a_queue_needs_a_role_that_names_it_or_may_apply_workflows() {
+        let (mut roles, start) = (Roles::default(), ["sessions.start".to_owned()]);
+        roles.define("clerk", &start, None).unwrap();
+        roles.define("builder", &start, Some(&["build-*".to_owned()])).unwrap();
+        let holder = |names: &str| {
+            let names: Vec<String> = names.split(' ').map(str::to_owned).collect();
+            Principal { grant: roles.grant(&names), ..Principal::anybody() }
+        };
+        for (names, expected) in [
+            ("developer", [true, true]),
+            ("builder", [true, false]),
+            ("builder worker:pay", [true, false]),
+            ("clerk", [false, false]),
+            ("clerk worker", [false, false]),
+        ] {
+            let starts = ["build-arm", "pay"].map(|queue| holder(names).require_queue_start(queue).is_ok());
+            assert_eq!(starts, expected, "{names}");
+        }
+        let builder = holder("builder");
+        assert!(builder.require_queue("build-arm").is_err(), "it may not serve the queue");
+        assert!(holder("clerk").require_grant(&builder.grant).is_err());
+        assert!(holder("developer").require_grant(&builder.grant).is_ok());
     }
 }

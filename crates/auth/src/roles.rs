@@ -91,7 +91,7 @@ impl Default for Roles {
 }
 
 impl Roles {
-    /// Adds a role. Without `queues`, the right `queues.work` applies to all queues.
+    /// Adds a role. Without `queues`, the right `queues.work` applies to all queues, and `sessions.start` to none.
     ///
     /// # Errors
     ///
@@ -113,16 +113,17 @@ impl Roles {
             return Err(format!("rights: {right} also needs {needed}"));
         }
         if let Some(queues) = queues {
-            if !grant.has(Right::QueuesWork) {
-                return Err(format!("queues: has no effect without the right {}", Right::QueuesWork));
+            let (work, start) = (Right::QueuesWork, Right::SessionsStart);
+            if !grant.has(work) && !grant.has(start) {
+                return Err(format!("queues: has no effect without the right {work} or {start}"));
             }
             if queues.is_empty() {
-                return Err("queues: expected at least one; without the setting, all are allowed".to_owned());
+                return Err("queues: expected at least one, or no such setting".to_owned());
             }
             for pattern in queues {
                 check_pattern(pattern).map_err(|error| format!("queues: {error}"))?;
             }
-            grant = grant.on_queues(queues.to_vec());
+            grant = grant.on_queues(queues);
         }
         Arc::make_mut(&mut self.0).insert(name.to_owned(), grant);
         Ok(())
@@ -156,7 +157,7 @@ impl Roles {
         for name in names {
             let pattern = name.strip_prefix(WORKER_PREFIX).filter(|pattern| check_pattern(pattern).is_ok());
             if let Some(pattern) = pattern {
-                grant.add(&Grant::of([Right::QueuesWork]).on_queues(vec![pattern.to_owned()]));
+                grant.add(&Grant::of([Right::QueuesWork]).on_queues(&[pattern.to_owned()]));
             } else if let Some(role) = self.0.get(name) {
                 grant.add(role);
             }
