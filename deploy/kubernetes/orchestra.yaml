@@ -363,7 +363,7 @@ spec:
               weight: 100      
       containers:
         - name: orchestra
-          image: "orchestra:0.4.0"
+          image: "orchestra:0.5.0"
           imagePullPolicy: IfNotPresent
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
@@ -468,7 +468,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}  
       containers:
         - name: init
-          image: "orchestra:0.4.0"
+          image: "orchestra:0.5.0"
           imagePullPolicy: IfNotPresent
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
