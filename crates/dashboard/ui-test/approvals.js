@@ -22,7 +22,7 @@ steps:
 const SMALL = '{"amount":60,"account":1234567890123456789,"to":"<b>Ann</b>\\u202e\\u200b\\u00a0\\udb40\\udc41"}';
 const LARGE = `{"amount":9000,"reason":"${'word '.repeat(2000)}end"}`;
 
-export async function checkApprovals({ base, call, open, visit, sound, problems }) {
+export async function checkApprovals({ base, call, open, visit, sound, refused }) {
   for (const source of [REFUNDS, SINGLE]) await call('POST', '/v1/workflows', source);
   const waiting = async (id) =>
     (await call('GET', `/v1/sessions/${id}/describe`)).coming.filter((step) => step.approval);
@@ -66,8 +66,7 @@ export async function checkApprovals({ base, call, open, visit, sound, problems 
   await click(card(large), 'Approve');
   await card(large).getByText('Nothing was decided').waitFor();
   assert.equal((await waiting(id)).length, 2);
-  await until('the refusal in the console', () => problems.at(-1)?.includes('409'));
-  problems.pop();
+  await refused(409);
   assert.deepEqual(await click(card(small), 'Approve'), ['approve', small.step, small.digest]);
   await card(small).waitFor({ state: 'detached' });
   assert.deepEqual(

@@ -9,6 +9,8 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { checkAgents } from './agents.js';
 import { checkApprovals } from './approvals.js';
+import { checkEdits } from './edits.js';
+import { checkFailures } from './failures.js';
 import { checkHandlers } from './handlers.js';
 import { openShop, TOKEN, trade } from './shop.js';
 import { chrome, flaws, link, section, TIMEOUT_MS, until } from './tools.js';
@@ -91,6 +93,12 @@ async function sound(page, name) {
   for (const flaw of await flaws(page)) problems.push(`${name} at ${width} pixels: ${flaw}`);
 }
 
+// Waits for the error that the browser logs for a refused request, which then is no problem.
+async function refused(status) {
+  await until('the refusal in the console', () => problems.at(-1)?.includes(`status of ${status}`));
+  problems.pop();
+}
+
 // Nodes do not compress, so what is counted here is an upper bound of what a proxy that does would send.
 async function checkFirstLoad(page) {
   const files = [];
@@ -127,7 +135,7 @@ async function checkLargeSession(page, { call }) {
 try {
   const node = await openShop(directory, running);
   const ids = await trade(node, pictures ? 55 : 1);
-  const shop = { ...node, ids, visit, sound, problems, open: (...options) => open(node, ...options) };
+  const shop = { ...node, ids, visit, sound, problems, refused, open: (...options) => open(node, ...options) };
   if (pictures) {
     await mkdir(pictures, { recursive: true });
     await writeFile(join(pictures, 'release'), `${(await node.call('GET', '/v1/cluster')).version}\n`);
@@ -150,6 +158,8 @@ try {
   await page.close();
   await checkAgents(shop);
   await checkHandlers(shop);
+  await checkEdits(shop);
+  await checkFailures(shop);
   await checkApprovals(shop);
   assert.deepEqual(problems, []);
   console.log('dashboard: all pages and actions work, at 390 and 1280 pixels, in light and dark mode');

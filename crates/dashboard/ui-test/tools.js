@@ -87,6 +87,11 @@ export const section = (place, name) => place.getByRole('region', { name, exact:
 export const button = (place, name) => place.getByRole('button', { name, exact: true });
 export const link = (place, name) => place.getByRole('link', { name, exact: true });
 
+export async function submit(page, name) {
+  await button(page.getByRole('dialog'), name).click();
+  await page.getByRole('dialog').waitFor({ state: 'detached' });
+}
+
 // The name and the content of the file that a click on `control` saves.
 export async function download(page, control) {
   const [saved] = await Promise.all([page.waitForEvent('download'), control.click()]);

@@ -2,7 +2,7 @@
 
 import assert from 'node:assert/strict';
 import { TARGET_MS } from './shop.js';
-import { button, download, link, section, TIMEOUT_MS, until } from './tools.js';
+import { button, download, link, section, submit, TIMEOUT_MS, until } from './tools.js';
 
 // On a narrow screen, the navigation is behind a button.
 async function navigate(page, name) {
@@ -123,11 +123,6 @@ export async function walk(page, shop) {
   await findFailure(page, shop);
   await followBreach(page, shop);
   return id;
-}
-
-async function submit(page, name) {
-  await button(page.getByRole('dialog'), name).click();
-  await page.getByRole('dialog').waitFor({ state: 'detached' });
 }
 
 async function editMemory(page, { call }) {

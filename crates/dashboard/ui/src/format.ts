@@ -23,7 +23,7 @@ export function bytes(size: number): string {
 }
 
 export function ms(value: Maybe): string {
-  if (value == null) return NONE;
+  if (value == null || Number.isNaN(value)) return NONE;
   if (value < 1000) return `${round(value, value < 10 ? 2 : 1)} ms`;
   if (value < 120_000) return `${round(value / 1000, 2)} s`;
   if (value < 7_200_000) return `${round(value / 60_000, 1)} min`;
@@ -37,9 +37,10 @@ export function usd(micros: Maybe): string {
   return `$${(micros / 1e6).toLocaleString('en', { minimumFractionDigits: 2, maximumFractionDigits: digits })}`;
 }
 
-// A time of day, with the date unless it is today.
+// A time of day, with the date unless it is today. A time that the browser cannot read stays as it is.
 export function time(at: string | number): string {
   const date = new Date(at);
+  if (Number.isNaN(date.getTime())) return String(at);
   const isToday = date.toDateString() === new Date().toDateString();
   return isToday ? CLOCK.format(date) : `${DAY.format(date)}, ${CLOCK.format(date)}`;
 }

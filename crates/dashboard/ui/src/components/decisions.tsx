@@ -142,7 +142,7 @@ function ApprovalCard({ approval, decide, ...card }: CardProps & { approval: App
           <Field label="Reason" name="reason" hint={tool && 'The model is told, and goes on.'} />
         </Form>
       )}
-      {!mode && may('sessions.approve') && (
+      {!mode && digest && may('sessions.approve') && (
         <div class="row">
           {/* The second click of a double click is no decision. */}
           {isRead && (
@@ -164,10 +164,15 @@ function ApprovalCard({ approval, decide, ...card }: CardProps & { approval: App
   );
 }
 
-function PauseCard({ paused, decide, ...card }: CardProps & { paused: Paused }): JSX.Element {
-  const { session, pause, reason, spent, limit, usage } = paused;
-  const reached = LIMITS.find((known) => known.reason === reason);
-  const show = reached?.show ?? (reason.includes('cost') ? usd : count);
+type RaiseProps = {
+  // The limits that may have been reached. If there is only one, it has to be raised.
+  reasons: string[];
+  onRaise: (raise: Record<string, number>) => Promise<unknown>;
+  beside?: ComponentChildren;
+};
+
+export function RaiseForm({ reasons, onRaise, beside }: RaiseProps): JSX.Element {
+  const reached = LIMITS.filter(({ reason }) => reasons.includes(reason));
   const field = (of: (typeof LIMITS)[number]) => (
     <Field
       key={of.field}
@@ -175,13 +180,29 @@ function PauseCard({ paused, decide, ...card }: CardProps & { paused: Paused }):
       name={of.field}
       type="number"
       step={of.scale === 1 ? 1 : 'any'}
-      required={of === reached}
+      required={reached.length === 1 && reached.includes(of)}
     />
   );
   const resume = (entries: Entries) => {
     const amounts = LIMITS.map(({ field, scale }) => [field, Math.round(Number(entries[field]) * scale)] as const);
-    return decide('resume', { pause, raise: Object.fromEntries(amounts.filter(([, amount]) => amount > 0)) });
+    return onRaise(Object.fromEntries(amounts.filter(([, amount]) => amount > 0)));
   };
+  return (
+    <Form submit="Resume" onSubmit={resume} beside={beside}>
+      <div class="fields">{reached.map(field)}</div>
+      {/* Several limits can be reached at once, and a decision has to raise them all. */}
+      <details class="fold">
+        <summary>Other limits</summary>
+        <div class="fields">{LIMITS.filter((other) => !reached.includes(other)).map(field)}</div>
+      </details>
+    </Form>
+  );
+}
+
+function PauseCard({ paused, decide, ...card }: CardProps & { paused: Paused }): JSX.Element {
+  const { session, pause, reason, spent, limit, usage } = paused;
+  const reached = LIMITS.find((known) => known.reason === reason);
+  const show = reached?.show ?? (reason.includes('cost') ? usd : count);
   const cancel = may('sessions.cancel') && (
     <button
       type="button"
@@ -205,14 +226,7 @@ function PauseCard({ paused, decide, ...card }: CardProps & { paused: Paused }):
         {!reached && ' It goes on next month, or when an administrator raises the budget of the tenant.'}
       </p>
       {reached && may('sessions.resume') ? (
-        <Form submit="Resume" onSubmit={resume} beside={cancel}>
-          <div class="fields">{field(reached)}</div>
-          {/* Several limits can be reached at once, and a decision has to raise them all. */}
-          <details class="fold">
-            <summary>Other limits</summary>
-            <div class="fields">{LIMITS.filter((other) => other !== reached).map(field)}</div>
-          </details>
-        </Form>
+        <RaiseForm reasons={[reason]} onRaise={(raise) => decide('resume', { pause, raise })} beside={cancel} />
       ) : (
         <div class="row">{cancel}</div>
       )}

@@ -1,7 +1,7 @@
 // Fields, forms and dialogs. Fields keep their own state, so a refresh never disturbs what a user is typing.
 
 import type { ComponentChildren, JSX } from 'preact';
-import { useEffect, useId, useRef, useState } from 'preact/hooks';
+import { useEffect, useId, useLayoutEffect, useRef, useState } from 'preact/hooks';
 import { parse } from '../json';
 import { useAction } from '../load';
 import { changed, go } from '../location';
@@ -78,14 +78,17 @@ export function parseField(label: string, text = ''): unknown {
   }
 }
 
+const readForm = (form: HTMLFormElement) => Object.fromEntries(new FormData(form)) as Entries;
+
 function entriesOf(event: SubmitEvent): Entries {
   event.preventDefault();
-  return Object.fromEntries(new FormData(event.currentTarget as HTMLFormElement)) as Entries;
+  return readForm(event.currentTarget as HTMLFormElement);
 }
 
 type FormProps = Children & {
   submit: string;
-  onSubmit: (entries: Entries) => Promise<unknown>;
+  // `edited` has only the entries that differ from those with which the form was opened.
+  onSubmit: (entries: Entries, edited: Entries) => Promise<unknown>;
   onCancel?: () => void;
   danger?: boolean;
   // Further buttons.
@@ -95,12 +98,18 @@ type FormProps = Children & {
 // A form that shows why its request has failed, and keeps what was entered.
 export function Form({ submit, onSubmit, onCancel, danger, beside, children }: FormProps): JSX.Element {
   const { run, isBusy, error } = useAction();
+  const form = useRef<HTMLFormElement>(null);
+  const initial = useRef<Entries>({});
+  useLayoutEffect(() => {
+    if (form.current) initial.current = readForm(form.current);
+  }, []);
   const submitted = (event: SubmitEvent) => {
     const entries = entriesOf(event);
-    run(() => onSubmit(entries));
+    const edited = Object.entries(entries).filter(([name, text]) => text !== initial.current[name]);
+    run(() => onSubmit(entries, Object.fromEntries(edited)));
   };
   return (
-    <form class="stack" onSubmit={submitted}>
+    <form ref={form} class="stack" onSubmit={submitted}>
       {children}
       <Notice>{error}</Notice>
       <div class="row">
@@ -160,7 +169,7 @@ export function Ask({ label, title, submit = label, onSubmit, ...form }: AskProp
       </button>
       {isOpen && (
         <Dialog title={title} onClose={() => setOpen(false)}>
-          <Form {...form} submit={submit} onCancel={close} onSubmit={(entries) => onSubmit(entries).then(close)} />
+          <Form {...form} submit={submit} onCancel={close} onSubmit={(...given) => onSubmit(...given).then(close)} />
         </Dialog>
       )}
     </>

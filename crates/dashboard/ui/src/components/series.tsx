@@ -44,7 +44,7 @@ export function sessionsOf(
   filter: Parameters,
 ): string {
   const from = points[index ?? 0]?.at;
-  const until = index !== null && from ? new Date(Date.parse(from) + 1000 * seconds).toISOString() : null;
+  const until = index !== null && from ? new Date(Date.parse(from) + 1000 * seconds).toJSON() : null;
   return link('/sessions', { active_since: from, until, ...filter });
 }
 

@@ -12,11 +12,16 @@ type Input = NonNullable<Workflow['inputs']>[number];
 // The prefix keeps inputs apart from the form's own fields.
 const fieldName = ({ name }: Input) => `input.${name}`;
 
+// The default as its field has it. A text area knows only one kind of line end.
+function presetOf({ type, default: value }: Input): string {
+  if (type === 'string') return String(value ?? '').replace(/\r\n?/g, '\n');
+  return value === undefined ? '' : stringify(value);
+}
+
 function InputField(input: Input): JSX.Element {
   const { name, type, required, description } = input;
   const isJson = ['list', 'object', 'any'].includes(type);
-  const preset =
-    input.default === undefined ? '' : type === 'string' ? String(input.default) : stringify(input.default);
+  const preset = presetOf(input);
   const hint = [description, isJson ? `${type}, as JSON` : type, !required && 'optional'].filter(Boolean).join(' · ');
   const common = { label: name, name: fieldName(input), value: preset, hint, required };
   if (type === 'boolean')
@@ -38,6 +43,7 @@ function InputField(input: Input): JSX.Element {
 function inputOf(inputs: Input[], entries: Entries): object {
   const given = inputs.flatMap((input) => {
     const text = entries[fieldName(input)] ?? '';
+    if (text && text === presetOf(input)) return [[input.name, input.default]];
     if (input.type === 'string') return text || input.default ? [[input.name, text]] : [];
     return text.trim() ? [[input.name, parseField(input.name, text)]] : [];
   });

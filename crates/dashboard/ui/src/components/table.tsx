@@ -1,6 +1,7 @@
 // Tables. On a narrow screen, each row becomes a block in which the cells carry the titles of their columns.
 
 import type { ComponentChildren, JSX } from 'preact';
+import { useErrorBoundary } from 'preact/hooks';
 import { NONE } from '../format';
 import { Empty } from './layout';
 
@@ -13,6 +14,23 @@ type Props<T> = {
   keyOf?: (row: T) => string;
   empty?: ComponentChildren;
 };
+
+type CellProps<T> = { column: Column<T>; row: T };
+
+function Cell<T>({ column: [title, cell, kind], row }: CellProps<T>): JSX.Element {
+  const content = cell(row) ?? NONE;
+  return (
+    <td class={`${kind ?? ''} ${content === NONE ? 'none' : ''}`} data-title={title}>
+      {content}
+    </td>
+  );
+}
+
+// A value that is not understood spoils its cell, and leaves the other rows and the buttons of its own.
+function GuardedCell<T>({ column, row }: CellProps<T>): JSX.Element {
+  const [error] = useErrorBoundary((thrown) => console.error(thrown));
+  return <Cell row={row} column={error ? [column[0], () => `Cannot be shown: ${error}`, 'text'] : column} />;
+}
 
 export function Table<T>({ columns, rows, keyOf, empty = 'None.' }: Props<T>): JSX.Element {
   if (rows.length === 0) return <Empty>{empty}</Empty>;
@@ -32,14 +50,9 @@ export function Table<T>({ columns, rows, keyOf, empty = 'None.' }: Props<T>): J
         <tbody>
           {rows.map((row, index) => (
             <tr key={keyOf?.(row) ?? index}>
-              {shown.map(([title, cell, kind]) => {
-                const content = cell(row) ?? NONE;
-                return (
-                  <td key={title} class={`${kind ?? ''} ${content === NONE ? 'none' : ''}`} data-title={title}>
-                    {content}
-                  </td>
-                );
-              })}
+              {shown.map((column) => (
+                <GuardedCell key={column[0]} column={column} row={row} />
+              ))}
             </tr>
           ))}
         </tbody>

@@ -70,10 +70,9 @@ export function Namespaces({ query }: PageProps): JSX.Element {
 
 // The form holds the version that it was opened with, so it never overwrites what an agent has written since.
 function Editor({ url, record, onChange }: EditorProps): JSX.Element {
-  const write = async ({ key, content, metadata, version }: Entries) => {
-    const expiry = record?.expires_at
-      ? { ttl_ms: Math.max(1, Date.parse(record.expires_at) - Date.now()) }
-      : record && { long_term: true };
+  const write = async ({ key, metadata, version }: Entries, { content = record?.content }: Entries) => {
+    // Without it, the namespace would give the record a new life.
+    const expiry = record && { expires_at: record.expires_at ?? 'never' };
     const fields = {
       key: record?.key ?? (key || null),
       content,

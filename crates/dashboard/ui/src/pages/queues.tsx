@@ -4,7 +4,7 @@ import type { JSX } from 'preact';
 import { useState } from 'preact/hooks';
 import { get, getLocal, may, path, post, send } from '../api';
 import type * as Api from '../api.generated';
-import { Act, Ask, Field } from '../components/forms';
+import { Act, Ask, type Entries, Field } from '../components/forms';
 import { Await, Filter, Head, Meter, Missing, Notice, Pager, Panel, State, Time } from '../components/layout';
 import { findSessions, SessionName } from '../components/sessions';
 import { regionColumn, Table } from '../components/table';
@@ -17,10 +17,11 @@ const LETTERS_MAX = 100;
 const RETRIES_AT_ONCE = 4;
 
 function Limit({ queue, limit, per_ms: period }: Api.Queue): JSX.Element {
-  const set = ({ limit, seconds }: Record<string, string>) =>
+  // The request replaces both settings, so a field that was left alone stands for the latest value.
+  const set = (_: Entries, { limit: tasks, seconds }: Entries) =>
     send('PUT', path`/v1/queues/${queue}`, {
-      limit: limit ? Number(limit) : null,
-      per_ms: seconds ? Math.round(1000 * Number(seconds)) : null,
+      limit: tasks === undefined ? limit : tasks ? Number(tasks) : null,
+      per_ms: seconds === undefined ? period : seconds ? Math.round(1000 * Number(seconds)) : null,
     });
   return (
     <Ask label="Set limit" title={`Limit of the queue ${queue}`} onSubmit={set}>
@@ -50,8 +51,9 @@ function DeadLetters({ query }: { query: URLSearchParams }): JSX.Element {
   const loaded = useLoad(String(query), (signal) => findSessions(filter, LETTERS_MAX, signal));
   const [ticked, setTicked] = useState<string[]>([]);
   const [outcome, setOutcome] = useState('');
-  // A child is retried through its parent.
-  const all = (loaded.data?.sessions ?? []).filter(({ parent }) => !parent).map(({ id }) => id);
+  const failed = loaded.data?.sessions ?? [];
+  // The retry of a failed parent goes on with its children.
+  const all = failed.filter(({ parent }) => !failed.some(({ id }) => id === parent)).map(({ id }) => id);
   const chosen = all.filter((id) => ticked.includes(id));
   const retry = async () => {
     const [left, failures] = [[...chosen], [] as string[]];
@@ -95,8 +97,8 @@ function DeadLetters({ query }: { query: URLSearchParams }): JSX.Element {
               columns={[
                 may('sessions.retry') && [
                   'Select',
-                  ({ id, parent }) =>
-                    !parent && (
+                  ({ id }) =>
+                    all.includes(id) && (
                       <input
                         type="checkbox"
                         aria-label={`Select ${id}`}
@@ -143,6 +145,7 @@ export function Queues({ query }: PageProps): JSX.Element {
             <Panel title="Queues">
               <Table
                 rows={queues}
+                keyOf={({ queue, region }: Api.Queue & { region?: string }) => `${queue} ${region}`}
                 empty={
                   <>
                     No queues. One appears when a step has <code>{'task: {queue: NAME}'}</code>, or when a worker serves

@@ -14,7 +14,7 @@ const FIELDS = ['status', 'text', 'workflow', 'label', 'since', 'until', 'cursor
 // Filters that links from other pages set. Each is shown as a chip that removes it.
 const CHIPS: Record<string, (value: string) => string> = {
   parent: (id) => `Children of ${id}`,
-  active_since: (at) => `Active since ${time(Date.parse(at) || 0)}`,
+  active_since: (at) => `Active since ${time(at)}`,
   min_duration_ms: (value) => `Took at least ${ms(Number(value))}`,
   max_duration_ms: (value) => `Took at most ${ms(Number(value))}`,
   failed_queue: (queue) => `Failed in the queue ${queue}`,

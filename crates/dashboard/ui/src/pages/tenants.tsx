@@ -11,6 +11,7 @@ import { count, usd } from '../format';
 import { useLoad } from '../load';
 
 const DAY_MS = 86_400_000;
+const EXPIRY_MAX = Date.UTC(10_000, 0) - 1;
 const QUOTAS: Record<string, string> = {
   sessions: 'Open sessions',
   starts_per_minute: 'Starts per minute',
@@ -27,13 +28,11 @@ const amount = (quota: string, value: number | null) => (quota === 'cost_microus
 function TenantActions({ tenant, status, quotas }: Api.TenantState): JSX.Element {
   const url = path`/v1/tenants/${tenant}`;
   // Only what was changed is sent, so that the tenant keeps following the defaults in the rest.
-  const set = (entries: Entries) => {
-    const limits = quotas.map(({ quota, limit }) => ({
+  const set = (_: Entries, edited: Entries) => {
+    const changes = Object.entries(edited).map(([quota, text]) => [
       quota,
-      limit,
-      wanted: entries[quota] ? Math.round(Number(entries[quota]) * scaleOf(quota)) : null,
-    }));
-    const changes = limits.filter(({ limit, wanted }) => limit !== wanted).map(({ quota, wanted }) => [quota, wanted]);
+      text ? Math.round(Number(text) * scaleOf(quota)) : null,
+    ]);
     return changes.length > 0 ? post(`${url}/quotas`, { quotas: Object.fromEntries(changes) }) : Promise.resolve();
   };
   return (
@@ -127,7 +126,9 @@ export function Tokens(): JSX.Element {
   const loaded = useLoad(url, (signal) => get<Api.TokenList>(url, signal));
   const [created, setCreated] = useState<Api.CreatedToken>();
   const create = async ({ name, roles = '', tenant, subject, days }: Entries) => {
-    const expires_at = days ? new Date(Date.now() + Number(days) * DAY_MS).toISOString() : null;
+    const expiry = Date.now() + Number(days) * DAY_MS;
+    if (expiry > EXPIRY_MAX) throw new Error(`${days} days end after the year 9999. Leave the field empty for ever.`);
+    const expires_at = days ? new Date(expiry).toISOString() : null;
     const body = {
       name,
       roles: roles.split(/[\s,]+/).filter(Boolean),

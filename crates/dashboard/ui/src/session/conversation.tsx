@@ -228,7 +228,7 @@ export function Entry({ isTerse, ...props }: StepProps & { isTerse?: boolean }):
       <Live {...props} />
       {waitsFor?.map(({ waits_for: what }) => (
         <p key={what} class="quiet">
-          Waits for {what.replace(/\d{4}-\d\d-\d\dT[\d:.]+Z/g, time)}.
+          Waits for {what.replace(/\+?\d{4,}-\d\d-\d\dT[\d:.]+Z/g, time)}.
         </p>
       ))}
     </article>

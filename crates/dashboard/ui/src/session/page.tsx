@@ -1,9 +1,10 @@
 // The page of a session. What a reader came for is first: why it has failed, or what it needs from a person.
 
 import type { JSX } from 'preact';
+import { useState } from 'preact/hooks';
 import { get, getLinked, may, path, post } from '../api';
 import type * as Api from '../api.generated';
-import { Decisions } from '../components/decisions';
+import { Decisions, RaiseForm } from '../components/decisions';
 import { Act, Ask, Field, parseField } from '../components/forms';
 import { Await, Facts, Head, Notice, State, Tabs, Time } from '../components/layout';
 import { Labels } from '../components/sessions';
@@ -12,7 +13,7 @@ import { refresh, useLoad } from '../load';
 import { link, type PageProps, sessionLink } from '../location';
 import { Events, fork, PathTaken, Profile } from './analysis';
 import { Conversation } from './conversation';
-import { hasEnded, type SessionStore, type Step, useSession } from './store';
+import { hasEnded, type SessionEvent, type SessionStore, type Step, useSession } from './store';
 import { Failed } from './turns';
 import { Waterfall } from './waterfall';
 
@@ -23,6 +24,8 @@ const VIEWS = {
   profile: ['Profile', Profile],
   events: ['Events', Events],
 } as const;
+// The limits at which a retry is refused.
+const SPENDING = ['cost', 'tokens'];
 
 type Props = { store: SessionStore; session: Api.Description };
 
@@ -64,26 +67,53 @@ async function hasNewerVersion({ workflow, definition }: Api.Description, signal
   return workflows.some((known) => known.name === workflow && known.version && known.definition !== definition);
 }
 
+// The event `session_failed` of the present failure, once all events have been read.
+function endOf({ events }: SessionStore, session: Api.Description): SessionEvent | undefined {
+  return events.length === session.events ? events.findLast(({ type }) => type === 'session_failed') : undefined;
+}
+
+// The last event before the failure that ended the session. Earlier failures were overcome, and a fork from there would
+// repeat what followed them. There is none if a child was under way, because a fork would start that anew.
+function forkPoint({ events, steps }: SessionStore, end: SessionEvent): number | undefined {
+  const hadChild = steps.some(({ child, ended_at: ended }) => child && ended === end.at);
+  if (!end.step || hadChild || end.data.error?.code === 'child_failed') return undefined;
+  const attempt = events.findLast(({ type, step, at }) => type === 'step_failed' && step === end.step && at === end.at);
+  return (attempt ?? end).seq - 1;
+}
+
 function Failure({ store, session, error }: Props & { error: Api.Failure }): JSX.Element {
   const newer = useLoad(session.definition, (signal) => hasNewerVersion(session, signal));
-  const step = culprit(store.steps, error);
-  const failure = step && store.eventsOf(step).find(({ data }) => data.error);
-  const retry = (body: object) => () => post(`${store.url}/retry`, body);
-  // A child is retried through its parent.
-  const mayRetry = may('sessions.retry') && !session.parent;
+  // A session that has failed for another reason can be at a limit too, which only the refusal of a retry tells.
+  const [isExceeded, setExceeded] = useState(false);
+  const reasons = SPENDING.filter((reason) => isExceeded || error.code === `limit_${reason}`);
+  const isAtLimit = reasons.length > 0;
+  const end = endOf(store, session);
+  const forkAt = end && !isAtLimit ? forkPoint(store, end) : undefined;
+  const retry = () =>
+    post(`${store.url}/retry`, {}).catch((refusal) => {
+      if (refusal.code !== 'still_exceeded') throw refusal;
+      setExceeded(true);
+    });
+  const mayRetry = may('sessions.retry');
   return (
     <section class="panel cause" aria-label="Cause">
       <h2>Why it failed</h2>
       <Cause id={store.id} error={error} steps={store.steps} />
+      {isAtLimit && <p>It has spent its budget, and goes on only with a higher limit.</p>}
+      {isAtLimit && end && may('sessions.resume') && (
+        <RaiseForm reasons={reasons} onRaise={(raise) => post(`${store.url}/resume`, { pause: end.seq, raise })} />
+      )}
       <div class="row">
-        {mayRetry && (
-          <Act primary action={retry({})}>
+        {mayRetry && !isAtLimit && (
+          <Act primary action={retry}>
             Retry
           </Act>
         )}
-        {mayRetry && newer.data && <Act action={retry({ latest: true })}>Retry with the latest version</Act>}
-        {may('sessions.fork') && failure && (
-          <Act action={() => fork(store, failure.seq - 1)}>Fork before the failure</Act>
+        {mayRetry && !session.parent && newer.data && (
+          <Act action={() => post(`${store.url}/retry`, { latest: true })}>Retry with the latest version</Act>
+        )}
+        {may('sessions.fork') && forkAt !== undefined && (
+          <Act action={() => fork(store, forkAt)}>Fork before the failure</Act>
         )}
         {session.parent && <a href={sessionLink(session.parent)}>Retry it through its parent</a>}
       </div>
@@ -182,7 +212,9 @@ export function SessionPage({ name: id, query }: PageProps): JSX.Element {
           const about = { session: id, workflow };
           return (
             <>
-              {session.status === 'failed' && error && <Failure store={store} session={session} error={error} />}
+              {session.status === 'failed' && error && (
+                <Failure key={session.ended_at} store={store} session={session} error={error} />
+              )}
               <Summary store={store} session={session} />
               <Notice tone="wait">{queued && `Waits for ${queued}.`}</Notice>
               <Notice tone="wait">{paused?.reason === 'parent' && 'It goes on when its parent does.'}</Notice>
