@@ -51,10 +51,14 @@ from = 2030-01-01T00:00:00Z
 until = 2030-01-01T02:00:00+01:00
 """
 FILES = {"plain": "a\n\nb\n", "indented": "  a\r\n\n", "unended": "é\t{{ x }}", "empty": ""}
-WORLD_TOKENS = ["API_TOKEN", "ORCHESTRA_PARTNER_TOKEN", "ORCHESTRA_WITNESS_TOKEN"]
+WORLD_TOKENS = ["API_TOKEN", "WORKER_TOKEN", "METRICS_TOKEN", "ORCHESTRA_PARTNER_TOKEN", "ORCHESTRA_WITNESS_TOKEN"]
+WORLD = (DEPLOY / "world.toml").read_text() + "".join(
+    f'[[tokens]]\ntenant = "default"\ntoken_env = "{role.upper()}_TOKEN"\nroles = ["{role}"]\n'
+    for role in ("worker", "metrics")
+)
 MONITORING = {"serviceMonitor": {"enabled": True}, "prometheusRule": {"enabled": True}, "labels": {"release": "p"}}
 REGION = {
-    "world": {"file": (DEPLOY / "world.toml").read_text(), "region": "eu"},
+    "world": {"file": WORLD, "region": "eu"},
     "tls": {"secretName": "certs"},
     "secretEnv": {name: {"name": "tokens", "key": name} for name in WORLD_TOKENS},
     "workers": {"echo": {"command": ["cat"]}},
@@ -207,7 +211,7 @@ class Chart(unittest.TestCase):
 
     def test_only_tokens_without_a_secret_are_generated(self):
         tokens = one("full", "Secret", "demo-tokens")["data"]
-        self.assertEqual(sorted(tokens), ["CLUSTER_ADMIN_TOKEN", "SHOP_TOKEN"])
+        self.assertEqual(sorted(tokens), ["CLUSTER_ADMIN_TOKEN", "SHOP_TOKEN", "WORKER_TOKEN"])
         self.assertEqual({len(base64.b64decode(token)) for token in tokens.values()}, {48})
         self.assertEqual(all_of("home", "Secret"), [])
 
@@ -237,8 +241,24 @@ class Chart(unittest.TestCase):
 
     def test_workers_get_neither_the_key_nor_the_admin_token(self):
         worker = one("full", "Deployment", "demo-worker-resize")
-        self.assertEqual(variables(worker)["ORCHESTRA_TOKEN"]["valueFrom"]["secretKeyRef"]["key"], "SHOP_TOKEN")
+        self.assertEqual(variables(worker)["ORCHESTRA_TOKEN"]["valueFrom"]["secretKeyRef"]["key"], "WORKER_TOKEN")
         self.assertEqual([item["key"] for item in pod(worker)["volumes"][0]["secret"]["items"]], ["ca.crt"])
+
+    def test_workers_and_prometheus_get_the_narrowest_role(self):
+        for name, tenant in ("default", "default"), ("full", "shop"):
+            tokens = tomllib.loads(one(name, "ConfigMap")["data"]["node.toml"])["tokens"]
+            self.assertIn({"tenant": tenant, "token_env": "WORKER_TOKEN", "roles": ["worker"]}, tokens)
+        for roles, expected in (
+            ([], "CLUSTER_WORKER_TOKEN"),
+            (["worker", "approver"], "CLUSTER_WORKER_TOKEN"),
+            (["worker:echo"], "WORKER_TOKEN"),
+        ):
+            config = f'[[tokens]]\ntenant = "shop"\ntoken_env = "WORKER_TOKEN"\nroles = {json.dumps(roles)}\n'
+            text = self.succeeds(template({"config": config, "workers": REGION["workers"]}))
+            [worker] = [found for found in yaml.safe_load_all(text) if found and found["kind"] == "Deployment"]
+            self.assertEqual(variables(worker)["ORCHESTRA_TOKEN"]["valueFrom"]["secretKeyRef"]["key"], expected)
+        endpoints = one("home", "ServiceMonitor")["spec"]["endpoints"]
+        self.assertEqual({endpoint["authorization"]["credentials"]["key"] for endpoint in endpoints}, {"METRICS_TOKEN"})
 
     def test_policies_open_each_port_only_to_its_users(self):
         def sources(name):
@@ -297,6 +317,8 @@ class Chart(unittest.TestCase):
             (REGION | {"tls": {}}, "needs tls.secretName"),
             (REGION | {"secretEnv": {}}, "secretEnv.API_TOKEN is missing"),
             (REGION | {"routers": {"replicas": 1}}, "do not apply to a region"),
+            (world('["worker"]', '["developer"]'), "workers.echo needs a token"),
+            (world('["metrics"]', '["auditor"]'), "serviceMonitor needs a token"),
             (world("eu-2.example.com", "192.0.2.1"), "give the host a DNS name"),
             (world("/etc/orchestra/certs/", "certs/"), "a directory of their own"),
         ]

@@ -89,7 +89,7 @@ class Cluster(unittest.TestCase):
             self.assertEqual(client.output(client.start({"queue": "echo", "input": {"a": 1}})), {"a": 1})
         worker = self.space.client("orchestra", 7100, "WORKER_TOKEN")
         with self.assertRaisesRegex(OSError, ": 403 "):
-            worker.call("POST", "/v1/cluster/verify", {})
+            worker.call("GET", "/v1/sessions")
         worker.token = "not-a-token-of-this-cluster"
         with self.assertRaisesRegex(OSError, ": 401 "):
             worker.call("GET", "/v1/sessions")
@@ -229,7 +229,7 @@ class World(unittest.TestCase):
             region: [f"{region}-{number}.world.svc.cluster.local" for number in range(count)]
             for region, count in (("eu", 3), ("us", 1), ("ap", 1))
         }
-        cls.tokens = ["API_TOKEN", "ORCHESTRA_PARTNER_TOKEN", "ORCHESTRA_WITNESS_TOKEN"]
+        cls.tokens = ["API_TOKEN", "WORKER_TOKEN", "ORCHESTRA_PARTNER_TOKEN", "ORCHESTRA_WITNESS_TOKEN"]
         cls.space.create_secrets([host for hosts in cls.hosts.values() for host in hosts], cls.tokens)
         for region in cls.hosts:
             cls.install(region)
@@ -239,6 +239,7 @@ class World(unittest.TestCase):
     @classmethod
     def install(cls, region, **hosts):
         text = (DEPLOY / "world.toml").read_text().split("[regions.")[0] + "[node]\nshards = 1\n"
+        text += '[[tokens]]\ntenant = "default"\ntoken_env = "WORKER_TOKEN"\nroles = ["worker"]\n'
         for number, (name, names) in enumerate((cls.hosts | hosts).items(), 1):
             text += f"[regions.{name}]\nnumber = {number}\nhosts = {json.dumps(names)}\n"
         values = COMMON | {

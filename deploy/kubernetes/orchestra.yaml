@@ -233,6 +233,7 @@ data:
       token_env = "API_TOKEN"
     
     [[tokens]]
+      roles = ["worker"]
       tenant = "default"
       token_env = "WORKER_TOKEN"
 ---
@@ -327,7 +328,7 @@ spec:
         app.kubernetes.io/instance: orchestra
         app.kubernetes.io/name: orchestra
       annotations:
-        checksum/config: f57daf6f79ac321393205d1ff43ab51ab18ed7cc10b36d607a1572d985270f15
+        checksum/config: cf42a93476f8349bd10a2d49db32e5b843797fd77396bf42b858fbe50388bb08
     spec:
       serviceAccountName: "orchestra"
       terminationGracePeriodSeconds: 325
@@ -441,7 +442,7 @@ spec:
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: "orchestra-init-21386f3e"
+  name: "orchestra-init-b7ce8daa"
   namespace: "orchestra"
   labels:
     app.kubernetes.io/name: orchestra

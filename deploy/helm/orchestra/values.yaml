@@ -103,7 +103,7 @@ workerDefaults:
   capacity: 1
   # Seconds that running tasks get to finish when a pod stops.
   drainSeconds: 300
-  # The token_env of the token to use. By default the first one without `admin` of the first tenant, or else its first.
+  # The token_env of the token to use. By default the first tenant's first one that has only roles of workers.
   tokenVariable: ""
   # Without autoscaling.
   replicas: 2

@@ -30,13 +30,32 @@
   {{- $_ = set $config "http" $http -}}
   {{- $tokens := $config.tokens | default (list
         (dict "tenant" "default" "token_env" "API_TOKEN" "admin" true)
-        (dict "tenant" "default" "token_env" "WORKER_TOKEN")) -}}
+        (dict "tenant" "default" "token_env" "WORKER_TOKEN" "roles" (list "worker"))) -}}
+  {{- $needsWorkerToken := false -}}
+  {{- range .Values.workers -}}
+    {{- if not (or .tokenVariable $.Values.workerDefaults.tokenVariable) }}{{ $needsWorkerToken = true }}{{ end -}}
+  {{- end -}}
+  {{- if and $needsWorkerToken (not (include "orchestra.workerVariable" $tokens)) -}}
+    {{- $name := "WORKER_TOKEN" -}}
+    {{- range $tokens }}{{ if eq (toString .token_env) $name }}{{ $name = print "CLUSTER_" $name }}{{ end }}{{ end -}}
+    {{- $tokens = append $tokens (dict "tenant" (first $tokens).tenant "token_env" $name "roles" (list "worker")) -}}
+  {{- end -}}
   {{- $hasAdmin := false -}}
   {{- range $tokens }}{{ if .admin }}{{ $hasAdmin = true }}{{ end }}{{ end -}}
   {{- if not $hasAdmin -}}
     {{- $tokens = append $tokens (dict "tenant" "default" "token_env" "CLUSTER_ADMIN_TOKEN" "admin" true) -}}
   {{- end -}}
   {{- toToml (set $config "tokens" $tokens) -}}
+{{- end -}}
+{{- end -}}
+
+{{/* Takes [[tokens]]. Gives the variable of the first tenant's first token that can only work on queues, if any. */}}
+{{- define "orchestra.workerVariable" -}}
+{{- $tenant := toString (first .).tenant -}}
+{{- range . -}}
+  {{- $onlyWorks := and .roles (not .admin) (not .metrics) -}}
+  {{- range .roles }}{{ if not (regexMatch "^worker(:|$)" .) }}{{ $onlyWorks = false }}{{ end }}{{ end -}}
+  {{- if and $onlyWorks (eq (toString .tenant) $tenant) }}{{ .token_env }}{{ break }}{{ end -}}
 {{- end -}}
 {{- end -}}
 

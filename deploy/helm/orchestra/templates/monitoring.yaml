@@ -14,8 +14,14 @@ spec:
     {{- if $.Values.world.file }}
     {{- /* A world has no listener for metrics, so they are read from the API. */}}
     {{- $regions := (fromToml $.Values.world.file).regions }}
-    {{- $variable := $plan.admin }}
-    {{- range $plan.tokens }}{{ if .metrics }}{{ $variable = .token_env }}{{ end }}{{ end }}
+    {{- $variable := "" }}
+    {{- range $plan.tokens }}
+    {{- $roles := without (.roles | default list) "metrics" }}
+    {{- if and (or .metrics .roles) (not $roles) (not .admin) }}{{ $variable = .token_env }}{{ end }}
+    {{- end }}
+    {{- if not $variable }}
+    {{- fail "monitoring.serviceMonitor needs a token: add an entry of [[tokens]] with roles = [\"metrics\"]" }}
+    {{- end }}
     {{- range .regions | default (keys $regions | sortAlpha) }}
     {{- if not (hasKey $regions .) }}
     {{- fail (printf "monitoring.serviceMonitor.regions: the world has no region %q" .) }}

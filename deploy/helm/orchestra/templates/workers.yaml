@@ -1,22 +1,18 @@
 {{- $plan := include "orchestra.plan" . | fromJson }}
-{{- $usual := first $plan.tokens }}
-{{- range $plan.tokens }}
-{{- if and $usual.admin (not .admin) (not .metrics) (eq (toString .tenant) (toString $usual.tenant)) }}
-{{- $usual = . }}
-{{- end }}
-{{- end }}
 {{- range $name, $given := .Values.workers }}
 {{- $worker := mergeOverwrite (deepCopy $.Values.workerDefaults) (deepCopy $given) }}
 {{- $queue := $worker.queue | default $name }}
-{{- $token := $usual }}
-{{- with $worker.tokenVariable }}
-{{- $token = dict }}
+{{- $variable := $worker.tokenVariable | default (include "orchestra.workerVariable" $plan.tokens) }}
+{{- if not $variable }}
+{{- fail (printf "workers.%s needs a token: add an entry of [[tokens]] with roles = [\"worker\"] for the first tenant"
+      $name) }}
+{{- end }}
+{{- $token := dict }}
 {{- range $plan.tokens }}
-{{- if and .tenant (eq .token_env $worker.tokenVariable) }}{{ $token = . }}{{ end }}
+{{- if and .tenant (eq .token_env $variable) }}{{ $token = . }}{{ end }}
 {{- end }}
 {{- if not $token }}
-{{- fail (printf "workers.%s.tokenVariable: no entry of [[tokens]] has the token_env %s" $name .) }}
-{{- end }}
+{{- fail (printf "workers.%s.tokenVariable: no entry of [[tokens]] has the token_env %s" $name $variable) }}
 {{- end }}
 {{- if and $worker.runWorker (not $worker.command) }}
 {{- fail (printf "workers.%s.command is missing: name what runs for each task, or set runWorker to false" $name) }}
