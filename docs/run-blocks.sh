@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # Runs the commands on a page as a reader would, in an empty directory, and stops at the first failure. The `sh`
 # blocks run in order, as one script. A `toml`, `yaml`, `python` or `js` block that begins with the name of a file is
-# written to that file, and `orchestra.toml` is also checked. Needs `orchestra` in PATH.
+# written to that file, and `orchestra.toml` is also checked. Needs `orchestra` in PATH. With `--print` after the page,
+# only prints the script.
 set -euo pipefail
 page=$(realpath "$1")
 docs=$(dirname "$(realpath "$0")")
@@ -29,5 +30,6 @@ awk '
   file { print }
 ' "$page" >> blocks.sh
 [ "$(wc -l < blocks.sh)" -gt 2 ] || { echo "error: $page has no \`\`\`sh blocks" >&2; exit 1; }
+[ "${2:-}" != --print ] || { cat blocks.sh; exit; }
 timeout 300 bash -euo pipefail blocks.sh
 echo "$(basename "$page"): all blocks passed"

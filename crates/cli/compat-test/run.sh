@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Holds the promise that programs written against the previous release keep working: compares the interfaces of both
-# releases, and runs the command line and the SDKs of the previous one against the new node. BINARY: the new program.
+# releases, and runs the command line, the SDKs and the manual of the previous one against the new node. announced.py
+# lists the exceptions. BINARY: the new program.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 root=$(realpath "$here/../../..")
@@ -10,18 +11,34 @@ BINARY=$(realpath "${BINARY:?the orchestra program}")
 PREVIOUS_BINARY=$("$root/deploy/dev/previous.sh")
 PREVIOUS_SOURCE=$work/source
 "$root/deploy/dev/previous.sh" --source "$PREVIOUS_SOURCE"
-tools=$("$root/deploy/dev/python.sh" compat grpcio==1.86.1 grpcio-tools==1.86.1 protobuf==7.37.1)
+tools=$("$root/deploy/dev/python.sh" compat grpcio==1.86.1 grpcio-tools==1.86.1 protobuf==7.37.1 \
+  pydantic==2.14.4 pytest==9.2.0)
 export BINARY PREVIOUS_BINARY PREVIOUS_SOURCE PYTHONDONTWRITEBYTECODE=1
 
 echo "--- the interfaces of $("$PREVIOUS_BINARY" --version), and its command line"
 PYTHONPATH="$root/crates/testkit/python" "$tools/python" -m unittest discover --start-directory "$here"
 
+"$tools/python" "$here/announced.py" "$PREVIOUS_SOURCE" >"$work/variables"
+set -a
+# shellcheck source=/dev/null
+. "$work/variables"
+set +a
+
 echo "--- its Python SDK"
 cd "$PREVIOUS_SOURCE/crates/sdk/python"
-PYTHONPATH=src "$tools/python" tests/test_sdk.py --buffer
+# The other files start no node.
+PYTHONPATH=src ORCHESTRA_BINARY=$BINARY "$tools/python" -m pytest -q -p no:cacheprovider -p orchestra.pytest_plugin \
+  tests/test_{sdk,agents,api,regions}.py
 
 echo "--- its TypeScript SDK"
 cd "$PREVIOUS_SOURCE/crates/sdk/typescript"
 npm ci --silent --prefer-offline --no-audit
 node --test --test-reporter=spec
+
+echo "--- the pages of its manual that \`make docs-test\` does not cover"
+# This page starts the release before it. Its successor rehearses the upgrade to this release.
+rm "$PREVIOUS_SOURCE/docs/operate/upgrade.md"
+mkdir "$work/bin"
+ln -s "$BINARY" "$work/bin/orchestra"
+PATH=$work/bin:$PATH "$root/deploy/dev/docs-test.sh" --source "$PREVIOUS_SOURCE"
 echo "compat-test: passed"

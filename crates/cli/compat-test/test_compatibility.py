@@ -11,6 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import cache
 from pathlib import Path
 
+from announced import BREAKS
 from answers import answer_breaks, error_breaks, error_codes, metric_breaks, rare_metric_breaks
 from commands import command_breaks, variable_breaks
 from openapi import openapi_breaks
@@ -37,7 +38,8 @@ def tour(client, server):
 
 class NothingIsGone(unittest.TestCase):
     def holds(self, breaks):
-        if found := list(dict.fromkeys(breaks)):
+        announced = {finding for announced in BREAKS for finding in announced.findings}
+        if found := [finding for finding in dict.fromkeys(breaks) if finding not in announced]:
             self.fail("\n  ".join(["programs written against the previous release would break:", *found]))
 
     def test_commands_and_flags(self):
@@ -53,10 +55,7 @@ class NothingIsGone(unittest.TestCase):
         self.holds(proto_breaks(PREVIOUS.source / "proto", CURRENT.source / "proto"))
 
     def test_openapi(self):
-        # The document of release 0.3 describes a field that its nodes do not send.
-        corrected = "GET /v1/workers: response 200.workers[].tenant is gone"
-        breaks = openapi_breaks(tour(PREVIOUS, PREVIOUS).openapi, tour(CURRENT, CURRENT).openapi)
-        self.holds(found for found in breaks if found != corrected)
+        self.holds(openapi_breaks(tour(PREVIOUS, PREVIOUS).openapi, tour(CURRENT, CURRENT).openapi))
 
     def test_error_codes(self):
         self.holds(error_breaks(tour(PREVIOUS, PREVIOUS).error_pages, tour(CURRENT, CURRENT).error_pages))
@@ -71,6 +70,13 @@ class NothingIsGone(unittest.TestCase):
 
     def test_the_previous_command_line_works_with_this_node(self):
         self.holds(answer_breaks(tour(PREVIOUS, PREVIOUS).answers, tour(PREVIOUS, CURRENT).answers))
+
+
+class BreaksAreAnnounced(unittest.TestCase):
+    def test_the_changelog_has_each_upgrade_step(self):
+        newest = (CURRENT.source / "docs/CHANGELOG.md").read_text().split("\n## ")[1]
+        missing = [announced.step for announced in BREAKS if announced.step not in " ".join(newest.split())]
+        self.assertEqual(missing, [], "announced.py quotes these, but the newest release in the changelog lacks them")
 
 
 class Altered(Release):
@@ -208,7 +214,7 @@ class BreaksAreNoticed(unittest.TestCase):
             ((*started, "required"), [], "response 201.id may be absent now"),
         ]:
             self.names(openapi_breaks(document, edited(document, path, value)), expected)
-        wider = edited(document, (*start, "properties", "priority"), {"type": ["string", "integer"]})
+        wider = edited(document, (*start, "properties", "priority"), {"type": ["string", "integer", "null"]})
         self.assertEqual(list(openapi_breaks(document, wider)), [])
 
     def test_error_codes(self):

@@ -39,6 +39,14 @@ steps:
   - {id: go, wait: {signal: go, timeout: 1h}}
   - {id: decision, wait: {approval: go, timeout: 1h}}
 """
+_CHAT = """
+name: chat
+conversation: {name: ann}
+limits: {steps: 1, on_exceeded: pause}
+steps:
+  - {id: answer, agent: {role: default, conversation: true, prompt: Say something.}}
+  - {id: part, child: {workflow: child}}
+"""
 _CONFIG = """
 [node]
 shards = 1
@@ -98,6 +106,7 @@ class Tour:
             self.error_pages: dict[str, str] = {code: page for code, (status, page) in pages.items() if status == 200}
             self._sessions()
             self._parts(sdk, stack)
+            self._conversations_and_children()
             self._memory()
             self._schedules()
             self._operations()
@@ -185,11 +194,14 @@ class Tour:
         self._command("sessions signal SESSION go 60", session=first)
         self._until_step(first, "decision")
         self._inspect(first)
+        self._look("inbox")
         self._command("sessions approve SESSION --edit 50", session=first)
         self._owner.until_status(first, "completed")
         self._until_step(second, "go")
-        fork = self._command("sessions fork SESSION", session=second)["id"]
-        for session in (second, fork):
+        # Not the second one: a fork of a session that holds its lock is refused.
+        unlocked = self._command("start --queue nobody")["id"]
+        fork = self._command("sessions fork SESSION", session=unlocked)["id"]
+        for session in (second, unlocked, fork):
             self._command("sessions cancel SESSION --reason enough", session=session)
         failed = self._command("start --queue broken")["id"]
         self._owner.until_status(failed, "failed")
@@ -208,7 +220,7 @@ class Tour:
         (self._directory / "project").mkdir()
         (self._directory / "project/app.py").write_text("print(1)\n")
         self._command("start 'Add a comment.' --workdir project --wait --out result")
-        for command in ("sessions list --label team=a", "workflows list", "workflows show tour"):
+        for command in ("sessions list --label team=a", "sessions stats", "workflows list", "workflows show tour"):
             self._look(command)
 
     def _parts(self, sdk: Path, stack: ExitStack) -> None:
@@ -217,6 +229,24 @@ class Tour:
         listed = "/v1/sessions?workflow=parts&status=completed"
         sessions = wait_until("the task of the SDK", lambda: self._owner.call("GET", listed)["sessions"])
         self._inspect(sessions[0]["id"])
+
+    def _conversations_and_children(self) -> None:
+        (self._directory / "chat.yaml").write_text(_CHAT)
+        (self._directory / "child.yaml").write_text('{name: child, steps: [{id: one, value: "1"}]}')
+        for name in ("child", "chat"):
+            self._run(f"workflows apply {name}.yaml")
+        session = self._command("start --workflow chat")["id"]
+        wait_until("the pause", lambda: self._owner.call("GET", "/v1/inbox").get("paused"))
+        self._look("inbox")
+        self._command("sessions resume SESSION --raise steps=10", session=session)
+        self._owner.until_status(session, "completed")
+        self._inspect(session)
+        for command in ("sessions calls SESSION", "sessions profile SESSION", "sessions list --parent SESSION"):
+            self._look(command, session=session)
+        for command in ("list", "show ann"):
+            self._look(f"conversations {command}")
+        for command in ("conversations delete ann", "workflows delete chat"):
+            self._command(command)
 
     def _memory(self) -> None:
         self._command("memory configure notes --preset semantic")
@@ -237,7 +267,7 @@ class Tour:
         wait_until("the schedule's session", lambda: self._owner.call("GET", "/v1/schedules/once")["started"])
         for command in ("list", "show once"):
             self._look(f"schedules {command}")
-        for command in ("pause", "resume", "delete"):
+        for command in ("run", "pause", "resume", "delete"):
             self._command(f"schedules {command} once")
 
     def _is_alerting(self) -> bool:
@@ -247,12 +277,16 @@ class Tour:
     def _operations(self) -> None:
         for command in (
             "workers limit echo 100 --per 1s",
+            "budgets set default tokens=1000000",
+            "tenants set default sessions=1000",
             "log info",
             "cluster finalize",
             "backup create --to backups",
         ):
             self._command(command)
         for command in ("workers list", "workers stranded", "cluster status", "cluster verify", "cache stats", "log"):
+            self._look(command)
+        for command in ("budgets list", "tenants list", "tenants show", "keys list"):
             self._look(command)
         for command in ("backup list --from backups", "backup verify --from backups"):
             self._look(command)

@@ -1,0 +1,54 @@
+"""What this release breaks on purpose.
+
+`announced.py SOURCE` carries out the upgrade steps on the previous release, and prints the variables that they set.
+"""
+
+from __future__ import annotations
+
+import sys
+from dataclasses import dataclass
+from pathlib import Path
+from typing import NamedTuple
+
+
+class Edit(NamedTuple):
+    """Replaces a text wherever a file of the previous release has it."""
+
+    path: str
+    old: str
+    new: str
+
+
+@dataclass(frozen=True)
+class Break:
+    step: str
+    """Words of its upgrade step in the changelog."""
+    findings: tuple[str, ...] = ()
+    """What the comparison of both releases reports."""
+    edits: tuple[Edit, ...] = ()
+    """The upgrade step, carried out on the pages and the SDK tests that need it."""
+    variables: tuple[str, ...] = ()
+    """What the upgrade step adds to the environment, as `NAME=value`."""
+
+
+BREAKS = (
+    Break("set `ORCHESTRA_SIMULATED=true`", variables=("ORCHESTRA_SIMULATED=true",)),
+    Break(
+        "export it once it has ended",
+        edits=(Edit("docs/guides/workflows.md", 'sessions events "$PAYOUT"', 'sessions events "$PAYOUT" --follow'),),
+    ),
+)
+
+
+def upgrade(source: Path) -> None:
+    for announced in BREAKS:
+        for path, old, new in announced.edits:
+            text = (source / path).read_text()
+            if old not in text:
+                sys.exit(f"error: {path} of the previous release lacks {old!r}: correct or remove that in announced.py")
+            (source / path).write_text(text.replace(old, new))
+
+
+if __name__ == "__main__":
+    upgrade(Path(sys.argv[1]))
+    print(*(variable for announced in BREAKS for variable in announced.variables), sep="\n")
