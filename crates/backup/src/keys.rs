@@ -14,9 +14,14 @@ const RECIPIENT: &str = "keys.recipient-";
 /// Maximum size of a file with a ring, in bytes.
 const RING_BYTES_MAX: u64 = 64 << 10;
 
+/// Whether the file with this name has a ring.
+pub(crate) fn is_ring(name: &str) -> bool {
+    RING_FILES.contains(&name) || (name.starts_with(RECIPIENT) && name.ends_with(".json"))
+}
+
 impl File {
     pub(crate) fn is_ring(&self) -> bool {
-        RING_FILES.contains(&self.name.as_str()) || self.name.starts_with(RECIPIENT)
+        is_ring(&self.name)
     }
 }
 

@@ -9,10 +9,12 @@
 //! of store.
 //!
 //! - **Invariant:** every file that a manifest names is complete in the store before the manifest is written.
+//! - **Invariant:** only what a backup has written is deleted, so a store may hold other files too.
 //! - **Not here:** how files are read from a node ([`Source`]), Raft.
 
 pub mod archive;
 mod keys;
+mod layout;
 mod manifest;
 mod recover;
 mod restore;
@@ -69,6 +71,12 @@ pub enum Error {
     /// No backup has this id.
     #[error("there is no backup {0} in the store (see `backup list`)")]
     NoBackup(String),
+    /// No backup was named, and the newest one may be of the wrong cluster.
+    #[error(
+        "the store has backups of several clusters; choose one with --id, or the newest of a cluster with --cluster:{}",
+        list_newest(.0)
+    )]
+    SeveralClusters(Vec<Manifest>),
     /// The manifest was written by a newer version.
     #[error("backup {id} has format {found}; this version supports up to {known}")]
     Newer {
@@ -123,6 +131,14 @@ fn with_root_cause(error: &object_store::Error) -> String {
         Some(cause) if !text.contains(&cause) => format!("{text}: {cause}"),
         _ => text,
     }
+}
+
+/// A line for the newest backup of each cluster.
+fn list_newest(manifests: &[Manifest]) -> String {
+    let line = |Manifest { cluster, id, created_at, .. }: &Manifest| {
+        format!("\n  cluster {cluster}: backup {id} from {created_at}")
+    };
+    manifests.iter().map(line).collect()
 }
 
 impl Error {
@@ -266,7 +282,7 @@ pub async fn keep_newest(store: &Store, cluster: &str, keep: usize) -> Result<Ve
     let needed: BTreeSet<&str> =
         kept.iter().flat_map(|manifest| &manifest.files).map(|file| file.path.as_str()).collect();
     for (path, _) in store.files().await? {
-        if !needed.contains(path.as_str()) {
+        if layout::is_data_file(&path) && !needed.contains(path.as_str()) {
             store.delete(&path).await?;
         }
     }

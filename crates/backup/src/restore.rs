@@ -179,7 +179,7 @@ mod tests {
         };
         Manifest {
             format: FORMAT,
-            id: "1".into(),
+            id: "00000000000000000001-00000000".into(),
             created_at: String::new(),
             version: String::new(),
             cluster: "c".into(),
@@ -211,6 +211,7 @@ mod tests {
             (Store::open(path("store").to_str().unwrap()).unwrap(), Files(path("checkpoint")));
         let (manifest, _) =
             create(&store, &files, describe(checkpoint), &Throttle::new(1 << 30)).await.unwrap();
+        assert!(manifest.files.iter().all(|file| crate::layout::is_data_file(&file.path)), "{manifest:?}");
         let blob = manifest.files.iter().find(|file| file.name.contains(".blob")).unwrap();
         assert!(blob.shared, "every backup would upload it again");
         let masters = Masters::default();

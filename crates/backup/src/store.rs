@@ -23,16 +23,12 @@ use tokio::io::AsyncWriteExt as _;
 
 use crate::{
     Error, Signature, SigningKey,
+    layout::{self, BEGUN, MANIFEST},
     manifest::{FORMAT, File, Manifest},
     s3,
     upload::{self, Staged, Upload},
 };
 
-const MANIFEST: &str = "manifest.json";
-/// Marker that exists while a backup is being written.
-const BEGUN: &str = "begun";
-/// Temporary object whose timestamp gives the store's current time.
-const NOW: &str = "backups/now";
 /// Age at which an unfinished backup counts as abandoned.
 const ABANDONED_AFTER_SECONDS: i64 = 24 * 60 * 60;
 
@@ -150,17 +146,25 @@ impl Store {
         self.transferred.load(Ordering::Relaxed)
     }
 
+    /// Ids of all backups, complete or not, oldest first.
+    async fn ids(&self) -> Result<Vec<String>, Error> {
+        let listed = self.inner.list_with_delimiter(Some(&Key::from("backups"))).await?;
+        let names = listed.common_prefixes.iter().filter_map(Key::filename);
+        let mut ids: Vec<String> =
+            names.filter(|name| layout::is_backup_id(name)).map(str::to_owned).collect();
+        ids.sort();
+        Ok(ids)
+    }
+
     /// Manifests of all complete backups, oldest first.
     ///
     /// # Errors
     ///
     /// A store operation fails, or a manifest cannot be read.
     pub async fn manifests(&self) -> Result<Vec<Manifest>, Error> {
-        let listed = self.inner.list_with_delimiter(Some(&Key::from("backups"))).await?;
         let mut manifests = Vec::new();
-        for prefix in listed.common_prefixes {
-            let Some(id) = prefix.filename() else { continue };
-            match self.manifest(id).await {
+        for id in self.ids().await? {
+            match self.manifest(&id).await {
                 Ok(manifest) => manifests.push(manifest),
                 // An unfinished backup.
                 Err(Error::NoBackup(_)) => {}
@@ -207,10 +211,7 @@ impl Store {
     ///
     /// A store operation fails, or the manifest cannot be read.
     pub async fn newest(&self, cluster: Option<&str>) -> Result<Option<Manifest>, Error> {
-        let listed = self.inner.list_with_delimiter(Some(&Key::from("backups"))).await?;
-        let mut ids: Vec<String> =
-            listed.common_prefixes.iter().filter_map(|of| of.filename().map(str::to_owned)).collect();
-        ids.sort();
+        let mut ids = self.ids().await?;
         while let Some(id) = ids.pop() {
             match self.manifest(&id).await {
                 // An unfinished backup.
@@ -222,16 +223,29 @@ impl Store {
         Ok(None)
     }
 
-    /// Manifest of the backup with this id, or of the newest one.
+    /// Manifest of the newest backup of a cluster, or with `None` of the only cluster that has any.
     ///
     /// # Errors
     ///
-    /// There is no such backup, or its manifest cannot be read.
-    pub async fn choose(&self, id: Option<&str>) -> Result<Manifest, Error> {
-        match id {
-            Some(id) => self.manifest(id).await,
-            None => self.newest(None).await?.ok_or_else(|| Error::NoBackup("at all".into())),
+    /// There is no such backup, its manifest cannot be read, or several clusters are possible.
+    pub async fn choose(&self, cluster: Option<&str>) -> Result<Manifest, Error> {
+        let missing = || cluster.map_or_else(|| "at all".into(), |cluster| format!("of cluster {cluster}"));
+        let newest = self.newest(cluster).await?.ok_or_else(|| Error::NoBackup(missing()))?;
+        if cluster.is_some() {
+            return Ok(newest);
         }
+        let mut clusters = vec![newest];
+        for id in self.ids().await?.iter().rev() {
+            match self.manifest(id).await {
+                Ok(manifest) if clusters.iter().all(|known| known.cluster != manifest.cluster) => {
+                    clusters.push(manifest);
+                }
+                // An older backup that cannot be restored must not be in the way of a sound one.
+                Ok(_) | Err(Error::NoBackup(_) | Error::Damaged { .. }) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        if clusters.len() == 1 { Ok(clusters.remove(0)) } else { Err(Error::SeveralClusters(clusters)) }
     }
 
     /// Checksums of the shared files that are named by a manifest and present in the store, by path and length.
@@ -247,15 +261,14 @@ impl Store {
         Ok(known.filter(|(at, _)| present.contains(at)).collect())
     }
 
-    /// Paths and lengths of all complete files of backups, without manifests and markers.
+    /// Paths and lengths of all complete files where backups have theirs, without manifests and markers.
     pub(crate) async fn files(&self) -> Result<HashSet<(String, u64)>, Error> {
         let mut files = HashSet::new();
         for below in ["files", "backups"] {
             let mut listed = self.inner.list(Some(&Key::from(below)));
             while let Some(of) = listed.try_next().await? {
-                let path = of.location.to_string();
-                if path != NOW && ![MANIFEST, BEGUN].contains(&of.location.filename().unwrap_or_default()) {
-                    files.insert((path, of.size));
+                if ![MANIFEST, BEGUN].contains(&of.location.filename().unwrap_or_default()) {
+                    files.insert((of.location.to_string(), of.size));
                 }
             }
         }
@@ -274,10 +287,10 @@ impl Store {
 
     /// Current time of the store, which also dates its objects, in seconds since 1970.
     pub(crate) async fn now(&self) -> Result<i64, Error> {
-        let now = Key::from(NOW);
+        let now = Key::from(format!("now-{:016x}", random::any::<u64>()));
         self.inner.put(&now, Vec::new().into()).await?;
         let at = self.inner.head(&now).await?.last_modified;
-        self.delete(NOW).await?;
+        self.delete(now.as_ref()).await?;
         Ok(at.timestamp())
     }
 
@@ -285,7 +298,7 @@ impl Store {
     pub(crate) async fn has_unfinished_backup(&self, now: i64) -> Result<bool, Error> {
         let mut listed = self.inner.list(Some(&Key::from("backups")));
         while let Some(of) = listed.try_next().await? {
-            if of.location.filename() != Some(BEGUN) {
+            if !layout::is_in_backup(of.location.as_ref(), BEGUN) {
                 continue;
             }
             if now - of.last_modified.timestamp() < ABANDONED_AFTER_SECONDS {

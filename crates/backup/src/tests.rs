@@ -10,6 +10,18 @@ use tokio::time::Instant;
 use super::*;
 
 const CLUSTER: &str = "original";
+const DATABASE: &str = "0f1e2d3c-4b5a-6978-8796-a5b4c3d2e1f0-00000000000000000000000000000001";
+
+fn backup_id(time: &str) -> String {
+    format!("{time:0>20}-00000000")
+}
+
+/// The path for which tests write `files/d/…` or `backups/1/…`.
+fn full(path: &str) -> String {
+    let mut parts: Vec<String> = path.split('/').map(str::to_owned).collect();
+    parts[1] = if parts[0] == "files" { DATABASE.to_owned() } else { backup_id(&parts[1]) };
+    parts.join("/")
+}
 
 struct Parts;
 
@@ -30,7 +42,7 @@ impl Source for DeletesOldBackups<'_> {
         &self,
         name: &str,
     ) -> Result<impl Stream<Item = Result<Bytes, String>> + Send + Unpin, String> {
-        if name == "own" {
+        if name == "CURRENT" {
             keep_newest(self.0, CLUSTER, 1).await.map_err(|error| error.to_string())?;
         }
         Parts.open(name).await
@@ -47,12 +59,12 @@ fn manifest(id: &str, files: &[(&str, bool)]) -> Manifest {
     };
     Manifest {
         format: FORMAT,
-        id: id.to_owned(),
+        id: backup_id(id),
         created_at: String::new(),
         version: String::new(),
         cluster: CLUSTER.to_owned(),
         region: 0,
-        database: "d".to_owned(),
+        database: DATABASE.to_owned(),
         shards: Vec::new(),
         files: files.iter().map(file).collect(),
         config: serde_json::Value::Null,
@@ -71,29 +83,29 @@ async fn old_backups_can_be_deleted_while_a_new_one_is_created() {
     let temp = tempfile::tempdir().unwrap();
     let store = Store::open(temp.path().to_str().unwrap()).unwrap();
     let pace = Throttle::new(1 << 30);
-    create(&store, &Parts, manifest("1", &[("a.sst", true), ("b.sst", true)]), &pace).await.unwrap();
-    create(&store, &Parts, manifest("2", &[("b.sst", true)]), &pace).await.unwrap();
+    create(&store, &Parts, manifest("1", &[("1.sst", true), ("2.sst", true)]), &pace).await.unwrap();
+    create(&store, &Parts, manifest("2", &[("2.sst", true)]), &pace).await.unwrap();
     // The third relies on a file that only the first has, and the first is deleted meanwhile.
-    let third = manifest("3", &[("a.sst", true), ("own", false)]);
+    let third = manifest("3", &[("1.sst", true), ("CURRENT", false)]);
     let (_, written) = create(&store, &DeletesOldBackups(&store), third, &pace).await.unwrap();
     assert_eq!((written.shared_files, written.new_files), (1, 1));
     let ids: Vec<String> = store.manifests().await.unwrap().into_iter().map(|of| of.id).collect();
-    assert_eq!(ids, ["2", "3"]);
+    assert_eq!(ids, ["2", "3"].map(backup_id));
     // Once no backup is being written, files that none needs are deleted.
-    assert_eq!(keep_newest(&store, CLUSTER, 1).await.unwrap(), ["2"]);
-    assert_eq!(paths(&store).await, ["backups/3/own", "files/d/a.sst"]);
+    assert_eq!(keep_newest(&store, CLUSTER, 1).await.unwrap(), ["2"].map(backup_id));
+    assert_eq!(paths(&store).await, ["backups/3/CURRENT", "files/d/1.sst"].map(full));
     // An unfinished backup blocks the deletion of files for a day.
-    store.begin("4").await.unwrap();
-    let fifth = manifest("5", &[("c.sst", true)]);
+    store.begin(&backup_id("4")).await.unwrap();
+    let fifth = manifest("5", &[("3.sst", true)]);
     create(&store, &Parts, fifth, &pace).await.unwrap();
-    assert_eq!(keep_newest(&store, CLUSTER, 1).await.unwrap(), ["3"]);
-    assert_eq!(paths(&store).await, ["backups/3/own", "files/d/a.sst", "files/d/c.sst"]);
-    let marker = File::options().write(true).open(temp.path().join("backups/4/begun")).unwrap();
+    assert_eq!(keep_newest(&store, CLUSTER, 1).await.unwrap(), ["3"].map(backup_id));
+    assert_eq!(paths(&store).await, ["backups/3/CURRENT", "files/d/1.sst", "files/d/3.sst"].map(full));
+    let marker = File::options().write(true).open(temp.path().join(full("backups/4/begun"))).unwrap();
     let begun = marker.metadata().unwrap().modified().unwrap();
     marker.set_modified(begun - Duration::from_hours(25)).unwrap();
-    create(&store, &Parts, manifest("6", &[("d.sst", true)]), &pace).await.unwrap();
-    assert_eq!(keep_newest(&store, CLUSTER, 1).await.unwrap(), ["5"]);
-    assert_eq!(paths(&store).await, ["files/d/d.sst"]);
+    create(&store, &Parts, manifest("6", &[("4.sst", true)]), &pace).await.unwrap();
+    assert_eq!(keep_newest(&store, CLUSTER, 1).await.unwrap(), ["5"].map(backup_id));
+    assert_eq!(paths(&store).await, ["files/d/4.sst"].map(full));
 }
 
 #[tokio::test]
@@ -104,8 +116,8 @@ async fn shared_file_deleted_during_a_backup_is_uploaded_again() {
             &self,
             name: &str,
         ) -> Result<impl Stream<Item = Result<Bytes, String>> + Send + Unpin, String> {
-            if name == "own" {
-                self.0.delete("files/d/a.sst").await.map_err(|error| error.to_string())?;
+            if name == "CURRENT" {
+                self.0.delete(&full("files/d/1.sst")).await.map_err(|error| error.to_string())?;
             }
             Parts.open(name).await
         }
@@ -113,11 +125,11 @@ async fn shared_file_deleted_during_a_backup_is_uploaded_again() {
     let temp = tempfile::tempdir().unwrap();
     let store = Store::open(temp.path().to_str().unwrap()).unwrap();
     let pace = Throttle::new(1 << 30);
-    create(&store, &Parts, manifest("1", &[("a.sst", true)]), &pace).await.unwrap();
-    let second = manifest("2", &[("a.sst", true), ("own", false)]);
+    create(&store, &Parts, manifest("1", &[("1.sst", true)]), &pace).await.unwrap();
+    let second = manifest("2", &[("1.sst", true), ("CURRENT", false)]);
     let (_, written) = create(&store, &DeletesSharedFile(&store), second, &pace).await.unwrap();
     assert_eq!((written.shared_files, written.new_files), (0, 2));
-    assert_eq!(paths(&store).await, ["backups/2/own", "files/d/a.sst"]);
+    assert_eq!(paths(&store).await, ["backups/2/CURRENT", "files/d/1.sst"].map(full));
 }
 
 #[tokio::test]
@@ -125,13 +137,58 @@ async fn clusters_that_share_a_store_keep_their_own_backups() {
     let temp = tempfile::tempdir().unwrap();
     let store = Store::open(temp.path().to_str().unwrap()).unwrap();
     for (id, cluster) in [("1", CLUSTER), ("2", "drill"), ("3", "drill")] {
-        let manifest = Manifest { cluster: cluster.to_owned(), ..manifest(id, &[("own", false)]) };
+        let manifest = Manifest { cluster: cluster.to_owned(), ..manifest(id, &[("CURRENT", false)]) };
         create(&store, &Parts, manifest, &Throttle::new(1 << 30)).await.unwrap();
     }
-    assert_eq!(keep_newest(&store, "drill", 1).await.unwrap(), ["2"]);
-    assert_eq!(paths(&store).await, ["backups/1/own", "backups/3/own"]);
-    assert_eq!(store.newest(Some(CLUSTER)).await.unwrap().unwrap().id, "1");
-    assert_eq!(store.newest(None).await.unwrap().unwrap().id, "3");
+    assert_eq!(keep_newest(&store, "drill", 1).await.unwrap(), ["2"].map(backup_id));
+    assert_eq!(paths(&store).await, ["backups/1/CURRENT", "backups/3/CURRENT"].map(full));
+    assert_eq!(store.newest(Some(CLUSTER)).await.unwrap().unwrap().id, backup_id("1"));
+    assert_eq!(store.newest(None).await.unwrap().unwrap().id, backup_id("3"));
+}
+
+#[tokio::test]
+async fn no_backup_is_chosen_among_those_of_several_clusters() {
+    let temp = tempfile::tempdir().unwrap();
+    let store = Store::open(temp.path().to_str().unwrap()).unwrap();
+    let back_up = async |id: &str, cluster: &str| {
+        let manifest = Manifest { cluster: cluster.to_owned(), ..manifest(id, &[]) };
+        create(&store, &Parts, manifest, &Throttle::new(1 << 30)).await.unwrap();
+    };
+    back_up("1", CLUSTER).await;
+    back_up("2", CLUSTER).await;
+    assert_eq!(store.choose(None).await.unwrap().id, backup_id("2"));
+    back_up("3", "drill").await;
+    std::fs::write(temp.path().join(full("backups/1/manifest.json")), "damaged").unwrap();
+    let error = store.choose(None).await.unwrap_err().to_string();
+    for (cluster, id) in [(CLUSTER, "2"), ("drill", "3")] {
+        assert!(error.contains(&format!("cluster {cluster}: backup {}", backup_id(id))), "{error}");
+        assert_eq!(store.choose(Some(cluster)).await.unwrap().id, backup_id(id));
+    }
+}
+
+#[tokio::test]
+async fn other_files_in_the_store_are_never_deleted() {
+    let temp = tempfile::tempdir().unwrap();
+    let store = Store::open(temp.path().to_str().unwrap()).unwrap();
+    let beside = ["files/a.txt", "files/db/1.sst", "files/invoice#7", "backups/now", "backups/2030/CURRENT"];
+    let alike = ["backups/site/manifest.json", "backups/site/begun"];
+    let among = ["files/d/notes.txt", "backups/1/notes.txt"].map(full);
+    let others: Vec<String> = beside.into_iter().chain(alike).map(str::to_owned).chain(among).collect();
+    for path in others.iter().map(|path| temp.path().join(path)) {
+        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+        File::create(path).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
+    }
+    for (id, table) in [("1", "1.sst"), ("2", "2.sst")] {
+        let manifest = manifest(id, &[(table, true), ("CURRENT", false)]);
+        create(&store, &Parts, manifest, &Throttle::new(1 << 30)).await.unwrap();
+    }
+    assert_eq!(keep_newest(&store, CLUSTER, 1).await.unwrap(), [backup_id("1")]);
+    for path in &others {
+        assert!(temp.path().join(path).exists(), "{path}");
+    }
+    for path in ["files/d/1.sst", "backups/1/CURRENT"].map(full) {
+        assert!(!temp.path().join(&path).exists(), "{path}");
+    }
 }
 
 #[tokio::test]
@@ -143,15 +200,15 @@ async fn a_signed_backup_takes_checksums_only_from_manifests_of_its_signer() {
         (plain.clone().signing(Some(key.clone())), plain.clone().signing(Some(SigningKey::from_seed(2))));
     for (id, store, new_files) in [("1", &plain, 1), ("2", &other, 1), ("3", &signing, 1), ("4", &signing, 0)]
     {
-        let (_, written) = create(store, &Parts, manifest(id, &[("a.sst", true)]), &pace).await.unwrap();
+        let (_, written) = create(store, &Parts, manifest(id, &[("1.sst", true)]), &pace).await.unwrap();
         assert_eq!(written.new_files, new_files, "{id}");
     }
     // An old backup must not pass for a later one.
-    std::fs::rename(temp.path().join("backups/3"), temp.path().join("backups/5")).unwrap();
+    std::fs::rename(temp.path().join(full("backups/3")), temp.path().join(full("backups/5"))).unwrap();
     let signers = [key.signer()];
-    plain.manifest("4").await.unwrap().check_signature(&signers).unwrap();
+    plain.manifest(&backup_id("4")).await.unwrap().check_signature(&signers).unwrap();
     for (id, reason) in [("1", "is not signed"), ("2", "not a trusted signer"), ("5", "has changed")] {
-        let error = plain.manifest(id).await.unwrap().check_signature(&signers).unwrap_err();
+        let error = plain.manifest(&backup_id(id)).await.unwrap().check_signature(&signers).unwrap_err();
         assert!(error.to_string().contains(reason), "{error}");
     }
 }
@@ -160,12 +217,12 @@ async fn a_signed_backup_takes_checksums_only_from_manifests_of_its_signer() {
 async fn a_download_fails_if_its_last_write_does() {
     let temp = tempfile::tempdir().unwrap();
     let store = Store::open(temp.path().to_str().unwrap()).unwrap();
-    let (small, pace) = (manifest("1", &[("a.sst", true)]), Throttle::new(1 << 30));
+    let (small, pace) = (manifest("1", &[("1.sst", true)]), Throttle::new(1 << 30));
     let (created, _) = create(&store, &Parts, small, &pace).await.unwrap();
     let target = tempfile::tempdir().unwrap();
     let Some(disk) = testkit::SmallDisk::mount(target.path(), 1) else { return };
     disk.fill().unwrap();
-    let error = store.fetch(&created.files[0], &target.path().join("a.sst")).await.unwrap_err();
+    let error = store.fetch(&created.files[0], &target.path().join("1.sst")).await.unwrap_err();
     assert!(error.to_string().contains("No space left"), "{error}");
 }
 
@@ -183,9 +240,9 @@ async fn failed_upload_leaves_no_file_behind() {
     }
     let temp = tempfile::tempdir().unwrap();
     let store = Store::open(temp.path().to_str().unwrap()).unwrap();
-    let failed = create(&store, &Fails, manifest("1", &[("a.sst", true)]), &Throttle::new(1 << 30)).await;
+    let failed = create(&store, &Fails, manifest("1", &[("1.sst", true)]), &Throttle::new(1 << 30)).await;
     assert!(failed.unwrap_err().to_string().contains("the node is gone"));
-    let files = std::fs::read_dir(temp.path().join("files/d")).unwrap().count();
+    let files = std::fs::read_dir(temp.path().join(full("files/d"))).unwrap().count();
     assert_eq!(files, 0, "no temporary file is left either");
 }
 
@@ -194,27 +251,27 @@ async fn abandoned_temporary_files_are_removed_after_a_day() {
     let temp = tempfile::tempdir().unwrap();
     let store = Store::open(temp.path().to_str().unwrap()).unwrap();
     let pace = Throttle::new(1 << 30);
-    create(&store, &Parts, manifest("1", &[("a.sst", true)]), &pace).await.unwrap();
+    create(&store, &Parts, manifest("1", &[("1.sst", true)]), &pace).await.unwrap();
     let leave = |name: &str, hours: u64| {
-        let left = File::create(temp.path().join("files/d").join(name)).unwrap();
+        let left = File::create(temp.path().join(full("files/d")).join(name)).unwrap();
         let written = left.metadata().unwrap().modified().unwrap() - Duration::from_secs(hours * 3_600);
         left.set_modified(written).unwrap();
     };
-    leave("b.sst#123", 25);
-    leave("c.sst#123", 23);
-    create(&store, &Parts, manifest("2", &[("a.sst", true)]), &pace).await.unwrap();
+    leave("2.sst#123", 25);
+    leave("3.sst#123", 23);
+    create(&store, &Parts, manifest("2", &[("1.sst", true)]), &pace).await.unwrap();
     keep_newest(&store, CLUSTER, 1).await.unwrap();
-    let files = std::fs::read_dir(temp.path().join("files/d")).unwrap();
+    let files = std::fs::read_dir(temp.path().join(full("files/d"))).unwrap();
     let mut files: Vec<_> = files.map(|of| of.unwrap().file_name().into_string().unwrap()).collect();
     files.sort();
-    assert_eq!(files, ["a.sst", "c.sst#123"], "another process may still be writing c.sst");
+    assert_eq!(files, ["1.sst", "3.sst#123"], "another process may still be writing 3.sst");
 }
 
 #[tokio::test(start_paused = true)]
 async fn uploads_are_throttled() {
     let temp = tempfile::tempdir().unwrap();
     let store = Store::open(temp.path().to_str().unwrap()).unwrap();
-    let both = [("a.sst", true), ("b.sst", true)];
+    let both = [("1.sst", true), ("2.sst", true)];
     let started = Instant::now();
     let (_, written) = create(&store, &Parts, manifest("1", &both), &Throttle::new(1_000)).await.unwrap();
     assert_eq!((written.new_files, written.new_bytes), (2, 4_000));

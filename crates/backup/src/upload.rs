@@ -10,7 +10,7 @@ use bytes::Bytes;
 use object_store::WriteMultipart;
 use tokio::{fs, io::AsyncWriteExt as _};
 
-use crate::Error;
+use crate::{Error, layout};
 
 /// Number of bytes written to a file in a directory between two syncs.
 ///
@@ -123,7 +123,7 @@ impl Staged {
 pub(crate) async fn remove_staged(directory: &Path, before: i64) -> Result<(), Error> {
     let mut below: Vec<PathBuf> = ["files", "backups"].map(|name| directory.join(name)).into();
     while let Some(path) = below.pop() {
-        match remove_staged_in(&path, before, &mut below).await {
+        match remove_staged_in(directory, &path, before, &mut below).await {
             // Nothing was ever written there, or another process has cleaned it up.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             removed => removed.map_err(Error::io(path.display()))?,
@@ -132,20 +132,21 @@ pub(crate) async fn remove_staged(directory: &Path, before: i64) -> Result<(), E
     Ok(())
 }
 
-async fn remove_staged_in(path: &Path, before: i64, below: &mut Vec<PathBuf>) -> io::Result<()> {
+async fn remove_staged_in(
+    store: &Path,
+    path: &Path,
+    before: i64,
+    below: &mut Vec<PathBuf>,
+) -> io::Result<()> {
     let mut entries = fs::read_dir(path).await?;
     while let Some(entry) = entries.next_entry().await? {
+        let path = entry.path();
+        let is_staged = path.strip_prefix(store).ok().and_then(Path::to_str).is_some_and(layout::is_staged);
         if entry.file_type().await?.is_dir() {
-            below.push(entry.path());
-        } else if is_staged(&entry.file_name().to_string_lossy()) && entry.metadata().await?.mtime() < before
-        {
-            fs::remove_file(entry.path()).await?;
+            below.push(path);
+        } else if is_staged && entry.metadata().await?.mtime() < before {
+            fs::remove_file(path).await?;
         }
     }
     Ok(())
-}
-
-fn is_staged(name: &str) -> bool {
-    let number = name.rsplit_once(STAGED).map(|(_, number)| number);
-    number.is_some_and(|number| !number.is_empty() && number.bytes().all(|byte| byte.is_ascii_digit()))
 }

@@ -29,6 +29,8 @@ const JOINING_FILE: &str = "joining";
 
 /// Exists until a new directory has all the state that it begins with.
 const INCOMPLETE_FILE: &str = "incomplete";
+/// What an interrupted attempt to fill a directory may have left beside that.
+const FILLED: [&str; 6] = ["state", "log", LOCK_FILE, IDENTITY_FILE, "identity.new", "LAYOUT.new"];
 
 /// Exists in a quarantined directory, and contains the reason.
 const QUARANTINED_FILE: &str = "condemned";
@@ -73,8 +75,9 @@ impl Directory {
     /// The directory is in use by another process, quarantined, foreign, written by a newer version, or
     /// cannot be read or written.
     pub fn open(path: &Path, new: &Identity) -> Result<Self, Error> {
+        // First, so that a foreign directory keeps its permissions.
+        let is_new = !path.exists() || Self::check_layout(path)?;
         make_private(path).map_err(Error::io(path))?;
-        let is_new = Self::check_layout(path)?;
         let lock = lock(path)?;
         let marker = path.join(QUARANTINED_FILE);
         match fs::read_to_string(&marker) {
@@ -127,22 +130,25 @@ impl Directory {
     /// A file cannot be written or removed.
     pub fn begin_filling(path: &Path) -> Result<bool, Error> {
         let marker = path.join(INCOMPLETE_FILE);
-        let is_retry = marker.exists() && !path.join(LAYOUT_FILE).exists();
+        let is_retry = is_incomplete(path) && !path.join(LAYOUT_FILE).exists();
         let entries = if path.exists() { Some(fs::read_dir(path).map_err(Error::io(path))?) } else { None };
+        let mut leftovers = Vec::new();
         for entry in entries.into_iter().flatten() {
             let entry = entry.map_err(Error::io(path))?;
-            if entry.file_name() == SET_ASIDE_DIRECTORY {
+            let name = entry.file_name();
+            if name == SET_ASIDE_DIRECTORY || (is_retry && name == INCOMPLETE_FILE) {
                 continue;
             }
-            if !is_retry {
+            if !is_retry || !FILLED.iter().any(|filled| name == *filled) {
                 return Ok(false);
             }
+            leftovers.push(entry);
+        }
+        for entry in leftovers {
             let left = entry.path();
-            if left != marker {
-                let is_directory = entry.file_type().map_err(Error::io(&left))?.is_dir();
-                let removed = if is_directory { fs::remove_dir_all(&left) } else { fs::remove_file(&left) };
-                removed.map_err(Error::io(&left))?;
-            }
+            let is_directory = entry.file_type().map_err(Error::io(&left))?.is_dir();
+            let removed = if is_directory { fs::remove_dir_all(&left) } else { fs::remove_file(&left) };
+            removed.map_err(Error::io(&left))?;
         }
         make_private(path).map_err(Error::io(path))?;
         write_synced(&marker, b"")?;
@@ -208,7 +214,7 @@ impl Directory {
     fn check_layout(path: &Path) -> Result<bool, Error> {
         let layout_path = path.join(LAYOUT_FILE);
         if !layout_path.exists() {
-            if path.join(INCOMPLETE_FILE).exists() {
+            if is_incomplete(path) {
                 return Ok(true);
             }
             let known = [
@@ -329,6 +335,11 @@ impl Directory {
     pub fn identity(&self) -> &Identity {
         &self.identity
     }
+}
+
+/// Whether a directory has the marker of an attempt to fill it, and not somebody else's file of that name.
+fn is_incomplete(path: &Path) -> bool {
+    fs::symlink_metadata(path.join(INCOMPLETE_FILE)).is_ok_and(|found| found.is_file() && found.len() == 0)
 }
 
 /// Locks a data directory until the file is dropped.

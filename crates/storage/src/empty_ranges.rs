@@ -10,7 +10,7 @@ use machine::Key;
 
 /// For each queue of a shard, a range without stored rows. Buffered rows do not count.
 #[derive(Default)]
-pub(crate) struct EmptyRanges([Option<Range<Key>>; 6]);
+pub(crate) struct EmptyRanges([Option<Range<Key>>; 7]);
 
 /// The number of the queue that a key belongs to, if its table is one.
 fn queue_of(key: &Key) -> Option<usize> {
@@ -21,6 +21,7 @@ fn queue_of(key: &Key) -> Option<usize> {
         Key::Expired(..) => Some(3),
         Key::ChunkTimer(..) => Some(4),
         Key::ConversationTimer(..) => Some(5),
+        Key::IdempotencyTimer(..) => Some(6),
         _ => None,
     }
 }

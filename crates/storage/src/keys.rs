@@ -60,6 +60,7 @@ enum Tag {
     Conversation = 45,
     Exchange = 46,
     ConversationTimer = 47,
+    IdempotencyTimer = 48,
     Token = 210,
     TenantToken = 211,
     Tenant = 220,
@@ -196,6 +197,9 @@ pub(crate) fn append_key(out: &mut Vec<u8>, key: &Key) {
         Key::ConversationTimer(at, id, next, tenant, name) => {
             out.tag(Tag::ConversationTimer).number(at.0).number(*id).number(*next).text(tenant).text(name)
         }
+        Key::IdempotencyTimer(at, names) => {
+            out.tag(Tag::IdempotencyTimer).number(at.0).text(&names[0]).text(&names[1]).text(&names[2])
+        }
         Key::Token(id) => out.tag(Tag::Token).number(id.0),
         Key::TenantToken(tenant, id) => out.tag(Tag::TenantToken).text(tenant).number(id.0),
         Key::Tenant(tenant) => out.tag(Tag::Tenant).text(tenant),
@@ -290,6 +294,10 @@ pub fn decode_key(bytes: &[u8]) -> Option<Key> {
             let at = Timestamp(read.number()?);
             Key::ConversationTimer(at, read.number()?, read.number()?, read.text()?, read.text()?)
         }
+        48 => Key::IdempotencyTimer(
+            Timestamp(read.number()?),
+            Box::new([read.text()?, read.text()?, read.text()?]),
+        ),
         210 => Key::Token(machine::TokenId(read.number()?)),
         211 => Key::TenantToken(read.text()?, machine::TokenId(read.number()?)),
         220 => Key::Tenant(read.text()?),

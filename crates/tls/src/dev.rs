@@ -21,6 +21,18 @@ pub struct DevCertificates {
     pub key: PathBuf,
 }
 
+impl DevCertificates {
+    /// The paths in a directory.
+    #[must_use]
+    pub fn in_directory(directory: &Path) -> Self {
+        Self {
+            ca: directory.join("ca.pem"),
+            cert: directory.join("node.pem"),
+            key: directory.join("node.key"),
+        }
+    }
+}
+
 /// Creates an authority, and a certificate that is valid for these hosts and can be used by every node.
 ///
 /// Hosts are names or addresses. The authority's key is discarded, so that it cannot sign anything else.
@@ -53,11 +65,7 @@ pub fn dev_certificates(
     let node = node.signed_by(&node_key, &authority).map_err(invalid)?;
 
     std::fs::create_dir_all(directory)?;
-    let files = DevCertificates {
-        ca: directory.join("ca.pem"),
-        cert: directory.join("node.pem"),
-        key: directory.join("node.key"),
-    };
+    let files = DevCertificates::in_directory(directory);
     std::fs::write(&files.ca, authority.pem())?;
     std::fs::write(&files.cert, node.pem())?;
     write_secret(&files.key, &node_key.serialize_pem())?;

@@ -120,7 +120,7 @@ async fn fetch(archive: &Archive, tenant: &str, id: &str) -> anyhow::Result<Read
     })
 }
 
-/// Checks all sessions, and then imports them one by one. If the node refuses one, those before it stay imported.
+/// Checks all sessions, and then imports them one by one. After a failure, those before it stay imported.
 async fn import(selection: &Selection, remote: &Remote) -> anyhow::Result<()> {
     let (client, archive) = (remote.client()?, selection.open().await?);
     let mut lines = SpooledTempFile::new(IN_MEMORY_BYTES);

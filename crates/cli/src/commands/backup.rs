@@ -113,6 +113,9 @@ pub(crate) struct Which {
     /// Id of the backup; by default the newest.
     #[arg(long)]
     id: Option<String>,
+    /// Id of the cluster whose newest backup is meant. A store with backups of several clusters needs this or --id.
+    #[arg(long, conflicts_with = "id")]
+    cluster: Option<String>,
     /// Accept only a manifest that is signed for this Ed25519 public key in PEM; may be repeated. A signed backup
     /// needs it.
     #[arg(long, value_name = "FILE")]
@@ -126,7 +129,10 @@ impl Which {
     /// Opens the store, and reads the manifest, which is not to be trusted yet.
     async fn open(&self) -> anyhow::Result<(Store, Manifest)> {
         let store = Store::open(&self.from)?;
-        let manifest = store.choose(self.id.as_deref()).await?;
+        let manifest = match &self.id {
+            Some(id) => store.manifest(id).await?,
+            None => store.choose(self.cluster.as_deref()).await?,
+        };
         Ok((store, manifest))
     }
 

@@ -26,6 +26,12 @@ fn backup(cluster: &Cluster, store: &Path, more: &[&str]) -> Value {
 fn check_retention(cluster: &Cluster, store: &Path, of_original: &[Value]) {
     let own = backup(cluster, store, &["--keep", "1"]);
     assert_eq!(own["deleted"], json!([]));
+    let config = ["backup", "config", "--from", store.to_str().unwrap()];
+    let (code, refusal) = orchestra(&config);
+    let clusters: Vec<&str> =
+        refusal.lines().filter_map(|line| line.trim().strip_prefix("cluster ")?.split(':').next()).collect();
+    assert_eq!((code, clusters.len()), (1, 2), "{refusal}");
+    assert_eq!(orchestra(&[&config[..], &["--cluster", clusters[1]]].concat()).0, 0);
     for id in of_original {
         std::fs::remove_dir_all(store.join("backups").join(id.as_str().unwrap())).unwrap();
     }

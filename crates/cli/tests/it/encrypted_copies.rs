@@ -218,18 +218,18 @@ async fn backups_without_encryption_restore_in_both_releases() {
     old.until_writable(0).await.unwrap();
     let api = Api::new(&old.url(0)).unwrap();
     api.apply(WAITS).await.unwrap();
-    let id = api.start("w", "key", &json!("from 0.3")).await.unwrap();
+    let id = api.start("w", "key", &json!("from before")).await.unwrap();
     run_previous(&format!("backup create --to store --url {}", old.url(0)));
     drop(old);
 
     desk.run(0, "backup verify --from store");
     desk.run(0, "backup restore --from store --data-dir new/node-0/data");
     let new = Cluster::start(&desk.path("new"), 1, "").await.unwrap();
-    assert_eq!(finish(&Api::new(&new.url(0)).unwrap(), &id).await, "from 0.3");
+    assert_eq!(finish(&Api::new(&new.url(0)).unwrap(), &id).await, "from before");
     // Before the upgrade is finalized, even a signed backup is one that the previous release reads.
     desk.add_signer("signer");
     desk.run(0, &format!("backup create --to store --url {} --signing-key-env SIGNING_KEY", new.url(0)));
-    run_previous("backup restore --from store --data-dir back");
+    run_previous("backup restore --from store --data-dir back --signer signer.pub");
 }
 
 #[tokio::test(flavor = "multi_thread")]

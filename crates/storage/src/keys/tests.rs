@@ -77,6 +77,8 @@ fn key() -> impl Strategy<Value = Key> {
     prop_oneof![
         3 => audit_key(),
         1 => Just(Key::Tenures),
+        1 => (0u64..3, text(), text(), text())
+            .prop_map(|(at, tenant, scope, key)| Key::IdempotencyTimer(Timestamp(at), Box::new([tenant, scope, key]))),
         3 => conversation_key(),
         4 => chunk_key(),
         7 => memory_key(),

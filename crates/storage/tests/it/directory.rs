@@ -61,3 +61,25 @@ fn next_start_completes_an_interrupted_first_start() {
     std::fs::create_dir(path.join("log")).unwrap();
     assert_eq!(reopen(&path, &identity()).identity(), &identity());
 }
+
+#[test]
+fn a_directory_with_other_files_is_neither_emptied_nor_restricted() {
+    use std::{fs, os::unix::fs::PermissionsExt as _};
+    let temp = tempfile::tempdir().unwrap();
+    let (downloads, interrupted) = (temp.path().join("downloads"), temp.path().join("interrupted"));
+    fs::create_dir_all(downloads.join("incomplete")).unwrap();
+    fs::set_permissions(&downloads, fs::Permissions::from_mode(0o755)).unwrap();
+    assert!(Directory::begin_filling(&interrupted).unwrap());
+    fs::write(interrupted.join("notes.txt"), "x").unwrap();
+    for path in [&downloads, &interrupted] {
+        fs::write(path.join("log"), "x").unwrap();
+        assert!(!Directory::begin_filling(path).unwrap());
+        Directory::abandon_filling(path).unwrap();
+        assert!(matches!(Directory::open(path, &identity()), Err(Error::Foreign { .. })));
+        assert!(path.join("log").exists());
+    }
+    assert_eq!(fs::metadata(&downloads).unwrap().permissions().mode() & 0o777, 0o755);
+
+    fs::remove_file(interrupted.join("notes.txt")).unwrap();
+    assert!(Directory::begin_filling(&interrupted).unwrap() && !interrupted.join("log").exists());
+}

@@ -65,6 +65,9 @@ fn row(key: &Key, value: u8) -> Row {
 /// The row of a session that has ended after an odd number of steps.
 pub(crate) fn session_row(steps: u8) -> SessionRow {
     SessionRow {
+        keys: None,
+        first_approval: None,
+        stopped: machine::Usage::default(),
         tenant: "t".into(),
         workflow: "w".into(),
         definition: Digest::default(),
