@@ -54,9 +54,7 @@ impl Principal {
         }
         let roles = if self.roles.is_empty() { "none".to_owned() } else { self.roles.join(", ") };
         let hint = match right {
-            Right::MetricsRead => {
-                ". Metrics cover all tenants: use a token with `metrics = true` in [[tokens]]"
-            }
+            Right::MetricsRead => ". Metrics cover all tenants: use a token with the role `metrics`",
             _ if right.is_cluster_wide() => {
                 ". It concerns all tenants: use a token with such a role, or with `admin = true` in [[tokens]]"
             }
@@ -136,7 +134,7 @@ mod tests {
             Principal { grant: grant(own), ..Principal::anybody() }.require_grant(&grant(wanted)).is_ok()
         };
         assert!(may_give("tenant-admin", "operator") && may_give("tenant-admin", "worker:build-*"));
-        assert!(!may_give("tenant-admin", "legacy") && !may_give("tenant-admin", "auditor"));
+        assert!(!may_give("legacy", "tenant-admin") && !may_give("tenant-admin", "auditor"));
         assert!(may_give("worker:build-*", "worker:build-arm*"));
         assert!(!may_give("worker:build-*", "worker:build*") && !may_give("worker:build-*", "worker"));
         assert!(!may_give("worker:build", "worker:build*"));

@@ -67,8 +67,7 @@ const BUILT_IN: &[(&str, &[&[Right]])] = &[
         "tenant-admin",
         &[VIEWER, DEVELOPER, OPERATOR, APPROVER, WORKER, &[Right::TokensRead, Right::TokensWrite]],
     ),
-    // What any token could do in release 0.3.
-    (LEGACY, &[VIEWER, DEVELOPER, OPERATOR, APPROVER, WORKER, &[Right::ClusterRead]]),
+    (LEGACY, &[VIEWER, DEVELOPER, OPERATOR, APPROVER, WORKER]),
     ("metrics", &[&[Right::MetricsRead]]),
     ("backup", &[&[Right::BackupsCreate]]),
     ("auditor", &[VIEWER, AUDITOR]),
@@ -166,10 +165,11 @@ impl Roles {
     }
 }
 
-/// The roles of an entry of `[[tokens]]`. One that names none keeps the rights that it had in release 0.3.
+/// The roles of an entry of `[[tokens]]`. One that is neither given a role nor a purpose has [`LEGACY`].
 #[must_use]
 pub fn token_roles(named: &[String], admin: bool, metrics: bool) -> Vec<String> {
-    let implied = [(named.is_empty() && !admin, LEGACY), (admin, CLUSTER_ADMIN), (metrics, "metrics")];
+    let implied =
+        [(named.is_empty() && !admin && !metrics, LEGACY), (admin, CLUSTER_ADMIN), (metrics, "metrics")];
     let mut roles = named.to_vec();
     for (applies, role) in implied {
         if applies && !named.iter().any(|name| name == role) {
@@ -216,7 +216,7 @@ mod tests {
 
     #[test]
     fn the_roles_of_a_tenant_reach_no_further() {
-        for role in ["viewer", "developer", "operator", "approver", "worker", "tenant-admin"] {
+        for role in ["viewer", "developer", "operator", "approver", "worker", "tenant-admin", LEGACY] {
             let grant = Roles::default().grant(&names(&[role]));
             assert_eq!(grant.rights().find(|right| right.is_cluster_wide()), None, "{role}");
         }
@@ -236,7 +236,7 @@ mod tests {
     #[test]
     fn only_a_token_without_roles_is_legacy() {
         assert_eq!(token_roles(&[], false, false), [LEGACY]);
-        assert_eq!(token_roles(&[], false, true), [LEGACY, "metrics"]);
+        assert_eq!(token_roles(&[], false, true), ["metrics"]);
         assert_eq!(token_roles(&[], true, false), [CLUSTER_ADMIN]);
         assert_eq!(token_roles(&names(&["viewer"]), false, true), ["viewer", "metrics"]);
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use api::{ApiError, Result, Right, sessions::Description};
 use auth::Principal;
 use machine::Approver;
-use service::sessions::Decider;
+use service::{WorkflowRef, sessions::Decider};
 
 use crate::state::Gateway;
 
@@ -15,6 +15,20 @@ pub(crate) fn check_source(caller: &Principal) -> Result<()> {
         detail: format!("the request contains a workflow: {}", refusal.detail),
         ..refusal
     })
+}
+
+/// What a start asks for, of which it must name exactly one: an applied workflow, a source, or a task on a queue. The
+/// last two get round the approvals of applied workflows.
+pub(crate) fn workflow(caller: &Principal, asked: [Option<String>; 3]) -> Result<Option<WorkflowRef>> {
+    Ok(Some(match asked {
+        [Some(name), None, None] => WorkflowRef::Name(name),
+        [None, Some(source), None] => check_source(caller).map(|()| WorkflowRef::Source(source))?,
+        [None, None, Some(queue)] => {
+            caller.require_queue_start(&queue)?;
+            WorkflowRef::Source(workflow::task(&queue))
+        }
+        _ => return Ok(None),
+    }))
 }
 
 /// Who starts a session or sets a schedule, unless the node authenticates nobody.

@@ -282,7 +282,7 @@ async fn copy_limits(
         limited(home).await?.iter().filter(|queue| present.iter().all(|other| other.queue != queue.queue))
     {
         let whole = |number: Option<u32>| number.map(|number| u64::from(number).into());
-        let limit = SetQueueRequest { limit: whole(queue.limit), per_ms: whole(queue.per_ms) };
+        let limit = SetQueueRequest { limit: whole(queue.limit), per_ms: Some(whole(queue.per_ms)) };
         let body = Some(("application/json", serde_json::to_vec(&limit).unwrap_or_default().into()));
         let path = queues::SET.route().path.replace("{name}", &segment(&queue.queue));
         let request = Outgoing::own(Method::PUT, &path, caller.authorization.as_ref(), body)?;

@@ -31,12 +31,12 @@ use tower::{ServiceExt as _, util::MapRequestLayer};
 
 use crate::{
     catalog, certificates, dispatch,
-    forward::{self, RETRY_TIMEOUT},
+    forward::{self, Outgoing, RETRY_TIMEOUT},
     grpc::{self, is_call},
     moves,
     plan::{Plan, Subject, grpc_policy},
     relay, start_stream,
-    state::Shared,
+    state::{Shared, read_json},
     status, uploads,
 };
 
@@ -112,7 +112,9 @@ async fn start_batch(State(router): State<Arc<Shared>>, request: Request) -> Res
         (parts.uri, parts.headers) = (Uri::from_static(api::sessions::START.route().path), headers);
         async move { Ok(answer(router, parts, body).await) }
     };
-    Ok(batch::start_all(&batch, Ok(body), start_one).await.into_response())
+    // Only nodes know the workflows.
+    let declared_lock = |_, _| std::future::ready(None);
+    Ok(batch::start_all(&batch, Ok(body), declared_lock, start_one).await.into_response())
 }
 
 /// Handles any gRPC call.
@@ -195,9 +197,40 @@ async fn ready(State(router): State<Arc<Shared>>) -> Response {
     (StatusCode::SERVICE_UNAVAILABLE, Json(body)).into_response()
 }
 
-async fn list_regions(State(router): State<Arc<Shared>>) -> Json<RegionList> {
+async fn list_regions(State(router): State<Arc<Shared>>, parts: Parts) -> Result<Json<RegionList>, ApiError> {
+    require_cluster_read(&router, parts).await?;
     let list = status::list(&router.topology, router.witness.as_deref(), router.world.as_deref());
-    Json(RegionList { latency: router.latency.outcome(), ..list })
+    Ok(Json(RegionList { latency: router.latency.outcome(), ..list }))
+}
+
+/// Lets the nearest node check that a caller may see the cluster, as a router knows no tokens. If no node answers, the
+/// caller passes: operators have to learn that, and it is all that the router can tell.
+async fn require_cluster_read(router: &Shared, parts: Parts) -> Result<(), ApiError> {
+    let mut answering = Vec::new();
+    for region in &router.topology.regions {
+        let nodes = region.nodes().into_iter().enumerate().filter(|(_, node)| node.current().is_some());
+        answering.extend(nodes.map(|(number, node)| (node.round_trip, region, number)));
+    }
+    answering.sort_by_key(|(round_trip, ..)| *round_trip);
+    let (request, path) = (Outgoing::from_http(parts, Bytes::new()), api::standby::GET.route().path);
+    let mut undecided = Ok(());
+    for (_, region, node) in answering {
+        let Ok(response) = request.clone().send_to(&router.clients, region, node, path).await else {
+            continue;
+        };
+        if response.status().is_success() {
+            return Ok(());
+        }
+        let is_failing = response.status().is_server_error();
+        match read_json::<()>(response).await {
+            // A node checks the right before the region.
+            Err(refusal) if refusal.code == error::WRONG_REGION => return Ok(()),
+            // The status matters most while a node fails, so the next one is asked.
+            failure if is_failing => undecided = failure,
+            refusal => return refusal,
+        }
+    }
+    undecided
 }
 
 #[cfg(test)]

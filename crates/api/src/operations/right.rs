@@ -50,9 +50,9 @@ rights! {
     SessionsResume = "sessions.resume", Tenant, "Raise the budget of a session.";
     SessionsDelete = "sessions.delete", Tenant, "Delete sessions.";
     SessionsExport = "sessions.export", Tenant, "Export histories, also those that a takeover has orphaned.";
-    SessionsImport = "sessions.import", Tenant, "Import histories.";
+    SessionsImport = "sessions.import", Tenant, "Import histories, together with `workflows.apply`.";
     WorkflowsRead = "workflows.read", Tenant, "Read workflows.";
-    WorkflowsApply = "workflows.apply", Tenant, "Apply and delete workflows, and send one with a start or a retry.";
+    WorkflowsApply = "workflows.apply", Tenant, "Apply and delete workflows, send one with a start, a retry or an import, and start a task on any queue.";
     SchedulesRead = "schedules.read", Tenant, "Read schedules.";
     SchedulesWrite = "schedules.write", Tenant, "Set, pause, resume and delete schedules.";
     ConversationsRead = "conversations.read", Tenant, "Read conversations.";
@@ -75,7 +75,7 @@ rights! {
     MetricsRead = "metrics.read", Cluster, "Read the metrics, which cover all tenants.";
     BackupsCreate = "backups.create", Cluster, "Create, download and delete checkpoints, which hold the data of all tenants.";
     ClusterRead = "cluster.read", Cluster, "See nodes, replicas, standbys, circuit breakers, and when anything changes.";
-    ClusterInspect = "cluster.inspect", Cluster, "Read alerts, log levels and the state of the cache.";
+    ClusterInspect = "cluster.inspect", Cluster, "Read alerts, their rules, log levels and the state of the cache.";
     ClusterManage = "cluster.manage", Cluster, "Change and diagnose the cluster, and replicate it as its partner.";
 }
 

@@ -337,7 +337,7 @@ operations! {
         http(GET "/v1/sla/history", Merged, Read, Counted);
     GetServiceLevelSeries: Api, SlaRead,
         http(GET "/v1/sla/series", Merged, Read, Counted);
-    GetPrometheusRules: Api, SlaRead,
+    GetPrometheusRules: Api, ClusterInspect,
         http(GET "/v1/sla/rules", Nearest, Read, Counted);
     ListAlerts: Api, ClusterInspect,
         http(GET "/v1/alerts", Merged, Read, Counted);
@@ -423,8 +423,8 @@ operations! {
     SetLogLevels: Api, ClusterManage,
         http(PUT "/v1/log", Node, Idempotent, Counted);
 
-    // Routers. They have no tokens, so the node that carries out a move checks the right.
-    ListRegions: Api, Public,
+    // Routers. They have no tokens, so a node checks the right.
+    ListRegions: Api, ClusterRead,
         http(GET "/v1/regions", Router, Read, Unmeasured);
     FailOverRegion: Api, ClusterManage,
         http(POST "/v1/regions/{name}/failover", Router, Never, Unmeasured);

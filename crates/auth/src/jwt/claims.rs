@@ -6,7 +6,7 @@ use ids::Timestamp;
 use serde_json::Value;
 
 use crate::{
-    Directory,
+    Directory, LEGACY,
     failure::{Failure, Reason},
 };
 
@@ -14,6 +14,9 @@ use crate::{
 const SUBJECT_BYTES_MAX: usize = 255;
 /// The limit of the state machine.
 const TENANT_BYTES_MAX: usize = 128;
+/// The claims whose text is a list of words: that of RFC 8693, 4.2, and its name at Microsoft Entra ID. In any other,
+/// such as `groups`, a text is one value, and may have spaces.
+const SCOPE_CLAIMS: [&str; 2] = ["scope", "scp"];
 
 /// Where the tenant of an issuer's tokens comes from.
 #[derive(Debug, Clone)]
@@ -128,16 +131,20 @@ impl ClaimRules {
         let invalid = || Reason::Claims.because(format!("{}: expected texts", self.roles_claim));
         let values: Vec<&str> = match lookup(claims, &self.roles_claim) {
             Value::Null => Vec::new(),
-            // The form of `scope` (RFC 8693, 4.2).
-            Value::String(words) => words.split_whitespace().collect(),
+            Value::String(words) if SCOPE_CLAIMS.contains(&self.roles_claim.as_str()) => {
+                words.split(' ').filter(|word| !word.is_empty()).collect()
+            }
+            Value::String(value) => vec![value.as_str()],
             Value::Array(values) => {
                 values.iter().map(Value::as_str).collect::<Option<Vec<_>>>().ok_or_else(invalid)?
             }
             _ => return Err(invalid()),
         };
         let mut roles: Vec<String> = if self.roles.is_empty() {
-            // Whoever may name a role at the issuer must not get at the other tenants by that alone.
-            values.into_iter().filter(|role| !directory.is_cluster_wide(role)).map(str::to_owned).collect()
+            // Whoever may name a role at the issuer must not get at the other tenants by that alone. And a group
+            // that happens to be called `legacy` is not meant to do everything.
+            let counts = |role: &&str| *role != LEGACY && !directory.is_cluster_wide(role);
+            values.into_iter().filter(counts).map(str::to_owned).collect()
         } else {
             values.into_iter().filter_map(|value| self.roles.get(value)).flatten().cloned().collect()
         };

@@ -121,7 +121,7 @@ async fn a_known_token_expires() {
 
 #[tokio::test]
 async fn an_issuer_gives_roles_of_the_cluster_only_through_the_configuration() {
-    let scopes = token(&json!({"roles": "viewer cluster-admin auditor"}));
+    let scopes = token(&json!({"roles": ["viewer", "cluster-admin", "auditor", "legacy"]}));
     let principal = bearer(&with_secret(|_| ()), &scopes).await.unwrap().principal;
     assert_eq!((&*principal.subject, principal.roles.join(" ").as_str()), ("corp:ada", "viewer"));
     let nobody = bearer(&with_secret(|_| ()), &token(&json!({}))).await.unwrap().principal;
@@ -134,6 +134,25 @@ async fn an_issuer_gives_roles_of_the_cluster_only_through_the_configuration() {
     let groups = token(&json!({"realm": {"groups": ["sre", "developer"]}}));
     let principal = bearer(&mapped, &groups).await.unwrap().principal;
     assert_eq!(principal.grant.rights().collect::<Vec<_>>(), [Right::MetricsRead]);
+}
+
+#[tokio::test]
+async fn only_scopes_are_split_and_only_at_spaces() {
+    for (claim, text, is_admin) in [
+        ("groups", "admins", true),
+        ("groups", "former admins", false),
+        ("roles", "admins ", false),
+        ("scope", "openid admins", true),
+        ("scp", "openid admins", true),
+        ("scope", "former\u{a0}admins", false),
+    ] {
+        let tokens = with_secret(|issuer| {
+            issuer.rules.roles_claim = claim.to_owned();
+            issuer.rules.roles = BTreeMap::from([("admins".to_owned(), vec!["tenant-admin".to_owned()])]);
+        });
+        let principal = bearer(&tokens, &token(&json!({claim: text}))).await.unwrap().principal;
+        assert_eq!(principal.has(Right::TokensWrite), is_admin, "{claim}: {text}");
+    }
 }
 
 #[tokio::test]

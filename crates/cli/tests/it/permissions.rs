@@ -29,11 +29,20 @@ async fn every_route_has_the_permission_and_the_rate_limit_of_its_row() {
 
         let status = request().bearer_auth(TOKEN).send().await.unwrap().status();
         let needs_more = operation.right().is_some_and(|right| match right {
-            Right::ClusterRead => false,
             Right::TokensRead | Right::TokensWrite => true,
             _ => right.is_cluster_wide(),
         });
         assert_eq!(status == StatusCode::FORBIDDEN, needs_more, "{operation:?}: {status}");
         assert_ne!(status, StatusCode::UNAUTHORIZED, "{operation:?}");
     }
+}
+
+#[tokio::test]
+async fn the_doctor_skips_what_a_tenant_may_not_see() {
+    let node = Fixture::with_env(CONFIG, &[("TOKEN".into(), TOKEN.into())]).await;
+    let mut doctor = tokio::process::Command::new(testkit::binary().unwrap());
+    let output = doctor.args(["doctor", "--url", &node.node.url(), "--token", TOKEN]).output().await.unwrap();
+    let printed = String::from_utf8_lossy(&output.stdout);
+    let circuits = printed.lines().find(|line| line.contains("circuits of providers"));
+    assert!(circuits.is_some_and(|line| line.starts_with("skipped")), "{printed}");
 }

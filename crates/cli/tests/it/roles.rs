@@ -14,12 +14,16 @@ use serde_json::json;
 use tokio_stream::StreamExt as _;
 use tonic::{Code, Streaming, transport::Channel};
 
-use crate::fixture::{Fixture, TIMEOUT};
+use crate::{
+    conformance::serve_programs,
+    fixture::{Fixture, TIMEOUT},
+};
 
 /// Its table of rights is what the matrix expects, so the page cannot differ from the program.
 const PAGE: &str = include_str!("../../../../docs/operate/roles.md");
 const SETTINGS: &str = "[limits]\nper_address_per_minute = 1000000\nper_tenant_per_minute = 1000000\n\
                         [access_roles.launcher]\nrights = [\"sessions.start\", \"sessions.retry\"]\n\
+                        [access_roles.importer]\nrights = [\"sessions.export\", \"sessions.import\"]\n\
                         [access_roles.finance]\nrights = []\n";
 const ROLES: [&str; 12] = [
     "viewer",
@@ -48,7 +52,6 @@ pub(crate) fn token(tenant: &str, name: &str) -> String {
 pub(crate) async fn node_with(holders: &[Holder<'_>]) -> Fixture {
     let (mut config, mut env) = (SETTINGS.to_owned(), Vec::new());
     for (index, (tenant, name, roles)) in holders.iter().enumerate() {
-        // A token without roles is as in release 0.3.
         let roles = if roles.is_empty() { String::new() } else { format!("roles = {roles:?}\n") };
         config += &format!(
             "[[tokens]]\ntenant = {tenant:?}\nsubject = {name:?}\ntoken_env = \"TOKEN_{index}\"\n{roles}"
@@ -201,7 +204,8 @@ async fn every_role_may_do_what_the_table_says_and_only_in_its_tenant() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn some_requests_need_a_second_right() {
-    let holders: [Holder<'_>; 4] = [
+    let holders: [Holder<'_>; 5] = [
+        ("a", "auditor", &["auditor"]),
         ("a", "developer", &["developer"]),
         ("a", "launcher", &["launcher"]),
         ("a", "viewer", &["viewer"]),
@@ -235,7 +239,9 @@ async fn some_requests_need_a_second_right() {
         seen.insert(name, (described["providers"] != json!([]), status["roles"].clone()));
     }
     assert_eq!(seen["viewer"], (false, json!(["viewer"])));
-    assert_eq!(seen["old"], (true, json!(["legacy"])));
+    assert_eq!(seen["old"], (false, json!(["legacy"])));
+    node.set_token(Some(&token("a", "auditor")));
+    assert_ne!(node.get(&format!("/v1/sessions/{id}/describe")).await.1["providers"], json!([]));
 }
 
 /// Connects a worker, which stays for as long as the result.
@@ -292,4 +298,25 @@ async fn a_worker_serves_its_queues_and_no_others() {
     let refusal = connect(&node, "builder", &["build-arm"], &[&deployment]).await.unwrap_err();
     assert_eq!(refusal.code(), Code::PermissionDenied);
     assert!(connect(&node, "builder", &["build-arm"], &[&build]).await.is_ok());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_right_to_start_sessions_lets_no_worker_call_a_foreign_queue() {
+    let holders: [Holder<'_>; 2] =
+        [("a", "developer", &["developer"]), ("a", "builder", &["worker:build", "launcher"])];
+    let mut node = node_with(&holders).await;
+    serve_programs(sdk::worker::Options {
+        endpoints: vec![format!("http://{}", node.grpc)],
+        name: "builder".into(),
+        queues: vec!["build".into()],
+        capacity: 1,
+        ca: None,
+        token: Some(token("a", "builder")),
+    });
+    node.set_token(Some(&token("a", "developer")));
+    // This program calls the queue `payments`.
+    let (_, started) = node.post("/v1/sessions", &json!({"queue": "build", "input": [{"call": []}]})).await;
+    let error = &node.until(started["id"].as_str().unwrap(), &["failed"]).await["error"];
+    assert_eq!(error["code"], "forbidden", "{error}");
+    assert!(error["message"].as_str().unwrap().contains("names the queue"), "{error}");
 }

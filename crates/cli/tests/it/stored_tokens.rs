@@ -140,6 +140,8 @@ async fn nobody_mints_or_revokes_more_than_they_have() {
         (json!({"expires_at": later}), 403, "your token expires"),
         (json!({"expires_at": null}), 403, "your token expires"),
         (json!({"expires_at": Timestamp(1).to_string()}), 400, "in the future"),
+        (json!({"expires_at": "9999-12-31T23:59:59.999999Z"}), 403, "your token expires"),
+        (json!({"expires_at": "10000-01-01T00:00:00Z"}), 400, "before the year 10000"),
         (json!({"roles": ["veiwer"]}), 400, "unknown role"),
         (json!({"roles": []}), 400, "expected 1 to 32"),
         (json!({"name": "a\nb"}), 400, "name: expected"),
@@ -227,6 +229,9 @@ async fn a_router_creates_and_revokes_tokens_in_all_regions() {
     let (secret, id) = create(&router, &owner, json!({"name": "n", "roles": ["viewer"]})).await;
     assert_eq!(send(&eu, &secret, "GET /v1/sessions", Value::Null).await.1["code"], "wrong_region");
     assert_eq!(send(&router, &secret, "GET /v1/sessions", Value::Null).await.0, 200);
+    for (token, status) in [("wrong", 401), ("secret-of-the-kept-tenant", 403), (ADMIN, 200)] {
+        assert_eq!(send(&router, token, "GET /v1/regions", Value::Null).await.0, status, "{token}");
+    }
     assert_eq!(send(&router, &owner, &format!("DELETE /v1/tokens/{id}"), Value::Null).await.0, 200);
     for node in [&eu, &us] {
         until_known(node, &secret, false).await;

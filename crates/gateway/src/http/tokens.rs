@@ -12,10 +12,14 @@ use axum::{
     http::{Extensions, StatusCode, header},
     response::{IntoResponse as _, Response},
 };
+use ids::Timestamp;
 use machine::{Token, TokenId};
 
 use super::{Body, Caller, Json, parse};
 use crate::{audit, state::Gateway};
+
+/// The end of the year 9999. RFC 3339 has no later time, so clients could not read a list with such a token.
+const EXPIRY_MAX: Timestamp = Timestamp(253_402_300_799_999_999);
 
 pub(super) async fn create(
     State(gateway): State<Arc<Gateway>>,
@@ -75,6 +79,11 @@ fn check_rights(roles: &Roles, caller: &Principal, token: &Token) -> Result<(), 
 async fn check_expiry(gateway: &Gateway, caller: &Principal, token: &Token) -> Result<(), ApiError> {
     if let Some(at) = token.expires_at.filter(|at| *at <= gateway.node.clock().wall()) {
         return Err(ApiError::invalid(format!("expires_at: expected a time in the future, found {at}")));
+    }
+    if let Some(at) = token.expires_at.filter(|at| *at > EXPIRY_MAX) {
+        let detail =
+            format!("expires_at: expected a time before the year 10000, or null for never; found {at}");
+        return Err(ApiError::invalid(detail));
     }
     let Ok(id) = caller.credential.parse::<TokenId>() else { return Ok(()) };
     // This node may not have applied a revocation yet, and the new token would outlast that moment.

@@ -12,7 +12,8 @@ use super::Config;
 pub struct AccessRole {
     /// Its rights, such as `sessions.read`. A role without any can still be asked for by an approval.
     pub rights: Vec<String>,
-    /// The queues to which `queues.work` applies; a final `*` stands for any rest. Default: all.
+    /// The queues that `queues.work` may serve, and on which `sessions.start` may start a task without a workflow. A
+    /// final `*` stands for any rest. Default: all for the first, and none for the second.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub queues: Option<Vec<String>>,
 }

@@ -21,7 +21,7 @@ pub struct Token {
     /// of its variable, or the beginning of its SHA-256.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub subject: Option<String>,
-    /// Its roles. Without any, it may do everything within its tenant, and read the status of the cluster.
+    /// Its roles. Without any, and without `admin` and `metrics`, it may do everything within its tenant.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub roles: Vec<String>,
     /// The time from which it is refused, such as `2030-01-01T00:00:00Z`.
@@ -31,7 +31,7 @@ pub struct Token {
     /// Whether it may change, drain and back up the cluster, which affects all tenants. Default: false.
     #[serde(default)]
     pub admin: bool,
-    /// Whether it may read `/metrics`, which covers all tenants. Default: false.
+    /// Whether it has the role `metrics`, and so may read `/metrics`, which covers all tenants. Default: false.
     #[serde(default)]
     pub metrics: bool,
 }

@@ -243,10 +243,12 @@ impl Plan {
 
     pub(super) fn warnings(&self) -> Vec<String> {
         let mut warnings = self.world.as_ref().map_or_else(|| self.config.warnings(), World::warnings);
-        if self.config.providers.is_empty() {
+        if self.config.simulates() {
             warnings.push(
                 "no provider is configured, so a simulated vendor makes up the answers of models".into(),
             );
+        } else if self.config.providers.is_empty() {
+            warnings.push("no provider is configured, so agent steps will fail".into());
         }
         warnings
     }

@@ -11,6 +11,7 @@ pub(super) const CERTS: &str = "/etc/orchestra/certs";
 /// Where every target has the files that the configuration names.
 pub(super) const FILES: &str = "/etc/orchestra/config";
 
+const WORKER_ROLE: &str = "worker";
 /// Settings of `[node]` that differ between nodes, or that only suit a first start.
 const PER_NODE: [&str; 13] = [
     "data_dir",
@@ -93,7 +94,7 @@ pub(super) fn relocate(settings: &mut Table) -> anyhow::Result<Files> {
     Ok(files)
 }
 
-/// Adds what a deployment needs, unless it is there: a token to found it, and a weaker one for workers.
+/// Adds what a deployment needs, unless it is there: a token to found it, and one that can only work on queues.
 pub(super) fn add_tokens(settings: &mut Table, has_workers: bool) -> anyhow::Result<()> {
     let written = settings.get("tokens").cloned().map(Value::try_into::<Vec<Token>>);
     let mut tokens = written.transpose().context("[[tokens]]")?.unwrap_or_default();
@@ -105,7 +106,8 @@ pub(super) fn add_tokens(settings: &mut Table, has_workers: bool) -> anyhow::Res
         if is_missing {
             let is_taken = tokens.iter().any(|token| token.token_env == name);
             let token_env = if is_taken { format!("CLUSTER_{name}") } else { name.to_owned() };
-            tokens.push(Token { tenant: tenant.clone(), token_env, admin, ..Token::default() });
+            let roles = if admin { Vec::new() } else { vec![WORKER_ROLE.to_owned()] };
+            tokens.push(Token { tenant: tenant.clone(), token_env, roles, admin, ..Token::default() });
         }
     }
     settings.insert("tokens".into(), Value::try_from(tokens)?);
@@ -119,6 +121,6 @@ pub(super) fn worker_variable(config: &Config) -> Option<&str> {
 }
 
 fn suits_workers(token: &Token, tenant: &str) -> bool {
-    let may_work = token.roles.is_empty() || token.roles == ["worker"];
-    token.tenant == tenant && token.variable().is_some() && may_work && !token.admin && !token.metrics
+    let only_works = token.roles == [WORKER_ROLE] && !token.admin && !token.metrics;
+    token.tenant == tenant && token.variable().is_some() && only_works
 }
