@@ -19,6 +19,14 @@ pub(crate) struct Alignment {
     pub(crate) successors: BTreeMap<u16, u16>,
 }
 
+impl Definition {
+    /// The definition of a session after a correction, in which its steps keep their numbers.
+    #[must_use]
+    pub fn corrected_to(&self, corrected: &Self) -> Option<Self> {
+        align(self, corrected).map(|alignment| alignment.definition)
+    }
+}
+
 /// Aligns a valid definition with the one before it. `None` if both together need more numbers than there are.
 pub(crate) fn align(old: &Definition, new: &Definition) -> Option<Alignment> {
     let detached = |node: &Node| Node { after: Vec::new(), next: Vec::new(), ..node.clone() };

@@ -12,7 +12,7 @@ use crate::{
     queue, schedule,
     session::{
         approve, budget, cancel, expiry, import, once, redispatch, resolve, retry, signal, stages, start,
-        suspect, timers, tree,
+        start_keys, suspect, timers, tree,
     },
     spend, tally, tenant, token, value_len,
 };
@@ -46,6 +46,8 @@ pub(crate) fn apply_one<T: Tables>(
         }
         Command::Unreferenced { definitions, at } => catalog::unreferenced(tables, definitions, *at),
         Command::StartSession(start) => start::start(tables, now, start, effects),
+        Command::ClaimKey { tenant, key, session } => start_keys::claim(tables, now, (tenant, key), *session),
+        Command::CountStopped { session, usage } => spend::count_stopped(tables, now, *session, *usage),
         Command::ResolveStep(resolve) => resolve::resolve(tables, now, resolve, effects),
         Command::Redispatch(steps) => redispatch::redispatch(tables, now, steps, effects),
         Command::Suspect { end, steps } => suspect::suspect(tables, now, *end, steps, effects),

@@ -24,7 +24,7 @@ pub struct Definition {
     pub nodes: Vec<Node>,
     /// Budget limits of its sessions.
     pub limits: SessionLimits,
-    /// Retention of ended sessions, in milliseconds.
+    /// Retention of ended sessions, in milliseconds. Exactly [`limits::RETENTION_MS_DEFAULT`] if the source sets none.
     pub retention_ms: u64,
     /// Feature level that its keys need, beyond what the kinds of its nodes show; 0 for none. A leader of an older
     /// release would ignore them.

@@ -1,11 +1,12 @@
 //! Events: the stored facts of a session.
 
-use alloc::{boxed::Box, string::String, vec::Vec};
+use alloc::{boxed::Box, string::String, sync::Arc, vec::Vec};
 
 use ids::{Attempt, Digest, Dispatch, ScopeId, Seq, SessionId, StepId, Timestamp};
 
 use crate::{
-    Approver, NewWait, PauseReason, Report, SavedResult, SessionLimits, UncleanEnd, Usage, Value, WaitKind,
+    Approver, EffectKeys, NewWait, PauseReason, Report, SavedResult, SessionLimits, UncleanEnd, Usage, Value,
+    WaitKind,
 };
 
 /// A stored fact. Its digest also covers the previous event's digest (see `chain`).
@@ -34,6 +35,8 @@ pub enum EventData {
         definition: Digest,
         /// Its input.
         input: Value,
+        /// What the keys of its effects follow from. Since feature level 5.
+        keys: Option<Arc<EffectKeys>>,
     },
     /// The session has to wait before it begins. Since feature level 3.
     SessionQueued {
@@ -238,7 +241,7 @@ pub enum EventData {
         /// When it fails without a decision; `None` if the pause is that of its parent.
         until: Option<Timestamp>,
     },
-    /// The session goes on after a pause. Since feature level 4.
+    /// The session goes on after a pause. Since feature level 4. After a failure, `SessionRetried` follows.
     SessionResumed {
         /// Who decided.
         by: String,
@@ -274,6 +277,9 @@ pub enum EventData {
         /// Number of events taken over. The command behind the last one was applied in full, so more events may
         /// precede this one.
         events: u64,
+        /// Whether the copy has the keys of the other session's effects, and begins only with `SessionAdmitted` if
+        /// that had not begun. Since feature level 5.
+        inherits: bool,
     },
 }
 

@@ -7,7 +7,7 @@
 use crate::{ShardRow, limits};
 
 /// Highest feature level that this crate supports. Level 1 is release 0.1, level 2 is release 0.2, and so on.
-pub const MACHINE_VERSION: u32 = 4;
+pub const MACHINE_VERSION: u32 = 5;
 /// Feature level of a new shard.
 pub const MACHINE_VERSION_FIRST: u32 = 1;
 /// Oldest feature level that this crate still applies.
@@ -130,6 +130,21 @@ pub enum Feature {
     Encryption,
     /// A node stores an ended session as one record. Nothing replicated changes.
     Packs,
+    /// A record of agent memory can be written with its expiry.
+    MemoryExpiry,
+    /// The keys of a session's effects follow from its [`EffectKeys`](crate::EffectKeys), which its copies inherit
+    /// together with its lock. A retry of such a session goes on with the work that a recovery has interrupted.
+    LastingEffects,
+    /// The idempotency key of a start belongs to its tenant whatever the lock, and outlives its session.
+    LastingStartKeys,
+    /// A session knows which of its approvals came first, and a correction cannot drop one that was rejected.
+    DistinctApprovals,
+    /// A dead letter stays unless its workflow sets a retention, and a failed child can be retried by itself.
+    DeadLetters,
+    /// `Resume` raises the limits of a session that has failed at one.
+    RaisedRetries,
+    /// `CountStopped`, for calls of models whose outcome no step records.
+    StoppedCalls,
 }
 
 impl Feature {
@@ -191,6 +206,13 @@ impl Feature {
             | Self::Encryption
             | Self::Packs
             | Self::Archive => 4,
+            Self::MemoryExpiry
+            | Self::LastingEffects
+            | Self::LastingStartKeys
+            | Self::DistinctApprovals
+            | Self::DeadLetters
+            | Self::RaisedRetries
+            | Self::StoppedCalls => 5,
         }
     }
 

@@ -5,7 +5,7 @@ use alloc::{collections::BTreeMap, string::String, vec::Vec};
 use ids::{Digest, Seq, SessionId, StepId, Timestamp};
 
 use crate::{
-    Durability, Event, EventData, Feature, SavedResult, SessionLimits, Value, event_digest, is_chunked,
+    Durability, Event, EventData, Feature, Lock, SavedResult, SessionLimits, Value, event_digest, is_chunked,
     limits,
 };
 
@@ -22,6 +22,19 @@ pub struct History {
     pub events: Vec<Event>,
     /// The item lists of its maps.
     pub items: BTreeMap<StepId, Vec<Value>>,
+    /// The lock that a copy needs, which must be in the copy's shard. Since feature level 5.
+    pub lock: Option<Lock>,
+}
+
+impl EventData {
+    /// Whether it has fields that replicas before [`Feature::LastingEffects`] would drop, which breaks its digest.
+    #[must_use]
+    pub fn has_effect_keys(&self) -> bool {
+        matches!(
+            self,
+            Self::SessionStarted { keys: Some(_), .. } | Self::SessionImported { inherits: true, .. }
+        )
+    }
 }
 
 impl History {
@@ -29,6 +42,7 @@ impl History {
     #[must_use]
     pub fn machine_version(&self) -> u32 {
         let feature = |event: &Event| match &event.data {
+            data if data.has_effect_keys() => Some(Feature::LastingEffects),
             EventData::StepCompleted { report: Some(report), .. }
             | EventData::StepFailed { report: Some(report), .. } => report.feature(),
             EventData::ToolsCalled { answer, .. } if answer.len() > limits::VALUE_BYTES_MAX => {
@@ -70,7 +84,7 @@ impl History {
     /// Splits the history into parts of at most `events_max` events. `None` unless it begins with a start.
     #[must_use]
     pub fn into_parts(self, events_max: usize) -> Option<(HistoryHead, Vec<HistoryPart>)> {
-        let Self { origin, labels, limits, events, items } = self;
+        let Self { origin, labels, limits, events, items, lock } = self;
         let EventData::SessionStarted { definition, .. } = events.first()?.data else { return None };
         let completion = |event: &Event| match event.data {
             EventData::StepCompleted { started_at, .. } => Some((event.step?, started_at)),
@@ -96,7 +110,8 @@ impl History {
             bytes += HistoryPart::event_len(&event);
             part.events.push(event);
         }
-        let head = HistoryHead { origin, labels, limits, definition, events: count, digest: part.digest() };
+        let head =
+            HistoryHead { origin, labels, limits, definition, events: count, digest: part.digest(), lock };
         parts.push(part);
         Some((head, parts))
     }
@@ -117,6 +132,8 @@ pub struct HistoryHead {
     pub events: u64,
     /// Digest of the last of them.
     pub digest: Digest,
+    /// The lock that a copy needs, which must be in the copy's shard. Since feature level 5.
+    pub lock: Option<Lock>,
 }
 
 /// Consecutive events of a history, with all that their replay needs.

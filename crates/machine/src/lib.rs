@@ -43,6 +43,7 @@ mod ownership;
 mod part;
 mod queue;
 mod report;
+mod resolution;
 mod row;
 mod schedule;
 mod session;
@@ -72,8 +73,7 @@ pub use chunk::{
     split::{Split, split_value},
 };
 pub use command::{
-    AlertChange, Approval, ChildStart, Command, Decision, Idempotency, Input, Pause, Resolution, ResolveStep,
-    Resume, Revision, SavedResult, StartSession, TaskWait,
+    AlertChange, Approval, ChildStart, Command, Decision, Idempotency, Input, Resume, Revision, StartSession,
 };
 pub use conversation::{
     ConversationRow, Exchange, ExchangeRow, Reply, conversation_lock, read_conversation, read_exchange,
@@ -96,20 +96,23 @@ pub use ownership::{MoveCause, OwnershipRow, Succession, Tenure, tenures};
 pub use part::Part;
 pub use queue::{QueueLimit, queue_limits};
 pub use report::{CachedAnswer, Call, Report, TokenDetails, Usage, excerpt};
+pub use resolution::{Pause, Resolution, ResolveStep, SavedResult, TaskWait};
 pub use row::{
     Durability, Embedding, IdempotencyRow, MemoryChangeRow, MemoryRow, MemoryUsageRow, NamespaceRow,
     OutputRef, PendingRow, ScopeKind, ScopeRow, SessionError, SessionRow, SessionStatus, SessionUsage,
     ShardRow, StepDetail, StepRow, StepStatus, UncleanEnd, UnreferencedRow, WorkflowRow, WorkflowVersion,
 };
-pub use row::{OnExceeded, Parent, PauseReason, Paused, Tree};
+pub use row::{EffectKeys, OnExceeded, Parent, PauseReason, Paused, Tree};
 pub use schedule::{Fired, Schedule, ScheduleRow, ScheduleSlot, ScheduleUpdate, SlotAction, due_schedules};
 pub use session::{
     admission::{Admission, IfLocked, Lock, LockRow, Priority, QueuedRow},
     chain::{chain, event_digest},
     correct::Corrections,
+    dead_letters::old_dead_letters,
     expiry::expired_sessions,
     once::request_id,
     replay::{limits_at_start, replay},
+    retry::repeated_by_retry,
 };
 pub use sketch::{Sketch, Term};
 pub use spend::{

@@ -206,6 +206,8 @@ pub const MESSAGE_BYTES_MAX: usize = 4 * 1024;
 
 /// Default retention of ended sessions: 7 days.
 pub const RETENTION_MS_DEFAULT: u64 = 7 * 24 * 3600 * 1000;
+/// How long the idempotency key of a start is kept at least, from the end of its session, in milliseconds.
+pub const START_KEY_KEPT_MS: u64 = 24 * 3600 * 1000;
 
 const _: () = assert!(NODES_MAX <= u16::MAX as usize, "node numbers are 16 bits wide");
 const _: () = assert!(MAP_PARALLEL_MAX as usize <= MAP_ITEMS_MAX, "MAP_PARALLEL_MAX exceeds MAP_ITEMS_MAX");

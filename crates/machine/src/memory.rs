@@ -255,7 +255,7 @@ impl<'a, T: Tables> Namespace<'a, T> {
 
     fn write(&mut self, new: &NewMemory) {
         self.take(&new.key);
-        let expires_at = self.row.policy.life_ms(new).map(|ms| self.now.plus_millis(ms));
+        let expires_at = self.row.policy.expiry(new, self.now);
         let change = self.changed(&new.key, false);
         let row = MemoryRow {
             change,
@@ -392,6 +392,17 @@ fn bytes(key: &str, row: &MemoryRow) -> u64 {
 }
 
 impl MemoryPolicy {
+    /// When a record expires that is written now; `None` for never.
+    fn expiry(&self, new: &NewMemory, now: Timestamp) -> Option<Timestamp> {
+        let Some(wanted) = new.expires_at else { return self.life_ms(new).map(|ms| now.plus_millis(ms)) };
+        let longest_ms = match self.retention_ms {
+            0 if wanted == NewMemory::NEVER => return None,
+            0 => limits::MEMORY_LIFE_MS_MAX,
+            retention_ms => retention_ms.min(limits::MEMORY_LIFE_MS_MAX),
+        };
+        Some(wanted.min(now.plus_millis(longest_ms)).max(now))
+    }
+
     /// How long a record is kept, in milliseconds; `None` for as long as its namespace.
     fn life_ms(&self, new: &NewMemory) -> Option<u64> {
         let base = if new.long_term { self.long_term_ms } else { self.short_term_ms };

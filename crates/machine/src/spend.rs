@@ -6,14 +6,14 @@
 //! - **Invariant:** the spend of a month only grows, until the month after the next one removes it.
 //! - **Invariant:** a replay counts nothing, so neither does a fork or an import.
 
-use alloc::{format, string::String, vec::Vec};
+use alloc::{format, string::String, sync::Arc, vec::Vec};
 use core::fmt;
 
 use ids::{Date, SessionId, Timestamp};
 
 use crate::{
-    Command, Effect, Feature, Key, OnExceeded, Outcome, PauseReason, Read, Resolution, Row, SessionLimits,
-    Tables, Usage,
+    Command, Effect, Feature, Key, OnExceeded, Outcome, PauseReason, Read, Refusal, Resolution, Row,
+    SessionLimits, Tables, Usage,
     apply::{Result, check_len},
     limits,
     session::update::Update,
@@ -162,6 +162,19 @@ pub(crate) fn count(tables: &mut impl Tables, now: Timestamp, (session, mut spen
         tables.delete_ranges(core::slice::from_ref(&expired), EXPIRED_PER_ROW);
     }
     tables.put(key, Row::Spend(spent));
+}
+
+/// `CountStopped`. No event records it, because the session may have ended, and so a copy does not have it.
+pub(crate) fn count_stopped(tables: &mut impl Tables, now: Timestamp, id: SessionId, usage: Usage) -> Result {
+    let mut row = tables.session(id).ok_or(Refusal::UnknownSession(id))?;
+    for (id, mut ancestor) in row.ancestors(&*tables) {
+        Arc::make_mut(&mut ancestor).tree_mut().below.models += usage;
+        tables.put(Key::Session(id), Row::Session(ancestor));
+    }
+    Arc::make_mut(&mut row).stopped += usage;
+    tables.put(Key::Session(id), Row::Session(row));
+    count(tables, now, (id, usage));
+    Ok(Outcome::Done)
 }
 
 /// `LimitTenant`: sets or removes a budget.

@@ -110,6 +110,8 @@ pub enum Key {
     Exchange(u64, u64),
     /// When a conversation is removed: its id, the first exchange that is left, its tenant and its name.
     ConversationTimer(Timestamp, u64, u64, String, String),
+    /// When a [`Key::Idempotency`] is removed whose session is not in this shard. Since feature level 5.
+    IdempotencyTimer(Timestamp, Box<[String; 3]>),
     /// A token. Scans rely on the order of this and the next.
     Token(crate::TokenId),
     /// Index of a tenant's tokens.

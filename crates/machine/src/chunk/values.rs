@@ -112,6 +112,8 @@ impl Command {
             | Self::ApplyWorkflow { .. }
             | Self::Unreferenced { .. }
             | Self::Redispatch(_)
+            | Self::ClaimKey { .. }
+            | Self::CountStopped { .. }
             | Self::Suspect { .. }
             | Self::Approve { .. }
             | Self::Cancel { .. }

@@ -70,6 +70,7 @@ fn new(key: &str) -> NewMemory {
         weight: 1_000,
         long_term: false,
         ttl_ms: 0,
+        expires_at: None,
         if_version: None,
     }
 }
@@ -124,6 +125,19 @@ fn records_live_longer_the_more_important_they_are() {
     assert_eq!(life(0, 1_000, 1_000, 5), Some(5));
     assert_eq!(life(u64::MAX, 1_000, 1_000, 0), Some(limits::MEMORY_LIFE_MS_MAX));
     assert_eq!(MemoryPolicy::default().life_ms(&NewMemory { ttl_ms: 9, ..new("a") }), Some(9));
+}
+
+#[test]
+fn only_the_retention_shortens_a_given_expiry() {
+    let expiry = |retention_ms, wanted| {
+        let policy = MemoryPolicy { short_term_ms: 1, retention_ms, ..MemoryPolicy::default() };
+        policy.expiry(&NewMemory { expires_at: Some(wanted), ..new("a") }, Timestamp(5))
+    };
+    assert_eq!(expiry(0, Timestamp(7_654)), Some(Timestamp(7_654)));
+    assert_eq!(expiry(3, Timestamp(7_654)), Some(Timestamp(3_005)));
+    assert_eq!(expiry(0, NewMemory::NEVER), None);
+    assert_eq!(expiry(3, NewMemory::NEVER), Some(Timestamp(3_005)));
+    assert_eq!(expiry(0, Timestamp(1)), Some(Timestamp(5)));
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use alloc::{string::String, vec::Vec};
 
-use ids::NamespaceId;
+use ids::{NamespaceId, Timestamp};
 
 use crate::{MemoryRow, Value};
 
@@ -84,8 +84,16 @@ pub struct NewMemory {
     pub long_term: bool,
     /// Maximum life in milliseconds; 0 for no limit beyond the namespace's.
     pub ttl_ms: u64,
+    /// When it expires, or [`NewMemory::NEVER`], instead of after a life that the fields above decide. The namespace's
+    /// retention still limits it. Since feature level 5.
+    pub expires_at: Option<Timestamp>,
     /// The version that the record with this key must have, or nothing is written; 0 if there must be none.
     pub if_version: Option<u64>,
+}
+
+impl NewMemory {
+    /// The expiry of a record that is kept until it is deleted.
+    pub const NEVER: Timestamp = Timestamp(u64::MAX);
 }
 
 /// How long the records of a namespace are kept, and how it is searched unless a search says otherwise. 0 means no

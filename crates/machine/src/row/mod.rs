@@ -6,7 +6,7 @@ mod tree;
 
 use alloc::{boxed::Box, string::String, sync::Arc, vec::Vec};
 
-use ids::{Digest, Epoch, Position, ScopeId, Seq, SessionId, StepId, Timestamp};
+use ids::{Digest, Dispatch, Epoch, Position, ScopeId, Seq, SessionId, StepId, Timestamp};
 
 pub use self::{
     memory::{Embedding, MemoryChangeRow, MemoryRow, MemoryUsageRow, NamespaceRow},
@@ -109,6 +109,24 @@ pub struct SessionRow {
     pub tree: Option<Box<Tree>>,
     /// Set once its workflow has been corrected. Since feature level 4.
     pub corrections: Option<Arc<Corrections>>,
+    /// What the idempotency keys of its effects follow from; `None` if it began before feature level 5 and is no copy.
+    pub keys: Option<Arc<EffectKeys>>,
+    /// The step that first waited for approval, and its fencing token at that time. Since feature level 5.
+    pub first_approval: Option<(StepId, Dispatch)>,
+    /// What calls have used that were stopped. No event shows this. Since feature level 5.
+    pub stopped: Usage,
+}
+
+/// What the idempotency keys of a session's effects follow from, together with the place of each step. All copies of
+/// a session have the same, and so do the children of all attempts of a step.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct EffectKeys {
+    /// The original session at the root of the tree.
+    pub root: SessionId,
+    /// A hash of the place of a child below that root; 0 for the root.
+    pub branch: u128,
+    /// How many of its scopes the root had before feature level 5. Their steps have used their numbers as keys.
+    pub numbered_scopes: u32,
 }
 
 impl SessionRow {
@@ -206,7 +224,7 @@ impl Durability {
     }
 }
 
-/// A used idempotency key, kept as long as its session.
+/// A used idempotency key, kept as long as its session, and for [`crate::limits::START_KEY_KEPT_MS`] after its end.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct IdempotencyRow {
     /// Session that it started.

@@ -73,6 +73,20 @@ pub struct StepRow {
     pub suspicions: Vec<UncleanEnd>,
     /// The open waits of a task, oldest first. Since feature level 4.
     pub waits: Vec<crate::OpenWait>,
+    /// Its `detail` before its first recovery, with which a retry goes on. Since feature level 5.
+    pub interrupted: StepDetail,
+    /// How often a task has started over, which the key of its effects includes. Since feature level 5.
+    pub renewals: u32,
+}
+
+impl StepRow {
+    /// The row as a retry of its session finds it: without an unfinished recovery that has interrupted its work.
+    pub(crate) fn before_recovery(self) -> Self {
+        if self.interrupted == StepDetail::None || self.status == StepStatus::Completed {
+            return self;
+        }
+        Self { status: StepStatus::Canceled, detail: self.interrupted, interrupted: StepDetail::None, ..self }
+    }
 }
 
 /// A run of a node that ended without a clean shutdown: it was killed or crashed.
@@ -246,7 +260,8 @@ impl StepDetail {
     }
 
     /// The numbers of the latest scopes that the step has started.
-    pub(crate) fn started_scopes(self) -> core::ops::Range<u32> {
+    #[must_use]
+    pub fn started_scopes(self) -> core::ops::Range<u32> {
         let (first, started) = match self {
             Self::None | Self::Saved { .. } | Self::Child { .. } | Self::Approved { .. } => return 0..0,
             Self::Scopes { first, started, .. } => (first, started),

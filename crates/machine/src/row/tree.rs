@@ -24,8 +24,10 @@ pub struct Tree {
     pub paused: Option<Paused>,
     /// The limits that its start or its last correction has set, once it has been resumed.
     pub first_limits: Option<SessionLimits>,
-    /// When its retention ends, if that was postponed for its parent.
+    /// When its retention ends, if that was postponed for its parent, or because it is a dead letter.
     pub kept_until: Option<Timestamp>,
+    /// Whether it was retried by itself, so that only the limits of its ancestors bind it. Since feature level 5.
+    pub is_independent: bool,
 }
 
 /// The step that started a child.
@@ -236,7 +238,9 @@ impl SessionRow {
     /// What it has used together with its descendants, which is what its limits bound.
     #[must_use]
     pub fn total_usage(&self) -> SessionUsage {
-        self.tree.as_ref().map_or(self.usage, |tree| self.usage.plus(tree.below))
+        let mut own = self.usage;
+        own.models += self.stopped;
+        self.tree.as_ref().map_or(own, |tree| own.plus(tree.below))
     }
 
     /// Whether its budget is checked before all work. For other sessions that happens only before steps and attempts,
@@ -258,9 +262,35 @@ impl SessionRow {
     pub fn ancestors(&self, tables: &impl Read) -> Vec<(SessionId, Arc<Self>)> {
         let read = |row: &Self| {
             let id = row.parent()?.session;
-            Some((id, tables.session(id)?))
+            // A child can outlive its parent, whose id a client may then use again.
+            let is_parent = |parent: &Arc<Self>| parent.created_at <= row.created_at;
+            Some((id, tables.session(id).filter(is_parent)?))
         };
         core::iter::successors(read(self), |(_, row)| read(row)).take(limits::CHILD_DEPTH_MAX).collect()
+    }
+
+    /// Those of its [`Self::ancestors`] that it pauses and ends with: none above a session that is independent.
+    pub fn superiors(&self, tables: &impl Read) -> Vec<(SessionId, Arc<Self>)> {
+        let mut ancestors = self.ancestors(tables);
+        ancestors.truncate(self.superiors_among(&ancestors));
+        ancestors
+    }
+
+    fn superiors_among(&self, ancestors: &[(SessionId, Arc<Self>)]) -> usize {
+        let mut lineage = core::iter::once(self).chain(ancestors.iter().map(|(_, row)| &**row));
+        lineage.position(Self::is_independent).unwrap_or(ancestors.len())
+    }
+
+    /// Whether its `ancestors` allow it no work, after it has used this much more.
+    #[must_use]
+    pub fn is_blocked_by(&self, ancestors: &[(SessionId, Arc<Self>)], more: SessionUsage) -> bool {
+        let (superiors, others) = ancestors.split_at(self.superiors_among(ancestors));
+        superiors.iter().any(|(_, row)| row.is_blocked(more))
+            || others.iter().any(|(_, row)| row.limits.exceeded_by(row.total_usage().plus(more)).is_some())
+    }
+
+    pub(crate) fn is_independent(&self) -> bool {
+        self.tree.as_ref().is_some_and(|tree| tree.is_independent)
     }
 
     pub(crate) fn pauses_at_limits(&self) -> bool {

@@ -248,7 +248,7 @@ fn change_lock<T: Tables>(tables: &mut T, tenant: &str, key: &str, change: impl 
 pub(crate) fn begin_without_lock<T: Tables>(tables: &mut T, now: Timestamp, session: SessionId) {
     let mut effects = Vec::new();
     let Ok(mut update) = Update::load(tables, now, session, &mut effects) else { return };
-    if update.queued().is_some() {
+    if !update.has_begun() {
         update.leave();
         update.row.admission.lock = None;
         update.begin_queued();
@@ -265,14 +265,27 @@ impl<T: Tables> Update<'_, T> {
         let at = now.plus_millis(delay_ms).max(not_before.unwrap_or(now));
         if at > now {
             self.event(None, EventData::SessionQueued { lock, until: Some(at) });
-            let queued = QueuedRow { timer: Some(at), place: None };
-            self.tables.put(Key::Queued(self.id), Row::Queued(queued));
-            self.set_timer(at, TimerKind::Start);
+            self.queue_until(at);
         } else if self.take_lock(now) {
             self.begin_session();
         } else {
             self.event(None, EventData::SessionQueued { lock, until: None });
         }
+    }
+
+    /// Begins the copy of a session that had not begun, unless it has to wait like its original.
+    pub(crate) fn admit_copy(&mut self, not_before: Option<Timestamp>) {
+        if let Some(at) = not_before.filter(|at| *at > self.now) {
+            self.row.admission.not_before = not_before;
+            self.queue_until(at);
+        } else if self.take_lock(self.now) {
+            self.begin_queued();
+        }
+    }
+
+    fn queue_until(&mut self, at: Timestamp) {
+        self.tables.put(Key::Queued(self.id), Row::Queued(QueuedRow { timer: Some(at), place: None }));
+        self.set_timer(at, TimerKind::Start);
     }
 
     /// Handles the time at which a queued session may begin.

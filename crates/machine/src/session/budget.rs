@@ -11,11 +11,11 @@ use alloc::{format, sync::Arc, vec::Vec};
 use ids::{SessionId, StepId, Timestamp};
 
 use crate::{
-    Effect, EventData, Failure, FailureClass, InboxEntry, Key, Month, Outcome, PauseReason, Paused, Refusal,
-    Resume, Row, SessionLimits, SessionUsage, StepStatus, Tables, TimerKind,
+    Effect, EventData, Failure, FailureClass, Feature, InboxEntry, Key, Month, Outcome, PauseReason, Paused,
+    Refusal, Resume, Row, SessionLimits, SessionRow, SessionUsage, StepStatus, Tables, TimerKind,
     apply::{Result, check_len},
     limits,
-    session::update::Update,
+    session::{retry, update::Update},
 };
 
 /// `Pause`: does nothing to a session that is paused already, or that has not begun.
@@ -42,6 +42,14 @@ pub(crate) fn resume<T: Tables>(
     effects: &mut Vec<Effect>,
 ) -> Result {
     check_len("name", resume.by.len(), limits::NAME_BYTES_MAX)?;
+    let has_failed_at_limit = |row: Arc<SessionRow>| {
+        row.error.as_ref().is_some_and(|error| error.failure.class == FailureClass::Limit)
+    };
+    if tables.shard().has(Feature::RaisedRetries)
+        && tables.session(resume.session).is_some_and(has_failed_at_limit)
+    {
+        return retry::raise_and_retry(Update::load_any(tables, now, resume.session, effects)?, resume);
+    }
     let mut update = Update::load(tables, now, resume.session, effects)?;
     let row = &update.row;
     let paused = row.paused().filter(|paused| resume.pause.is_none_or(|event| event == paused.event));
@@ -78,7 +86,7 @@ impl<T: Tables> Update<'_, T> {
         }
         let more = self.row.usage.since(self.loaded_usage);
         let is_blocked = self.row.is_blocked(SessionUsage::default())
-            || self.row.ancestors(&*self.tables).iter().any(|(_, row)| row.is_blocked(more));
+            || self.row.is_blocked_by(&self.row.ancestors(&*self.tables), more);
         if is_blocked && !core::mem::replace(&mut self.row.tree_mut().holds, true) {
             self.notify(self.id);
         }
@@ -169,15 +177,19 @@ impl<T: Tables> Update<'_, T> {
         self.notify_children_of_tasks();
     }
 
+    /// Adds what a person has granted to the limits.
+    pub(crate) fn raise_limits(&mut self, by: &str, raise: SessionLimits) {
+        self.event(None, EventData::SessionResumed { by: by.into(), raise: raise.into() });
+        let before = self.row.unextended_limits();
+        self.row.tree_mut().first_limits.get_or_insert(before);
+        self.row.limits = self.row.limits.raised(&raise);
+    }
+
     /// Ends the pause, whose time counts towards no limit. Work is given out when the notices are handled.
     pub(crate) fn resume_session(&mut self, by: &str, raise: SessionLimits) {
         let Some(Paused { since, .. }) = self.end_pause() else { return };
-        self.event(None, EventData::SessionResumed { by: by.into(), raise: raise.into() });
+        self.raise_limits(by, raise);
         let row = &mut self.row;
-        let duration_ms = row.limits.duration_ms.saturating_sub(row.extended_ms);
-        let before = SessionLimits { duration_ms, ..row.limits };
-        row.tree_mut().first_limits.get_or_insert(before);
-        row.limits = row.limits.raised(&raise);
         if row.limits.duration_ms > 0 {
             let paused_ms = millis(since, self.now);
             row.limits.duration_ms = row.limits.duration_ms.saturating_add(paused_ms);

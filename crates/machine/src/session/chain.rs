@@ -159,13 +159,19 @@ impl Hash {
         }
     }
 
+    #[expect(clippy::too_many_lines, reason = "an arm for every event")]
     fn data(&mut self, data: &EventData) {
         match data {
-            EventData::SessionStarted { tenant, workflow, definition, input } => {
+            EventData::SessionStarted { tenant, workflow, definition, input, keys } => {
                 self.text(tenant);
                 self.text(workflow);
                 self.raw(&definition.0);
                 self.bytes(input);
+                if let Some(keys) = keys {
+                    self.session(keys.root);
+                    self.raw(&keys.branch.to_be_bytes());
+                    self.number(keys.numbered_scopes.into());
+                }
             }
             EventData::StepCompleted { attempt, dispatch, started_at, output, report } => {
                 self.number(u64::from(attempt.0));
@@ -239,9 +245,12 @@ impl Hash {
             EventData::SessionFailed { failure } => self.failure(failure),
             EventData::SessionCanceled { reason } => self.text(reason),
             EventData::SessionCorrected { definition } => self.raw(&definition.0),
-            EventData::SessionImported { origin, events } => {
+            EventData::SessionImported { origin, events, inherits } => {
                 self.session(*origin);
                 self.number(*events);
+                if *inherits {
+                    self.raw(&[1]);
+                }
             }
             EventData::SessionQueued { lock, until } => {
                 self.option(lock.as_ref(), |hash, lock| hash.text(lock));

@@ -16,8 +16,8 @@ use alloc::{
 use ids::{Digest, ScopeId, SessionId, StepId, Timestamp};
 
 use crate::{
-    Definition, EventData, Key, NodeKind, Read, Refusal, Row, ScopeRow, SessionLimits, SessionRow,
-    StepDetail, StepRow, StepStatus, Tables,
+    Definition, EventData, Feature, Key, NodeKind, Read, Refusal, Row, ScopeRow, SessionLimits, SessionRow,
+    StepDetail, StepRow, StepStatus, Tables, Wait,
     alignment::{Alignment, align},
     apply::check_len,
     catalog::reference_definition,
@@ -45,6 +45,12 @@ impl SessionRow {
     #[must_use]
     pub fn first_definition(&self) -> Digest {
         self.definitions().next().unwrap_or(self.definition)
+    }
+
+    /// Whether a person has added to its limits.
+    #[must_use]
+    pub fn was_raised(&self) -> bool {
+        self.unextended_limits().raised_since(&self.unraised_limits()) != SessionLimits::default()
     }
 
     /// Its limits without the extension of the time limit by a retry.
@@ -84,6 +90,8 @@ impl<T: Tables> Update<'_, T> {
             now: self.now,
             old: &self.definition,
             new: &alignment,
+            // A history may hold a correction that was allowed when it was made.
+            keeps_rejections: self.tables.shard().has(Feature::DistinctApprovals) && !self.tables.is_replay(),
             changes: Vec::new(),
         };
         planner.scope(ScopeId(0), "")?;
@@ -184,6 +192,7 @@ struct Planner<'a, R> {
     now: Timestamp,
     old: &'a Definition,
     new: &'a Alignment,
+    keeps_rejections: bool,
     changes: Vec<(Key, Option<Row>)>,
 }
 
@@ -192,7 +201,7 @@ impl<R: Read> Planner<'_, R> {
     fn steps(&self, scope: ScopeId) -> BTreeMap<u16, StepRow> {
         let key = |node| Key::Step(self.id, StepId::new(scope, node));
         let entry = |entry: (Key, Row)| match entry {
-            (Key::Step(_, step), Row::Step(row)) => Some((step.node, *row)),
+            (Key::Step(_, step), Row::Step(row)) => Some((step.node, row.before_recovery())),
             _ => None,
         };
         self.tables.scan(&key(0), &key(u16::MAX), usize::MAX).into_iter().filter_map(entry).collect()
@@ -200,6 +209,29 @@ impl<R: Read> Planner<'_, R> {
 
     fn change(&mut self, step: StepId, row: Option<StepRow>) {
         self.changes.push((Key::Step(self.id, step), row.map(|row| Row::Step(Box::new(row)))));
+    }
+
+    /// Refuses to go on without an approval that a person has rejected.
+    fn check_unrejected(&self, step: StepId, row: &StepRow, path: &str) -> Result<(), Refusal> {
+        let failure = row.failed.and_then(|seq| self.tables.event(self.id, seq)).map(|event| event.data);
+        let is_rejected = matches!(self.old.node(step.node).kind, NodeKind::Wait(_))
+            && matches!(failure, Some(EventData::StepFailed { failure, .. }) if failure.code == "rejected");
+        if is_rejected && self.keeps_rejections {
+            let reason = "was rejected, so the session must ask again: keep the approval, its `when` and its place, or start anew";
+            return Err(refusal(path, reason));
+        }
+        Ok(())
+    }
+
+    /// Whether the steps that waited for a node still do, directly or not, as far as they are kept.
+    fn keeps_successors(&self, node: u16) -> bool {
+        let new = &self.new.definition;
+        let (mut behind, mut todo) = (BTreeSet::new(), Vec::from([node]));
+        while let Some(node) = todo.pop() {
+            todo.extend(new.node(node).next.iter().filter(|&&next| behind.insert(next)));
+        }
+        let kept = &new.blocks[usize::from(new.node(node).block)].nodes;
+        self.old.node(node).next.iter().all(|next| behind.contains(next) || !kept.contains(next))
     }
 
     /// Whether work would be lost if an unfinished step started over.
@@ -284,6 +316,7 @@ impl<R: Read> Planner<'_, R> {
         if row.status == StepStatus::Completed {
             return Err(refusal(path, &format!("has completed, and its output would be lost: {ADVICE}")));
         }
+        self.check_unrejected(step, row, path)?;
         if self.has_results(row) {
             return Err(refusal(
                 path,
@@ -307,6 +340,12 @@ impl<R: Read> Planner<'_, R> {
         let (old, new) = (old.node(step.node), new.definition.node(step.node));
         // With nothing to lose, it evaluates its items or conditions again.
         let is_changed = old.spec != new.spec;
+        let asks = matches!(new.kind, NodeKind::Wait(Wait::Approval { .. }))
+            && !(is_changed && new.conditional)
+            && (old.recover.is_some() || new.recover.is_none());
+        if matches!(old.kind, NodeKind::Wait(_)) && !(asks && self.keeps_successors(step.node)) {
+            self.check_unrejected(step, &row, path)?;
+        }
         // A child keeps its workflow and its input, so going on with it would ignore the correction.
         let needs_new_child = is_changed && row.detail.child().is_some();
         if needs_new_child || (remaining > 0 || is_changed) && !self.has_results(&row) {

@@ -137,6 +137,10 @@ impl<T: Tables> Update<'_, T> {
 
     fn recover(&mut self, step: StepId, mut row: StepRow, block: u16, recovery: u32) {
         self.event(Some(step), EventData::RecoveryStarted { recovery });
+        // Whether a retry goes on with it must not change while a session runs, or the session would not replay.
+        if recovery == 1 && self.row.keys.is_some() {
+            row.interrupted = row.detail;
+        }
         let scope = self.new_scopes(1);
         self.run_scopes(step, &mut row, StepDetail::Recovery { recovery, scope });
         self.open_scope(scope, Some(step), block, ScopeKind::Recovery(recovery));

@@ -1,18 +1,19 @@
 //! `ImportSession`: rebuilds a session from another one's events and continues it from there.
 
-use alloc::{string::String, vec::Vec};
+use alloc::{string::String, sync::Arc, vec::Vec};
 
 use ids::{Seq, SessionId, Timestamp};
 
 use crate::{
-    Admission, Durability, Effect, Event, EventData, Feature, History, Key, Outcome, PendingRow, Refusal,
-    Row, SessionLimits, ShardRow, StartSession, Tables, TimerKind, Work,
+    Admission, Durability, Effect, EffectKeys, Event, EventData, Feature, History, IfLocked, Key, Lock,
+    Outcome, PendingRow, Read, Refusal, Row, SessionLimits, SessionRow, SessionStatus, ShardRow,
+    StartSession, Tables, TimerKind, Work,
     apply::{Result, check_len, check_value},
     catalog::reference_definition,
     chunk::{holding::check_held, lifetime::add_holder},
-    limits::{IMPORT_EVENTS_MAX, IMPORT_RETRIES_MAX},
+    limits::{IMPORT_EVENTS_MAX, IMPORT_RETRIES_MAX, NAME_BYTES_MAX},
     replay,
-    session::update::Update,
+    session::{admission::held_by, update::Update},
     sketch::index_key,
     staging::is_staged,
     tally, value_len,
@@ -55,9 +56,10 @@ pub(crate) fn import<T: Tables>(
 
     // Effects of the replayed commands were already performed for the original; the rows hold what is still
     // pending.
-    let from = (history.origin, history.events.len() as u64);
+    let from = (history.origin, history.events.len() as u64, tables.shard().has(Feature::LastingEffects));
     let mut marked = Vec::new();
     mark_imported(&mut replayed, now, id, from, &limits, &mut marked)?;
+    check_lock(&*tables, replayed.session(id).as_deref(), history.lock.as_ref())?;
     effects.extend(marked.into_iter().filter(|effect| matches!(effect, Effect::Appended { .. })));
     reference_definition(tables, hash);
     for (key, row) in replayed.iter() {
@@ -65,7 +67,49 @@ pub(crate) fn import<T: Tables>(
             publish(tables, now.plus_millis(definition.retention_ms), (key.clone(), row.clone()), effects);
         }
     }
+    admit(tables, now, id, history.lock.clone(), effects);
     Ok(Outcome::Started { session: id, created: true })
+}
+
+/// Refuses a copy in the middle of its work while another session has its lock. Only one that has not begun can wait.
+pub(super) fn check_lock(
+    tables: &impl Read,
+    copy: Option<&SessionRow>,
+    lock: Option<&Lock>,
+) -> core::result::Result<(), Refusal> {
+    let Some((copy, lock)) = copy.zip(lock) else { return Ok(()) };
+    check_len("lock key", lock.key.len(), NAME_BYTES_MAX)?;
+    let is_working = !copy.status.is_ended() && copy.status != SessionStatus::Queued;
+    held_by(tables, &copy.tenant, lock)
+        .filter(|_| is_working)
+        .map_or(Ok(()), |holder| Err(Refusal::Locked(holder)))
+}
+
+/// Gives a copy whose rows are in the shard its lock, and lets it begin if it may.
+pub(super) fn admit<T: Tables>(
+    tables: &mut T,
+    now: Timestamp,
+    id: SessionId,
+    lock: Option<Lock>,
+    effects: &mut Vec<Effect>,
+) {
+    let Ok(mut update) = Update::load_any(tables, now, id, effects) else { return };
+    if lock.is_none() && update.row.status != SessionStatus::Queued {
+        return;
+    }
+    // It replaces no other session.
+    update.row.admission.lock = lock.map(|lock| Lock { if_locked: IfLocked::Wait, ..lock });
+    if update.row.status == SessionStatus::Queued {
+        let queued = update.tables.event(id, Seq(1)).map(|event| event.data);
+        update.admit_copy(if let Some(EventData::SessionQueued { until, .. }) = queued {
+            until
+        } else {
+            None
+        });
+    } else if !update.row.status.is_ended() {
+        update.take_lock(now);
+    }
+    update.finish();
 }
 
 /// Checks the sizes of the values of events.
@@ -84,7 +128,7 @@ pub(super) fn start_of(
     (labels, limits): (&[(String, String)], SessionLimits),
     events: &mut [Event],
 ) -> core::result::Result<StartSession, Refusal> {
-    let Some(EventData::SessionStarted { tenant, workflow, definition, input }) =
+    let Some(EventData::SessionStarted { tenant, workflow, definition, input, .. }) =
         events.first_mut().map(|event| &mut event.data)
     else {
         return Err(Refusal::NotReplayable(Seq(0)));
@@ -140,18 +184,22 @@ pub(crate) fn mark_imported<T: Tables>(
     tables: &mut T,
     now: Timestamp,
     id: SessionId,
-    (origin, events): (SessionId, u64),
+    (origin, events, inherits): (SessionId, u64, bool),
     limits: &SessionLimits,
     effects: &mut Vec<Effect>,
 ) -> core::result::Result<(), Refusal> {
     let mut update = Update::load_any(tables, now, id, effects)?;
-    update.event(None, EventData::SessionImported { origin, events });
+    update.event(None, EventData::SessionImported { origin, events, inherits });
+    if inherits && update.row.keys.is_none() {
+        let numbered_scopes = update.row.next_scope.0.max(1);
+        update.row.keys = Some(Arc::new(EffectKeys { root: origin, branch: 0, numbered_scopes }));
+    }
     let is_live = !update.row.status.is_ended();
     if is_live {
         update.leave();
         update.detach();
     }
-    // A lock belongs to the original session.
+    // The lock of a replay is not that of the shard.
     update.row.admission = Admission::default();
     if is_live {
         let listed = index_key(id, &update.row);
@@ -164,9 +212,9 @@ pub(crate) fn mark_imported<T: Tables>(
         let limits = if update.row.corrections.is_some() { update.row.unraised_limits() } else { *limits };
         (update.row.limits, update.row.extended_ms) = (limits, 0);
         update.tables.put(index_key(id, &update.row), sketch);
-        if !update.has_begun() {
+        if !update.has_begun() && !inherits {
             update.begin_session();
-        } else if let Some(at) = update.deadline() {
+        } else if let Some(at) = update.deadline().filter(|_| update.has_begun()) {
             update.set_timer(at, TimerKind::Deadline);
         }
     }

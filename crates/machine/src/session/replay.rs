@@ -18,6 +18,7 @@ use crate::{
     session::{
         admission::begin_without_lock,
         import::mark_imported,
+        start::start_in,
         timers::{end_backoff, fire_one},
         tree::replay_event,
     },
@@ -42,15 +43,13 @@ pub fn replay(
     events: &[Event],
     items: &BTreeMap<StepId, Vec<Value>>,
 ) -> Result<MemoryTables, Refusal> {
-    let start = queued_as_before(start, events);
     let limits = definition.limits.tightened(&start.limits);
     let (started, tables) = (&BTreeMap::new(), MemoryTables::for_replay());
     let mut replay =
         Replay { id: start.session, limits, definition: Arc::clone(definition), items, started, tables };
     replay.tables.put(Key::Shard, Row::Shard(Box::new(ShardRow { machine_version, ..ShardRow::default() })));
     replay.tables.put(Key::Definition(definition.hash), Row::Definition(Arc::clone(definition)));
-    let first = events.first().ok_or(Refusal::NotReplayable(Seq(0)))?;
-    replay.apply(first.at, Command::StartSession(start.into())).ok_or(Refusal::NotReplayable(Seq(0)))?;
+    replay.start(start, events).ok_or(Refusal::NotReplayable(Seq(0)))?;
     let mut replayed = replay.compare(events, 0)?;
     while replayed < events.len() {
         let event = &events[replayed];
@@ -80,9 +79,8 @@ pub(super) fn replay_part<'a>(
     let hash = current.or_else(|| Some(start.as_ref()?.definition)).ok_or(Refusal::UnknownSession(id))?;
     let definition = tables.definition(hash).ok_or(Refusal::UnknownDefinition(hash))?;
     let mut replay = Replay { id, limits, definition, items: &part.items, started: &part.started, tables };
-    if let (Some(start), Some(first)) = (start, events.first()) {
-        let start = Command::StartSession(queued_as_before(start, events).into());
-        replay.apply(first.at, start).ok_or(Refusal::NotReplayable(Seq(0)))?;
+    if let Some(start) = start {
+        replay.start(start, events).ok_or(Refusal::NotReplayable(Seq(0)))?;
     }
     for (index, event) in events.iter().enumerate() {
         // Otherwise the command behind an earlier event has produced it, perhaps in an earlier stage.
@@ -153,6 +151,15 @@ struct Replay<'a, T> {
 }
 
 impl<T: Tables> Replay<'_, T> {
+    /// Starts the session as its first events say.
+    fn start(&mut self, start: StartSession, events: &[Event]) -> Option<()> {
+        let Event { at, data: EventData::SessionStarted { keys, .. }, .. } = events.first()? else {
+            return None;
+        };
+        let start = queued_as_before(start, events);
+        start_in(&mut self.tables, *at, &start, (None, keys.clone()), &mut Vec::new()).ok().map(drop)
+    }
+
     fn apply(&mut self, now: Timestamp, command: Command) -> Option<()> {
         // These tables have no chunks. Whoever imports the rows checks that the shard has them.
         // Not `apply`, which handles notices: events say what has followed from them.
@@ -212,8 +219,8 @@ impl<T: Tables> Replay<'_, T> {
                 self.definition = self.tables.definition(self.tables.session(session)?.definition)?;
                 return Some(());
             }
-            EventData::SessionImported { origin, events } => {
-                let (from, effects) = ((*origin, *events), &mut Vec::new());
+            EventData::SessionImported { origin, events, inherits } => {
+                let (from, effects) = ((*origin, *events, *inherits), &mut Vec::new());
                 return mark_imported(&mut self.tables, now, session, from, &self.limits, effects).ok();
             }
             EventData::SessionAdmitted => {

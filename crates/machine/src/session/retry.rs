@@ -5,10 +5,13 @@ use alloc::vec::Vec;
 use ids::{Attempt, Digest, Dispatch, ScopeId, SessionId, StepId, Timestamp};
 
 use crate::{
-    Effect, EventData, Feature, Key, Outcome, Refusal, Row, ScopeKind, SessionStatus, StepDetail, StepRow,
+    Definition, Effect, Event, EventData, FailureClass, Feature, Key, NodeKind, Outcome, PauseReason, Read,
+    Refusal, Resume, Row, ScopeKind, SessionLimits, SessionRow, SessionStatus, StepDetail, StepRow,
     StepStatus, Tables, TimerKind,
     apply::Result,
-    session::{admission::held_by, correct::has_open_scopes, expiry::Expiry, update::Update},
+    session::{
+        admission::held_by, correct::has_open_scopes, expiry::Expiry, tree::needed_by, update::Update,
+    },
 };
 
 /// Visits every step of the session once. With `workflow`, the session goes on with that definition.
@@ -19,21 +22,61 @@ pub(crate) fn retry<T: Tables>(
     workflow: Option<Digest>,
     effects: &mut Vec<Effect>,
 ) -> Result {
-    let update = Update::load_any(tables, now, session, effects)?;
+    let mut update = Update::load_any(tables, now, session, effects)?;
     if update.row.status != SessionStatus::Failed {
         return Err(Refusal::NotFailed(session));
     }
-    // Nobody would wait for its output. A retry of the parent goes on with it.
-    if let Some(parent) = update.row.parent() {
-        return Err(Refusal::HasParent(parent.session));
+    update.leave_parent()?;
+    restart(update, workflow.map_or(Change::None, Change::Workflow))
+}
+
+/// `Resume` for a session that has failed at a limit.
+pub(crate) fn raise_and_retry<T: Tables>(mut update: Update<'_, T>, resume: &Resume) -> Result {
+    let is_latest_failure = |event: Event| event.data.ends_session() && Some(event.at) == update.row.ended_at;
+    if resume.pause.is_some_and(|seq| !update.tables.event(update.id, seq).is_some_and(is_latest_failure)) {
+        return Err(Refusal::NotPaused(update.id));
     }
-    restart(update, workflow)
+    if let Some(reason) = update.row.limit_against_retry(&update.row.limits.raised(&resume.raise)) {
+        return Err(Refusal::Exceeded(reason.into()));
+    }
+    update.leave_parent()?;
+    restart(update, Change::Limits(&resume.by, resume.raise))
+}
+
+impl SessionRow {
+    /// The one of these limits that leaves the session no room to go on, if it has failed at a limit.
+    #[must_use]
+    pub fn limit_against_retry(&self, limits: &SessionLimits) -> Option<PauseReason> {
+        self.error.as_ref().filter(|error| error.failure.class == FailureClass::Limit)?;
+        let mut usage = self.total_usage();
+        usage.steps += self.uncounted_steps();
+        limits.exceeded_by(usage)
+    }
+
+    /// 1 if the limit of steps has stopped a step, which a retry begins without a further check.
+    fn uncounted_steps(&self) -> u32 {
+        self.error
+            .as_ref()
+            .is_some_and(|error| error.failure.code == "limit_steps" && error.step.is_some())
+            .into()
+    }
+}
+
+/// What changes before a session goes on.
+#[derive(Clone, Copy)]
+pub(crate) enum Change<'a> {
+    None,
+    /// It gets the workflow with this digest.
+    Workflow(Digest),
+    /// A person raises its limits.
+    Limits(&'a str, SessionLimits),
 }
 
 /// Lets a failed session, or a child that was canceled, go on. Visits every step of the session once.
-pub(crate) fn restart<T: Tables>(mut update: Update<'_, T>, workflow: Option<Digest>) -> Result {
+pub(crate) fn restart<T: Tables>(mut update: Update<'_, T>, change: Change<'_>) -> Result {
     let (now, session) = (update.now, update.id);
     let is_newer = update.tables.shard().has(Feature::RetryAfterRecovery);
+    let uncounted_steps = update.row.uncounted_steps();
     // If the root scope is gone, retention has begun to remove the session.
     if is_newer && update.tables.scope(session, ScopeId(0)).is_none() {
         return Err(Refusal::UnknownSession(session));
@@ -44,7 +87,8 @@ pub(crate) fn restart<T: Tables>(mut update: Update<'_, T>, workflow: Option<Dig
         Some(Expiry::Timer(timer)) => Some(timer),
         None => None,
     };
-    let correction = workflow.map(|workflow| update.plan_correction(workflow)).transpose()?.flatten();
+    let correction =
+        if let Change::Workflow(digest) = change { update.plan_correction(digest)? } else { None };
     if !update.keep_lock() {
         if let Some(lock) = &update.row.admission.lock
             && let Some(holder) = held_by(update.tables, &update.row.tenant, lock)
@@ -63,6 +107,10 @@ pub(crate) fn restart<T: Tables>(mut update: Update<'_, T>, workflow: Option<Dig
     if let Some(correction) = correction {
         update.correct(correction);
     }
+    if let Change::Limits(by, raise) = change {
+        update.raise_limits(by, raise);
+        update.row.usage.steps += uncounted_steps;
+    }
     // The time limit starts over; used steps, tokens and cost still count.
     if update.row.limits.duration_ms > 0 {
         let row = &mut update.row;
@@ -77,18 +125,24 @@ pub(crate) fn restart<T: Tables>(mut update: Update<'_, T>, workflow: Option<Dig
         update.set_timer(at, TimerKind::Deadline);
     }
     update.event(None, EventData::SessionRetried);
+    restart_steps(&mut update, is_newer);
+    update.finish();
+    Ok(Outcome::Done)
+}
 
+fn restart_steps<T: Tables>(update: &mut Update<'_, T>, is_newer: bool) {
+    let session = update.id;
     let from = Key::Step(session, StepId::default());
     let to = Key::Step(session.successor(), StepId::default());
     for (key, row) in update.tables.scan(&from, &to, usize::MAX) {
         let (Key::Step(_, step), Row::Step(row)) = (key, row) else { continue };
-        // Steps inside a recovery are not restarted: the step that was being recovered starts over.
+        // Steps inside a recovery are not restarted: the step that was being recovered goes on instead.
         let was_recovering = is_newer
             && row.status == StepStatus::Running
             && matches!(row.detail, StepDetail::Recovery { .. });
         let has_ended = matches!(row.status, StepStatus::Failed | StepStatus::Canceled);
-        if (has_ended || was_recovering) && update.is_relevant(step, is_newer) {
-            restart_step(&mut update, step, *row);
+        if (has_ended || was_recovering) && is_relevant(&*update.tables, session, step, is_newer) {
+            restart_step(update, step, row.before_recovery());
             if is_newer {
                 // It may have ended at once, and what follows from that must not wait until another step fails.
                 update.settle();
@@ -99,8 +153,6 @@ pub(crate) fn restart<T: Tables>(mut update: Update<'_, T>, workflow: Option<Dig
             }
         }
     }
-    update.finish();
-    Ok(Outcome::Done)
 }
 
 fn restart_step<T: Tables>(update: &mut Update<'_, T>, step: StepId, mut row: StepRow) {
@@ -142,25 +194,60 @@ impl<T: Tables> Update<'_, T> {
         }
     }
 
-    /// Whether a step still affects the outcome of its session. Steps inside tolerated failures and
-    /// recoveries do not, nor do those that a recovery has replaced.
-    fn is_relevant(&self, step: StepId, is_newer: bool) -> bool {
-        let mut scope = step.scope;
-        while let Some(row) = self.tables.scope(self.id, scope) {
-            if row.failed.is_some() || matches!(row.kind, ScopeKind::Recovery(_)) {
-                return false;
-            }
-            match row.parent {
-                Some(parent) if is_newer && !self.runs(parent, scope) => return false,
-                Some(parent) => scope = parent.scope,
-                None => return true,
-            }
+    /// Lets a child go on by itself, unless a retry of its parent would go on with it.
+    fn leave_parent(&mut self) -> core::result::Result<(), Refusal> {
+        let Some(parent) = self.row.parent() else { return Ok(()) };
+        let tables = &*self.tables;
+        let is_needed = needed_by(tables, self.id, &self.row).is_some()
+            && is_relevant(tables, parent.session, parent.step, true);
+        if is_needed || !tables.shard().has(Feature::DeadLetters) {
+            return Err(Refusal::HasParent(parent.session));
         }
-        false
+        self.row.tree_mut().is_independent = true;
+        Ok(())
     }
+}
 
-    /// Whether a scope is among the latest ones that a step has started.
-    fn runs(&self, step: StepId, scope: ScopeId) -> bool {
-        self.step(step).is_some_and(|row| row.detail.started_scopes().contains(&scope.0))
+/// Whether a step still affects the outcome of its session. Steps inside tolerated failures and
+/// recoveries do not, nor do those that a recovery has replaced.
+fn is_relevant(tables: &impl Read, session: SessionId, step: StepId, is_newer: bool) -> bool {
+    // Whether a scope is among those with which a step goes on.
+    let runs = |step, scope: ScopeId| {
+        let row = tables.step(session, step).map(StepRow::before_recovery);
+        row.is_some_and(|row| row.detail.started_scopes().contains(&scope.0))
+    };
+    let mut scope = step.scope;
+    while let Some(row) = tables.scope(session, scope) {
+        if row.failed.is_some() || matches!(row.kind, ScopeKind::Recovery(_)) {
+            return false;
+        }
+        match row.parent {
+            Some(parent) if is_newer && !runs(parent, scope) => return false,
+            Some(parent) => scope = parent.scope,
+            None => return true,
+        }
     }
+    false
+}
+
+/// A step whose completed effects a retry would repeat under new keys, because its recovery began before feature
+/// level 5 and so has not kept what it interrupted. Reads every step of the session.
+pub fn repeated_by_retry(tables: &impl Read, session: SessionId, definition: &Definition) -> Option<StepId> {
+    let [from, to] = [session, session.successor()].map(|id| Key::Step(id, StepId::default()));
+    let starts_over = |step: &StepId| {
+        tables.step(session, *step).is_some_and(|row| {
+            matches!(row.before_recovery(), StepRow { detail: StepDetail::Recovery { .. }, status, .. }
+                if status != StepStatus::Completed)
+        }) && is_relevant(tables, session, *step, true)
+    };
+    let around = |step: &StepId| {
+        tables.scope(session, step.scope).filter(|row| !matches!(row.kind, ScopeKind::Recovery(_)))?.parent
+    };
+    tables.scan(&from, &to, usize::MAX).into_iter().find_map(|entry| {
+        let (Key::Step(_, step), Row::Step(row)) = entry else { return None };
+        let kind = &definition.nodes.get(usize::from(step.node))?.kind;
+        let has_effect = matches!(kind, NodeKind::Task { .. } | NodeKind::Call | NodeKind::Child);
+        let first = around(&step).filter(|_| has_effect && row.status == StepStatus::Completed);
+        core::iter::successors(first, around).find(starts_over)
+    })
 }

@@ -9,14 +9,14 @@ use alloc::{boxed::Box, sync::Arc, vec, vec::Vec};
 use ids::{Digest, Seq, SessionId, Timestamp};
 
 use crate::{
-    Durability, Effect, EventData, HistoryHead, HistoryPart, ImportRow, ImportStage, Key, Outcome, Read,
-    Refusal, Row, Tables, TimerKind,
+    Durability, Effect, EventData, Feature, HistoryHead, HistoryPart, ImportRow, ImportStage, Key, Outcome,
+    Read, Refusal, Row, Tables, TimerKind,
     apply::{Result, check_len},
     catalog::reference_definition,
     chunk::{holding::check_held, lifetime::add_holder},
     event_digest, limits,
     session::{
-        import::{check_values, mark_imported, publish, start_of},
+        import::{admit, check_lock, check_values, mark_imported, publish, start_of},
         replay::replay_part,
     },
     staging::{Changes, Staging, remove_import, staged_keys},
@@ -156,6 +156,7 @@ fn advance<T: Tables>(
             publish(tables, now.plus_millis(retention_ms), (*key, staged), effects);
         }
     }
+    admit(tables, now, id, row.head.lock, effects);
     Ok(Outcome::Started { session: id, created: true })
 }
 
@@ -183,7 +184,7 @@ fn replay_stage<R: Read>(
     check_values(&tables.shard(), new)?;
     check_held(tables, Some(id), part.values())?;
 
-    let HistoryHead { origin, labels, limits, definition, events: total, digest } = &row.head;
+    let HistoryHead { origin, labels, limits, definition, events: total, digest, lock } = &row.head;
     let mut events = new.to_vec();
     let start = match &events[0].data {
         _ if row.next > Seq(0) => None,
@@ -204,7 +205,9 @@ fn replay_stage<R: Read>(
         if row.chain != *digest {
             return Err(Refusal::NotReplayable(Seq(total - 1)));
         }
-        mark_imported(&mut staging, now, id, (*origin, *total), &limits, effects)?;
+        let from = (*origin, *total, tables.shard().has(Feature::LastingEffects));
+        mark_imported(&mut staging, now, id, from, &limits, effects)?;
+        check_lock(tables, staging.session(id).as_deref(), lock.as_ref())?;
     }
     Ok(staging.into_changes())
 }

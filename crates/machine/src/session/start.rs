@@ -5,8 +5,8 @@ use alloc::{boxed::Box, sync::Arc, vec::Vec};
 use ids::{Digest, ScopeId, Seq, Timestamp};
 
 use crate::{
-    Effect, EventData, IdempotencyRow, Key, Outcome, Refusal, Row, SessionLimits, SessionRow, SessionStatus,
-    SessionUsage, StartSession, Tables, Tree,
+    Effect, EffectKeys, EventData, Feature, IdempotencyRow, Key, Outcome, Refusal, Row, SessionLimits,
+    SessionRow, SessionStatus, SessionUsage, StartSession, Tables, Tree, Usage,
     apply::{Result, check_len, check_value},
     catalog::reference_definition,
     chunk::holding::check_room,
@@ -25,7 +25,9 @@ pub(crate) fn start<T: Tables>(
     start: &StartSession,
     effects: &mut Vec<Effect>,
 ) -> Result {
-    start_in(tables, now, start, None, effects)
+    let keys = EffectKeys { root: start.session, branch: 0, numbered_scopes: 0 };
+    let keys = tables.shard().has(Feature::LastingEffects).then(|| Arc::new(keys));
+    start_in(tables, now, start, (None, keys), effects)
 }
 
 /// Starts a session, as a child if it has a `tree`.
@@ -33,7 +35,7 @@ pub(crate) fn start_in<T: Tables>(
     tables: &mut T,
     now: Timestamp,
     start: &StartSession,
-    tree: Option<Box<Tree>>,
+    (tree, keys): (Option<Box<Tree>>, Option<Arc<EffectKeys>>),
     effects: &mut Vec<Effect>,
 ) -> Result {
     check(start)?;
@@ -102,6 +104,9 @@ pub(crate) fn start_in<T: Tables>(
         admission: start.admission.clone(),
         tree,
         corrections: None,
+        keys: keys.clone(),
+        first_approval: None,
+        stopped: Usage::default(),
     };
     if let (Some(key), Some(idempotency)) = (key, &start.idempotency) {
         let used = IdempotencyRow { session: id, fingerprint: idempotency.fingerprint };
@@ -119,6 +124,7 @@ pub(crate) fn start_in<T: Tables>(
             workflow: start.workflow.clone(),
             definition: start.definition,
             input: start.input.clone(),
+            keys,
         },
     );
     update.admit();

@@ -1,6 +1,6 @@
 //! Removes the rows of an ended session, a bounded number at a time: after its retention, or when a client deletes it.
 
-use alloc::{sync::Arc, vec::Vec};
+use alloc::vec::Vec;
 
 use ids::{SessionId, Timestamp};
 
@@ -8,7 +8,7 @@ use crate::{
     Effect, Key, Row, SessionUsage, Tables, TimerKind,
     chunk::holding::remove_details,
     limits,
-    session::{admission::unlock, tree::keep_for_parent},
+    session::{admission::unlock, start_keys, tree::keep_for_parent},
     staging::{remove_import, staged_keys},
     tally,
 };
@@ -33,11 +33,8 @@ pub(crate) fn sweep<T: Tables>(
         tables.put(Key::Timer(now, id, TimerKind::Retention), Row::Present);
         return true;
     }
-    let row = Arc::unwrap_or_clone(row);
-    if let Some(idempotency) = row.idempotency.map(Arc::unwrap_or_clone) {
-        tables.delete(&Key::Idempotency(row.tenant.clone(), idempotency.lock_key, idempotency.key));
-    }
-    tables.delete(&Key::ByTenant(row.tenant, u64::MAX - row.created_at.0, id));
+    start_keys::release(tables, now, &row);
+    tables.delete(&Key::ByTenant(row.tenant.clone(), u64::MAX - row.created_at.0, id));
     tally::delete(tables, &Key::Session(id));
     false
 }

@@ -8,7 +8,7 @@ use crate::{
     Effect, Failure, FailureClass, Key, Outcome, StepStatus, Tables, TimerKind,
     apply::Result,
     chunk, conversation, limits, memory,
-    session::{admission::unlock, expiry, sweep, update::Update},
+    session::{admission::unlock, dead_letters, expiry, start_keys, sweep, update::Update},
 };
 
 pub(crate) fn fire<T: Tables>(tables: &mut T, now: Timestamp, effects: &mut Vec<Effect>) -> Result {
@@ -26,6 +26,9 @@ pub(crate) fn fire<T: Tables>(tables: &mut T, now: Timestamp, effects: &mut Vec<
             unlock(tables, now, (session, &row), effects);
         }
         tables.delete(&key);
+        if kind == TimerKind::Retention && dead_letters::keep(tables, session) {
+            continue;
+        }
         if kind == TimerKind::Retention
             && archives
             && expiry::keep_for_archive(tables, now, (at, session), effects)
@@ -36,6 +39,7 @@ pub(crate) fn fire<T: Tables>(tables: &mut T, now: Timestamp, effects: &mut Vec<
     }
     more |= memory::fire_timers(tables, now, effects);
     more |= conversation::fire_timers(tables, now);
+    more |= start_keys::fire_timers(tables, now);
     more |= chunk::lifetime::fire_timers(tables, now);
     Ok(Outcome::Fired { more })
 }

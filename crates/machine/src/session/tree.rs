@@ -13,7 +13,10 @@ use ids::{SessionId, Timestamp};
 use crate::{
     Effect, Event, EventData, Feature, Key, NodeKind, PauseReason, Read, Row, SessionLimits, SessionRow,
     SessionStatus, StepDetail, StepRow, StepStatus, Tables, TimerKind, limits,
-    session::{retry::restart, update::Update},
+    session::{
+        retry::{Change, restart},
+        update::Update,
+    },
 };
 
 /// Handles the notices among the effects of a command, and removes them.
@@ -53,7 +56,12 @@ fn reconcile<T: Tables>(tables: &mut T, now: Timestamp, id: SessionId, effects: 
         |row: &Arc<SessionRow>| row.tree.as_ref().is_some_and(|tree| tree.holds && tree.paused.is_none());
     let Some(row) = tables.session(id).filter(is_stuck) else { return };
     // The outermost limit first: if it stops the tree, nobody has to be asked about the others.
-    let exceeded = lineage(&*tables, id, row)
+    let (ancestors, superiors) = (row.ancestors(&*tables), row.superiors(&*tables));
+    // An independent session answers for the limits of those above it.
+    let topmost = superiors.last().map_or(id, |(id, _)| *id);
+    let above = ancestors.into_iter().skip(superiors.len()).map(|(_, row)| (topmost, row));
+    let exceeded = above
+        .chain(lineage(&*tables, id, row))
         .find_map(|(owner, row)| Some((owner, row.limits.exceeded_by(row.total_usage())?)));
     let owner = exceeded.as_ref().map_or(id, |(owner, _)| *owner);
     let Ok(mut update) = Update::load(tables, now, owner, effects) else { return };
@@ -65,13 +73,13 @@ fn reconcile<T: Tables>(tables: &mut T, now: Timestamp, id: SessionId, effects: 
     follow_ancestors(tables, now, id, effects);
 }
 
-/// A session behind its ancestors, the outermost first.
+/// A session behind its superiors, the outermost first.
 fn lineage(
     tables: &impl Read,
     id: SessionId,
     row: Arc<SessionRow>,
 ) -> alloc::vec::IntoIter<(SessionId, Arc<SessionRow>)> {
-    let mut all = row.ancestors(tables);
+    let mut all = row.superiors(tables);
     all.reverse();
     all.push((id, row));
     all.into_iter()
@@ -81,7 +89,7 @@ fn lineage(
 fn follow_ancestors<T: Tables>(tables: &mut T, now: Timestamp, id: SessionId, effects: &mut Vec<Effect>) {
     let Some(row) = tables.session(id) else { return };
     for (id, row) in lineage(&*tables, id, row) {
-        let Some(parent) = row.parent() else { continue };
+        let Some(parent) = row.parent().filter(|_| !row.is_independent()) else { continue };
         let is_wanted = is_awaited(&*tables, id, &row);
         let must_pause = tables.session(parent.session).is_some_and(|row| row.paused().is_some());
         let is_inherited = row.paused().map(|paused| paused.reason.is_inherited());
@@ -99,11 +107,11 @@ fn follow_ancestors<T: Tables>(tables: &mut T, now: Timestamp, id: SessionId, ef
     }
 }
 
-/// The row of the step that has started a session, unless it has gone on to another attempt or a recovery.
+/// The row of the step that has started a session, unless it has gone on to another attempt.
 fn parent_step(tables: &impl Read, id: SessionId, row: &SessionRow) -> Option<StepRow> {
     let parent = row.parent()?;
     tables.step(parent.session, parent.step).filter(|step| {
-        step.detail == StepDetail::Child { child: id }
+        [step.detail, step.interrupted].contains(&StepDetail::Child { child: id })
             || step.waits.iter().any(|wait| wait.child() == Some(id))
     })
 }
@@ -166,8 +174,13 @@ pub(crate) fn replay_event<T: Tables>(tables: &mut T, id: SessionId, event: &Eve
     let effects = &mut Vec::new();
     let Ok(mut update) = Update::load_any(tables, event.at, id, effects) else { return false };
     if update.row.status.is_ended() {
+        if let EventData::SessionResumed { by, raise } = &event.data {
+            return update.row.status == SessionStatus::Failed
+                && update.tables.shard().has(Feature::RaisedRetries)
+                && restart(update, Change::Limits(by, **raise)).is_ok();
+        }
         let goes_on = update.row.status == SessionStatus::Canceled && event.data == EventData::SessionRetried;
-        return goes_on && update.has_begun() && restart(update, None).is_ok();
+        return goes_on && update.has_begun() && restart(update, Change::None).is_ok();
     }
     match (&event.data, event.step.and_then(|step| Some((step, update.step(step)?)))) {
         (EventData::SessionPaused { reason, .. }, None) if update.may_pause() => update.pause(reason.clone()),

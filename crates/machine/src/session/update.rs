@@ -433,6 +433,8 @@ impl StepRow {
             detail: StepDetail::None,
             suspicions: Vec::new(),
             waits: Vec::new(),
+            interrupted: StepDetail::None,
+            renewals: 0,
         }
     }
 }

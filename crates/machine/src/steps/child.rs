@@ -8,13 +8,17 @@ use alloc::{boxed::Box, format, sync::Arc, vec::Vec};
 use ids::{Dispatch, ScopeId, SessionId, StepId, Timestamp};
 
 use crate::{
-    Admission, ChildStart, Effect, EventData, Failure, FailureClass, Key, Outcome, OutputRef, Parent, Pause,
-    Read, Refusal, Row, SessionLimits, SessionRow, SessionStatus, StartSession, StepDetail, StepRow,
-    StepStatus, Tables, Tree, Value,
+    Admission, ChildStart, Effect, EffectKeys, EventData, Failure, FailureClass, Key, Outcome, OutputRef,
+    Parent, Pause, Read, Refusal, Row, SessionLimits, SessionRow, SessionStatus, StartSession, StepDetail,
+    StepRow, StepStatus, Tables, Tree, Value,
     apply::{Result, check_len},
     chunk::holding::check_room,
     limits,
-    session::{retry::restart, start, update::Update},
+    session::{
+        retry::{Change, restart},
+        start,
+        update::Update,
+    },
     staging::is_staged,
 };
 
@@ -51,10 +55,15 @@ pub(super) fn create<T: Tables>(
     tables: &mut T,
     now: Timestamp,
     (parent, child): (Parent, &StartSession),
+    branch: u128,
     effects: &mut Vec<Effect>,
 ) {
     let tree = Tree { parent: Some(parent), ..Tree::default() };
-    let started = start::start_in(tables, now, child, Some(Box::new(tree)), effects);
+    let keys = (branch != 0).then(|| {
+        let root = tables.session(parent.session).and_then(|row| Some(row.keys.as_ref()?.root));
+        Arc::new(EffectKeys { root: root.unwrap_or(parent.session), branch, numbered_scopes: 0 })
+    });
+    let started = start::start_in(tables, now, child, (Some(Box::new(tree)), keys), effects);
     debug_assert!(started.is_ok(), "the checked start of {} was refused", child.session);
     let ancestors = tables.session(child.session).map(|row| row.ancestors(&*tables));
     for (id, mut row) in ancestors.unwrap_or_default() {
@@ -106,7 +115,7 @@ impl<T: Tables> Update<'_, T> {
         let (now, parent) = (self.now, Parent { session: self.id, step });
         // The parent has not ended, so it leaves no lock.
         let (tables, effects, _) = self.close();
-        create(tables, now, (parent, &start), effects);
+        create(tables, now, (parent, &start), child.branch, effects);
         Ok(Outcome::Done)
     }
 
@@ -119,7 +128,7 @@ impl<T: Tables> Update<'_, T> {
         let (tables, effects, _) = self.close();
         if matches!(child.status, SessionStatus::Failed | SessionStatus::Canceled) {
             // If the child cannot go on, the notice fails the step.
-            let _ = Update::load_any(tables, now, id, effects).and_then(|child| restart(child, None));
+            let _ = Update::load_any(tables, now, id, effects).and_then(|child| restart(child, Change::None));
         }
         Ok(Outcome::Done)
     }

@@ -163,6 +163,7 @@ impl<T: Tables> Update<'_, T> {
         self.close_waits(step, &mut row, |_| true);
         let last = self.event(Some(step), EventData::TaskRenewed { input: input.clone() });
         row.detail = StepDetail::Saved { results: 0, bytes: 0, last };
+        row.renewals = row.renewals.saturating_add(self.row.keys.is_some().into());
         // It counts as a step, so that a budget ends a handler that renews itself forever.
         if let Some(failure) = self.limit_reached(true) {
             self.fail_step_and_session(step, row, failure);

@@ -2,7 +2,7 @@
 
 use alloc::string::String;
 
-use ids::{Seq, StepId, Timestamp};
+use ids::{Dispatch, Seq, StepId, Timestamp};
 
 use crate::{
     EventData, Failure, FailureClass, Feature, InboxEntry, Key, NodeKind, OutputRef, Pause, PendingRow, Row,
@@ -22,6 +22,11 @@ impl<T: Tables> Update<'_, T> {
             return;
         }
         let until = span.map(|ms| self.now.plus_millis(ms));
+        if matches!(wait, Wait::Approval { .. }) && self.tables.shard().has(Feature::DistinctApprovals) {
+            // A session from before that level may have had others, so none of its approvals passes for the first.
+            let dispatch = if self.row.keys.is_some() { row.dispatch } else { Dispatch(0) };
+            self.row.first_approval.get_or_insert((step, dispatch));
+        }
         self.event(Some(step), EventData::WaitStarted { until });
         self.start_waiting(step, row, signal.map(String::as_str), until);
     }

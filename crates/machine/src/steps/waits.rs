@@ -18,7 +18,10 @@ use crate::{
     SessionStatus, StepDetail, StepRow, StepStatus, Tables, WaitKind,
     apply::{Result, check_len},
     limits,
-    session::{retry::restart, update::Update},
+    session::{
+        retry::{Change, restart},
+        update::Update,
+    },
 };
 
 /// What the event and the row of a wait take beside its texts, roughly.
@@ -54,8 +57,8 @@ impl<T: Tables> Update<'_, T> {
         let (now, parent) = (self.now, Parent { session: self.id, step });
         // The session has not ended, so it leaves no lock.
         let (tables, effects, _) = self.close();
-        if let Some(start) = start {
-            child::create(tables, now, (parent, &start), effects);
+        if let Some((start, child)) = start.zip(opening.child.as_ref()) {
+            child::create(tables, now, (parent, &start), child.branch, effects);
         }
         Ok(Outcome::Done)
     }
@@ -98,7 +101,8 @@ impl<T: Tables> Update<'_, T> {
         let now = self.now;
         let (tables, effects, _) = self.close();
         for child in stopped {
-            let _ = Update::load_any(tables, now, child, effects).and_then(|child| restart(child, None));
+            let _ =
+                Update::load_any(tables, now, child, effects).and_then(|child| restart(child, Change::None));
         }
     }
 

@@ -109,6 +109,7 @@ fn the_retention_of_an_imported_session_starts_over() {
         _ => None,
     });
     let history = Arc::new(History {
+        lock: None,
         origin: session(1),
         labels: Vec::new(),
         limits: SessionLimits::default(),

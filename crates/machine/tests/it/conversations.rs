@@ -171,6 +171,7 @@ fn a_copy_of_a_session_adds_nothing() {
     let events: Vec<_> = (0..).map_while(|seq| shard.tables.event(session(1), Seq(seq))).collect();
     for (unique, count) in [(2, events.len()), (3, 1)] {
         let history = Arc::new(History {
+            lock: None,
             origin: session(1),
             labels: vec![],
             limits: SessionLimits::default(),

@@ -56,7 +56,10 @@ impl Script {
                 let marked = count(|key| matches!(key, Key::Unreferenced(_)));
                 format!("{all} definitions, {marked} of them unreferenced\n")
             }
-            "finalize" => self.apply(Command::Finalize { machine_version: machine::MACHINE_VERSION }),
+            "finalize" => {
+                let level = rest.first().map_or(machine::MACHINE_VERSION, |level| level.parse().unwrap());
+                self.apply(Command::Finalize { machine_version: level })
+            }
             "schedule" | "fire" => self.schedule(name, &rest),
             "position" => format!("{}\n", self.tables.shard().position),
             "show" => self.show(session(rest[0])),
@@ -249,7 +252,14 @@ impl Script {
 
     fn child(&self, session: SessionId) -> ChildStart {
         let definition = self.definition.as_ref().unwrap().hash;
-        ChildStart { session, workflow: "script".into(), definition, input: json("null"), labels: vec![] }
+        ChildStart {
+            branch: 7,
+            session,
+            workflow: "script".into(),
+            definition,
+            input: json("null"),
+            labels: vec![],
+        }
     }
 
     pub(crate) fn apply(&mut self, command: Command) -> String {

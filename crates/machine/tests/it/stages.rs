@@ -33,7 +33,14 @@ pub(crate) fn history(tables: &MemoryTables, id: SessionId) -> History {
             items.entry(*step).or_default().push(item.clone());
         }
     }
-    History { origin: id, labels: row.labels.clone(), limits: limits_at_start(&row, &events), events, items }
+    History {
+        lock: None,
+        origin: id,
+        labels: row.labels.clone(),
+        limits: limits_at_start(&row, &events),
+        events,
+        items,
+    }
 }
 
 fn stage(tables: &mut MemoryTables, now: Timestamp, stage: ImportStage) -> Output {

@@ -65,6 +65,7 @@ fn write(id: u128, key: &str) -> Command {
         weight: 1_000,
         long_term: false,
         ttl_ms: 0,
+        expires_at: None,
         if_version: None,
     };
     memory(MemoryUpdate::Write { request: MemoryRequest { id, repeatable_ms: 1 }, records: vec![record] })

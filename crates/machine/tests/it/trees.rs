@@ -60,22 +60,24 @@ fn events(tables: &MemoryTables, id: SessionId) -> Vec<Event> {
     (0..).map_while(|seq| tables.event(id, Seq(seq))).collect()
 }
 
-/// The sessions that bound each piece of new work: its own, and the ancestors.
-fn bounding(change: &Change<'_>) -> Vec<(SessionId, Arc<SessionRow>)> {
+type Sessions = Vec<(SessionId, Arc<SessionRow>)>;
+
+/// The sessions that bound each piece of new work: its own, and those `above` that.
+fn bounding(change: &Change<'_>, above: impl Fn(&SessionRow) -> Sessions) -> Sessions {
     let mut all = Vec::new();
     for effect in &change.output.effects {
         let Effect::Dispatch(work) = effect else { continue };
         // Reading the output of a child, or going on with one, spends nothing.
         if change.after.step(work.session, work.step).unwrap().detail.child().is_none() {
             let row = change.after.session(work.session).unwrap();
-            all.extend(row.ancestors(change.after));
+            all.extend(above(&row));
             all.push((work.session, row));
         }
     }
     all
 }
 
-/// A child runs exactly as long as a step of its parent waits for it.
+/// A child runs exactly as long as a step of its parent waits for it, unless it was retried by itself.
 fn a_child_ends_before_or_with_its_parent(change: &Change<'_>) {
     for (id, row) in sessions(change.after) {
         let Some(parent) = row.parent() else { continue };
@@ -89,7 +91,8 @@ fn a_child_ends_before_or_with_its_parent(change: &Change<'_>) {
         let is_named =
             step.waits.iter().any(|wait| wait.awaited_child() == Some(id)) || step.detail.child() == Some(id);
         let is_awaited = step.status == StepStatus::Waiting && is_named;
-        assert_eq!(is_awaited, !row.status.is_ended(), "{id}: {step:?}");
+        let is_independent = row.tree.as_ref().is_some_and(|tree| tree.is_independent);
+        assert_eq!(is_awaited, !row.status.is_ended() && !is_independent, "{id}: {step:?}");
     }
 }
 
@@ -101,14 +104,14 @@ fn a_budget_covers_the_tree(change: &Change<'_>) {
             children.map(|(_, child)| child.total_usage()).fold(SessionUsage::default(), SessionUsage::plus);
         assert_eq!(row.total_usage(), row.usage.plus(below), "{id}");
     }
-    for (id, row) in bounding(change) {
+    for (id, row) in bounding(change, |row| row.ancestors(change.after)) {
         let tokens = row.total_usage().models.tokens_in;
         assert!(row.limits.tokens == 0 || tokens < row.limits.tokens, "work below {id}: {row:?}");
     }
 }
 
 fn a_paused_session_gives_out_nothing(change: &Change<'_>) {
-    for (id, row) in bounding(change) {
+    for (id, row) in bounding(change, |row| row.superiors(change.after)) {
         let before = change.before.session(id).and_then(|row| row.paused().cloned());
         assert!(before.is_none() || before.as_ref() != row.paused(), "work below {id}: {row:?}");
     }
@@ -122,16 +125,21 @@ fn only_paused_sessions_hold_work_back(change: &Change<'_>) {
     }
 }
 
-/// Pauses and resumptions alternate, and a limit is what it was at the start plus what each of them has added.
+/// Each resumption ends a pause or follows a failure at a limit, and a limit is what it was at the start plus what each
+/// of them has added.
 fn a_resume_counts_once(change: &Change<'_>) {
     for (id, row) in sessions(change.after) {
         let (mut tokens, mut is_paused) =
             (change.after.definition(row.definition).unwrap().limits.tokens, false);
+        let mut is_at_limit = false;
         for event in events(change.after, id) {
+            let was_at_limit = is_at_limit;
+            is_at_limit = matches!(&event.data, EventData::SessionFailed { failure }
+                if failure.class == FailureClass::Limit);
             match event.data {
                 EventData::SessionPaused { .. } => assert!(!std::mem::replace(&mut is_paused, true), "{id}"),
                 EventData::SessionResumed { raise, .. } => {
-                    assert!(std::mem::take(&mut is_paused), "{id}");
+                    assert!(std::mem::take(&mut is_paused) || was_at_limit, "{id}");
                     tokens += if tokens == 0 { 0 } else { raise.tokens };
                 }
                 data => is_paused &= !data.ends_session(),
@@ -248,6 +256,7 @@ impl World {
             (NodeKind::Child, Some(_)) => (Resolution::Entered, 0),
             (NodeKind::Child, None) => {
                 let child = ChildStart {
+                    branch: 7,
                     session: session(self.count),
                     workflow: "w".into(),
                     definition: self.definitions[workflow].hash,

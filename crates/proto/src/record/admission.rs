@@ -23,17 +23,7 @@ pub(super) fn encode(of: &Admission) -> Option<storage::Admission> {
         Priority::Low => 3,
         Priority::Lowest => 4,
     };
-    let lock = of.lock.as_ref();
-    let lock = lock.map(|of| {
-        let Lock { key, limit, if_locked, hold_ms } = of.clone();
-        let if_locked = match if_locked {
-            IfLocked::Wait => 0,
-            IfLocked::Refuse => 1,
-            IfLocked::Replace => 2,
-            IfLocked::ReplaceQueued => 3,
-        };
-        admission::Lock { key, limit, if_locked, hold_ms }
-    });
+    let lock = of.lock.as_ref().map(lock);
     let (not_before, delay_ms) = (of.not_before.map(|at| at.0), of.delay_ms);
     Some(storage::Admission {
         priority,
@@ -66,7 +56,20 @@ pub(super) fn decode(of: Option<storage::Admission>) -> Result<Admission, Error>
     })
 }
 
-fn to_lock(admission::Lock { key, limit, if_locked, hold_ms }: admission::Lock) -> Result<Lock, Error> {
+pub(super) fn lock(lock: &Lock) -> admission::Lock {
+    let Lock { key, limit, if_locked, hold_ms } = lock.clone();
+    let if_locked = match if_locked {
+        IfLocked::Wait => 0,
+        IfLocked::Refuse => 1,
+        IfLocked::Replace => 2,
+        IfLocked::ReplaceQueued => 3,
+    };
+    admission::Lock { key, limit, if_locked, hold_ms }
+}
+
+pub(super) fn to_lock(
+    admission::Lock { key, limit, if_locked, hold_ms }: admission::Lock,
+) -> Result<Lock, Error> {
     let if_locked = match if_locked {
         0 => IfLocked::Wait,
         1 => IfLocked::Refuse,

@@ -37,6 +37,15 @@ pub(super) fn encode(command: &Command) -> storage::Command {
             })
         }
         Command::StartSession(start) => Kind::StartSession(Box::new(encode_start(start))),
+        Command::ClaimKey { tenant, key, session: id } => Kind::ClaimKey(storage::ClaimKey {
+            tenant: tenant.clone(),
+            key: key.clone(),
+            session: session(*id),
+        }),
+        Command::CountStopped { session: id, usage } => Kind::CountStopped(storage::CountStopped {
+            session: session(*id),
+            usage: Some(common::usage(*usage)),
+        }),
         Command::ResolveStep(resolve) => Kind::ResolveStep(encode_resolve(resolve)),
         Command::Redispatch(steps) => {
             Kind::Redispatch(storage::Redispatch { steps: steps.iter().map(encode_step).collect() })
@@ -267,6 +276,12 @@ pub(super) fn decode(command: storage::Command) -> Result<Command, Error> {
             revision: apply.revision.map(decode_revision),
         },
         Kind::StartSession(start) => Command::StartSession(Arc::new(decode_start(*start)?)),
+        Kind::ClaimKey(storage::ClaimKey { tenant, key, session }) => {
+            Command::ClaimKey { tenant, key, session: to_session(&session)? }
+        }
+        Kind::CountStopped(storage::CountStopped { session, usage }) => {
+            Command::CountStopped { session: to_session(&session)?, usage: common::to_usage(usage) }
+        }
         Kind::ResolveStep(resolve) => Command::ResolveStep(decode_resolve(resolve)?),
         Kind::Redispatch(redispatch) => Command::Redispatch(decode_steps(redispatch.steps)?),
         Kind::Unreferenced(found) => Command::Unreferenced {

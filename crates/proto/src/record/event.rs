@@ -12,7 +12,7 @@ use super::{
     },
     definition::{narrow, wide},
     missing,
-    tree::{decode_reason, encode_reason},
+    tree::{decode_keys, decode_reason, encode_keys, encode_reason},
     waits,
 };
 use crate::{
@@ -33,12 +33,13 @@ pub(super) fn encode(event: &Event, hash: Digest) -> storage::Event {
 #[expect(clippy::too_many_lines, reason = "an arm for every kind of event")]
 fn encode_data(data: &EventData) -> Data {
     match data {
-        EventData::SessionStarted { tenant, workflow, definition, input } => {
+        EventData::SessionStarted { tenant, workflow, definition, input, keys } => {
             Data::SessionStarted(storage::SessionStarted {
                 tenant: tenant.clone(),
                 workflow: workflow.clone(),
                 definition: digest(*definition),
                 input: input.clone(),
+                keys: keys.as_deref().map(encode_keys),
             })
         }
         EventData::StepCompleted { attempt, dispatch, started_at, output, report: given } => {
@@ -167,8 +168,12 @@ fn encode_data(data: &EventData) -> Data {
         }
         EventData::SessionCorrected { definition } => Data::SessionCorrected(digest(*definition)),
         EventData::SessionAdmitted => Data::SessionAdmitted(Empty {}),
-        EventData::SessionImported { origin, events } => {
-            Data::SessionImported(storage::SessionImported { origin: session(*origin), events: *events })
+        EventData::SessionImported { origin, events, inherits } => {
+            Data::SessionImported(storage::SessionImported {
+                origin: session(*origin),
+                events: *events,
+                inherits: *inherits,
+            })
         }
     }
 }
@@ -180,6 +185,7 @@ pub(super) fn decode(event: storage::Event) -> Result<(Event, Digest), Error> {
     Ok((Event { seq: Seq(event.seq), at: Timestamp(event.at), step, data }, hash))
 }
 
+#[expect(clippy::too_many_lines, reason = "an arm for every event")]
 fn decode_data(data: Data) -> Result<EventData, Error> {
     Ok(match data {
         Data::SessionStarted(started) => EventData::SessionStarted {
@@ -187,6 +193,7 @@ fn decode_data(data: Data) -> Result<EventData, Error> {
             workflow: started.workflow,
             definition: to_digest(&started.definition)?,
             input: started.input,
+            keys: started.keys.as_ref().map(decode_keys).transpose()?,
         },
         Data::StepCompleted(completed) => EventData::StepCompleted {
             attempt: Attempt(completed.attempt),
@@ -277,8 +284,10 @@ fn decode_data(data: Data) -> Result<EventData, Error> {
         Data::SessionQueued(of) => EventData::SessionQueued { lock: of.lock, until: of.until.map(Timestamp) },
         Data::SessionCorrected(hash) => EventData::SessionCorrected { definition: to_digest(&hash)? },
         Data::SessionAdmitted(_) => EventData::SessionAdmitted,
-        Data::SessionImported(of) => {
-            EventData::SessionImported { origin: to_session(&of.origin)?, events: of.events }
-        }
+        Data::SessionImported(of) => EventData::SessionImported {
+            origin: to_session(&of.origin)?,
+            events: of.events,
+            inherits: of.inherits,
+        },
     })
 }

@@ -7,6 +7,7 @@ use ids::{Digest, StepId};
 use machine::{History, event_digest};
 
 use super::{
+    admission::{lock, to_lock},
     common::{labels, limits, session, step, to_labels, to_limits, to_session, to_step},
     event, missing,
 };
@@ -23,6 +24,7 @@ pub(super) fn encode(history: &History) -> storage::SessionHistory {
         labels: labels(&history.labels),
         limits: Some(limits(&history.limits)),
         events: events.collect(),
+        lock: history.lock.as_ref().map(lock),
         items: history
             .items
             .iter()
@@ -46,6 +48,7 @@ pub(super) fn decode(history: storage::SessionHistory) -> Result<History, Error>
         origin: to_session(&history.origin)?,
         labels: to_labels(history.labels),
         limits: to_limits(history.limits),
+        lock: history.lock.map(to_lock).transpose()?,
         events: events.into_iter().map(|(event, _)| event).collect(),
         items: items.collect::<Result<BTreeMap<StepId, Vec<Bytes>>, Error>>()?,
     })

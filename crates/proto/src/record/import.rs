@@ -7,6 +7,7 @@ use ids::{Digest, Seq, SessionId, Timestamp};
 use machine::{Command, Corrections, HistoryHead, HistoryPart, ImportRow, ImportStage, event_digest};
 
 use super::{
+    admission::{lock, to_lock},
     common::{
         digest, durability, labels, limits, session, step, to_digest, to_durability, to_labels, to_limits,
         to_session, to_step,
@@ -64,6 +65,7 @@ fn encode_head(head: &HistoryHead) -> storage::HistoryHead {
         definition: digest(head.definition),
         events: head.events,
         digest: digest(head.digest),
+        lock: head.lock.as_ref().map(lock),
     }
 }
 
@@ -73,6 +75,7 @@ fn decode_head(head: Option<storage::HistoryHead>) -> Result<HistoryHead, Error>
         origin: to_session(&head.origin)?,
         labels: to_labels(head.labels),
         limits: to_limits(head.limits),
+        lock: head.lock.map(to_lock).transpose()?,
         definition: to_digest(&head.definition)?,
         events: head.events,
         digest: to_digest(&head.digest)?,

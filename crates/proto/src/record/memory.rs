@@ -101,6 +101,7 @@ fn encode_record(record: &NewMemory) -> update_memory::Record {
         weight: record.weight.into(),
         long_term: record.long_term,
         ttl_ms: record.ttl_ms,
+        expires_at: record.expires_at.map(|at| at.0),
         if_version: record.if_version,
     }
 }
@@ -114,6 +115,7 @@ fn decode_record(record: update_memory::Record) -> Result<NewMemory, Error> {
         weight: to_u16(record.weight)?,
         long_term: record.long_term,
         ttl_ms: record.ttl_ms,
+        expires_at: record.expires_at.map(Timestamp),
         if_version: record.if_version,
     })
 }

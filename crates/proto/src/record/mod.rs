@@ -177,6 +177,8 @@ pub fn command_len(command: &Command) -> usize {
             Decision::Approve | Decision::Reject { .. } => 0,
         },
         Command::Cancel { reason, .. } => reason.len(),
+        Command::ClaimKey { tenant, key, .. } => tenant.len() + key.len(),
+        Command::CountStopped { .. } => 0,
         Command::Once { command, .. } => command.as_deref().map_or(0, command_len),
         Command::Memory { update, .. } => match update {
             MemoryUpdate::Write { records, .. } => {

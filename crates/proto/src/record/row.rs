@@ -107,6 +107,7 @@ pub(super) fn encode(row: &Row, out: &mut Vec<u8>) {
     }
 }
 
+#[expect(clippy::too_many_lines, reason = "an arm for every table")]
 pub(super) fn decode(key: &Key, bytes: &[u8]) -> Result<Row, Error> {
     Ok(match key {
         Key::Shard => Row::Shard(Box::new(decode_shard(&unseal(bytes)?)?)),
@@ -192,6 +193,7 @@ pub(super) fn decode(key: &Key, bytes: &[u8]) -> Result<Row, Error> {
         | Key::AuditId(_)
         | Key::ChunkTimer(..)
         | Key::ConversationTimer(..)
+        | Key::IdempotencyTimer(..)
         | Key::Signal(..)
         | Key::SignalId(..)
         | Key::Timer(..)
@@ -311,6 +313,10 @@ fn encode_session(row: &SessionRow) -> storage::SessionRow {
         admitted_at: row.admitted_at.map(|at| at.0),
         extended_ms: row.extended_ms,
         tree: row.tree.as_deref().map(tree::encode),
+        keys: row.keys.as_deref().map(tree::encode_keys),
+        first_approval: row.first_approval.map(|(first, _)| step(first)),
+        first_approval_dispatch: row.first_approval.map_or(0, |(_, dispatch)| dispatch.0),
+        stopped: (row.stopped != machine::Usage::default()).then(|| usage(row.stopped)),
     }
 }
 
@@ -360,5 +366,9 @@ fn decode_session(row: storage::SessionRow) -> Result<SessionRow, Error> {
         admitted_at: row.admitted_at.map(Timestamp),
         extended_ms: row.extended_ms,
         tree: row.tree.map(|tree| tree::decode(*tree)).transpose()?,
+        keys: row.keys.as_ref().map(tree::decode_keys).transpose()?,
+        first_approval: to_step_option(row.first_approval)?
+            .map(|first| (first, Dispatch(row.first_approval_dispatch))),
+        stopped: to_usage(row.stopped),
     })
 }

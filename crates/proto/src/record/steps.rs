@@ -77,6 +77,8 @@ pub(super) fn encode_step(row: &StepRow) -> storage::StepRow {
         detail: encode_detail(row.detail),
         suspicions: row.suspicions.iter().copied().map(unclean_end).collect(),
         waits: row.waits.iter().map(super::waits::encode_open).collect(),
+        interrupted: encode_detail(row.interrupted),
+        renewals: row.renewals,
     }
 }
 
@@ -159,38 +161,44 @@ pub(super) fn decode_step(row: &storage::StepRow) -> Result<StepRow, Error> {
         },
         failed: row.failed.map(Seq),
         timer: row.timer.map(Timestamp),
-        detail: match row.detail.as_ref().and_then(|detail| detail.kind.as_ref()) {
-            None => StepDetail::None,
-            Some(step_detail::Kind::Scopes(scopes)) => StepDetail::Scopes {
-                first: ScopeId(scopes.first),
-                count: scopes.count,
-                started: scopes.started,
-                open: scopes.open,
-                failed: scopes.failed,
-            },
-            Some(step_detail::Kind::Iteration(nth)) => StepDetail::Iteration {
-                iteration: nth.number,
-                scope: ScopeId(nth.scope),
-                previous: nth.previous.map(ScopeId),
-            },
-            Some(step_detail::Kind::Recovery(nth)) => {
-                StepDetail::Recovery { recovery: nth.number, scope: ScopeId(nth.scope) }
-            }
-            Some(step_detail::Kind::Turn(of)) => StepDetail::Turn {
-                turn: to_u16(of.turn)?,
-                answered: Seq(of.answered),
-                first: ScopeId(of.first),
-                count: to_u16(of.count)?,
-                started: to_u16(of.started)?,
-                open: to_u16(of.open)?,
-            },
-            Some(step_detail::Kind::Child(child)) => StepDetail::Child { child: to_session(child)? },
-            Some(step_detail::Kind::Approved(last)) => StepDetail::Approved { last: Seq(*last) },
-            Some(step_detail::Kind::Saved(of)) => {
-                StepDetail::Saved { results: of.results, bytes: of.bytes, last: Seq(of.last) }
-            }
-        },
+        detail: decode_detail(row.detail.as_ref())?,
+        interrupted: decode_detail(row.interrupted.as_ref())?,
+        renewals: row.renewals,
         suspicions: row.suspicions.iter().copied().map(to_unclean_end).collect(),
         waits: row.waits.iter().map(super::waits::decode_open).collect::<Result<_, _>>()?,
+    })
+}
+
+fn decode_detail(detail: Option<&storage::StepDetail>) -> Result<StepDetail, Error> {
+    Ok(match detail.and_then(|detail| detail.kind.as_ref()) {
+        None => StepDetail::None,
+        Some(step_detail::Kind::Scopes(scopes)) => StepDetail::Scopes {
+            first: ScopeId(scopes.first),
+            count: scopes.count,
+            started: scopes.started,
+            open: scopes.open,
+            failed: scopes.failed,
+        },
+        Some(step_detail::Kind::Iteration(nth)) => StepDetail::Iteration {
+            iteration: nth.number,
+            scope: ScopeId(nth.scope),
+            previous: nth.previous.map(ScopeId),
+        },
+        Some(step_detail::Kind::Recovery(nth)) => {
+            StepDetail::Recovery { recovery: nth.number, scope: ScopeId(nth.scope) }
+        }
+        Some(step_detail::Kind::Turn(of)) => StepDetail::Turn {
+            turn: to_u16(of.turn)?,
+            answered: Seq(of.answered),
+            first: ScopeId(of.first),
+            count: to_u16(of.count)?,
+            started: to_u16(of.started)?,
+            open: to_u16(of.open)?,
+        },
+        Some(step_detail::Kind::Child(child)) => StepDetail::Child { child: to_session(child)? },
+        Some(step_detail::Kind::Approved(last)) => StepDetail::Approved { last: Seq(*last) },
+        Some(step_detail::Kind::Saved(of)) => {
+            StepDetail::Saved { results: of.results, bytes: of.bytes, last: Seq(of.last) }
+        }
     })
 }

@@ -1,12 +1,14 @@
 //! Children and pauses.
 
+use std::sync::Arc;
+
 use ids::{Seq, Timestamp};
-use machine::{ChildStart, Parent, PauseReason, Paused, Resume, SessionUsage, Tree};
+use machine::{ChildStart, EffectKeys, Parent, PauseReason, Paused, Resume, SessionUsage, Tree};
 
 use super::{
     common::{
-        digest, labels, limits, session, step, to_digest, to_labels, to_limits, to_session, to_step,
-        to_usage, usage,
+        digest, labels, limits, optional_u128, session, step, to_digest, to_labels, to_limits,
+        to_optional_u128, to_session, to_step, to_usage, usage,
     },
     missing,
 };
@@ -32,6 +34,7 @@ pub(super) fn encode(tree: &Tree) -> Box<storage::Tree> {
         }),
         first_limits: tree.first_limits.as_ref().map(limits),
         kept_until: tree.kept_until.map(|at| at.0),
+        is_independent: tree.is_independent,
     })
 }
 
@@ -62,6 +65,7 @@ pub(super) fn decode(tree: storage::Tree) -> Result<Box<Tree>, Error> {
         paused: paused.transpose()?,
         first_limits: tree.first_limits.map(|first| to_limits(Some(first))),
         kept_until: tree.kept_until.map(Timestamp),
+        is_independent: tree.is_independent,
     }))
 }
 
@@ -82,6 +86,7 @@ pub(super) fn encode_child(child: &ChildStart) -> Box<storage::ChildStart> {
         definition: digest(child.definition),
         input: child.input.clone(),
         labels: labels(&child.labels),
+        branch: optional_u128(child.branch),
     })
 }
 
@@ -92,7 +97,18 @@ pub(super) fn decode_child(child: storage::ChildStart) -> Result<Box<ChildStart>
         definition: to_digest(&child.definition)?,
         input: child.input,
         labels: to_labels(child.labels),
+        branch: to_optional_u128(&child.branch)?,
     }))
+}
+
+pub(super) fn encode_keys(keys: &EffectKeys) -> storage::EffectKeys {
+    let EffectKeys { root, branch, numbered_scopes } = *keys;
+    storage::EffectKeys { root: session(root), branch: optional_u128(branch), numbered_scopes }
+}
+
+pub(super) fn decode_keys(keys: &storage::EffectKeys) -> Result<Arc<EffectKeys>, Error> {
+    let (root, branch) = (to_session(&keys.root)?, to_optional_u128(&keys.branch)?);
+    Ok(Arc::new(EffectKeys { root, branch, numbered_scopes: keys.numbered_scopes }))
 }
 
 pub(super) fn encode_resume(resume: &Resume) -> storage::ResumeSession {

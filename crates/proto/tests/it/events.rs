@@ -11,6 +11,7 @@ use crate::values::{end, failure, report, session, step, usage};
 pub(crate) fn events() -> Vec<Event> {
     let all = [
         EventData::SessionStarted {
+            keys: None,
             tenant: "t".into(),
             workflow: "w".into(),
             definition: Digest([24; 32]),
@@ -59,7 +60,7 @@ pub(crate) fn events() -> Vec<Event> {
         EventData::SessionFailed { failure: failure(FailureClass::Limit) },
         EventData::SessionCanceled { reason: "enough".into() },
         EventData::SessionRetried,
-        EventData::SessionImported { origin: session(), events: 47 },
+        EventData::SessionImported { origin: session(), events: 47, inherits: false },
     ];
     let event = |(number, data): (u64, EventData)| {
         let step = (number % 2 == 1).then(step);

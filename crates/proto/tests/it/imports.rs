@@ -14,6 +14,7 @@ use crate::values::history;
 fn head() -> HistoryHead {
     let machine::History { origin, labels, limits, .. } = history();
     HistoryHead {
+        lock: None,
         origin,
         labels,
         limits,

@@ -10,6 +10,7 @@ mod approvals;
 mod audit;
 mod chunks;
 mod conversations;
+mod effect_keys;
 mod events;
 mod fuzz;
 mod imports;
@@ -64,7 +65,9 @@ fn stored_encodings_match_the_golden_file() {
     for event in events::events().into_iter().chain(events::newer_events()).chain(trees::events()) {
         line(&format!("digest of event {}", event.data.kind()), &event_digest(Digest([9; 32]), &event).0);
     }
-    for (name, bytes) in approvals::encodings().into_iter().chain(waits::encodings()) {
+    for (name, bytes) in
+        approvals::encodings().into_iter().chain(waits::encodings()).chain(effect_keys::encodings())
+    {
         line(name, &bytes);
     }
     let history = values::history();

@@ -26,6 +26,7 @@ pub(crate) fn updates() -> [MemoryUpdate; 6] {
         weight: 130,
         long_term: true,
         ttl_ms: 131,
+        expires_at: None,
         if_version: Some(155),
     };
     [

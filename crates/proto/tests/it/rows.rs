@@ -19,6 +19,9 @@ use crate::{
 #[expect(clippy::too_many_lines, reason = "a value of every row")]
 pub(crate) fn rows() -> Vec<(String, Key, Row)> {
     let session_row = SessionRow {
+        keys: None,
+        first_approval: None,
+        stopped: machine::Usage::default(),
         tenant: "t".into(),
         workflow: "w".into(),
         definition: Digest([24; 32]),
@@ -46,6 +49,8 @@ pub(crate) fn rows() -> Vec<(String, Key, Row)> {
     };
     let scope = |kind| ScopeRow { parent: Some(step()), block: 60, kind, open: 61, failed: Some(Seq(62)) };
     let step_row = |status, output, detail| StepRow {
+        interrupted: StepDetail::None,
+        renewals: 0,
         status,
         attempt: Attempt(63),
         dispatch: Dispatch(64),

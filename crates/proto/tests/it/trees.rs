@@ -35,6 +35,7 @@ fn raise() -> SessionLimits {
 pub(crate) fn commands(definition: &Definition) -> [Command; 4] {
     let nodes = vec![Node { kind: NodeKind::Child, ..definition.nodes[0].clone() }];
     let child = ChildStart {
+        branch: 0,
         session: session(),
         workflow: "w".into(),
         definition: Digest([40; 32]),
@@ -68,6 +69,7 @@ pub(crate) fn commands(definition: &Definition) -> [Command; 4] {
 pub(crate) fn rows(session_row: &SessionRow, step_row: &StepRow) -> Vec<(Key, Row)> {
     let models = Usage { tokens_in: 412, tokens_out: 413, cost_microusd: 414 };
     let tree = Tree {
+        is_independent: false,
         parent: Some(Parent { session: session(), step: step() }),
         children: 415,
         descendants: 416,

@@ -256,6 +256,8 @@ fn command_name(command: &Command) -> &'static str {
         Command::PutDefinition(_) => "PutDefinition",
         Command::ApplyWorkflow { .. } => "ApplyWorkflow",
         Command::StartSession(_) => "StartSession",
+        Command::ClaimKey { .. } => "ClaimKey",
+        Command::CountStopped { .. } => "CountStopped",
         Command::ResolveStep(_) => "ResolveStep",
         Command::Redispatch(_) => "Redispatch",
         Command::Suspect { .. } => "Suspect",
@@ -309,6 +311,7 @@ pub(crate) fn end() -> UncleanEnd {
 
 pub(crate) fn history() -> History {
     History {
+        lock: None,
         origin: session(),
         labels: vec![("a".into(), "b".into())],
         limits: limits(),

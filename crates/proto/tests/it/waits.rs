@@ -31,8 +31,14 @@ fn commands() -> Vec<(&'static str, Command)> {
         })
     };
     let (definition, labels) = (Digest([5; 32]), Vec::new());
-    let child =
-        Some(ChildStart { session: session(), workflow: "w".into(), definition, input: "6".into(), labels });
+    let child = Some(ChildStart {
+        branch: 0,
+        session: session(),
+        workflow: "w".into(),
+        definition,
+        input: "6".into(),
+        labels,
+    });
     let opening = Opening { wait: wait(WaitKind::Child(session())), child };
     let approval =
         Approval { decision: Decision::Approve, by: "t".into(), approver: None, question: Some(Seq(7)) };
@@ -73,6 +79,8 @@ fn step() -> StepRow {
     let (opened, since, until, answered) = (Seq(1), Timestamp(2), Some(Timestamp(3)), Some(Seq(4)));
     let open = |kind| OpenWait { name: "n".into(), kind, opened, since, until, answered, rejoins: true };
     StepRow {
+        interrupted: StepDetail::None,
+        renewals: 0,
         status: StepStatus::Waiting,
         attempt: Attempt(1),
         dispatch: Dispatch(1),

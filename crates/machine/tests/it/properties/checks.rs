@@ -123,6 +123,7 @@ impl World {
                 | Key::Conversation(..)
                 | Key::Exchange(..)
                 | Key::ConversationTimer(..)
+                | Key::IdempotencyTimer(..)
                 | Key::Ownership(_)
                 | Key::Tenures
                 | Key::Token(_)

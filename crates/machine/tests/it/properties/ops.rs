@@ -128,6 +128,7 @@ pub(super) fn memory_update(request: u128, record: u8, how: u8) -> MemoryUpdate 
                 weight: 1_000,
                 long_term: how.is_multiple_of(2),
                 ttl_ms: u64::from(how % 4) * 500,
+                expires_at: None,
                 if_version: (how == 11).then_some(key.into()),
             };
             MemoryUpdate::Write { request, records: vec![new(record), new(how % 4)] }

@@ -40,7 +40,8 @@ impl World {
             (self.tables.definition(row.definition).unwrap(), limits_at_start(row, &events));
         assert_eq!(limits.duration_ms, definition.limits.duration_ms, "the first time limit of {id}");
         let start = |id| {
-            let EventData::SessionStarted { tenant, workflow, definition, input } = events[0].data.clone()
+            let EventData::SessionStarted { tenant, workflow, definition, input, .. } =
+                events[0].data.clone()
             else {
                 panic!("{id} does not begin with its start");
             };
@@ -111,7 +112,8 @@ impl World {
     ) {
         let new = session(78);
         let labels = self.tables.session(origin).unwrap().labels.clone();
-        let history = History { origin, labels, limits, events: events.to_vec(), items: items.clone() };
+        let history =
+            History { lock: None, origin, labels, limits, events: events.to_vec(), items: items.clone() };
         if self.tables.shard().has(Feature::StagedImports) {
             crate::stages::check_stages_equal_one_command(&self.tables, self.now, &history);
         }
@@ -133,7 +135,7 @@ impl World {
         assert!(retries < 100, "too many retries to import: {retries}");
         let row = world.tables.session(new).unwrap();
         assert_eq!(row.tenant, owner);
-        // The copy of a queued session begins at once.
+        // The copy of a queued session begins at once, unless its time has yet to come.
         let was_queued = self.tables.session(origin).unwrap().status == SessionStatus::Queued;
         let added = row.next_seq.0 - events.len() as u64;
         assert!(added == 1 || was_queued, "the import of {origin} added {added} events");
@@ -141,7 +143,7 @@ impl World {
             (0..row.next_seq.0).map(|seq| world.tables.event(new, Seq(seq)).unwrap()).collect();
         assert_eq!(limits_at_start(&row, &events), limits, "limits of the import of {origin}");
         let again = session(79);
-        let history = History { origin: new, labels: vec![], limits, events, items };
+        let history = History { lock: None, origin: new, labels: vec![], limits, events, items };
         let (tenant, history) = ("t".into(), Arc::new(history));
         world.apply(Command::ImportSession {
             session: again,
