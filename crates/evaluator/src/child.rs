@@ -101,7 +101,7 @@ fn respond(request: &EvalRequest, payload: &[u8]) -> EvalResponse {
 fn evaluate_request(request: &EvalRequest, variables: &Value) -> Result<EvalResponse, evaluate::Error> {
     Ok(match request {
         EvalRequest::Render(templates) => {
-            let texts = templates.iter().map(|template| evaluate::render(template, variables));
+            let texts = templates.iter().map(|template| template.render(variables));
             EvalResponse::Texts(texts.collect::<Result<_, _>>()?)
         }
         EvalRequest::Value(text) => EvalResponse::Value(evaluate::value(text, variables)?),

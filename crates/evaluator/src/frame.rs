@@ -18,7 +18,7 @@ pub(crate) const FRAME_BYTES_MAX: usize = 320 << 20;
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum EvalRequest {
     /// Renders templates, in order.
-    Render(Vec<String>),
+    Render(Vec<evaluate::Template>),
     /// Evaluates an expression.
     Value(String),
     /// Finds the first condition that holds.

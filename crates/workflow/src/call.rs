@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::evaluate::Template;
+
 /// An HTTP request. All texts are templates unless noted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HttpCall {
@@ -25,6 +27,21 @@ pub struct HttpCall {
     pub accept: Vec<u16>,
     /// The expression whose value stands for `arguments`, because a person may have edited them.
     pub arguments: Option<String>,
+}
+
+impl HttpCall {
+    /// The templates of the URL's values, the query, the headers and a text body, in that order.
+    #[must_use]
+    pub fn templates(&self) -> Vec<Template> {
+        let mut all: Vec<_> = self.url.values.iter().map(|value| Template::request("URL", value)).collect();
+        for (place, fields) in [("query", &self.query), ("headers", &self.headers)] {
+            all.extend(
+                fields.iter().map(|(name, value)| Template::request(format!("{place}.{name}"), value)),
+            );
+        }
+        all.extend(self.text.as_deref().map(Template::text));
+        all
+    }
 }
 
 /// A URL with a fixed origin, and values in its path and query.

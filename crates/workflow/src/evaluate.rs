@@ -12,7 +12,10 @@ use crate::{
     plain,
     references::{ERROR, VARIABLES},
     selection::Path,
-    template,
+    template::{
+        self,
+        strict::{Booleans, Unfit},
+    },
 };
 
 /// Maximum number of items that nested macros of an expression may visit: about a second of work.
@@ -29,6 +32,18 @@ pub enum Error {
     /// The template failed, for example because of an undefined value or too much work.
     #[error("template `{template}`: {reason}")]
     Template {
+        /// The line of the template that failed, truncated.
+        template: String,
+        /// The reason.
+        reason: String,
+    },
+    /// A null, a list or an object was to become a name or a part of a request.
+    #[error("{field}: template `{template}`: {reason}")]
+    Unfit {
+        /// What the template is for.
+        purpose: Purpose,
+        /// The field that has the template.
+        field: String,
         /// The line of the template that failed, truncated.
         template: String,
         /// The reason.
@@ -60,7 +75,81 @@ pub enum Error {
     Mismatch(String),
 }
 
-/// Renders a template.
+/// What a template is for, which decides how it spells values.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Purpose {
+    /// A prompt or another free text, in which every value has a spelling.
+    Text,
+    /// A name or a key. Nulls, lists and objects are refused.
+    Name,
+    /// A part of a URL, or a header: like a name, but with the booleans of JSON.
+    Request,
+}
+
+/// A template, and what it is for.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Template {
+    /// The template as it is written.
+    pub source: String,
+    purpose: Purpose,
+    field: String,
+}
+
+impl Template {
+    /// The template of a [free text](Purpose::Text).
+    #[must_use]
+    pub fn text(source: &str) -> Self {
+        Self { source: source.to_owned(), purpose: Purpose::Text, field: String::new() }
+    }
+
+    /// The template of a [name or key](Purpose::Name) in this field.
+    #[must_use]
+    pub fn name(field: impl Into<String>, source: &str) -> Self {
+        Self { source: source.to_owned(), purpose: Purpose::Name, field: field.into() }
+    }
+
+    /// The template of a [part of a request](Purpose::Request) in this field.
+    #[must_use]
+    pub fn request(field: impl Into<String>, source: &str) -> Self {
+        Self { source: source.to_owned(), purpose: Purpose::Request, field: field.into() }
+    }
+
+    /// Renders it.
+    ///
+    /// # Errors
+    ///
+    /// As for [`render`], or a value does not suit its purpose.
+    pub fn render(&self, variables: &Value) -> Result<String, Error> {
+        let Self { source, purpose, field } = self;
+        let booleans = match purpose {
+            Purpose::Text => return render(source, variables),
+            Purpose::Name => Booleans::Capitalized,
+            Purpose::Request => Booleans::Json,
+        };
+        if let Some(text) = plain::render(source, variables) {
+            return Ok(text);
+        }
+        template::render_strictly(source, variables, booleans).map_err(|failure| {
+            let Some(unfit) = failure.unfit else { return template_error(source, variables, &failure) };
+            let null = absent(source, variables, true).filter(|_| unfit == Unfit::Null);
+            let reason = null.map_or_else(|| unfit.to_string(), |null| format!("{unfit}; {null}"));
+            Error::Unfit {
+                purpose: *purpose,
+                field: field.clone(),
+                template: quoted(source, &failure),
+                reason,
+            }
+        })
+    }
+}
+
+impl From<&str> for Template {
+    fn from(source: &str) -> Self {
+        Self::text(source)
+    }
+}
+
+/// Renders the template of a free text.
 ///
 /// ```
 /// # use {serde_json::json, workflow::evaluate};
@@ -77,14 +166,18 @@ pub fn render(template: &str, variables: &Value) -> Result<String, Error> {
 }
 
 pub(crate) fn render_with_minijinja(text: &str, variables: &Value) -> Result<String, Error> {
-    template::render(text, variables).map_err(|failure| {
-        let line = text.lines().nth(failure.line.saturating_sub(1)).unwrap_or_default();
-        let missing = missing(text, variables).map(|missing| format!(": {missing}")).unwrap_or_default();
-        Error::Template {
-            template: line.trim().chars().take(QUOTED_CHARS_MAX).collect(),
-            reason: format!("{}{missing}", failure.reason),
-        }
-    })
+    template::render(text, variables).map_err(|failure| template_error(text, variables, &failure))
+}
+
+fn template_error(text: &str, variables: &Value, failure: &template::Failure) -> Error {
+    let missing = missing(text, variables).map(|missing| format!(": {missing}")).unwrap_or_default();
+    Error::Template { template: quoted(text, failure), reason: format!("{}{missing}", failure.reason) }
+}
+
+/// The line of a template that has failed.
+fn quoted(text: &str, failure: &template::Failure) -> String {
+    let line = text.lines().nth(failure.line.saturating_sub(1)).unwrap_or_default();
+    line.trim().chars().take(QUOTED_CHARS_MAX).collect()
 }
 
 /// The parts of its variables that a template reads; `None` if it needs all of them.
@@ -108,6 +201,11 @@ pub fn expression_paths(text: &str) -> Option<Vec<Path>> {
 
 /// Finds a path in the text that does not exist, and lists the fields that do.
 fn missing(text: &str, variables: &Value) -> Option<String> {
+    absent(text, variables, false)
+}
+
+/// Like [`missing`], or with `is_null` finds a path whose value is null.
+fn absent(text: &str, variables: &Value, is_null: bool) -> Option<String> {
     let is_path_char = |char: char| char.is_alphanumeric() || char == '_' || char == '.';
     // Outside of a recovery, `error` is just a word.
     for name in VARIABLES.into_iter().filter(|name| *name != ERROR || variables.get(ERROR).is_some()) {
@@ -125,6 +223,9 @@ fn missing(text: &str, variables: &Value) -> Option<String> {
             for name in &names[..names.len() - usize::from(is_call)] {
                 let Some(fields) = found.as_object() else { break };
                 let Some(next) = fields.get(*name) else {
+                    if is_null {
+                        break;
+                    }
                     let at = format!("{known}{}{name}", if known.is_empty() { "" } else { "." });
                     let listed: Vec<&str> = fields.keys().map(String::as_str).take(LISTED_MAX).collect();
                     let listed = if listed.is_empty() { "no fields".to_owned() } else { listed.join(", ") };
@@ -136,6 +237,9 @@ fn missing(text: &str, variables: &Value) -> Option<String> {
                 };
                 known = format!("{known}{}{name}", if known.is_empty() { "" } else { "." });
                 found = next;
+            }
+            if is_null && found.is_null() {
+                return Some(format!("`{known}` is null"));
             }
         }
     }

@@ -17,6 +17,7 @@ mod compile;
 mod conversation;
 mod diagnostics;
 mod document;
+pub mod edits;
 pub mod evaluate;
 mod exposure;
 mod expression;

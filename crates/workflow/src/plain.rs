@@ -74,7 +74,7 @@ fn literal(text: &str) -> Option<Value> {
 
 /// Renders a template of text and `{{ path }}` only, if every path leads to a string or an integer.
 ///
-/// Returns `None` for any other template.
+/// Returns `None` for any other template. These values are spelt alike [for all purposes](crate::evaluate::Purpose).
 ///
 /// ```
 /// # use serde_json::json;

@@ -278,6 +278,7 @@ impl MemoryLife {
             weight,
             long_term: self.long_term.unwrap_or(importance >= 0.7),
             ttl_ms: self.ttl_ms,
+            expires_at: None,
             if_version: None,
         }
     }

@@ -7,7 +7,7 @@ use machine::{Definition, Node, NodeKind, Wait};
 use parking_lot::Mutex;
 use quick_cache::{Weighter, unsync};
 
-use crate::{Declared, Errors, Spec, Uses, compile, declared, digest};
+use crate::{Declared, Errors, Spec, Uses, compile, declared, digest, edits::Purposes};
 
 /// Approximate memory of each of the caches, in bytes.
 const BYTES_MAX: u64 = 64 << 20;
@@ -21,6 +21,7 @@ pub struct SpecCache {
     specs: Parsed<(Digest, u16), Spec>,
     declared: Parsed<Digest, Declared>,
     uses: Parsed<Digest, Uses>,
+    purposes: Parsed<Digest, Purposes>,
 }
 
 impl SpecCache {
@@ -76,6 +77,13 @@ impl SpecCache {
             let defaults = declared.inputs.defaults().map(|default| parsed_bytes(&default.to_string()));
             let bytes = definition.source.len() + defaults.sum::<usize>();
             self.declared.insert(definition.hash, declared, bytes)
+        })
+    }
+
+    /// Returns what the texts of a definition's `template` steps are for.
+    pub fn purposes(&self, definition: &Definition) -> Arc<Purposes> {
+        self.purposes.get(&definition.hash).unwrap_or_else(|| {
+            self.purposes.insert(definition.hash, Purposes::new(definition), definition.source.len())
         })
     }
 

@@ -2,8 +2,9 @@
 
 mod filters;
 mod paths;
+pub(crate) mod strict;
 
-use std::{io, sync::LazyLock};
+use std::{error::Error as _, io, sync::LazyLock};
 
 use minijinja::{
     Environment, ErrorKind, UndefinedBehavior,
@@ -73,6 +74,8 @@ static ENVIRONMENT: LazyLock<Environment<'static>> = LazyLock::new(environment);
 pub(crate) struct Failure {
     pub(crate) reason: String,
     pub(crate) line: usize,
+    /// Set if strict rendering has refused a value.
+    pub(crate) unfit: Option<strict::Unfit>,
 }
 
 impl Failure {
@@ -80,7 +83,8 @@ impl Failure {
         let kind = error.kind();
         let reason = error.detail().map_or_else(|| kind.to_string(), |detail| format!("{kind}: {detail}"));
         let line = error.line().unwrap_or_default();
-        Self { reason: if line == 0 { reason } else { format!("line {line}: {reason}") }, line }
+        let unfit = error.source().and_then(|source| source.downcast_ref()).copied();
+        Self { reason: if line == 0 { reason } else { format!("line {line}: {reason}") }, line, unfit }
     }
 }
 
@@ -122,12 +126,34 @@ fn size(value: &Value) -> usize {
     }
 }
 
+/// The fuel of a template that is rendered from variables of this size.
+fn fuel(variables_bytes: usize) -> u64 {
+    TEMPLATE_FUEL + if variables_bytes > LARGE_BYTES { 4 * variables_bytes as u64 } else { 0 }
+}
+
+/// Renders a name, a key, or a part of a request.
+pub(crate) fn render_strictly(
+    template: &str,
+    variables: &Value,
+    booleans: strict::Booleans,
+) -> Result<String, Failure> {
+    let bytes = size(variables);
+    let variables = paths::to_minijinja(variables, Shape::read(variables).as_ref());
+    let text =
+        strict::render(template, variables, booleans, fuel(bytes)).map_err(|error| Failure::new(&error))?;
+    if text.len() > rendered_bytes_max(bytes) {
+        let reason = format!("renders to more than {} bytes", rendered_bytes_max(bytes));
+        return Err(Failure { reason, line: 0, unfit: None });
+    }
+    Ok(text)
+}
+
 pub(crate) fn render(template: &str, variables: &Value) -> Result<String, Failure> {
     let bytes = size(variables);
     let mut rendered = Rendered { text: Vec::new(), bytes_max: rendered_bytes_max(bytes) };
     let with_more_fuel = (bytes > LARGE_BYTES).then(|| {
         let mut environment = environment();
-        environment.set_fuel(Some(TEMPLATE_FUEL + 4 * bytes as u64));
+        environment.set_fuel(Some(fuel(bytes)));
         environment
     });
     let environment: &Environment<'static> = with_more_fuel.as_ref().unwrap_or(&ENVIRONMENT);
@@ -142,7 +168,11 @@ pub(crate) fn render(template: &str, variables: &Value) -> Result<String, Failur
             failure
         });
     }
-    String::from_utf8(rendered.text).map_err(|error| Failure { reason: error.to_string(), line: 0 })
+    String::from_utf8(rendered.text).map_err(|error| Failure {
+        reason: error.to_string(),
+        line: 0,
+        unfit: None,
+    })
 }
 
 /// The output of a template so far. Fuel limits the steps of a template, but not how much each step writes.

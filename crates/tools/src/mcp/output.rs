@@ -1,8 +1,17 @@
 //! The result of an MCP tool as the output of a step.
 
+use std::{
+    collections::HashSet,
+    ops::{Bound, RangeBounds as _},
+};
+
 use serde_json::{Value, json};
 
 use crate::error::Error;
+
+/// Every integer of more than 64 bits is read as a float outside this range, whose ends are -2^63 and 2^64.
+const INTEGERS: (Bound<f64>, Bound<f64>) =
+    (Bound::Excluded(-9_223_372_036_854_775_808.0), Bound::Excluded(18_446_744_073_709_551_616.0));
 
 /// Converts a `CallToolResult`.
 ///
@@ -22,10 +31,46 @@ pub(super) fn from_result(mut result: Value) -> Result<Value, Error> {
         return Err(Error::permanent("tool_error", message));
     }
     if !structured.is_null() {
+        check_numbers(&structured, &parts)?;
         parts.retain(|part| !part.is_string());
         parts.insert(0, structured);
     }
     Ok(if parts.len() == 1 { parts.remove(0) } else { Value::Array(parts) })
+}
+
+/// Refuses structured content in which an integer may have been rounded.
+///
+/// The MCP library has read a long integer as a float. Only the text, in which a server repeats the content, still
+/// tells one from a float of that size.
+fn check_numbers(structured: &Value, parts: &[Value]) -> Result<(), Error> {
+    let mut large = Vec::new();
+    collect_large(structured, &mut large);
+    if large.is_empty() {
+        return Ok(());
+    }
+    let is_separator = |char: char| !char.is_ascii_digit() && !"+-.eE".contains(char);
+    let words = parts.iter().filter_map(Value::as_str).flat_map(|text| text.split(is_separator));
+    let floats = words.filter_map(|word| workflow::json::parse(word.trim_end_matches('.').as_bytes()).ok());
+    let floats: HashSet<u64> = floats.map(f64::to_bits).collect();
+    let Some(number) = large.into_iter().find(|number| !floats.contains(&number.to_bits())) else {
+        return Ok(());
+    };
+    let message = format!(
+        "the structured content has a number near {number:e}, and an integer of that size does not fit in 64 bits: \
+         return it as a string, or if it is a float, repeat it in the text of the result"
+    );
+    Err(Error::permanent("malformed_output", message))
+}
+
+fn collect_large(value: &Value, large: &mut Vec<f64>) {
+    match value {
+        Value::Number(number) if number.is_f64() => {
+            large.extend(number.as_f64().filter(|float| !INTEGERS.contains(float)));
+        }
+        Value::Array(items) => items.iter().for_each(|item| collect_large(item, large)),
+        Value::Object(fields) => fields.values().for_each(|field| collect_large(field, large)),
+        _ => {}
+    }
 }
 
 /// Text as a string, binary data as a file, and other blocks as they are.

@@ -4,7 +4,6 @@ mod admission;
 mod conversation;
 pub(crate) mod scope;
 mod size;
-mod unedited;
 mod uses;
 mod width;
 
@@ -23,6 +22,7 @@ use crate::{
     Spec, Task,
     diagnostics::{Diagnostics, Error, Errors, Position},
     document::{self, Document, Step},
+    edits::Edits,
     expression::Expression,
     references::{References, steps_used},
     steps::Action,
@@ -114,6 +114,7 @@ fn compile_with(
             },
             blocks: Vec::new(),
             nodes: Vec::new(),
+            positions: Vec::new(),
             level_min: 0,
             reads_error: Cell::new(false),
             extends_templates: Cell::new(false),
@@ -136,6 +137,8 @@ pub(crate) struct Compiler<'a> {
     default_retry: Retry,
     blocks: Vec<Block>,
     nodes: Vec<Node>,
+    /// Where the id of each node is.
+    positions: Vec<Position>,
     level_min: u32,
     /// Whether a text uses the variable `error`.
     reads_error: Cell<bool>,
@@ -218,7 +221,7 @@ impl Compiler<'_> {
                 on_exceeded: limits.on_exceeded,
                 decide_within_ms: self.duration_or(limits.decide_within.as_ref(), 0),
             },
-            retention_ms: self.duration_or(document.retention.as_ref(), limits::RETENTION_MS_DEFAULT),
+            retention_ms: self.retention_ms(document.retention.as_ref()),
             level_min: self.level_min,
             blocks: self.blocks,
             nodes: self.nodes,
@@ -236,7 +239,18 @@ impl Compiler<'_> {
                 self.diagnostics.add(document.name.at, message);
             }
         }
+        if let Some(warnings) = self.warnings.filter(|_| self.diagnostics.is_empty()) {
+            for (node, warning) in Edits::new(&definition).warnings() {
+                warnings.add(self.positions[usize::from(node)], format!("warning: {warning}"));
+            }
+        }
         definition
+    }
+
+    /// The default stands for a workflow that sets none, whose dead letters stay. So no setting yields that number.
+    fn retention_ms(&self, set: Option<&Text>) -> u64 {
+        let ms = self.duration_or(set, limits::RETENTION_MS_DEFAULT);
+        ms + u64::from(set.is_some() && ms == limits::RETENTION_MS_DEFAULT)
     }
 
     pub(crate) fn name(&self, name: &Text, what: &str) {
@@ -281,12 +295,10 @@ impl Compiler<'_> {
                 self.diagnostics.add(id.at, format!("duplicate step id `{}`", id.value));
             }
             self.nodes.push(placeholder(&id.value, block));
+            self.positions.push(id.at);
         }
         let after = self.edges(steps, first, &indices);
-        let mut order = Order::of(to_u16(first), indices, after);
-        if self.warnings.is_some() {
-            order.approvals = unedited::approvals(steps, &order);
-        }
+        let order = Order::of(to_u16(first), indices, after);
         if let Some(cycle) = order.cycle() {
             let names: Vec<_> =
                 cycle.iter().chain(cycle.first()).map(|&at| steps[at].id.value.as_str()).collect();
@@ -385,7 +397,6 @@ impl Compiler<'_> {
         found: Result<References, String>,
         scope: &Scope<'_>,
     ) {
-        self.warn_of_unedited(&text.value, text.at, what == "template", scope);
         let errors = match found {
             Ok(found) => {
                 self.reads_error.set(self.reads_error.get() || found.error);
@@ -400,15 +411,6 @@ impl Compiler<'_> {
         };
         for error in errors {
             self.diagnostics.add(text.at, format!("{what}: {error}"));
-        }
-    }
-
-    /// Warns if a text behind an approval reads the value as it was before any edit.
-    pub(crate) fn warn_of_unedited(&self, text: &str, at: Position, is_template: bool, scope: &Scope<'_>) {
-        if let Some(warnings) = self.warnings
-            && let Some(warning) = unedited::warning(text, is_template, scope)
-        {
-            warnings.add(at, format!("warning: {warning}"));
         }
     }
 

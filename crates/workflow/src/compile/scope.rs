@@ -2,7 +2,6 @@
 
 use std::collections::HashMap;
 
-use super::unedited::Approval;
 use crate::{references::References, suggestion::unknown};
 
 /// The order of the steps of one list.
@@ -16,8 +15,6 @@ pub(crate) struct Order<'a> {
     /// For each step, the first step of its chain. In a chain, each step waits only for the previous one.
     /// Most lists are a single chain.
     chain: Vec<usize>,
-    /// The approvals of the list, if warnings are wanted.
-    pub(super) approvals: Vec<Approval<'a>>,
 }
 
 impl<'a> Order<'a> {
@@ -28,7 +25,7 @@ impl<'a> Order<'a> {
             let follows = step > 0 && after[..] == [step - 1];
             chain.push(if follows { chain[step - 1] } else { step });
         }
-        Self { first, indices, after, chain, approvals: Vec::new() }
+        Self { first, indices, after, chain }
     }
 
     /// Returns a cycle of steps that wait for one another, if there is one.

@@ -22,7 +22,6 @@ use machine::NodeKind;
 pub(crate) use child::Child;
 pub(crate) use task::Task;
 pub(crate) use toolset::with_list_steps;
-pub(crate) use wait::WaitFor;
 
 use self::{agent::Agent, branch::Branch, fork::Fork, map::Map, memory::Memory, repeat::Loop, wait::Wait};
 use crate::{

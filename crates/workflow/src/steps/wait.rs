@@ -59,8 +59,6 @@ impl Wait {
                 machine::Wait::Signal { name: signal.value.clone(), timeout_ms }
             }
             WaitFor::Approval(subject) => {
-                let shown = format!("steps.{}.output", subject.value);
-                compiler.warn_of_unedited(&shown, subject.at, false, scope);
                 // The value to approve must exist when approval is requested.
                 let node = scope.sibling(&subject.value);
                 let node =
