@@ -29,6 +29,7 @@ mod versions;
 pub use clock::{Clock, ClusterClock, SystemClock};
 pub use group::{
     Group, Leadership, Progress, ProposeError, ReadError,
+    calls::{CallHold, CallInFlight},
     chunks::StoreError,
     consistency::{ConsistencyCheck, ScrubReport, Verdict},
     copies::Copied,

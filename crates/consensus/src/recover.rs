@@ -254,6 +254,7 @@ fn sessions_of(command: &Command) -> Vec<SessionId> {
         | Command::Correct { session, .. }
         | Command::Import { session, .. }
         | Command::Delete { session }
+        | Command::CountStopped { session, .. }
         | Command::Once { session, .. }
         | Command::ImportSession { session, .. } => vec![*session],
         Command::Schedule {
@@ -262,6 +263,7 @@ fn sessions_of(command: &Command) -> Vec<SessionId> {
         Command::PutDefinition(_)
         | Command::ApplyWorkflow { .. }
         | Command::Unreferenced { .. }
+        | Command::ClaimKey { .. }
         | Command::PutChunk(_)
         | Command::FireTimers
         | Command::CheckDigest { .. }

@@ -246,6 +246,10 @@ impl PartnerService for Service {
         {
             return Err(Status::failed_precondition("the other cluster holds other sessions"));
         }
+        // Before the checks, which a long wait would outdate.
+        if request.drain_ms > 0 {
+            self.regions.node.finish_all_calls(Duration::from_millis(request.drain_ms)).await;
+        }
         // Without a quorum, an entry would stay in the log, and might be committed once another cluster has taken over.
         let until = Instant::now() + ELECTION_TIMEOUT;
         while let Err(status) = self.catch_up().await {

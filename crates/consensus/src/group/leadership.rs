@@ -2,10 +2,14 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use futures_util::future::join_all;
 use ids::{NodeId, ShardId};
 use openraft::{Instant as _, async_runtime::watch::WatchReceiver as _};
 use proto::peer::{Empty, request, response};
-use tokio::{sync::watch, time::Instant};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep},
+};
 
 use crate::{
     Clock, Group, Leadership, Permission,
@@ -22,6 +26,11 @@ const POLL: Duration = Duration::from_millis(2);
 /// How long a shard's leadership must have been stable before it moves to its preferred node.
 const BALANCE_DELAY: Duration = Duration::from_secs(5);
 const BALANCE_INTERVAL: Duration = Duration::from_secs(1);
+/// How long the balancing holds the new calls of a busy shard back, in the hope that the others end, and how often.
+const BALANCE_HOLD: Duration = Duration::from_secs(1);
+const BALANCE_HOLD_INTERVAL: Duration = Duration::from_secs(20);
+/// How often a node that waits for its calls looks whether it still has to resign.
+const UNDO_POLL: Duration = Duration::from_millis(50);
 /// How long a node may take to say whether it accepts leadership, in heartbeats.
 const ACCEPT_HEARTBEATS: u32 = 5;
 
@@ -71,7 +80,7 @@ pub(crate) async fn follow(
         let changed = tokio::select! {
             changed = metrics.changed() => changed.is_ok(),
             changed = acts.changed(), if permission != Permission::UNLIMITED => changed.is_ok(),
-            () = tokio::time::sleep(left), if !left.is_zero() && permission != Permission::UNLIMITED => true,
+            () = sleep(left), if !left.is_zero() && permission != Permission::UNLIMITED => true,
         };
         if !changed || sender.is_closed() {
             return;
@@ -104,7 +113,7 @@ pub(crate) async fn transfer(raft: &Raft, mut leadership: watch::Receiver<Leader
             // If the transfer fails, retry with whichever voter is best then.
             let _ = tokio::time::timeout(TRANSFER_TIMEOUT / 3, resigned).await;
         } else {
-            tokio::time::sleep(POLL).await;
+            sleep(POLL).await;
         }
     }
 }
@@ -140,59 +149,72 @@ impl Group {
         let others = self.members().into_iter().filter(|(node, member)| member.voter && *node != self.node());
         let probes =
             others.map(|(node, _)| async move { self.accepts_leadership(node).await.then_some(node) });
-        futures_util::future::join_all(probes).await.into_iter().flatten().collect()
+        join_all(probes).await.into_iter().flatten().collect()
     }
 }
 
-/// Transfers away the leadership of every shard that this node leads.
+/// Transfers away the leadership of every shard that this node leads, whatever calls are in flight.
 pub(crate) async fn transfer_all(groups: &BTreeMap<ShardId, Group>) {
-    let all = groups.values().map(|group| group.transfer_leadership_here(None));
-    futures_util::future::join_all(all).await;
+    join_all(groups.values().map(Group::transfer_at_once)).await;
+}
+
+/// Transfers away the leadership of a shard, unless the node no longer has to by the time that its calls have ended.
+pub(crate) async fn resign(group: &Group, service: &Service) {
+    if service.stopped.borrow().is_some() {
+        return group.transfer_at_once().await;
+    }
+    let is_undone = async {
+        while service.must_resign() {
+            sleep(UNDO_POLL).await;
+        }
+    };
+    group.transfer_after_calls(None, is_undone).await;
 }
 
 /// Moves leadership to the preferred nodes: shard *n* prefers voter number *n* modulo their count, by id. All
 /// nodes compute the same preference, so leadership never bounces between them. It moves only after it has been
-/// stable for a while.
+/// stable for a while, and never with a call in flight.
 pub(crate) async fn balance(node: NodeId, service: Arc<Service>) {
-    let mut stable_since: BTreeMap<ShardId, ((Leadership, bool), Instant)> = BTreeMap::new();
-    let mut tick = tokio::time::interval(BALANCE_INTERVAL);
+    let groups = service.groups.read().clone();
+    join_all(groups.values().map(|group| balance_shard(node, group, &service))).await;
+}
+
+async fn balance_shard(node: NodeId, group: &Group, service: &Service) {
+    let (mut before, mut stable_since, mut next_hold) = (None, Instant::now(), Instant::now());
     loop {
-        tick.tick().await;
-        let groups = service.groups.read().clone();
-        for (shard, group) in &groups {
-            let now = (group.current_leadership(), group.lacks_permission());
-            let since = stable_since.entry(*shard).or_insert_with(|| (now, Instant::now()));
-            if since.0 != now {
-                *since = (now, Instant::now());
-            }
-            if matches!(now.0, Leadership::Elsewhere { .. }) {
-                continue;
-            }
-            if service.must_resign() {
-                // The node still takes part in elections, and may have won one.
-                group.transfer_leadership_here(None).await;
-                continue;
-            }
-            if since.1.elapsed() < BALANCE_DELAY {
-                continue;
-            }
-            if now.1 {
-                // Another node may have it.
-                group.transfer_leadership_here(None).await;
-                continue;
-            }
-            let members = group.members();
-            let voters: Vec<NodeId> =
-                members.iter().filter(|(_, member)| member.voter).map(|(id, _)| *id).collect();
-            let Some(preferred) = voters.get(usize::from(shard.0) % voters.len().max(1)) else { continue };
-            if *preferred == node {
-                continue;
-            }
-            group.transfer_leadership_here(Some(*preferred)).await;
-            if !group.leads() {
-                tracing::info!(%shard, to = %preferred, "transferred leadership to the preferred node");
-            }
-            stable_since.remove(shard);
+        sleep(BALANCE_INTERVAL).await;
+        let now = (group.current_leadership(), group.lacks_permission());
+        if before.replace(now) != Some(now) {
+            (stable_since, next_hold) = (Instant::now(), Instant::now());
         }
+        if matches!(now.0, Leadership::Elsewhere { .. }) {
+            continue;
+        }
+        if service.must_resign() {
+            // The node still takes part in elections, and may have won one.
+            resign(group, service).await;
+            continue;
+        }
+        if stable_since.elapsed() < BALANCE_DELAY {
+            continue;
+        }
+        if now.1 {
+            // Another node may have it.
+            group.transfer_at_once().await;
+            continue;
+        }
+        let members = group.members();
+        let voters: Vec<NodeId> =
+            members.iter().filter(|(_, member)| member.voter).map(|(id, _)| *id).collect();
+        let shard = group.shard();
+        let Some(preferred) = voters.get(usize::from(shard.0) % voters.len().max(1)) else { continue };
+        if *preferred == node || group.has_calls() && Instant::now() < next_hold {
+            continue;
+        }
+        group.transfer_after_calls(Some(*preferred), sleep(BALANCE_HOLD)).await;
+        if !group.leads() {
+            tracing::info!(%shard, to = %preferred, "transferred leadership to the preferred node");
+        }
+        (stable_since, next_hold) = (Instant::now(), Instant::now() + BALANCE_HOLD_INTERVAL);
     }
 }

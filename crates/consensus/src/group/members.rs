@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use futures_util::{StreamExt as _, future::join_all, stream::FuturesUnordered};
 use ids::{NodeId, ShardId};
 use openraft::{
     ChangeMembers,
@@ -209,6 +209,12 @@ pub(crate) async fn change_here(group: &Group, change: Change) -> Result<(), Cha
                     members.iter().filter(|(id, member)| *id != node && member.voter).map(|(id, _)| *id);
                 check_quorum(group, remaining.collect()).await?;
             }
+            if *node == group.node() {
+                group.transfer_leadership_here(None).await;
+                if !group.leads() {
+                    return Err(ChangeError::NotLeader);
+                }
+            }
             let change = if is_voter {
                 ChangeMembers::RemoveVoters(BTreeSet::from([node.0]))
             } else {
@@ -282,6 +288,14 @@ pub(crate) async fn change_all(
     groups: &BTreeMap<ShardId, Group>,
     change: &Change,
 ) -> Result<(), ChangeError> {
+    if let Change::Remove { node } = change {
+        // So that the shards that it leads wait for their calls together, and not in turn.
+        let is_led = |group: &&Group| match group.current_leadership() {
+            Leadership::Elsewhere { leader } => leader == Some(*node),
+            Leadership::Here { .. } | Leadership::Standby { .. } => group.node() == *node,
+        };
+        join_all(groups.values().filter(is_led).map(|group| group.transfer_leadership(None))).await;
+    }
     for (shard, group) in groups {
         let mut reason = String::new();
         let attempts = async {

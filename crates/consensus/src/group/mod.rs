@@ -1,6 +1,7 @@
 //! A replicated shard.
 
 mod batcher;
+pub(crate) mod calls;
 pub(crate) mod catch_up;
 pub(crate) mod chunks;
 pub(crate) mod consistency;
@@ -14,6 +15,7 @@ pub(crate) mod members;
 mod reads;
 pub(crate) mod repair;
 pub(crate) mod start;
+pub(crate) mod transfer;
 pub(crate) mod watchers;
 
 use std::{sync::Arc, time::Duration};
@@ -23,7 +25,6 @@ use ids::{NodeId, SessionId, ShardId, Timestamp};
 use machine::{Command, Effect, Outcome, Refusal};
 use openraft::async_runtime::watch::WatchReceiver as _;
 use parking_lot::Mutex;
-use proto::peer::request;
 use storage::{Latest, ShardLog, StateDb, View};
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
@@ -31,6 +32,7 @@ use crate::{
     Clock as _, ClusterClock, ConsistencyCheck, Effects, Permission,
     group::{
         batcher::{COMMAND_BYTES_MAX, Proposal, ProposalResult, Proposed, ShardTime, TransferRequest},
+        calls::Calls,
         chunks::Route,
         copies::Copies,
         failover::Suspicion,
@@ -42,11 +44,8 @@ use crate::{
     raft::{Commits, Raft, SentParts, StateMachine},
 };
 
-/// Timeout for requesting a transfer from the leader, and then for the new leader to become known here.
+/// Timeout of a request to the leader, and for a new leader to become known here.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// Timeout of a leadership transfer, including the entries in flight before it.
-const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Who leads a shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -137,6 +136,9 @@ pub struct Group {
     links: Links,
     proposals: mpsc::Sender<Proposal>,
     transfers: mpsc::Sender<TransferRequest>,
+    calls: watch::Sender<Calls>,
+    /// See [`crate::NodeOptions::drain_time`].
+    drain_time: Duration,
     /// A permit for each chunk that may be in flight.
     chunk_window: Arc<Semaphore>,
     leadership: watch::Receiver<Leadership>,
@@ -370,48 +372,6 @@ impl Group {
             _ => return None,
         };
         self.enqueue(Proposed::Command(command.clone())).ok().map(|_| outcome)
-    }
-
-    /// Transfers leadership through whichever node leads; see [`Group::transfer_leadership_here`]. Returns
-    /// once the new leader is known here.
-    pub async fn transfer_leadership(&self, to: Option<NodeId>) {
-        let mut leadership = self.leadership.clone();
-        let before = *leadership.borrow_and_update();
-        match before {
-            Leadership::Here { .. } | Leadership::Standby { .. } => self.transfer_leadership_here(to).await,
-            Leadership::Elsewhere { leader: Some(leader) } => {
-                let body = request::Body::HandOver(to.map_or(0, |to| to.0));
-                if self.links.forward(leader, self.shard, body, REQUEST_TIMEOUT).await.is_err() {
-                    return;
-                }
-            }
-            Leadership::Elsewhere { leader: None } => return,
-        }
-        let is_known = |now: &Leadership| *now != before && *now != Leadership::Elsewhere { leader: None };
-        // Leadership may not have moved, so this may time out.
-        let _ = tokio::time::timeout(REQUEST_TIMEOUT, leadership.wait_for(is_known)).await;
-    }
-
-    /// Transfers leadership to the given node, or to the best successor, if this node leads. Returns once
-    /// that is done or has failed.
-    pub async fn transfer_leadership_here(&self, to: Option<NodeId>) {
-        if !self.leads() {
-            return;
-        }
-        let to = match to {
-            Some(node) => self.accepts_leadership(node).await.then_some(node).into_iter().collect(),
-            None => self.successors().await,
-        };
-        if to.is_empty() {
-            // No node would accept leadership.
-            return;
-        }
-        let (done, finished) = oneshot::channel();
-        // If the queue is full or closed, a transfer is already pending or the shard has stopped.
-        if self.transfers.try_send(TransferRequest { to, done }).is_ok() {
-            // Entries in flight go first, and without a quorum they never finish.
-            let _ = tokio::time::timeout(TRANSFER_TIMEOUT, finished).await;
-        }
     }
 
     /// This replica's progress.

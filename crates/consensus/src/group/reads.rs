@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use futures_util::{StreamExt as _, future::join_all, stream::FuturesUnordered};
 use ids::NodeId;
 use openraft::{
     async_runtime::watch::WatchReceiver as _,
@@ -29,6 +29,8 @@ use crate::{
 
 /// Timeout for requesting the read index from the leader.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long [`Group::spread`] waits for a replica.
+const SPREAD_TIMEOUT: Duration = Duration::from_millis(500);
 /// Timeout for the voters' responses when a leader confirms its leadership, in heartbeats.
 const ROUND_HEARTBEATS: u32 = 5;
 
@@ -64,6 +66,15 @@ impl Group {
             return Err(ReadError { leader: None });
         }
         Ok(())
+    }
+
+    /// Waits until the other replicas have applied everything that is acknowledged, so that reads without
+    /// [`Group::linearize`] see it there. One that does not answer within a few heartbeats is left behind.
+    pub async fn spread(&self) {
+        let others = self.members().into_keys().filter(|node| *node != self.node());
+        let catch_up =
+            |node| self.links.forward(node, self.shard, request::Body::CatchUp(Empty {}), SPREAD_TIMEOUT);
+        join_all(others.map(catch_up)).await;
     }
 
     /// The index that a replica must have applied to show everything acknowledged so far. Only the leader knows

@@ -159,6 +159,8 @@ impl Group {
             links,
             proposals,
             transfers,
+            calls: watch::Sender::default(),
+            drain_time: options.drain_time,
             chunk_window: Arc::new(Semaphore::new(WINDOW_CHUNKS)),
             leadership,
             rounds: Arc::default(),

@@ -246,6 +246,11 @@ impl Service {
                 group.transfer_leadership_here((to != 0).then_some(NodeId(to))).await;
                 response::Body::HandedOver(peer::Empty {})
             }
+            request::Body::HoldCalls(_) => response::Body::HasCalls(group.lease_hold()),
+            request::Body::CatchUp(_) => match group.linearize().await {
+                Ok(()) => response::Body::CaughtUp(peer::Empty {}),
+                Err(error) => propose_problem(&error.into()),
+            },
             request::Body::DigestBefore(index) => {
                 if !group.wait_until_applied(index).await {
                     return Ok(problem(Kind::Refused, "this replica has stopped"));

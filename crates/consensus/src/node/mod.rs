@@ -40,6 +40,7 @@ use crate::{
     group::{
         leadership,
         members::{self, Change, ChangeError},
+        transfer::TRANSFER_TIMEOUT,
     },
     net::{Links, Service},
     versions::{Releases, Unsupported},
@@ -67,6 +68,8 @@ pub struct NodeOptions {
     /// Time between two heartbeats of a shard's leader: at least three times the round trip to the farthest node. An
     /// election begins after eight to ten missing ones, or at once if the leader's host refuses connections.
     pub heartbeat: Duration,
+    /// How long the calls in flight may delay a planned change of leader.
+    pub drain_time: Duration,
     /// Writes stop while the disk has fewer free bytes than this.
     pub free_bytes_min: u64,
     /// How often the state is flushed and the log purged. Happens earlier once 64 MiB are unflushed.
@@ -101,6 +104,7 @@ impl NodeOptions {
             join: Vec::new(),
             moved: BTreeMap::new(),
             heartbeat: Duration::from_millis(100),
+            drain_time: Duration::from_secs(300),
             free_bytes_min: 0,
             flush_interval: Duration::from_secs(30),
             log_entries_kept: 1_000,
@@ -313,11 +317,14 @@ impl Node {
         self.service.draining.store(true, Ordering::SeqCst);
     }
 
-    /// Transfers away all leadership, and refuses it from now on.
+    /// Transfers away all leadership, and refuses it from now on. Returns within seconds: a shard whose calls take
+    /// longer follows when they have ended.
     pub async fn drain(&self) {
         self.begin_draining();
         self.service.resigning.store(true, Ordering::SeqCst);
-        leadership::transfer_all(&self.groups).await;
+        let all = self.groups.values().map(|group| leadership::resign(group, &self.service));
+        // By then, the task that balances leadership waits for the same calls.
+        let _ = tokio::time::timeout(TRANSFER_TIMEOUT, futures_util::future::join_all(all)).await;
     }
 
     /// Accepts leadership again.

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use crate::{
     handle::Regions,
-    link::{Client, WAITING_INTERVAL, is_silence, last_entry},
+    link::{Client, WAITING_INTERVAL, is_silence, last_entry, millis},
     moves::succession,
     partner::Partner,
     shards::{begin_all, epoch},
@@ -36,6 +36,8 @@ const POLL: Duration = Duration::from_millis(20);
 impl Regions {
     /// Takes the shards over from their owner; with `force`, even if that does not answer.
     pub async fn promote(&self, force: bool) -> Result<Promoted, ApiError> {
+        // Whoever forces a takeover cannot wait for the owner's calls.
+        let drain = if force { Duration::ZERO } else { self.node.drain_time() };
         // Its replicas may be empty, and would then pass for those of an owner.
         if self.node.is_joining() {
             return Err(ApiError::new(
@@ -48,15 +50,16 @@ impl Regions {
             // first, and takes no longer: either way the old owner's lease has to expire.
             let (before, until) = (self.latest_epoch(), Instant::now() + LOSSLESS_TIMEOUT);
             while Instant::now() < until {
-                if let Ok(Ok(promoted)) = tokio::time::timeout(ATTEMPT_TIMEOUT, self.take(false)).await {
+                if let Ok(Ok(promoted)) = tokio::time::timeout(ATTEMPT_TIMEOUT, self.take(false, drain)).await
+                {
                     return Ok(promoted);
                 }
                 tokio::time::sleep(WAITING_INTERVAL).await;
             }
             // The operator gave up on the old owner, not on one that has taken over meanwhile.
-            return self.take(self.latest_epoch() <= before).await;
+            return self.take(self.latest_epoch() <= before, drain).await;
         }
-        self.take(force).await
+        self.take(force, drain).await
     }
 
     /// The latest epoch that has begun in any cluster, as far as this node knows.
@@ -66,8 +69,8 @@ impl Regions {
         elsewhere.map(|copy| Epoch(copy.epoch)).fold(epoch(&self.node), Epoch::max)
     }
 
-    /// One attempt. With `force`, does not ask the owner.
-    async fn take(&self, force: bool) -> Result<Promoted, ApiError> {
+    /// One attempt. With `force`, does not ask the owner. That may wait for `drain` for its calls in flight.
+    async fn take(&self, force: bool, drain: Duration) -> Result<Promoted, ApiError> {
         let node = &self.node;
         let all: Vec<&Group> = node.groups().values().collect();
         if all.iter().all(|group| group.is_owned() && group.may_act()) {
@@ -98,14 +101,17 @@ impl Regions {
             check(partner, node, &groups).await.map_err(conflict)?;
             let to = node.identity().cluster.to_be_bytes().to_vec().into();
             let shards = groups.iter().map(|group| last_entry(group)).collect();
-            let request =
-                HandOverRequest { to, shards, location: partner.location.clone().unwrap_or_default() };
+            let location = partner.location.clone().unwrap_or_default();
+            let request = HandOverRequest { to, shards, location, drain_ms: millis(drain) };
             let hand_over = |mut node: Client| {
                 let request = partner.request(request.clone());
                 async move { node.hand_over(request).await }
             };
             let owner = partner.known.lock().nodes_of(first.standing().owner);
-            partner.call(owner, HAND_OVER_TIMEOUT, hand_over).await.map_err(|status| refused(&status))?;
+            partner
+                .call(owner, drain + HAND_OVER_TIMEOUT, hand_over)
+                .await
+                .map_err(|status| refused(&status))?;
         }
         let until = Instant::now() + ARRIVAL_TIMEOUT;
         while !all.iter().all(|group| group.is_owned()) {
