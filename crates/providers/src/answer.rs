@@ -280,18 +280,37 @@ impl Answer {
         }
     }
 
+    /// The size of what the model has written.
+    fn billed_bytes(&self) -> usize {
+        let calls = self.calls.iter().map(|call| call.tool.len() + call.arguments.len());
+        self.text.len() + self.refusal.len() + self.reasoning_bytes + calls.sum::<usize>()
+    }
+
+    /// Tells the caller what the call has used so far.
+    pub(crate) fn pass_on_usage(&self, request_bytes: usize, on_delta: Option<DeltaSink<'_>>) {
+        on_delta.inspect(|on_delta| on_delta(Delta::Used(self.usage_so_far(request_bytes))));
+    }
+
+    /// The tokens so far. Until an answer has ended, the vendor may have counted only its first token.
+    fn usage_so_far(&self, request_bytes: usize) -> Usage {
+        let written = Counts::default().usage(0, self.billed_bytes()).tokens_out;
+        let usage = self.usage.usage(request_bytes, self.billed_bytes());
+        if self.finish_reason.is_some() || usage.tokens_out >= written {
+            return usage;
+        }
+        Usage { tokens_out: written, estimated: true, ..usage }
+    }
+
     /// Turns the answer into the result of the call. A failure has what was received, and the tokens that it cost.
     pub(crate) fn finish(mut self, wire: Wire, request: &Request) -> Result<Completion, CallError> {
         calls::remove_repetitions(&mut self.calls);
-        let calls = self.calls.iter().map(|call| call.tool.len() + call.arguments.len());
-        let answer_bytes = self.text.len() + self.refusal.len() + self.reasoning_bytes + calls.sum::<usize>();
-        if answer_bytes == 0
+        if self.billed_bytes() == 0
             && self.usage == Counts::default()
             && let Some(error) = self.error.take()
         {
             return Err(error);
         }
-        let usage = self.usage.usage(request.billed_bytes(), answer_bytes);
+        let usage = self.usage_so_far(request.billed_bytes());
         let mut completion = Completion { usage, first_chunk: self.first_chunk, ..Completion::default() };
         let result = match self.ending(request, usage) {
             Ok(FinishReason::ToolCalls) => {
@@ -331,7 +350,9 @@ impl Answer {
         if let Some(error) = self.error.take() {
             return Err(error);
         }
-        if !usage.estimated && usage::is_cut(request, usage.tokens_in, self.cutting) {
+        // A stream that breaks off may have only a provisional count.
+        let is_counted = self.usage.has_sent() && self.finish_reason.is_some();
+        if is_counted && usage::is_cut(request, &usage, self.cutting) {
             let message = format!(
                 "the server cut the prompt to {} tokens: give the model a larger context, or shorten the prompt",
                 usage.tokens_in

@@ -9,6 +9,8 @@ pub enum Delta<'a> {
     Reasoning(&'a str),
     /// Another request begins, so the deltas before it do not count.
     Restart,
+    /// The tokens of the request so far, should it be broken off. A router keeps this to itself.
+    Used(crate::Usage),
 }
 
 /// Receives deltas. It runs on the calling task, and must not block.

@@ -7,6 +7,11 @@ const TOKEN_BYTES: usize = 3;
 /// Tokens that an answer is taken to have if the request sets no limit.
 const ANSWER_TOKENS: u32 = 8_192;
 
+/// The tokens of texts to embed that have this size.
+pub(crate) fn embedded(bytes: usize) -> Usage {
+    Usage { tokens_in: bytes.div_ceil(TOKEN_BYTES) as u64, ..Usage::default() }
+}
+
 /// The tokens of a request and of its longest answer.
 pub(crate) fn tokens(request: &Request) -> Usage {
     let tools = request.tools.iter().map(|tool| &tool.arguments);

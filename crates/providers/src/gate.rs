@@ -8,9 +8,9 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::{
-    Breaker, BreakerState, CallError, Provider, ProviderOptions,
+    Breaker, BreakerState, CallError, Provider, ProviderOptions, Supervisor,
     router::{CIRCUIT_OPEN, before},
-    slots::Slots,
+    slots::{Slot, Slots},
 };
 
 /// Who asks a model.
@@ -24,6 +24,10 @@ pub struct Caller<'a> {
     pub on_wait: Option<&'a (dyn Fn(bool) + Sync)>,
     /// Receives the pieces of the answer as they arrive.
     pub on_delta: Option<crate::DeltaSink<'a>>,
+    /// Whether a limit of cost applies, so that no model without a price is called.
+    pub needs_price: bool,
+    /// Decides about each call, and learns what it uses.
+    pub supervisor: Option<&'a dyn Supervisor>,
 }
 
 impl std::fmt::Debug for Caller<'_> {
@@ -51,6 +55,26 @@ impl Gate {
         }
     }
 
+    /// Waits until the caller has a slot, and may begin its call. Also returns whether it had to wait.
+    async fn slot<'a>(&'a self, caller: Caller<'a>) -> (Slot<'a>, bool) {
+        let mut has_waited = false;
+        loop {
+            let mut slot = self.slots.request(caller.tenant);
+            has_waited |= slot.is_waiting();
+            let on_wait = caller.on_wait.filter(|_| slot.is_waiting());
+            on_wait.inspect(|on_wait| on_wait(true));
+            slot.granted().await;
+            on_wait.inspect(|on_wait| on_wait(false));
+            let Some(supervisor) = caller.supervisor.filter(|supervisor| !supervisor.begin()) else {
+                return (slot, has_waited);
+            };
+            // The calls of other supervisors go on.
+            drop(slot);
+            supervisor.until_resumed().await;
+            has_waited = true;
+        }
+    }
+
     /// Makes a call for an answer when it is the caller's turn. Also returns how long it took, if it was made.
     pub(crate) async fn complete<T>(
         &self,
@@ -60,11 +84,7 @@ impl Gate {
         if caller.timeout.is_some_and(|left| left.is_zero()) {
             return (Err(timeout(false)), None);
         }
-        let mut slot = self.slots.request(caller.tenant);
-        let on_wait = caller.on_wait.filter(|_| slot.is_waiting());
-        on_wait.inspect(|on_wait| on_wait(true));
-        slot.granted().await;
-        on_wait.inspect(|on_wait| on_wait(false));
+        let (_slot, _) = self.slot(caller).await;
         let admitted = match Admitted::by(&self.breaker) {
             Ok(admitted) => admitted,
             Err(refused) => return (Err(refused), None),
@@ -85,13 +105,11 @@ impl Gate {
     /// Makes a call for vectors. Both the slot and the answer must come before the deadline, which the node has set.
     pub(crate) async fn embed<T>(
         &self,
-        tenant: &str,
+        caller: Caller<'_>,
         deadline: Option<Instant>,
         call: impl Future<Output = Result<T, CallError>>,
     ) -> Result<T, CallError> {
-        let mut slot = self.slots.request(tenant);
-        let has_waited = slot.is_waiting();
-        before(deadline, slot.granted()).await.ok_or_else(|| timeout(false))?;
+        let (_slot, has_waited) = before(deadline, self.slot(caller)).await.ok_or_else(|| timeout(false))?;
         let admitted = Admitted::by(&self.embedding_breaker)?;
         match before(deadline, call).await {
             Some(result) => admitted.judge(result),

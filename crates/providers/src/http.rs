@@ -215,6 +215,8 @@ impl HttpProvider {
         let started = Instant::now();
         let first_token_deadline = started + self.options.first_token_timeout;
         let sending = self.write(request, dialect)?.send();
+        let (mut answer, sent_bytes) = (Answer::new(!request.tools.is_empty()), request.billed_bytes());
+        answer.pass_on_usage(sent_bytes, on_delta);
         let sent = timeout_at(first_token_deadline, sending).await;
         let response = sent.map_err(|_| self.first_token_timeout_error())?.map_err(connection_error)?;
         if !response.status().is_success() {
@@ -223,13 +225,12 @@ impl HttpProvider {
             let body = String::from_utf8_lossy(&body.unwrap_or_default()).into_owned();
             return Err(Rejected::new(error::from_response(status, &headers, &body), |_| body));
         }
-        let mut answer = Answer::new(!request.tools.is_empty());
         if self.options.simulated {
             answer.cutting = Cutting::Never;
         } else if wire != Wire::Ollama && self.base.port() == Some(OLLAMA_PORT) {
             answer.cutting = Cutting::Known;
         }
-        if let Err(error) = self.read(response, started, limit, &mut answer, on_delta).await {
+        if let Err(error) = self.read(response, sent_bytes, started, limit, &mut answer, on_delta).await {
             answer.error.get_or_insert(error);
         }
         answer.pass_on(on_delta);
@@ -257,6 +258,7 @@ impl HttpProvider {
     async fn read(
         &self,
         mut response: Response,
+        sent_bytes: usize,
         started: Instant,
         limit: Option<Instant>,
         answer: &mut Answer,
@@ -281,6 +283,7 @@ impl HttpProvider {
             };
             body.push(wire, &piece, answer)?;
             answer.pass_on(on_delta);
+            answer.pass_on_usage(sent_bytes, on_delta);
             if body.is_stream() {
                 answer.first_chunk.get_or_insert_with(|| started.elapsed());
             }

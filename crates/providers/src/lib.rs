@@ -26,6 +26,7 @@ mod router;
 mod settings;
 pub mod simulated;
 mod slots;
+mod supervisor;
 mod wire;
 
 use std::{future::Future, pin::Pin, time::Duration};
@@ -41,7 +42,7 @@ pub use error::retry_after;
 pub use gate::Caller;
 pub use http::{HttpOptions, HttpProvider, check_body};
 pub use message::{Content, File, InvalidMessage, Message, Role, parse_files, parse_messages};
-pub use prices::{Price, Prices};
+pub use prices::{NO_PRICE, Price, Prices};
 pub use proxy::Route;
 pub use relay::{InvalidParameter, Relay, UNSUPPORTED_PARAMETER, parse_chat, parse_texts};
 pub use router::{
@@ -50,12 +51,17 @@ pub use router::{
 };
 pub use secrets::{RedactedObject, Redactor, Secret};
 pub use settings::{Effort, Header, ModelSettings, PromptCache, PromptCacheTtl, Settings, check_header};
+pub use supervisor::Supervisor;
 pub use wire::Wire;
 
 /// The failure code of a call that was not made, because the store of its secret is unavailable. It is no attempt.
 pub const SECRET_STORE_UNAVAILABLE: &str = "secret_store_unavailable";
 /// How long a step waits at least after that failure.
 pub const SECRET_STORE_PAUSE: Duration = Duration::from_secs(2);
+
+/// What a node without providers says when it is asked for a model.
+pub const NO_PROVIDER_ADVICE: &str = "this node has no model provider: configure `[providers]` and `[roles]`, for \
+    example with `orchestra config init`; or, for made-up answers, set `simulated.enabled = true`";
 
 /// The failure code of an answer that is not in the required form.
 pub const MALFORMED_OUTPUT: &str = "malformed_output";

@@ -6,6 +6,9 @@ use machine::Usage;
 
 use crate::Usage as Tokens;
 
+/// The failure code of a model without a price, where a limit of cost applies.
+pub const NO_PRICE: &str = "no_price";
+
 /// The price of a model, in millionths of a US dollar per million tokens.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Price {
@@ -19,23 +22,35 @@ pub struct Price {
     pub output: u64,
 }
 
-/// Prices by `provider/model`, or else by `model`. A model without a price costs nothing.
+/// Prices by `provider/model`, or else by `model`.
 #[derive(Debug, Clone, Default)]
 pub struct Prices(pub BTreeMap<String, Price>);
 
 impl Prices {
-    /// The tokens of a call, and its cost rounded up.
+    /// The price of a model, if it has one.
+    #[must_use]
+    pub fn find(&self, provider: &str, model: &str) -> Option<Price> {
+        self.0.get(&format!("{provider}/{model}")).or_else(|| self.0.get(model)).copied()
+    }
+
+    /// See [`Price::usage`]. A model without a price costs nothing.
     #[must_use]
     pub fn usage(&self, provider: &str, model: &str, tokens: &Tokens) -> Usage {
-        let price = self.0.get(&format!("{provider}/{model}")).or_else(|| self.0.get(model)).copied();
-        let price = price.unwrap_or_default();
+        self.find(provider, model).unwrap_or_default().usage(tokens)
+    }
+}
+
+impl Price {
+    /// The tokens of a call, and its cost rounded up.
+    #[must_use]
+    pub fn usage(&self, tokens: &Tokens) -> Usage {
         let part = |tokens: u64, price: u64| u128::from(tokens) * u128::from(price);
         let cached = tokens.cached.min(tokens.tokens_in);
         let written = tokens.cache_written.min(tokens.tokens_in - cached);
-        let sent = part(tokens.tokens_in - cached - written, price.input)
-            + part(cached, price.cached)
-            + part(written, price.cache_written);
-        let cost = sent + part(tokens.tokens_out, price.output);
+        let sent = part(tokens.tokens_in - cached - written, self.input)
+            + part(cached, self.cached)
+            + part(written, self.cache_written);
+        let cost = sent + part(tokens.tokens_out, self.output);
         Usage {
             tokens_in: tokens.tokens_in,
             tokens_out: tokens.tokens_out,

@@ -1,5 +1,6 @@
 //! From a role to an answer: fallback chains, circuit breakers, concurrency limits and a report of every call.
 
+mod call;
 mod embed;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -115,6 +116,13 @@ pub struct Answer {
     pub vacancy: Option<Vacancy>,
 }
 
+impl Answer {
+    /// One after which there is no reason to wait.
+    fn at_once(result: Result<Completion, Failure>, report: Report, vacancy: Option<Vacancy>) -> Self {
+        Self { result, retry_after: Duration::ZERO, asked: true, report, vacancy }
+    }
+}
+
 /// The state of a provider.
 #[derive(Debug, Clone)]
 pub struct ProviderStatus {
@@ -161,12 +169,12 @@ impl Router {
     ///
     /// # Errors
     ///
-    /// A chain contains an unknown provider, or there is no default chain.
+    /// A chain contains an unknown provider, or there are providers but no default chain.
     pub fn new(
         providers: BTreeMap<String, ProviderOptions>,
         options: RouterOptions,
     ) -> Result<Self, RouterError> {
-        if options.roles.get(DEFAULT_ROLE).is_none_or(Vec::is_empty) {
+        if !providers.is_empty() && options.roles.get(DEFAULT_ROLE).is_none_or(Vec::is_empty) {
             return Err(RouterError::NoDefault);
         }
         for (role, chain) in &options.roles {
@@ -308,7 +316,8 @@ impl Router {
             let Some(entry) = self.providers.get(&link.provider) else { continue };
             request.provider.clone_from(&link.provider);
             request.model.clone_from(&link.model);
-            if let Err(error) = entry.provider.check(&request) {
+            let priced = if caller.needs_price { self.check_price(link) } else { Ok(()) };
+            if let Err(error) = priced.and_then(|()| entry.provider.check(&request)) {
                 report.calls.push(skipped(link, &error));
                 last.get_or_insert(error);
                 continue;
@@ -330,13 +339,13 @@ impl Router {
                     Err(place) => vacancy = Some(place),
                 }
             }
-            let completing = entry.provider.complete_streaming(&request, caller.timeout, caller.on_delta);
-            let (result, took) = entry.complete(caller, completing).await;
-            if let Some((observer, took)) = self.options.observer.as_ref().zip(took) {
-                let (provider, model) = (&link.provider, &link.model);
-                observer.called(&FinishedCall { provider, model, took, result: &result });
+            if let Some(supervisor) = caller.supervisor.filter(|_| caller.timeout != Some(Duration::ZERO))
+                && let Err(failure) = supervisor.approve().await
+            {
+                looked_up(not_found);
+                return Answer::at_once(Err(failure), report, None);
             }
-            let took = took.unwrap_or_default();
+            let (result, took) = self.call(entry, &request, caller).await;
             caller.timeout = caller.timeout.map(|left| left.saturating_sub(took));
             let mut call = call_of(link, took);
             match result {
@@ -348,13 +357,7 @@ impl Router {
                     report.simulated = entry.provider.is_simulated();
                     self.add(&mut report, link, &completion.usage);
                     looked_up(not_found);
-                    return Answer {
-                        result: Ok(completion),
-                        retry_after: Duration::ZERO,
-                        asked: true,
-                        report,
-                        vacancy,
-                    };
+                    return Answer::at_once(Ok(completion), report, vacancy);
                 }
                 Err(mut error) => {
                     if let Some(usage) = &error.usage {
@@ -427,8 +430,7 @@ impl Router {
             age_ms: u64::try_from(age.as_millis()).unwrap_or(u64::MAX),
             saved_microusd: before.cost_microusd,
         });
-        let retry_after = Duration::ZERO;
-        Answer { result: Ok(completion), retry_after, asked: true, report, vacancy: None }
+        Answer::at_once(Ok(completion), report, None)
     }
 
     /// Adds a call's tokens and cost to the report.
@@ -457,7 +459,7 @@ fn chain_failure(role: &str, last: Option<CallError>, may_recover: bool) -> Fail
         return Failure::new(
             FailureClass::Permanent,
             "no_provider",
-            format!("no provider for role `{role}`"),
+            format!("role `{role}`: {}", crate::NO_PROVIDER_ADVICE),
         );
     };
     let class = if may_recover { FailureClass::Transient } else { error.class };

@@ -1,4 +1,4 @@
-//! Builds the configured model providers, or the simulated one if there is none.
+//! Builds the configured model providers, or the simulated one.
 
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -20,9 +20,9 @@ const SIMULATED: &str = "simulated";
 /// Pause for a vendor of embeddings that limits the rate of requests, and names none.
 const RATE_LIMIT_PAUSE: Duration = Duration::from_secs(1);
 
-/// Starts the simulated provider, if no other is configured.
+/// Starts the simulated provider, if the configuration asks for it.
 pub(crate) async fn start_simulated(config: &Config) -> Result<Option<simulated::Server>, StartError> {
-    if !config.providers.is_empty() {
+    if !config.simulates() {
         return Ok(None);
     }
     let rules = match &config.simulated.replies {
@@ -168,7 +168,8 @@ impl Embedder for RouterEmbedder {
     ) -> BilledFuture<'a> {
         Box::pin(async move {
             let deadline = Some(Instant::now() + timeout);
-            let embedded = self.router.embed(&self.link, tenant, &texts, deadline).await;
+            let caller = providers::Caller { tenant, ..providers::Caller::default() };
+            let embedded = self.router.embed(&self.link, caller, &texts, deadline).await;
             embedded.map(|(vectors, report)| (vectors, Some(Box::new(report)))).map_err(|error| EmbedError {
                 retry_after: (error.code == "rate_limited")
                     .then(|| error.retry_after.unwrap_or(RATE_LIMIT_PAUSE)),

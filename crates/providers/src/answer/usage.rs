@@ -6,6 +6,12 @@ use serde_json::Value;
 
 use crate::{Request, Usage};
 
+/// The smallest context of a model, in tokens.
+const SMALLEST_CONTEXT: u64 = 512;
+/// Least size of a prompt whose count is held against any server, in tokens. Shorter ones fit the usual contexts, and
+/// the mock servers of users' tests answer them with fixed counts.
+const JUDGED_TOKENS_MIN: u64 = 1_000;
+
 /// Tokens as the vendor counts them. It may report them in parts; the latest value counts.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Counts {
@@ -33,6 +39,11 @@ impl Counts {
         ] {
             *known = reported.filter(|count| *count > 0).or(*known).or(reported);
         }
+    }
+
+    /// Whether the vendor has counted the prompt.
+    pub(crate) fn has_sent(self) -> bool {
+        self.sent.or(self.uncached).is_some_and(|tokens| tokens > 0)
     }
 
     /// All tokens that are billed. Missing counts are estimated from the sizes of the request and of the answer.
@@ -87,30 +98,47 @@ pub(crate) enum Cutting {
     Never,
     #[default]
     Unknown,
+    /// It is told not to cut the prompt, but its older releases do so regardless.
+    Forbidden,
     /// It cuts the prompt, and cannot be told not to in this wire format.
     Known,
 }
 
 /// Whether the number of tokens that a server has read shows that it cut the prompt to its context.
 ///
-/// Servers do so without a word, and only they can count tokens. But a cut prompt has as many as the context, which
-/// is a power of two, or a few more than half of that; and a whole one has at least a token for each word.
-/// Pictures and PDFs do not count towards that least number, because some models need very few tokens for them.
-pub(super) fn is_cut(request: &Request, tokens_read: u64, cutting: Cutting) -> bool {
-    if tokens_read < 511 {
+/// Servers do so without a word, and only they can count tokens. But a whole prompt has at least [`tokens_min`]. One
+/// that has lost messages has any number, and one that is cut within a message has as many as the context, which is a
+/// power of two, or a few more than half of that.
+pub(super) fn is_cut(request: &Request, usage: &Usage, cutting: Cutting) -> bool {
+    let (tokens_read, bytes) = (usage.tokens_in, request.text_bytes());
+    if cutting == Cutting::Never || bytes as u64 <= tokens_read {
         return false;
     }
-    let fills_a_context = (tokens_read - 3..=tokens_read.saturating_add(1)).any(u64::is_power_of_two);
-    let has_more_words = || {
-        let words = || request.texts().flat_map(str::split_whitespace).count();
-        offload(request.text_bytes(), words) as u64 > tokens_read
+    let least = offload(bytes, || request.texts().map(tokens_min).sum::<usize>()) as u64;
+    let fills = |context_min: u64| {
+        tokens_read >= context_min - 1 && (tokens_read - 3..=tokens_read + 1).any(u64::is_power_of_two)
     };
-    let seems_longer = || estimate(request.text_bytes()) > tokens_read;
+    let is_below = least > tokens_read && least >= SMALLEST_CONTEXT;
     match cutting {
         Cutting::Never => false,
-        Cutting::Unknown => tokens_read >= 2_047 && fills_a_context && has_more_words(),
-        Cutting::Known => fills_a_context && seems_longer() || has_more_words(),
+        Cutting::Unknown => {
+            // Some vendors leave the cache out of their count.
+            let most = tokens_read.saturating_add(usage.cached).saturating_add(usage.cache_written);
+            is_below && fills(2_048) || least >= JUDGED_TOKENS_MIN && least / 3 * 2 > most
+        }
+        Cutting::Forbidden => is_below || fills(2_048) && bytes as u64 > 5 * tokens_read,
+        Cutting::Known => is_below || fills(SMALLEST_CONTEXT) && estimate(bytes) > tokens_read,
     }
+}
+
+/// The least number of tokens of a text: one for each word, or for every eight characters of a long one, because some
+/// scripts and formats have no spaces. A character that repeats its predecessor may cost nothing.
+///
+/// Pictures and PDFs have no such number, because some models need very few tokens for them.
+fn tokens_min(text: &str) -> usize {
+    let changes =
+        |word: &str| word.chars().zip(word.chars().skip(1)).filter(|(one, next)| one != next).count();
+    text.split_whitespace().map(|word| if word.len() < 16 { 1 } else { (changes(word) / 8).max(1) }).sum()
 }
 
 /// Parses a token count. Vendors write 12, 12.0, "12" or null; anything else is ignored.
@@ -178,9 +206,28 @@ mod tests {
             (9_000, 6_000, Cutting::Known, true),
             (3_900, 4_096, Cutting::Unknown, false),
             (3_900, 4_500, Cutting::Known, false),
-            (9_000, 7, Cutting::Known, false),
+            (9_000, 7, Cutting::Known, true),
+            (9_000, 7, Cutting::Unknown, true),
+            (9_000, 5_000, Cutting::Unknown, true),
+            (9_000, 8_000, Cutting::Unknown, false),
+            (9_000, 8_000, Cutting::Forbidden, true),
+            (3_900, 4_096, Cutting::Forbidden, true),
+            (2_500, 4_096, Cutting::Forbidden, false),
+            (9_000, 7, Cutting::Never, false),
+            (800, 7, Cutting::Unknown, false),
+            (400, 7, Cutting::Known, false),
         ] {
-            assert_eq!(is_cut(&words(count), tokens_read, cutting), expected, "{count} {tokens_read}");
+            let usage = Usage { tokens_in: tokens_read, ..Usage::default() };
+            assert_eq!(is_cut(&words(count), &usage, cutting), expected, "{count} {tokens_read}");
         }
+        let beside_the_cache = Usage { tokens_in: 5_000, cached: 4_500, ..Usage::default() };
+        assert!(!is_cut(&words(9_000), &beside_the_cache, Cutting::Unknown));
+    }
+
+    #[test]
+    fn texts_without_spaces_have_tokens_too() {
+        assert_eq!(tokens_min("an internationalization"), 3);
+        assert_eq!(tokens_min(&"租户支付修理费用".repeat(1_000)), 999);
+        assert_eq!(tokens_min(&"-".repeat(9_000)), 1);
     }
 }

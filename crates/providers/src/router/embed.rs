@@ -4,7 +4,7 @@ use machine::Report;
 use tokio::time::Instant;
 
 use super::{Link, Router};
-use crate::{CallError, Embeddings};
+use crate::{CallError, Caller, Embeddings};
 
 /// A call for vectors that was answered.
 #[derive(Debug, Clone, Copy)]
@@ -16,6 +16,12 @@ pub struct FinishedEmbedding<'a> {
 }
 
 impl Router {
+    /// What the vectors of texts with this size may use at most, roughly.
+    #[must_use]
+    pub fn estimate_embedding(&self, link: &Link, bytes: usize) -> machine::Usage {
+        self.options.prices.usage(&link.provider, &link.model, &crate::estimate::embedded(bytes))
+    }
+
     /// Turns texts into vectors, one for each, and reports their tokens and cost. The smaller the angle between two
     /// vectors, the more similar are their texts.
     ///
@@ -25,7 +31,7 @@ impl Router {
     pub async fn embed(
         &self,
         link: &Link,
-        tenant: &str,
+        caller: Caller<'_>,
         texts: &[String],
         deadline: Option<Instant>,
     ) -> Result<(Vec<Vec<f32>>, Report), CallError> {
@@ -33,6 +39,9 @@ impl Router {
             let message = format!("provider {} is not configured", link.provider);
             return Err(CallError::permanent("no_provider", message));
         };
+        if caller.needs_price {
+            self.check_price(link)?;
+        }
         let counted = |Embeddings { vectors, usage }: Embeddings| {
             let (provider, model) = (link.provider.clone(), link.model.clone());
             let mut report =
@@ -44,7 +53,11 @@ impl Router {
             (vectors, report)
         };
         let call = async {
+            let estimate = || self.estimate_embedding(link, texts.iter().map(String::len).sum());
+            caller.supervisor.inspect(|supervisor| supervisor.progressed(estimate()));
             let mut result = entry.provider.embed(&link.model, texts).await.map(counted);
+            let usage = result.as_ref().map(|(_, report)| report.usage).unwrap_or_default();
+            caller.supervisor.inspect(|supervisor| supervisor.ended(usage));
             // Servers answer a text that is too long with 500, too. Only if a trivial one fails as well does that count
             // against them, or a tenant's record could open the circuit.
             if let Some(error) = result.as_mut().err().filter(|error| error.unhealthy) {
@@ -53,6 +66,6 @@ impl Router {
             }
             result
         };
-        entry.embed(tenant, deadline, call).await
+        entry.embed(caller, deadline, call).await
     }
 }

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use super::{add, fields, functions};
 use crate::{
     Effort,
-    answer::{Answer, Call, Counts, FinishReason, tokens},
+    answer::{Answer, Call, Counts, Cutting, FinishReason, tokens},
     dialect::{Change, PastTurn, VendorMessage, VendorPart, VendorRequest},
 };
 
@@ -108,6 +108,9 @@ struct Function {
 }
 
 pub(super) fn read(line: Line, answer: &mut Answer) {
+    if answer.cutting == Cutting::Unknown {
+        answer.cutting = Cutting::Forbidden;
+    }
     if let Some(message) = line.message {
         answer.add_text(&message.content.unwrap_or_default());
         if let Some(thought) = message.thinking {

@@ -128,6 +128,24 @@ async fn a_prompt_is_never_cut_in_silence() {
 }
 
 #[tokio::test]
+async fn a_count_far_below_the_prompt_fails_on_every_wire() {
+    let long = Request { prompt: "a b ".repeat(3_000), ..request() };
+    for wire in WIRES {
+        let error = always(published(wire).0).await.ask(wire, &long).await.unwrap_err();
+        assert_eq!((error.code, error.class), ("context_exceeded", FailureClass::Permanent), "{wire:?}");
+        let uncounted = always(saying(wire, "Yes.", false)).await.ask(wire, &long).await;
+        assert_eq!(uncounted.unwrap().text, "Yes.", "{wire:?}");
+    }
+    let ask = async |usage: Value| {
+        let chunk =
+            json!({"choices": [{"delta": {"content": "ok"}, "finish_reason": "stop"}], "usage": usage});
+        always(events(&[chunk])).await.ask(Wire::OpenAi, &long).await
+    };
+    assert_eq!(ask(json!({"prompt_tokens": 9})).await.unwrap_err().code, "context_exceeded");
+    ask(json!({"prompt_tokens": 9, "cache_read_input_tokens": 6_000})).await.unwrap();
+}
+
+#[tokio::test]
 async fn every_billed_token_is_counted_wherever_it_is_reported() {
     let chat =
         |more: Value| vec![json!({"choices": [{"delta": {"content": "ok"}, "finish_reason": "stop"}]}), more];

@@ -192,7 +192,8 @@ async fn a_refused_level_of_effort_becomes_a_budget_or_is_left_out() {
 #[tokio::test]
 async fn anthropic_is_asked_to_cache_what_will_be_sent_again() {
     const PLACES: [&str; 5] = ["/tools/0", "/system/0", "/messages/0/content/0", "/messages/1/content/0", ""];
-    let long = "word ".repeat(500);
+    // In so few words that the fixed count of the answer shows no cut.
+    let long = "paragraph ".repeat(250);
     let single = Request { system: long.clone(), ..with_files(file("application/pdf", PDF)) };
     let earlier = json!([{"role": "user", "content": "Hi."}, {"role": "assistant", "content": "Hello."}]);
     let chat = Request { system: long.clone(), messages: parse_messages(earlier).unwrap(), ..request() };

@@ -33,6 +33,7 @@ mod redis;
 mod reference;
 mod router;
 mod scrub;
+mod simulated;
 mod slos;
 mod sources;
 mod stores;
@@ -45,9 +46,8 @@ mod transcripts;
 mod variables;
 mod world;
 
-use std::{collections::BTreeMap, num::NonZeroUsize, path::PathBuf};
+use std::{collections::BTreeMap, path::PathBuf};
 
-use providers::simulated;
 use serde::{Deserialize, Serialize};
 
 pub use self::tools::{AllowList, McpServer, ToolSecret, Tools};
@@ -79,6 +79,7 @@ pub use quotas::Quotas;
 pub use redis::Redis;
 pub use router::{Region, Router};
 pub use scrub::Scrub;
+pub use simulated::Simulated;
 pub use slos::{Alerts, Heartbeat, Sla, Webhook};
 pub use sources::is_secret_name;
 pub use stores::{AppRole, Aws, Gcp, Kubernetes, SecretStores, Vault};
@@ -148,7 +149,7 @@ pub struct Config {
     /// Where nodes share the answers of models. By default they do not.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub redis: Option<Redis>,
-    /// The simulated provider that runs if no provider is configured.
+    /// A provider that makes up the answers of models, for trials and tests.
     pub simulated: Simulated,
     /// Encryption of the data directory. By default, it is not encrypted.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -190,21 +191,6 @@ pub struct Config {
     pub traces: Option<Traces>,
     /// Logging.
     pub log: Log,
-}
-
-/// The simulated provider that runs if no provider is configured.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
-#[serde(deny_unknown_fields, default)]
-pub struct Simulated {
-    /// File of replies: a JSON list of `{"contains", "reply"}`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub replies: Option<PathBuf>,
-    /// Maximum concurrent calls. Default: 64.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub concurrency: Option<NonZeroUsize>,
-    /// Latency, faults and other behaviour.
-    pub behaviour: simulated::Options,
 }
 
 /// Why a configuration cannot be loaded.

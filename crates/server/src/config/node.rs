@@ -79,7 +79,7 @@ pub struct Node {
     /// Seconds for which the node keeps serving after SIGTERM while it reports that it is not ready, so that load
     /// balancers notice before it closes its ports; 0 to 600. `drain_seconds` begin afterwards. Default: 0.
     pub lame_duck_seconds: u64,
-    /// Seconds that work in flight gets to finish when the node stops. Default: 300.
+    /// Seconds that calls in flight get to finish at a stop or another planned change of leader. Default: 300.
     pub drain_seconds: u64,
     /// Seconds between two sweeps for workflows that neither a name nor a session refers to, 1 to 86,400. A
     /// workflow found unreferenced by two sweeps in a row is removed. Default: 3,600.

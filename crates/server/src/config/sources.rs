@@ -13,7 +13,7 @@ use super::{
 };
 
 /// Our own environment variables, each with the setting or flag that it stands for.
-pub(super) const VARIABLES: [(&str, &str); 21] = [
+pub(super) const VARIABLES: [(&str, &str); 22] = [
     ("ORCHESTRA_DATA_DIR", "`node.data_dir`"),
     ("ORCHESTRA_HTTP", "`node.http`"),
     ("ORCHESTRA_GRPC", "`node.grpc`"),
@@ -22,6 +22,7 @@ pub(super) const VARIABLES: [(&str, &str); 21] = [
     ("ORCHESTRA_NAME", "`node.name`"),
     ("ORCHESTRA_JOIN", "`node.join`, separated by commas"),
     ("ORCHESTRA_FOUND", "`node.found`"),
+    ("ORCHESTRA_SIMULATED", "`simulated.enabled`"),
     ("ORCHESTRA_LOG", "`log.level`"),
     ("ORCHESTRA_LOG_FORMAT", "`log.format`"),
     ("ORCHESTRA_CONFIG", "the path of a node's configuration file"),
@@ -82,6 +83,9 @@ impl Config {
             self.node.join = value.split(',').map(|seed| seed.trim().to_owned()).collect();
         }
         parsed("ORCHESTRA_FOUND", "true or false", &mut self.node.found)?;
+        if env::var_os("ORCHESTRA_SIMULATED").is_some() {
+            parsed("ORCHESTRA_SIMULATED", "true or false", self.simulated.enabled.insert(false))?;
+        }
         if let Ok(value) = env::var("ORCHESTRA_LOG") {
             self.log.level = value;
         }

@@ -217,6 +217,7 @@ pub(super) fn node_options(
         tls,
         join: config.node.join.clone(),
         heartbeat: Duration::from_millis(config.node.heartbeat_ms),
+        drain_time: Duration::from_secs(config.node.drain_seconds.min(u32::MAX.into())),
         free_bytes_min: config.node.disk_free_min_mib << 20,
         flush_interval: Duration::from_secs(config.node.flush_seconds),
         moved: config.node.peer_overrides().unwrap_or_default(),

@@ -23,7 +23,7 @@ use regions::Partner;
 use service::sessions::SkippingClock;
 use telemetry::{Logs, Metrics, ModelObserver, NodeObserver, alerts::Notifier};
 use tls::Tls;
-use tokio::{sync::watch, task::JoinHandle};
+use tokio::{sync::watch, task::JoinHandle, time::Instant};
 use tokio_util::sync::CancellationToken;
 
 use self::{
@@ -36,6 +36,8 @@ use crate::{Config, doctor::Doctor, error::StartError, vendors};
 
 /// How long connections get to close once work has ended.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long it may take to record what the calls that are broken off have used.
+const COUNT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A running node.
 pub struct Server {
@@ -227,16 +229,20 @@ impl Server {
 
     /// Stops the node gracefully.
     ///
-    /// No new work starts, and work in flight gets `drain` to finish. Leadership of each shard is transferred as
-    /// soon as none of its work is in flight here. Then connections are closed, and the state is flushed.
+    /// No new work or call starts, and calls in flight get `drain` to finish. Each shard gets another leader as soon
+    /// as none of its calls is in flight here. Then connections are closed, and the state is flushed.
     pub async fn stop(self, drain: Duration) {
         self.gateway.node.begin_draining();
         self.gateway.cluster.drain();
+        let began = Instant::now();
         if tokio::time::timeout(drain, self.gateway.cluster.transfer_leadership_when_idle()).await.is_err() {
             let left = self.gateway.cluster.running_count();
             tracing::warn!(left, "drain timed out with work in flight; it will be dispatched again");
+            let _ = tokio::time::timeout(COUNT_TIMEOUT, self.gateway.cluster.stop_calls()).await;
         }
         self.gateway.node.drain().await;
+        let left = drain.saturating_sub(began.elapsed());
+        let _ = tokio::time::timeout(left, self.gateway.sessions.finish_attended()).await;
         self.stop.send_replace(true);
         for task in self.tasks {
             let abort = task.abort_handle();

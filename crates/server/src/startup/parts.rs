@@ -227,7 +227,7 @@ pub(super) async fn services(
             reasoning: call.reasoning_tokens,
             estimated: false,
         };
-        prices.usage(&call.provider, &call.model, &tokens).cost_microusd
+        Some(prices.find(&call.provider, &call.model)?.usage(&tokens).cost_microusd)
     });
     let evaluator = Arc::new(Evaluator::new(config.evaluation.options()));
     let result = evaluator.evaluate(&EvalRequest::Value("1 + 1".to_owned()), b"{}", || ()).await;
