@@ -3,13 +3,13 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
 
-use consensus::{Clock, Group, Leadership};
+use consensus::{CallHold, Clock, Group, Leadership};
 use evaluator::Evaluator;
 use hashbrown::HashSet;
 use ids::{Dispatch, SessionId, ShardId, StepId, Timestamp};
@@ -97,6 +97,7 @@ pub struct Engine {
     _sweeper: AbortOnDropHandle<()>,
     _migration: AbortOnDropHandle<()>,
     _resumer: AbortOnDropHandle<()>,
+    hold: OnceLock<CallHold>,
     draining: Arc<AtomicBool>,
 }
 
@@ -125,6 +126,7 @@ impl Engine {
             _sweeper: AbortOnDropHandle::new(sweeper),
             _migration,
             _resumer,
+            hold: OnceLock::new(),
             draining,
         }
     }
@@ -157,9 +159,15 @@ impl Engine {
         self.context.running_count()
     }
 
-    /// Stops starting work. Running tasks continue; what is unfinished when the node stops is re-sent later.
+    /// Stops starting work and calls. Calls in flight continue; what the node leaves unfinished is re-sent later.
     pub fn drain(&self) {
         self.draining.store(true, Ordering::SeqCst);
+        self.hold.get_or_init(|| self.context.group.hold_calls());
+    }
+
+    /// Breaks off the tasks that run on this node, after [`Engine::drain`]. Workers keep theirs.
+    pub fn abort(&self) {
+        self.tasks.lock().values().filter(|task| !task.external).for_each(|task| task.abort.abort());
     }
 }
 

@@ -8,7 +8,10 @@ use evaluator::{Error, EvalRequest, EvalResponse, Evaluator};
 use ids::{SessionId, StepId};
 use machine::{Failure, FailureClass};
 use serde_json::Value;
-use workflow::{evaluate, plain};
+use workflow::{
+    evaluate::{self, Purpose, Template},
+    plain,
+};
 
 use crate::{
     guard::{Guard, Inherited},
@@ -32,14 +35,17 @@ pub(crate) struct Evaluation<'a> {
 
 impl Evaluation<'_> {
     /// Renders templates.
-    pub(crate) async fn render(&self, templates: &[&str], variables: &[u8]) -> Result<Vec<String>, Failure> {
+    pub(crate) async fn render(
+        &self,
+        templates: Vec<Template>,
+        variables: &[u8],
+    ) -> Result<Vec<String>, Failure> {
         if let Some(parsed) = parse(variables) {
-            let texts = templates.iter().map(|template| plain::render(template, &parsed));
+            let texts = templates.iter().map(|template| plain::render(&template.source, &parsed));
             if let Some(texts) = texts.collect() {
                 return Ok(texts);
             }
         }
-        let templates = templates.iter().map(|&template| template.to_owned()).collect();
         match self.ask(&EvalRequest::Render(templates), variables).await? {
             EvalResponse::Texts(texts) => Ok(texts),
             other => Err(unexpected(&other)),
@@ -140,7 +146,17 @@ impl Evaluation<'_> {
 }
 
 pub(crate) fn failed(error: &Error) -> Failure {
-    Failure::new(FailureClass::Permanent, "evaluation_failed", error.to_string())
+    let code = if let Error::Text(error) = error { code(error) } else { "evaluation_failed" };
+    Failure::new(FailureClass::Permanent, code, error.to_string())
+}
+
+/// The code of a step's failure. Among steps, only those of memory have templates of names.
+pub(crate) fn code(error: &evaluate::Error) -> &'static str {
+    match error {
+        evaluate::Error::Unfit { purpose: Purpose::Request, .. } => "invalid_request",
+        evaluate::Error::Unfit { purpose: Purpose::Name, .. } => "invalid_memory",
+        _ => "evaluation_failed",
+    }
 }
 
 pub(crate) fn unexpected(answer: &EvalResponse) -> Failure {

@@ -9,7 +9,9 @@
 //! - **Not here:** HTTP handlers, regions.
 
 mod admission;
+mod bill;
 mod cache;
+mod claim;
 mod definitions;
 mod engine;
 mod evaluation;

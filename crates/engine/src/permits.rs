@@ -11,6 +11,7 @@ use std::{
     },
 };
 
+use futures_util::FutureExt as _;
 use hashbrown::{HashMap, HashSet};
 use ids::{SessionId, StepId};
 use parking_lot::Mutex;
@@ -111,6 +112,14 @@ impl Permit<'_> {
         result
     }
 
+    /// Like [`Permit::released`], for something that rarely has to wait.
+    pub(crate) async fn released_if_pending<T>(&mut self, mut wait: Pin<&mut impl Future<Output = T>>) -> T {
+        match wait.as_mut().now_or_never() {
+            Some(result) => result,
+            None => self.released(wait).await,
+        }
+    }
+
     /// Waits for room in a line of a tenant. The job keeps it until it drops the result.
     pub(crate) async fn enter(
         &mut self,
@@ -159,7 +168,7 @@ impl Drop for WaitFlag<'_> {
 
 #[cfg(test)]
 mod tests {
-    use futures_util::{FutureExt as _, future::join_all};
+    use futures_util::future::join_all;
     use tokio::task::coop::unconstrained;
 
     use super::*;

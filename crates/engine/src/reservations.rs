@@ -4,19 +4,19 @@
 //! is applied. It starts only while spent and reserved together are below each limit. So the last call to start is the
 //! only one that can exceed a limit. A new leader has no calls under way, and so no reservations.
 
-use std::{pin::pin, sync::Arc};
+use std::sync::Arc;
 
 use hashbrown::HashMap;
 use ids::SessionId;
-use machine::{SessionLimits, SessionRow, SessionUsage, Usage};
+use machine::{PauseReason, SessionLimits, SessionRow, SessionUsage, Usage};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::{permits::Permit, work::Job};
+use crate::{bill::without, spend::Verdict, work::Job};
 
 /// The reservations of a shard's sessions.
-#[derive(Debug, Default)]
-pub(crate) struct Reservations(Mutex<Accounts>);
+#[derive(Debug, Default, Clone)]
+pub(crate) struct Reservations(Arc<Mutex<Accounts>>);
 
 type Accounts = HashMap<SessionId, Account>;
 
@@ -31,8 +31,8 @@ struct Account {
 
 /// The estimate of a call, reserved until this is dropped.
 #[derive(Debug)]
-pub(crate) struct Reservation<'a> {
-    reservations: &'a Reservations,
+struct Reservation {
+    reservations: Reservations,
     sessions: Vec<SessionId>,
     estimate: Usage,
 }
@@ -44,10 +44,15 @@ type Budget = (SessionId, SessionLimits, Usage);
 enum Standing {
     /// Its work is no longer needed.
     Gone,
-    /// A session is paused, or at a limit.
+    /// A session is paused or at a limit, and the machine holds its work back.
     Blocked,
     /// It may start if these have room.
     Within(Vec<Budget>),
+}
+
+/// The limit that a budget has reached.
+fn exceeded(&(_, limits, models): &Budget) -> Option<PauseReason> {
+    limits.exceeded_by(SessionUsage { models, ..SessionUsage::default() })
 }
 
 /// The first account whose calls under way may use up its budget.
@@ -55,30 +60,28 @@ fn full<'a>(accounts: &'a Accounts, budgets: &[Budget]) -> Option<&'a Account> {
     budgets.iter().find_map(|&(id, limits, mut models)| {
         let account = accounts.get(&id)?;
         models += account.reserved;
-        limits.exceeded_by(SessionUsage { models, ..SessionUsage::default() }).map(|_| account)
+        exceeded(&(id, limits, models)).map(|_| account)
     })
 }
 
 impl Reservations {
-    fn open(&self, accounts: &mut Accounts, budgets: &[Budget], estimate: Usage) -> Reservation<'_> {
+    fn open(&self, accounts: &mut Accounts, budgets: &[Budget], estimate: Usage) -> Reservation {
         for (id, ..) in budgets {
             let account = accounts.entry(*id).or_default();
             account.calls += 1;
             account.reserved += estimate;
         }
-        Reservation { reservations: self, sessions: budgets.iter().map(|(id, ..)| *id).collect(), estimate }
+        let sessions = budgets.iter().map(|(id, ..)| *id).collect();
+        Reservation { reservations: self.clone(), sessions, estimate }
     }
 }
 
-impl Drop for Reservation<'_> {
+impl Drop for Reservation {
     fn drop(&mut self) {
         for id in &self.sessions {
             let mut accounts = self.reservations.0.lock();
             let Some(account) = accounts.get_mut(id) else { continue };
-            let (reserved, estimate) = (&mut account.reserved, self.estimate);
-            reserved.tokens_in = reserved.tokens_in.saturating_sub(estimate.tokens_in);
-            reserved.tokens_out = reserved.tokens_out.saturating_sub(estimate.tokens_out);
-            reserved.cost_microusd = reserved.cost_microusd.saturating_sub(estimate.cost_microusd);
+            account.reserved = without(account.reserved, self.estimate);
             account.calls -= 1;
             account.settled.notify_waiters();
             if account.calls == 0 {
@@ -89,20 +92,26 @@ impl Drop for Reservation<'_> {
 }
 
 impl Job {
-    /// Waits until the budgets have room for a call. `None` if the call must not be made.
-    pub(crate) async fn reserve(&self, estimate: Usage, permit: &mut Permit<'_>) -> Option<Reservation<'_>> {
+    /// Waits until the budgets of the session and its ancestors have room for a call, or one has none left.
+    pub(crate) async fn reserve_for_session(&self, estimate: Usage) -> Verdict {
         let reservations = &self.context.reservations;
-        loop {
+        let reservation = loop {
             let (settled, wait);
             {
                 // The rows are read under the lock, so that a call that ends meanwhile counts as spent or as reserved.
                 let mut accounts = reservations.0.lock();
                 settled = match self.standing() {
-                    Standing::Gone => return None,
+                    Standing::Gone => return Verdict::Withdrawn,
                     Standing::Blocked => None,
                     Standing::Within(budgets) => {
                         match full(&accounts, &budgets).map(|full| Arc::clone(&full.settled)) {
-                            None => return Some(reservations.open(&mut accounts, &budgets, estimate)),
+                            None => {
+                                // Only now that no call is under way, because the failure would break those off.
+                                if let Some(reason) = budgets.iter().find_map(exceeded) {
+                                    return Verdict::Stopped(reason.failure());
+                                }
+                                break reservations.open(&mut accounts, &budgets, estimate);
+                            }
                             settled => settled,
                         }
                     }
@@ -113,10 +122,12 @@ impl Job {
             let Some(wait) = wait else {
                 // The machine holds the step back, and pauses or fails the session that is at its limit.
                 while !workers::redispatch(&self.context.group, &[self.work]).await {}
-                return None;
+                return Verdict::Withdrawn;
             };
-            permit.released(pin!(wait)).await;
-        }
+            wait.await;
+        };
+        self.bill.lock().reservations.push(Box::new(reservation));
+        Verdict::Allowed
     }
 
     fn standing(&self) -> Standing {
@@ -125,7 +136,10 @@ impl Job {
             let all =
                 ancestors.iter().map(|(id, row)| (*id, &**row)).chain([(self.work.session, rows.session)]);
             let all: Vec<(SessionId, &SessionRow)> = all.collect();
-            if all.iter().any(|(_, row)| row.is_blocked(SessionUsage::default())) {
+            let (session, unused) = (rows.session, SessionUsage::default());
+            if session.is_guarded()
+                && (session.is_blocked(unused) || session.is_blocked_by(&ancestors, unused))
+            {
                 return Ok(Standing::Blocked);
             }
             let limited = all.iter().filter(|(_, row)| row.limits.tokens > 0 || row.limits.cost_microusd > 0);

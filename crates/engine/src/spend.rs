@@ -20,7 +20,7 @@ use tokio::{
 };
 use workers::Balance;
 
-use crate::{Services, permits::Permit, work::Job};
+use crate::{Services, bill::without, work::Job};
 
 /// How often those who wait for a budget look at it: it may have been raised, or a month may have begun.
 const POLL: Duration = Duration::from_millis(500);
@@ -43,30 +43,28 @@ struct Account {
 
 /// The estimate of a call, reserved until this is dropped.
 #[derive(Debug)]
-pub(crate) struct TenantReservation {
+struct TenantReservation {
     account: Arc<Account>,
     estimate: Usage,
 }
 
 impl Drop for TenantReservation {
     fn drop(&mut self) {
-        let (mut reserved, estimate) = (self.account.reserved.lock(), self.estimate);
-        reserved.tokens_in = reserved.tokens_in.saturating_sub(estimate.tokens_in);
-        reserved.tokens_out = reserved.tokens_out.saturating_sub(estimate.tokens_out);
-        reserved.cost_microusd = reserved.cost_microusd.saturating_sub(estimate.cost_microusd);
+        let mut reserved = self.account.reserved.lock();
+        *reserved = without(*reserved, self.estimate);
         self.account.settled.notify_one();
     }
 }
 
-/// What a tenant's budget says about a call.
+/// What a budget says about a call.
 #[derive(Debug)]
 pub(crate) enum Verdict {
     /// It may start.
-    Allowed(Option<Box<TenantReservation>>),
+    Allowed,
     /// Its session fails.
     Stopped(Failure),
-    /// Its session is paused, and the machine has the step back.
-    Paused,
+    /// The machine has the step back, or no longer needs it.
+    Withdrawn,
 }
 
 impl Account {
@@ -113,39 +111,37 @@ fn balance(services: &Services, led: &Group, tenant: &str) -> Result<Balance, st
 
 impl Job {
     /// Waits until the tenant's budget has room for a call, or has none left.
-    pub(crate) async fn reserve_for_tenant(
-        &self,
-        tenant: String,
-        estimate: Usage,
-        permit: &mut Permit<'_>,
-    ) -> Verdict {
+    pub(crate) async fn reserve_for_tenant(&self, tenant: &str, estimate: Usage) -> Verdict {
         let (services, group) = (&self.context.services, &self.context.group);
         // `finalize` raises one shard after another, so the catalog can have a budget before this one can pause.
         if !group.latest().shard().has(Feature::TenantBudgets) {
-            return Verdict::Allowed(None);
+            return Verdict::Allowed;
         }
-        let account = Arc::clone(services.tenants.0.lock().entry(tenant.clone()).or_default());
-        let mut reserve = pin!(account.reserve(estimate, || balance(services, group, &tenant)));
+        let account = Arc::clone(services.tenants.0.lock().entry(tenant.to_owned()).or_default());
+        let mut reserve = pin!(account.reserve(estimate, || balance(services, group, tenant)));
         let at_once = reserve.as_mut().now_or_never();
         let has_waited = at_once.is_none();
         let reserved = match at_once {
             Some(reserved) => reserved,
-            None => permit.released(reserve).await,
+            None => reserve.await,
         };
         match reserved {
             Ok(_) if has_waited && self.root().is_some_and(|(_, is_paused)| is_paused) => {}
-            Ok(reservation) => return Verdict::Allowed(reservation.map(Box::new)),
+            Ok(reservation) => {
+                self.bill.lock().reservations.push(Box::new(reservation));
+                return Verdict::Allowed;
+            }
             Err((OnExceeded::Stop, reason)) => return Verdict::Stopped(reason.failure()),
             Err((OnExceeded::Pause, reason)) => self.pause_tree(reason).await,
         }
         while !workers::redispatch(group, &[self.work]).await {}
-        Verdict::Paused
+        Verdict::Withdrawn
     }
 
     /// The root of the session's tree, and whether it is paused.
     fn root(&self) -> Option<(SessionId, bool)> {
         let root = self.read(|rows| {
-            let ancestors = rows.session.ancestors(rows.view);
+            let ancestors = rows.session.superiors(rows.view);
             let (id, row) =
                 ancestors.last().map_or((self.work.session, rows.session), |(id, row)| (*id, &**row));
             Ok((id, row.paused().is_some()))

@@ -9,6 +9,7 @@ use machine::{Failure, FailureClass};
 use offload::offload;
 use serde_json::Value;
 use tokio::sync::{Semaphore, SemaphorePermit};
+use workflow::evaluate::Template;
 
 use crate::{
     evaluation::{failed, unexpected},
@@ -49,12 +50,24 @@ pub(crate) fn parse(json: &[u8]) -> Result<Value, String> {
 }
 
 impl Job {
-    /// Renders templates.
-    pub(crate) async fn render(&self, templates: &[&str]) -> Result<Option<Vec<String>>, Failure> {
-        match self.small_variables(templates)? {
+    /// Renders the templates of free texts.
+    pub(crate) fn render(
+        &self,
+        sources: &[&str],
+    ) -> impl Future<Output = Result<Option<Vec<String>>, Failure>> {
+        self.render_templates(sources.iter().copied().map(Template::text).collect())
+    }
+
+    /// Renders templates, each for its purpose.
+    pub(crate) async fn render_templates(
+        &self,
+        templates: Vec<Template>,
+    ) -> Result<Option<Vec<String>>, Failure> {
+        let sources: Vec<&str> = templates.iter().map(|template| template.source.as_str()).collect();
+        match self.small_variables(&sources)? {
             Variables::Small(variables) => self.evaluation().render(templates, &variables).await.map(Some),
             Variables::Large => {
-                let request = EvalRequest::Render(templates.iter().map(|&text| text.to_owned()).collect());
+                let request = EvalRequest::Render(templates);
                 // On the heap, as only few steps need the space.
                 Ok(Box::pin(self.texts_from_large(request)).await?.map(|(texts, _slot)| texts))
             }

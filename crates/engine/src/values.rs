@@ -2,6 +2,7 @@
 
 mod approval;
 mod indexed;
+mod keys;
 pub(crate) mod narrow;
 pub(crate) mod saved;
 mod turns;

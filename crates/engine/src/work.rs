@@ -16,6 +16,7 @@ use machine::{
     Command, Definition, Durability, Failure, FailureClass, Feature, Outcome, Pause, Read as _, Refusal,
     Report, Resolution, ResolveStep, SessionRow, StepDetail, StepRow, StepStatus, Work, limits,
 };
+use parking_lot::Mutex;
 use tokio::sync::SemaphorePermit;
 use tracing::Instrument as _;
 use workers::{Placement, until_durable};
@@ -23,6 +24,7 @@ use workflow::Task;
 
 use crate::{
     Services,
+    bill::Bill,
     evaluation::Evaluation,
     guard::Inherited,
     permits::{Permit, Permits},
@@ -75,6 +77,7 @@ pub(crate) struct Job {
     slot: OnceLock<SemaphorePermit<'static>>,
     /// The arguments of a tool as a person has approved them. Once set, the step's texts see these as `arguments`.
     pub(crate) arguments: OnceLock<Bytes>,
+    pub(crate) bill: Mutex<Bill>,
 }
 
 /// The rows of a step in one view.
@@ -94,6 +97,7 @@ impl Job {
             unreadable: AtomicBool::new(false),
             slot: OnceLock::new(),
             arguments: OnceLock::new(),
+            bill: Mutex::default(),
         }
     }
 
@@ -131,8 +135,6 @@ impl Job {
             // Steps that can be read must not wait for this one.
             permit.released(pin!(tokio::time::sleep(UNREADABLE_PAUSE))).await;
         };
-        // Kept until the outcome is applied, and so counts as spent.
-        let (mut reservation, mut tenant_reservation) = (None, None);
         let (resolution, report) = match plan {
             Plan::Gone => return,
             Plan::Resolved(resolution) => {
@@ -143,24 +145,15 @@ impl Job {
             }
             Plan::Billed(resolution, report) => (resolution, Some(report)),
             Plan::CallModel(call) => {
-                if let Some(estimate) = call.estimate {
-                    reservation = Box::pin(self.reserve(estimate, &mut permit)).await.map(Box::new);
-                    if reservation.is_none() {
-                        return;
-                    }
-                }
-                let claim = self.tenant_estimate(&call);
-                let verdict = match claim {
-                    Some((tenant, estimate)) => {
-                        Box::pin(self.reserve_for_tenant(tenant, estimate, &mut permit)).await
-                    }
-                    None => Verdict::Allowed(None),
+                let verdict = if call.claim.has_budgets() {
+                    permit.released_if_pending(Box::pin(self.reserve(&call.claim)).as_mut()).await
+                } else {
+                    Verdict::Allowed
                 };
                 match verdict {
-                    Verdict::Paused => return,
+                    Verdict::Withdrawn => return,
                     Verdict::Stopped(failure) => (self.failed(failure), None),
-                    Verdict::Allowed(reserved) => {
-                        tenant_reservation = reserved;
+                    Verdict::Allowed => {
                         let span = self.span(call.trace);
                         // On the heap, as only few steps need the space.
                         Box::pin(self.ask_model(call, &mut permit)).instrument(span).await
@@ -174,7 +167,6 @@ impl Job {
             }
         };
         self.propose(started_at, resolution, report).await;
-        drop((reservation, tenant_reservation));
     }
 
     /// Waits until another cluster has the state from which the step's effects follow, if the session needs that. Steps
@@ -314,8 +306,11 @@ impl Job {
         &self,
         started_at: Timestamp,
         resolution: Resolution,
-        report: Option<Box<Report>>,
+        mut report: Option<Box<Report>>,
     ) -> Option<bool> {
+        if let Some(report) = &mut report {
+            self.hand_bill_to(report);
+        }
         // The shard would refuse it too, but only once it is in the log.
         let len = if let Resolution::Completed(value) = &resolution { machine::value_len(value) } else { 0 };
         let resolution = match self.check_value_len("the output", len) {
@@ -332,7 +327,9 @@ impl Job {
         };
         loop {
             let proposed = self.context.group.propose_here(Command::ResolveStep(resolve.clone()));
-            match proposed.await.map(|(outcome, _)| outcome) {
+            let proposed =
+                if resolve.report.is_some() { self.follow(proposed).await } else { proposed.await };
+            match proposed.map(|(outcome, _)| outcome) {
                 Ok(Outcome::Refused(Refusal::TooLarge { what, limit })) => {
                     let message = format!("{what} exceeds the limit of {limit}");
                     let failure = Failure::new(FailureClass::Permanent, "output_too_large", message);

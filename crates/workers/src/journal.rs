@@ -3,7 +3,7 @@
 //! It is read from its end, so the cost of a page does not depend on how long the chain is.
 
 use ids::{Digest, Seq, SessionId};
-use machine::{EventData, FailureClass, Key, Read, Row, SavedResult, Value};
+use machine::{EventData, FailureClass, Key, Read, Row, SavedResult, Value, limits};
 use offload::offload;
 use prost::Message as _;
 use proto::api::{self, saved_result::Result as Saved};
@@ -58,8 +58,8 @@ enum Stored {
     Output(Value),
     /// With the data of the failure.
     Failure(api::TaskFailure, Option<Value>),
-    /// The other fields of a person's decision as a JSON object, and its value.
-    Decision(String, Value),
+    /// The other fields of a person's decision as a JSON object, its value, and what was shown if that is another.
+    Decision(String, Value, Option<Value>),
     Elapsed,
 }
 
@@ -110,14 +110,21 @@ impl Link {
 fn answer(view: &impl Read, session: SessionId, seq: Seq) -> Option<Stored> {
     match view.event(session, seq)?.data {
         EventData::ApprovalDecided { decision, value, reason, by, approver, question } => {
-            let value = match decision.as_str() {
-                "approve" => view.value(session, question?)?,
-                _ => value.unwrap_or(Value::from_static(b"null")),
+            let EventData::WaitOpened(question) = view.event(session, question?)?.data else { return None };
+            let (prompt, shown) = (question.title, question.value?);
+            let (value, shown) = match decision.as_str() {
+                "approve" => (shown, None),
+                _ => (value.unwrap_or(Value::from_static(b"null")), Some(shown)),
             };
+            // A result has to fit into one message.
+            let shown = shown.filter(|shown| {
+                machine::value_len(shown) + machine::value_len(&value) <= limits::VALUE_BYTES_MAX
+            });
             let by = approver.map_or(by, |approver| approver.subject);
             Some(Stored::Decision(
-                json!({"decision": decision, "reason": reason, "by": by}).to_string(),
+                json!({"decision": decision, "reason": reason, "by": by, "prompt": prompt}).to_string(),
                 value,
+                shown,
             ))
         }
         data => data.value().cloned().map(Stored::Output),
@@ -153,7 +160,9 @@ pub fn read(view: &impl Read, session: SessionId, bounds: Bounds) -> Result<Page
         let len = match &stored {
             Stored::Output(value) => machine::value_len(value),
             Stored::Failure(failure, data) => failure.encoded_len() + data.as_ref().map_or(0, Value::len),
-            Stored::Decision(fields, value) => fields.len() + machine::value_len(value),
+            Stored::Decision(fields, value, shown) => {
+                fields.len() + machine::value_len(value) + shown.as_ref().map_or(0, machine::value_len)
+            }
             Stored::Elapsed => 0,
         };
         bytes += RESULT_BYTES + name.len() + len;
@@ -168,8 +177,10 @@ pub fn read(view: &impl Read, session: SessionId, bounds: Bounds) -> Result<Page
         let (result, data) = match stored {
             Stored::Output(value) => (Saved::OutputJson(text(&value)?), None),
             Stored::Failure(failure, data) => (Saved::Failure(failure), data),
-            Stored::Decision(fields, value) => {
-                (Saved::OutputJson(format!(r#"{{"value":{},{}"#, text(&value)?, &fields[1..])), None)
+            Stored::Decision(fields, value, shown) => {
+                let shown = shown.as_ref().map(text).transpose()?;
+                let shown = shown.map(|shown| format!(r#""shown":{shown},"#)).unwrap_or_default();
+                (Saved::OutputJson(format!(r#"{{"value":{},{shown}{}"#, text(&value)?, &fields[1..])), None)
             }
             Stored::Elapsed => (Saved::Elapsed(true), None),
         };

@@ -37,5 +37,5 @@ pub use matching::{
 pub use pool::{Connection, Hello, Pool, ToWorker};
 pub use service::{Load, Workers};
 pub use streams::{LIVE_STEPS_MAX, StreamCounts, StreamPermit, StreamWriter, Streams, TextKind};
-pub use task::{Assignment, QueueKey, TaskId, TaskResult, short_text};
+pub use task::{Assignment, QueueKey, TaskId, TaskResult, numbered_key, short_text};
 pub use timeouts::Timeouts;

@@ -100,6 +100,12 @@ pub fn short_text(id: impl fmt::Display) -> String {
     text
 }
 
+/// The idempotency key of a task in a session from before feature level 5: that of its first attempt in release 0.4.
+#[must_use]
+pub fn numbered_key(session: SessionId, step: StepId, renewal: Option<u64>) -> String {
+    renewal.map_or_else(|| format!("{session}/{step}/1"), |renewal| format!("{session}/{step}/1/{renewal}"))
+}
+
 fn push_number(text: &mut String, separator: char, number: impl itoa::Integer) {
     text.push(separator);
     text.push_str(itoa::Buffer::new().format(number));
@@ -114,6 +120,8 @@ pub struct Assignment {
     pub queue: Arc<QueueKey>,
     /// The human-readable path of the step.
     pub path: String,
+    /// The key for its side effects.
+    pub idempotency_key: String,
     /// The attempt, counted from 1.
     pub attempt: u32,
     /// The input as JSON.
@@ -126,7 +134,7 @@ pub struct Assignment {
     pub saved: Vec<api::SavedResult>,
     /// Which results come before those in `saved`, if that may not have all.
     pub journal: Option<api::Journal>,
-    /// Number of the event with which the task last started over.
+    /// Number of the event with which the task last started over, from which a node of release 0.4 makes its key.
     pub renewal: Option<u64>,
     /// What the step needs of its worker.
     pub resources: Option<api::Resources>,
@@ -148,15 +156,8 @@ impl Assignment {
 impl From<Assignment> for api::Task {
     fn from(of: Assignment) -> Self {
         let id = of.id.text();
-        // Parts of the id, so that the session is formatted only once.
-        let step = id.rsplit_once('/').unwrap_or_default().0;
-        let session = step.split_once('/').unwrap_or_default().0.to_owned();
-        // Without the dispatch: the key stays the same if the attempt is assigned again.
-        let mut idempotency_key = short_text(step);
-        push_number(&mut idempotency_key, '/', of.attempt);
-        if let Some(renewal) = of.renewal {
-            push_number(&mut idempotency_key, '/', renewal);
-        }
+        // A part of the id, so that the session is formatted only once.
+        let session = id.split_once('/').unwrap_or_default().0.to_owned();
         Self {
             id,
             session,
@@ -164,7 +165,7 @@ impl From<Assignment> for api::Task {
             attempt: of.attempt,
             // Stored values are JSON, and therefore UTF-8.
             input_json: String::from_utf8(of.input.into()).unwrap_or_default(),
-            idempotency_key,
+            idempotency_key: of.idempotency_key,
             timeout_ms: of.timeout_ms,
             step: of.path,
             traceparent: of.traceparent,
@@ -245,11 +246,12 @@ mod tests {
         const SESSION: &str = "ses_01003_0123456789abcdefghij";
         let (session, step) = (SESSION.parse().unwrap(), StepId::new(ScopeId(12), 345));
         let id = TaskId { session, step, dispatch: Dispatch(67) };
-        for (renewal, key) in [(None, "12.345/8"), (Some(90), "12.345/8/90")] {
+        for (renewal, key) in [(None, "12.345/1"), (Some(90), "12.345/1/90")] {
             let task = api::Task::from(Assignment {
                 id,
                 queue: Arc::default(),
                 path: String::new(),
+                idempotency_key: numbered_key(session, step, renewal),
                 attempt: 8,
                 input: Bytes::new(),
                 timeout_ms: 0,

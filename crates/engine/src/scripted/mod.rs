@@ -15,6 +15,10 @@ use machine::{
     Usage, Work,
 };
 use serde_json::Value;
+use workflow::{
+    DeclaredAdmission,
+    evaluate::{self, Template},
+};
 
 use crate::values::Values;
 
@@ -123,8 +127,9 @@ pub fn run(definition: &Definition, script: Script) -> Result<Run, String> {
     for node in definition.nodes.iter_mut().filter(|node| node.kind == NodeKind::Child) {
         node.kind = NodeKind::Work;
     }
-    let input = workflow::declared(&definition.source).inputs.complete(script.input);
-    let input = input.map_err(|mismatch| mismatch.to_string())?;
+    let declared = workflow::declared(&definition.source);
+    let input = declared.inputs.complete(script.input).map_err(|mismatch| mismatch.to_string())?;
+    check_keys(&declared.admission, &input).map_err(|error| error.to_string())?;
     let mut session = Session {
         id: SessionId::new(RegionId(0), ShardId(0), 1),
         definition: Arc::new(definition),
@@ -138,6 +143,17 @@ pub fn run(definition: &Definition, script: Script) -> Result<Run, String> {
     session.start(&input)?;
     session.proceed(script.events.into())?;
     session.finish()
+}
+
+/// Refuses an input of which a node could not make the workflow's keys.
+fn check_keys(admission: &DeclaredAdmission, input: &Value) -> Result<(), evaluate::Error> {
+    let field = if admission.is_conversation { "conversation.name" } else { "lock.key" };
+    let lock = admission.lock.iter().map(|lock| Template::name(field, &lock.key));
+    let fairness = admission.fairness.iter().map(|(key, _)| Template::name("fairness.key", key));
+    let variables = serde_json::json!({"input": input});
+    // A start may bring its own keys, and then needs no input for them.
+    let mut errors = lock.chain(fairness).filter_map(|template| template.render(&variables).err());
+    errors.find(|error| matches!(error, evaluate::Error::Unfit { .. })).map_or(Ok(()), Err)
 }
 
 struct Session {
@@ -285,5 +301,28 @@ impl Session {
             completed,
             requests,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_null_in_a_name_or_a_request_fails_as_on_a_node() {
+        let run = |rest: &str| {
+            let definition = workflow::compile("w", &format!("name: w\n{rest}")).unwrap();
+            run(&definition, Script { input: json!({"id": null}), ..Script::default() })
+        };
+        for (step, code) in [
+            ("http: {get: 'https://h.example/{{ input.id }}'}", "invalid_request"),
+            ("memory: {namespace: 'c-{{ input.id }}', read: k}", "invalid_memory"),
+        ] {
+            assert_eq!(run(&format!("steps: [{{id: a, {step}}}]")).unwrap().failure.unwrap().code, code);
+        }
+        let refusal = run("lock: {key: '{{ input.id }}'}\nsteps: [{id: a, value: '1'}]").unwrap_err();
+        assert!(refusal.starts_with("lock.key: "), "{refusal}");
     }
 }

@@ -7,10 +7,16 @@ use machine::{
 };
 use providers::{MALFORMED_OUTPUT, ToolCall, Turn};
 use serde_json::{Value, json};
-use workflow::{Agent, Format, Memory, MemoryOperation, Spec, Task, evaluate};
+use workflow::{
+    Agent, Format, Memory, MemoryOperation, Spec, Task,
+    evaluate::{self, Template},
+};
 
 use super::{Answer, Reply, Session, Visit, names};
-use crate::steps::{memory_texts, output};
+use crate::{
+    evaluation,
+    steps::{memory_texts, output},
+};
 
 /// The name under which a script has the answers for all other steps.
 const OTHERS: &str = "*";
@@ -98,13 +104,20 @@ impl Session {
         &self,
         scope: ScopeId,
         text: &str,
-        evaluate: fn(&str, &Value) -> Result<T, evaluate::Error>,
+        evaluate: impl Fn(&str, &Value) -> Result<T, evaluate::Error>,
     ) -> Result<T, Failure> {
         let variables = self.values().variables(scope, [text]);
         let variables = variables.map_err(|error| permanent("value_unavailable", &error))?;
         let variables =
             serde_json::from_slice(&variables).map_err(|error| permanent("value_unavailable", &error))?;
-        evaluate(text, &variables).map_err(|error| permanent("evaluation_failed", &error))
+        evaluate(text, &variables).map_err(|error| permanent(evaluation::code(&error), &error))
+    }
+
+    fn render_all(&self, scope: ScopeId, templates: &[Template]) -> Result<Vec<String>, Failure> {
+        let render = |template: &Template| {
+            self.evaluate(scope, &template.source, |_, variables| template.render(variables))
+        };
+        templates.iter().map(render).collect()
     }
 
     fn need(&self, step: StepId, detail: StepDetail, spec: &Spec) -> Result<Need, Failure> {
@@ -138,16 +151,19 @@ impl Session {
             }
             Task::Mcp(call) => return Ok(Need::Answer(value(&call.arguments)?, None)),
             Task::Http(call) => {
-                let body = call.text.as_deref().map(render).transpose()?.map(Value::from);
+                let last = self.render_all(scope, &call.templates())?.pop();
+                let body = last.filter(|_| call.text.is_some()).map(Value::from);
                 let body = body.or(call.json.as_deref().map(value).transpose()?);
                 return Ok(Need::Answer(body.unwrap_or_default(), None));
             }
             Task::Memory(memory) => return self.remember(scope, memory),
             Task::Value(text) => completed(&value(text)?),
             Task::Template(template) => {
-                let mut template = template.clone();
-                for text in workflow::texts_of(&mut template) {
-                    *text = render(text)?;
+                let templates =
+                    workflow::edits::Purposes::new(&self.definition).templates(step.node, template);
+                let (rendered, mut template) = (self.render_all(scope, &templates)?, template.clone());
+                for (text, rendered) in workflow::texts_of(&mut template).into_iter().zip(rendered) {
+                    *text = rendered;
                 }
                 completed(&template)
             }
@@ -179,8 +195,7 @@ impl Session {
     fn remember(&self, scope: ScopeId, memory: &Memory) -> Result<Need, Failure> {
         let (templates, metadata) = memory_texts(memory);
         metadata.map(|text| self.evaluate(scope, text, evaluate::value)).transpose()?;
-        let texts = templates.iter().map(|text| self.evaluate(scope, text, evaluate::render));
-        let texts = texts.collect::<Result<Vec<_>, _>>()?;
+        let texts = self.render_all(scope, &templates)?;
         memory::check_namespace(&texts[0]).map_err(|error| permanent("invalid_memory", &error))?;
         let default = match &memory.operation {
             MemoryOperation::Write { key: Some(_), .. } => json!({"key": texts[2]}),

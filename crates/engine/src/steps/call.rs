@@ -29,6 +29,7 @@ impl Job {
         let Some(caller) = self.caller()? else { return Ok(Plan::Gone) };
         let _room = permit.enter(caller.tenant.clone(), Line::Calls, || {}).await;
         let Some(request) = self.http_request(call).await? else { return Ok(Plan::Gone) };
+        permit.released_if_pending(pin!(self.begin_call())).await;
         let output = permit.released(pin!(self.context.services.tools.http(&caller, request))).await;
         Ok(self.call_outcome(output))
     }
@@ -44,6 +45,7 @@ impl Job {
             return Ok(Plan::Gone);
         };
         let tools = &self.context.services.tools;
+        permit.released_if_pending(pin!(self.begin_call())).await;
         let output = permit.released(pin!(tools.mcp(&caller, &call.server, &call.tool, arguments))).await;
         Ok(self.call_outcome(output))
     }
@@ -80,12 +82,11 @@ impl Job {
     }
 
     fn caller(&self) -> Result<Option<Caller>, Failure> {
-        let (session, step) = (self.work.session, self.work.step);
+        let step = self.work.step;
         self.read(|rows| {
             Ok(Caller {
                 tenant: rows.session.tenant.clone(),
-                // Without the attempt: after a timeout, the server may well have done the work.
-                idempotency_key: format!("{session}/{step}"),
+                idempotency_key: rows.values.call_key(rows.session, step)?,
                 timeout: Duration::from_millis(rows.definition.nodes[usize::from(step.node)].timeout_ms),
                 bytes_max: rows.view.shard().value_bytes_max(),
             })
@@ -98,10 +99,8 @@ impl Job {
             let Some(approved) = self.value(arguments, None).await? else { return Ok(None) };
             self.arguments.get_or_init(|| approved);
         }
-        let mut templates: Vec<&str> = call.url.values.iter().map(String::as_str).collect();
-        templates.extend(call.query.iter().chain(&call.headers).map(|(_, value)| value.as_str()));
-        templates.extend(call.text.as_deref());
-        let Some(mut rendered) = self.render(&templates).await?.map(Vec::into_iter) else { return Ok(None) };
+        let rendered = self.render_templates(call.templates()).await?;
+        let Some(mut rendered) = rendered.map(Vec::into_iter) else { return Ok(None) };
         let mut json = None;
         if let Some(text) = &call.json {
             // Requests that send the same stored value share its memory.

@@ -6,10 +6,10 @@ use std::{pin::pin, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use consensus::Group;
-use ids::{ScopeId, SessionId, ShardId, TRACE_LABEL, Timestamp, TraceContext};
+use ids::{ScopeId, SessionId, ShardId, StepId, TRACE_LABEL, Timestamp, TraceContext};
 use machine::{
-    ChildStart, Command, Definition, Durability, Failure, FailureClass, Key, NodeKind, Outcome, OutputRef,
-    Read as _, Resolution, Row, SessionStatus, Work, child_of, limits,
+    ChildStart, Command, Definition, Durability, Failure, FailureClass, Feature, Key, NodeKind, Outcome,
+    OutputRef, Read as _, Resolution, Row, SessionStatus, Work, child_of, limits,
 };
 use offload::offload;
 use tokio::task::spawn_blocking;
@@ -18,7 +18,7 @@ use workflow::{Agent, Declared, Inputs, Task, Use, payload::Payload};
 use super::Plan;
 use crate::{
     permits::Permit,
-    values::Values,
+    values::{self, Values},
     work::{Job, StepRows, completed},
 };
 
@@ -32,18 +32,30 @@ pub(super) struct Origin {
     depth: usize,
     /// Number of children in its whole tree.
     descendants: usize,
+    /// The key of the step, from which those of its children follow; `None` before feature level 5.
+    key: Option<String>,
 }
 
 impl Origin {
-    pub(super) fn read(rows: &StepRows<'_>) -> Self {
+    pub(super) fn read(rows: &StepRows<'_>, step: StepId) -> Result<Self, values::Error> {
         let ancestors = rows.session.ancestors(rows.view);
         let root = ancestors.last().map_or(rows.session, |(_, row)| &**row);
-        Self {
+        let key = || {
+            let journal = rows.values.journal(rows.row.detail)?;
+            rows.values.task_key(rows.session, step, journal.renewal.as_ref())
+        };
+        Ok(Self {
+            key: rows.view.shard().has(Feature::LastingEffects).then(key).transpose()?,
             tenant: rows.session.tenant.clone(),
             durability: rows.session.durability,
             depth: ancestors.len(),
             descendants: root.tree.as_ref().map_or(0, |tree| tree.descendants as usize),
-        }
+        })
+    }
+
+    /// The branch of a child's keys. `wait` tells the children of one task apart.
+    pub(super) fn branch(&self, wait: &str, workflow: &str) -> u128 {
+        self.key.as_ref().map_or(0, |key| machine::hash(&[key, wait, workflow]))
     }
 
     pub(super) fn check(&self, workflow: &str, declared: &Declared) -> Result<(), Failure> {
@@ -84,7 +96,7 @@ impl Job {
         permit: &mut Permit<'_>,
     ) -> Result<Plan, Failure> {
         let (session, step) = (self.work.session, self.work.step);
-        let found = self.read(|rows| Ok((child_of(rows.view, session, step), Origin::read(rows))))?;
+        let found = self.read(|rows| Ok((child_of(rows.view, session, step), Origin::read(rows, step)?)))?;
         let origin = match found {
             None => return Ok(Plan::Gone),
             Some((Some((child, row)), _)) if row.status == SessionStatus::Completed => {
@@ -106,7 +118,8 @@ impl Job {
                 complete_input(workflow, &declared.inputs, input)?
             }
         };
-        let (started_at, child) = self.child_start((workflow, &definition), input, trace);
+        let (started_at, child) =
+            self.child_start((workflow, &definition), (input, origin.branch("", workflow)), trace);
         let resolution = Resolution::Child(Box::new(child.clone()));
         self.propose_child(&origin, (child.session, &definition), started_at, resolution).await?;
         Ok(Plan::Gone)
@@ -116,7 +129,7 @@ impl Job {
     pub(super) fn child_start(
         &self,
         (workflow, definition): (&str, &Definition),
-        input: Bytes,
+        (input, branch): (Bytes, u128),
         trace: TraceContext,
     ) -> (Timestamp, ChildStart) {
         let (Work { session, step, dispatch, .. }, now) = (self.work, self.context.services.clock.wall());
@@ -126,6 +139,7 @@ impl Job {
             definition: definition.hash,
             input,
             labels: vec![(TRACE_LABEL.to_owned(), trace.of_step(step, dispatch).to_string())],
+            branch,
         };
         (now, child)
     }

@@ -10,11 +10,12 @@ use machine::{
 };
 use memory::{Match, Namespace, Query, Record};
 use serde_json::{Value, json};
-use workflow::{Memory, MemoryOperation};
+use workflow::{Memory, MemoryOperation, evaluate::Template};
 
 use super::Plan;
 use crate::{
     permits::{Line, Permit},
+    spend::Verdict,
     texts::parse,
     work::{Job, completed},
 };
@@ -34,7 +35,7 @@ impl Job {
         }
         let (templates, expression) = texts(memory);
         let Some(tenant) = self.read(|rows| Ok(rows.session.tenant.clone()))? else { return Ok(Plan::Gone) };
-        let Some(rendered) = self.render(&templates).await? else { return Ok(Plan::Gone) };
+        let Some(rendered) = self.render_templates(templates).await? else { return Ok(Plan::Gone) };
         let longest = rendered.iter().map(String::len).max().unwrap_or_default();
         check_size("a text", longest, workflow::evaluate::RENDERED_BYTES_MAX)?;
         let mut rendered = rendered.into_iter();
@@ -74,6 +75,9 @@ impl Job {
                 let (limit, min_score, half_life_ms) = (limit.map(usize::from), *min_score, *half_life_ms);
                 let query = Query { text, prefix, context, metadata, limit, min_score, half_life_ms };
                 until_current(&namespace).await;
+                if !permit.released_if_pending(Box::pin(self.reserve_search(&query.text)).as_mut()).await? {
+                    return Ok(Plan::Gone);
+                }
                 // The search may wait for a vendor.
                 let found =
                     permit.released(pin!(self.context.services.memory.search(&namespace, query))).await;
@@ -97,6 +101,25 @@ impl Job {
         let Some(mut report) = report else { return Ok(Plan::Resolved(resolution)) };
         report.restrict_to(&self.context.group.latest().shard());
         Ok(Plan::Billed(resolution, report))
+    }
+
+    /// Waits until the text of a search may be embedded, if it has to be. `false` if the step is not to go on.
+    async fn reserve_search(&self, text: &str) -> Result<bool, Failure> {
+        let Some(link) = self.embedding_link().filter(|_| !text.trim().is_empty()) else { return Ok(true) };
+        let Some(mut claim) = self.read(|rows| Ok(self.claim(rows)))? else { return Ok(false) };
+        let router = &self.context.services.router;
+        if claim.needs_price {
+            router
+                .check_price(&link)
+                .map_err(|error| Failure::new(error.class, error.code, error.message))?;
+        }
+        claim.estimate = router.estimate_embedding(&link, text.len());
+        match self.reserve(&claim).await {
+            Verdict::Allowed => self.begin_call().await,
+            Verdict::Stopped(failure) => return Err(failure),
+            Verdict::Withdrawn => return Ok(false),
+        }
+        Ok(true)
     }
 
     /// The value of a step's expression; without one, an empty object.
@@ -148,20 +171,26 @@ fn best_that_fit(matches: Vec<Match>) -> Value {
 }
 
 /// The templates of a step in the order in which they are used, and its expression.
-pub(crate) fn texts(memory: &Memory) -> (Vec<&str>, Option<&str>) {
-    let mut templates = vec![memory.namespace.as_str()];
+pub(crate) fn texts(memory: &Memory) -> (Vec<Template>, Option<&str>) {
+    let mut templates = vec![Template::name("namespace", &memory.namespace)];
     let mut expression = None;
     match &memory.operation {
         MemoryOperation::Write { content, key, metadata, ttl, .. } => {
-            templates.push(content);
-            templates.extend([key, ttl].into_iter().flatten().map(String::as_str));
+            templates.push(Template::text(content));
+            templates.extend(key.iter().map(|key| Template::name("key", key)));
+            templates.extend(ttl.iter().map(|ttl| Template::name("ttl", ttl)));
             expression = metadata.as_deref();
         }
         MemoryOperation::Search { text, prefix, context, metadata, .. } => {
-            templates.extend([text.as_str(), prefix, context]);
+            templates.extend([
+                Template::text(text),
+                Template::name("prefix", prefix),
+                Template::text(context),
+            ]);
             expression = metadata.as_deref();
         }
-        MemoryOperation::Read(key) | MemoryOperation::Delete(key) => templates.push(key),
+        MemoryOperation::Read(key) => templates.push(Template::name("read", key)),
+        MemoryOperation::Delete(key) => templates.push(Template::name("delete", key)),
     }
     (templates, expression)
 }

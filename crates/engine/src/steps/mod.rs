@@ -26,7 +26,7 @@ use self::model::ModelCall;
 pub(crate) use self::{agent::output, memory::texts as memory_texts};
 use crate::{
     permits::Permit,
-    values::saved::Journal,
+    values::{self, saved::Journal},
     work::{Job, StepRows},
 };
 
@@ -69,6 +69,7 @@ struct TaskInfo {
     tenant: String,
     /// Path of the step.
     path: String,
+    idempotency_key: String,
     /// What earlier workers have saved.
     journal: Journal,
     rank: Rank,
@@ -108,7 +109,9 @@ impl Job {
                     key: admission.fairness_key.as_str().into(),
                     weight: admission.fairness_weight.unwrap_or(1),
                 };
-                rows.values.journal(rows.row.detail).map(|journal| TaskInfo { tenant, path, journal, rank })
+                let journal = rows.values.journal(rows.row.detail)?;
+                let idempotency_key = rows.values.task_key(rows.session, step, journal.renewal.as_ref())?;
+                Ok::<_, values::Error>(TaskInfo { tenant, path, idempotency_key, journal, rank })
             };
             Ok(StepInfo {
                 stored: text.and_then(|text| rows.values.stored(step.scope, text)),

@@ -3,16 +3,16 @@
 use std::time::Duration;
 
 use ids::{Seq, TraceContext};
-use machine::{Failure, Report, Resolution, Usage};
-use providers::{Caller, Delta};
+use machine::{Failure, Report, Resolution};
+use providers::{Caller, Content, Delta};
 use tokio::sync::OwnedSemaphorePermit;
 use workers::TextKind;
-use workflow::{Agent, Tool};
+use workflow::{Agent, Format, Tool};
 
 use super::agent::ModelRequest;
 use crate::{
+    claim::{Attempt, Claim},
     permits::{Line, Permit},
-    spend,
     work::Job,
 };
 
@@ -25,8 +25,7 @@ pub(crate) struct ModelCall {
     since: Seq,
     timeout_ms: u64,
     pub(crate) trace: TraceContext,
-    /// What it may use, if the budget of its session is checked before every call.
-    pub(crate) estimate: Option<Usage>,
+    pub(crate) claim: Claim,
     /// The room that the request takes in its tenant's line.
     _room: Option<OwnedSemaphorePermit>,
 }
@@ -40,10 +39,9 @@ impl Job {
         trace: TraceContext,
         permit: &mut Permit<'_>,
     ) -> Result<Option<Box<ModelCall>>, Failure> {
-        let session = self.read(|rows| {
-            Ok((rows.session.tenant.clone(), rows.session.next_seq, rows.session.is_guarded()))
-        })?;
-        let Some((tenant, since, is_guarded)) = session else { return Ok(None) };
+        let session =
+            self.read(|rows| Ok((rows.session.tenant.clone(), rows.session.next_seq, self.claim(rows))))?;
+        let Some((tenant, since, mut claim)) = session else { return Ok(None) };
         let Some(agent) = Box::pin(self.with_mcp_tools(agent, permit)).await? else { return Ok(None) };
         let (role, concurrency) = self.context.services.router.capacity(&agent.role);
         let flag = self.context.permits.wait_flag(self.work.session, self.work.step);
@@ -55,19 +53,15 @@ impl Job {
             permit.released(Box::pin(self.describe_tools(&tenant, &mut agent)).as_mut()).await?;
         }
         let Some(request) = Box::pin(self.request(&agent)).await? else { return Ok(None) };
-        let estimate =
-            is_guarded.then(|| self.context.services.router.estimate(&agent.role, &request.request));
-        Ok(Some(Box::new(ModelCall { agent, request, tenant, since, timeout_ms, trace, estimate, _room })))
-    }
-
-    /// The tenant of a call and what the call may use, unless that tenant is known to have no budget.
-    pub(crate) fn tenant_estimate(&self, call: &ModelCall) -> Option<(String, Usage)> {
-        let services = &self.context.services;
-        if matches!(spend::budget(services, &call.tenant), Ok(None)) {
-            return None;
+        if claim.has_budgets() {
+            let router = &self.context.services.router;
+            claim.estimate = match self.embedding_link().filter(|_| agent.output == Format::Vectors) {
+                Some(link) => router
+                    .estimate_embedding(&link, request.request.files.iter().map(Content::billed_bytes).sum()),
+                None => router.estimate(&agent.role, &request.request),
+            };
         }
-        let estimate = || services.router.estimate(&call.agent.role, &call.request.request);
-        Some((call.tenant.clone(), call.estimate.unwrap_or_else(estimate)))
+        Ok(Some(Box::new(ModelCall { agent, request, tenant, since, timeout_ms, trace, claim, _room })))
     }
 
     pub(crate) async fn ask_model(
@@ -82,12 +76,15 @@ impl Job {
             Delta::Text(text) => writer.write(TextKind::Answer, text),
             Delta::Reasoning(text) => writer.write(TextKind::Reasoning, text),
             Delta::Restart => writer.restart(),
+            Delta::Used(_) => {}
         };
         let caller = Caller {
             tenant: &call.tenant,
             timeout,
             on_wait: Some(&|is_waiting| flag.set(is_waiting)),
             on_delta: Some(&on_delta),
+            needs_price: call.claim.needs_price,
+            supervisor: Some(&Attempt { job: self, claim: &call.claim }),
         };
         self.call_model(&call.agent, call.request, caller, permit).await
     }

@@ -50,8 +50,6 @@ impl Job {
         let request = offload(json.len(), || match format {
             Format::Vectors => providers::parse_texts(body).map(|texts| Request {
                 files: texts.into_iter().map(providers::Content::Text).collect(),
-                // For the estimate of its cost.
-                max_tokens: 1,
                 ..Request::default()
             }),
             _ => providers::parse_chat(body),
@@ -102,6 +100,12 @@ impl Job {
         )
     }
 
+    /// The node's model of embeddings.
+    pub(super) fn embedding_link(&self) -> Option<Link> {
+        let (provider, model) = self.context.services.memory.embedding_model()?.split_once('/')?;
+        Some(Link { provider: provider.into(), model: model.into() })
+    }
+
     /// Asks the node's model of embeddings. The output has each vector as the base64 of its little-endian floats.
     pub(super) async fn embed(
         &self,
@@ -111,18 +115,18 @@ impl Job {
         permit: &mut Permit<'_>,
     ) -> (Resolution, Option<Box<Report>>) {
         let services = &self.context.services;
-        let model = services.memory.embedding_model().filter(|model| *model == agent.role);
-        let Some((provider, model)) = model.and_then(|model| model.split_once('/')) else {
+        let Some(link) =
+            self.embedding_link().filter(|_| services.memory.embedding_model() == Some(&agent.role))
+        else {
             let message = format!("`{}` is not the model that `memory.embed` names", agent.role);
             return (self.failed(permanent("no_embeddings", message)), None);
         };
-        let link = Link { provider: provider.into(), model: model.into() };
         let texts = request.files.into_iter().filter_map(|file| match file {
             providers::Content::Text(text) => Some(text),
             providers::Content::File(_) => None,
         });
         let (texts, deadline) = (texts.collect::<Vec<_>>(), caller.timeout.map(|left| Instant::now() + left));
-        match permit.released(pin!(services.router.embed(&link, caller.tenant, &texts, deadline))).await {
+        match permit.released(pin!(services.router.embed(&link, caller, &texts, deadline))).await {
             Ok((vectors, mut report)) => {
                 let encode = |vector: &Vec<f32>| {
                     STANDARD

@@ -48,7 +48,8 @@ impl Job {
         resources: Option<Resources>,
     ) -> Result<Option<(Box<Assignment>, Rank)>, Failure> {
         self.check_value_len("the input", input.len())?;
-        let (NodeKind::Task { queue }, Some(TaskInfo { tenant, path, journal, rank })) = (&node.kind, task)
+        let (NodeKind::Task { queue }, Some(TaskInfo { tenant, path, idempotency_key, journal, rank })) =
+            (&node.kind, task)
         else {
             return Ok(None);
         };
@@ -65,6 +66,7 @@ impl Job {
             id,
             queue,
             path,
+            idempotency_key,
             attempt,
             input,
             timeout_ms,

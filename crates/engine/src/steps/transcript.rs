@@ -119,7 +119,7 @@ impl Reasoning {
                 self.is_cut = true;
             }
             Delta::Reasoning(text) => self.text.push_str(text),
-            Delta::Text(_) | Delta::Restart => {}
+            Delta::Text(_) | Delta::Restart | Delta::Used(_) => {}
         }
     }
 }

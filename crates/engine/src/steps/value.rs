@@ -30,10 +30,14 @@ impl Job {
 
     /// Completes the step with a value whose texts are templates.
     pub(super) async fn fill(&self, mut value: serde_json::Value) -> Result<Option<Resolution>, Failure> {
-        let texts = workflow::texts_of(&mut value);
-        let templates: Vec<&str> = texts.iter().map(|text| text.as_str()).collect();
-        let Some(rendered) = self.render(&templates).await? else { return Ok(None) };
-        texts.into_iter().zip(rendered).for_each(|(text, rendered)| *text = rendered);
+        let purposes = self.read(|rows| Ok(self.context.services.specs.purposes(rows.definition)))?;
+        let Some(purposes) = purposes else { return Ok(None) };
+        let templates = purposes.templates(self.work.step.node, &value);
+        let Some(rendered) = self.render_templates(templates).await? else { return Ok(None) };
+        workflow::texts_of(&mut value)
+            .into_iter()
+            .zip(rendered)
+            .for_each(|(text, rendered)| *text = rendered);
         completed(value.to_string().into()).map(Some)
     }
 }

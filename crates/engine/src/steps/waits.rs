@@ -66,7 +66,7 @@ impl Job {
             let open = rows.row.waits.iter().map(|wait| (wait.name.clone(), is_usable(wait)));
             Ok((
                 open.collect::<Vec<_>>(),
-                Opener { origin: Origin::read(rows), trace: self.trace(rows), started_at },
+                Opener { origin: Origin::read(rows, self.work.step)?, trace: self.trace(rows), started_at },
             ))
         })?;
         let Some((open, opener)) = read else { return Ok(None) };
@@ -137,7 +137,8 @@ impl Job {
         let (definition, declared) = self.find_callee(&origin.tenant, call).await?;
         origin.check(workflow, &declared)?;
         let input = complete_input(workflow, &declared.inputs, input)?;
-        let (_, child) = self.child_start((workflow, &definition), input, *trace);
+        let (_, child) =
+            self.child_start((workflow, &definition), (input, origin.branch(&wait.name, workflow)), *trace);
         let id = child.session;
         let wait = NewWait { kind: WaitKind::Child(id), title: workflow.clone(), ..wait };
         let resolution = Resolution::Opened(Box::new(Opening { wait, child: Some(child) }));

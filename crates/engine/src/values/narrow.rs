@@ -58,7 +58,8 @@ fn paths(is_template: bool, text: &str) -> Paths {
 /// The templates or expressions of a request.
 pub(crate) fn texts(request: &EvalRequest) -> Vec<&str> {
     match request {
-        EvalRequest::Render(texts) | EvalRequest::Choose(texts) => texts.iter().map(String::as_str).collect(),
+        EvalRequest::Render(templates) => templates.iter().map(|template| template.source.as_str()).collect(),
+        EvalRequest::Choose(texts) => texts.iter().map(String::as_str).collect(),
         EvalRequest::Value(text)
         | EvalRequest::List(text)
         | EvalRequest::ValueJson(text)

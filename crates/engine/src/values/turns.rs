@@ -1,6 +1,9 @@
 //! The turns of agents: which tools their models called, and the results.
 
-use std::sync::{Arc, LazyLock};
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, LazyLock},
+};
 
 use bytes::Bytes;
 use ids::{Digest, ScopeId, Seq, SessionId, StepId};
@@ -89,8 +92,8 @@ fn arguments_hash(arguments: &str) -> u128 {
     machine::hash(&[&value.to_string()])
 }
 
-/// What a model sees of the beginning of an output: of a string its text, and of any other value the JSON.
-fn readable(json: &[u8], is_cut: bool) -> String {
+/// What a model sees of the beginning of an output, behind a note: of a string its text, of any other value the JSON.
+fn readable(note: String, json: &[u8], is_cut: bool) -> String {
     // The cut may be within a character or an escape.
     let closed = |dropped: usize| [&json[..json.len().saturating_sub(dropped)], &b"\""[..]].concat();
     let text: Option<String> = match (json.starts_with(b"\""), is_cut) {
@@ -101,6 +104,7 @@ fn readable(json: &[u8], is_cut: bool) -> String {
         (false, _) => None,
     };
     let text = text.unwrap_or_else(|| String::from_utf8_lossy(json).into_owned());
+    let text = if note.is_empty() { text } else { note + &text };
     if text.len() <= RESULT_BYTES_MAX {
         return text;
     }
@@ -204,7 +208,7 @@ impl<R: Read> Values<'_, R> {
             Err(Error::SinkClosed) => true,
             Err(error) => return Err(error),
         };
-        Ok(ToolResult { text: readable(&output, is_cut), failed })
+        Ok(ToolResult { text: readable(self.edit_notes(scope)?, &output, is_cut), failed })
     }
 
     /// The arguments of a call in an agent's current turn, as JSON.
@@ -219,6 +223,35 @@ impl<R: Read> Values<'_, R> {
         let mut turn: Turn = serde_json::from_slice(&answer).map_err(|_| Error::NotJson)?;
         let call = turn.calls.get_mut(usize::from(place));
         Ok(call.map_or_else(|| "null".to_owned(), |call| std::mem::take(&mut call.arguments)))
+    }
+
+    /// What sets a call in an agent's current turn apart from its others: the tool, the arguments, and the lowest
+    /// number that no equal call has, unless that one has failed in an earlier turn. A model that is asked again may
+    /// make the same calls in another order, and repeats one that has failed although it may have had its effect.
+    pub(super) fn call_identity(&self, agent: StepId, place: u16) -> Result<String, Error> {
+        let row = self.view.step(self.session, agent);
+        let Some(StepDetail::Turn { answered, .. }) = row.map(|row| row.detail) else {
+            return Ok(String::new());
+        };
+        let (latest, place) = (self.stored_turn(answered)?, usize::from(place));
+        let (call, hash) =
+            latest.turn.calls.get(place).zip(latest.hashes.get(place)).ok_or(Error::Missing(answered))?;
+        let equal_calls = |stored: &StoredTurn| -> Vec<usize> {
+            let is_equal =
+                |&other: &usize| stored.hashes[other] == *hash && stored.turn.calls[other].tool == call.tool;
+            (0..stored.hashes.len()).filter(is_equal).collect()
+        };
+        let mut taken = BTreeSet::new();
+        for stored in &self.turns_before(&latest)?.turns {
+            let numbered =
+                equal_calls(stored).into_iter().zip((0_u32..).filter(|number| !taken.contains(number)));
+            let succeeded = numbered.filter(|(other, _)| !stored.turn.results[*other].failed);
+            let numbers: Vec<u32> = succeeded.map(|(_, number)| number).collect();
+            taken.extend(numbers);
+        }
+        let earlier = equal_calls(&latest).partition_point(|other| *other < place);
+        let number = (0_u32..).filter(|number| !taken.contains(number)).nth(earlier).unwrap_or_default();
+        Ok(format!("{} {hash} {number}", call.tool))
     }
 
     /// The output of a completed call of an agent with the same tool and arguments as one in its current turn. It may
@@ -290,7 +323,7 @@ mod tests {
         {
             for padding in (0..ESCAPED_BYTES_MAX).map(|len| "x".repeat(len)) {
                 let json = format!("\"{padding}{}", escaped.repeat(RESULT_JSON_BYTES_MAX / escaped.len()));
-                let seen = readable(&json.as_bytes()[..RESULT_JSON_BYTES_MAX], true);
+                let seen = readable(String::new(), &json.as_bytes()[..RESULT_JSON_BYTES_MAX], true);
                 let (beginning, note) = seen.rsplit_once('\n').unwrap();
                 assert!(
                     format!("{padding}{}", text.repeat(RESULT_BYTES_MAX)).starts_with(beginning),

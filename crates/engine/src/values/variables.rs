@@ -109,7 +109,7 @@ impl<'a, R: Read> Values<'a, R> {
     }
 
     /// A scope and those around it.
-    fn scopes(&self, scope: ScopeId) -> impl Iterator<Item = (ScopeId, ScopeRow)> {
+    pub(super) fn scopes(&self, scope: ScopeId) -> impl Iterator<Item = (ScopeId, ScopeRow)> {
         let mut next = Some(scope);
         std::iter::from_fn(move || {
             let scope = next.take()?;

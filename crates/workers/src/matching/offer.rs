@@ -105,6 +105,7 @@ impl Matching {
             saved: assignment.saved,
             journal: assignment.journal,
             renewal: assignment.renewal,
+            idempotency_key: Some(assignment.idempotency_key),
             resources: assignment.resources,
             from: me.0,
             more,

@@ -85,7 +85,7 @@ impl Matching {
         if !belongs_to(group, id, tenant)? {
             return refused("revoked", "there is no such task".to_owned());
         }
-        let count = after as usize + results.len();
+        let (count, unpriced) = (after as usize + results.len(), self.unpriced(&results));
         let results: Vec<SavedResult> = match results.into_iter().map(|of| self.result(of)).collect() {
             Ok(results) => results,
             Err(problem) => return refused("malformed_result", problem),
@@ -108,7 +108,7 @@ impl Matching {
             }
             Ok(_) => {
                 // Before the answer, upon which the worker would call the next model.
-                if has_usage && Box::pin(self.enforce_budgets(group, id, tenant)).await? {
+                if has_usage && Box::pin(self.enforce_budgets(group, id, tenant, unpriced)).await? {
                     return refused("revoked", "the result is saved, and a budget is used up".to_owned());
                 }
                 let saved = api::Saved { task: task.clone(), refused: None, journal: mark(group, id, count) };

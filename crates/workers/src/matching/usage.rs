@@ -5,16 +5,17 @@ use std::{collections::BTreeMap, sync::Arc};
 use consensus::{Clock, Group};
 use ids::{SessionId, ShardId};
 use machine::{
-    Call, Command, Month, OnExceeded, Pause, PauseReason, Read as _, Report, Resolution, ResolveStep,
-    SessionUsage, TenantBudget, TokenDetails, Usage, limits, tenant_budget, tenant_spend,
+    Call, Command, Failure, FailureClass, Month, OnExceeded, Pause, PauseReason, Read as _, Report,
+    Resolution, ResolveStep, SessionUsage, TenantBudget, TokenDetails, Usage, limits, tenant_budget,
+    tenant_spend,
 };
-use proto::api::ModelUsage;
+use proto::api::{ModelUsage, SavedResult};
 
 use super::{Ended, Matching};
 use crate::TaskId;
 
-/// Gives the cost of a call in millionths of a US dollar, by the node's prices.
-pub(super) type Pricing = Box<dyn Fn(&ModelUsage) -> u64 + Send + Sync>;
+/// Gives the cost of a call in millionths of a US dollar, by the node's prices; `None` if its model has none.
+pub(super) type Pricing = Box<dyn Fn(&ModelUsage) -> Option<u64> + Send + Sync>;
 
 /// A tenant's budget with what it has spent; `None` if it has none.
 pub type Balance = Option<(TenantBudget, Usage)>;
@@ -50,20 +51,36 @@ enum Halt {
     Held,
     /// This session, the root of its tree, pauses.
     Paused(SessionId, PauseReason),
-    Failed(PauseReason),
+    Failed(Failure),
 }
 
 impl Matching {
     /// Sets the prices of the calls whose workers report no cost. Only the first call has an effect.
-    pub fn price_with(&self, pricing: impl Fn(&ModelUsage) -> u64 + Send + Sync + 'static) {
+    pub fn price_with(&self, pricing: impl Fn(&ModelUsage) -> Option<u64> + Send + Sync + 'static) {
         self.pricing.get_or_init(|| Box::new(pricing));
+    }
+
+    fn cost(&self, usage: &ModelUsage) -> Option<u64> {
+        usage.cost_microusd.or_else(|| self.pricing.get()?(usage))
+    }
+
+    /// The failure of a task under a limit of cost, if it has saved a call whose cost is unknown.
+    pub(super) fn unpriced(&self, results: &[SavedResult]) -> Option<Failure> {
+        let mut calls = results.iter().filter_map(|result| result.part.as_ref()?.usage.as_ref());
+        let has_tokens = |usage: &ModelUsage| usage.input_tokens > 0 || usage.output_tokens > 0;
+        let ModelUsage { model, .. } = calls.find(|usage| has_tokens(usage) && self.cost(usage).is_none())?;
+        let message = format!(
+            "a limit of cost applies, but the worker has called model {model:?}, which has no price: report the cost \
+             of its calls, or set `input_usd` and `output_usd` in [prices.{model:?}] of the node's configuration, to 0 \
+             if the model is free"
+        );
+        Some(Failure::new(FailureClass::Permanent, "no_price", message))
     }
 
     /// The report of a part's call, as an agent step would have it.
     pub(super) fn report(&self, usage: &ModelUsage, latency_ms: u64) -> Report {
         let name = |text: &str| text[..text.floor_char_boundary(limits::NAME_BYTES_MAX)].to_owned();
         let (provider, model) = (name(&usage.provider), name(&usage.model));
-        let cost = usage.cost_microusd.or_else(|| Some(self.pricing.get()?(usage)));
         Report {
             calls: vec![Call {
                 provider: provider.clone(),
@@ -76,7 +93,7 @@ impl Matching {
             usage: Usage {
                 tokens_in: usage.input_tokens,
                 tokens_out: usage.output_tokens,
-                cost_microusd: cost.unwrap_or(0),
+                cost_microusd: self.cost(usage).unwrap_or(0),
             },
             token_details: TokenDetails {
                 cached: usage.cached_tokens,
@@ -90,15 +107,20 @@ impl Matching {
 
     /// Takes a task from its worker if a budget allows no further call. Returns whether it did, or `None` if the save
     /// must be repeated.
-    pub(super) async fn enforce_budgets(&self, group: &Group, id: TaskId, tenant: &str) -> Option<bool> {
-        let Some(halt) = self.halt(group, id.session, tenant).ok()? else { return Some(false) };
+    pub(super) async fn enforce_budgets(
+        &self,
+        group: &Group,
+        id: TaskId,
+        tenant: &str,
+        unpriced: Option<Failure>,
+    ) -> Option<bool> {
+        let Some(halt) = self.halt(group, id.session, tenant, unpriced).ok()? else { return Some(false) };
         if let Halt::Paused(session, reason) = &halt {
             group.propose_here(Command::Pause { session: *session, reason: reason.clone() }).await.ok()?;
         }
         let TaskId { session, step, dispatch } = id;
-        let command = if let Halt::Failed(reason) = halt {
-            let resolution =
-                Resolution::Failed { failure: reason.failure(), random: 0, pause: Pause::default() };
+        let command = if let Halt::Failed(failure) = halt {
+            let resolution = Resolution::Failed { failure, random: 0, pause: Pause::default() };
             let started_at = self.clock.wall();
             Command::ResolveStep(ResolveStep {
                 session,
@@ -119,27 +141,40 @@ impl Matching {
         Some(true)
     }
 
-    fn halt(&self, group: &Group, id: SessionId, tenant: &str) -> Result<Option<Halt>, storage::Error> {
+    fn halt(
+        &self,
+        group: &Group,
+        id: SessionId,
+        tenant: &str,
+        unpriced: Option<Failure>,
+    ) -> Result<Option<Halt>, storage::Error> {
         let view = group.latest();
         let row = view.session(id);
         let ancestors = row.as_ref().map(|row| row.ancestors(&view)).unwrap_or_default();
+        let root = row.as_ref().and_then(|row| row.superiors(&view).pop()).map_or(id, |(root, _)| root);
         view.check()?;
         drop(view);
         let Some(row) = row else { return Ok(None) };
+        let mut lineage = ancestors.iter().map(|(_, row)| row).chain([&row]);
+        let balance = balance((&self.groups, &self.clock), group, tenant)?;
+        let limits_cost = lineage.any(|row| row.limits.cost_microusd > 0)
+            || balance.is_some_and(|(budget, _)| budget.cost_microusd > 0);
+        if let Some(failure) = unpriced.filter(|_| limits_cost) {
+            return Ok(Some(Halt::Failed(failure)));
+        }
         if row.is_guarded() {
-            let mut lineage = ancestors.iter().map(|(_, row)| row).chain([&row]);
-            if lineage.any(|row| row.is_blocked(SessionUsage::default())) {
+            if row.is_blocked(SessionUsage::default())
+                || row.is_blocked_by(&ancestors, SessionUsage::default())
+            {
                 return Ok(Some(Halt::Held));
             }
-        } else if let Some(reason) = row.limits.exceeded_by(row.usage) {
-            return Ok(Some(Halt::Failed(reason)));
+        } else if let Some(reason) = row.limits.exceeded_by(row.total_usage()) {
+            return Ok(Some(Halt::Failed(reason.failure())));
         }
-        let Some((budget, spent)) = balance((&self.groups, &self.clock), group, tenant)? else {
-            return Ok(None);
-        };
+        let Some((budget, spent)) = balance else { return Ok(None) };
         Ok(budget.exceeded_by(spent).map(|reason| match budget.on_exceeded {
-            OnExceeded::Stop => Halt::Failed(reason),
-            OnExceeded::Pause => Halt::Paused(ancestors.last().map_or(id, |(root, _)| *root), reason),
+            OnExceeded::Stop => Halt::Failed(reason.failure()),
+            OnExceeded::Pause => Halt::Paused(root, reason),
         }))
     }
 }

@@ -130,6 +130,10 @@ impl Pool {
             id,
             queue: Arc::new(QueueKey { tenant: offer.tenant, queue: offer.queue }),
             path: offer.path,
+            // A leader of release 0.4 sends none.
+            idempotency_key: offer
+                .idempotency_key
+                .unwrap_or_else(|| crate::numbered_key(id.session, id.step, offer.renewal)),
             attempt: offer.attempt,
             input: offer.input,
             timeout_ms: offer.timeout_ms,

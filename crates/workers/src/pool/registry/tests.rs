@@ -40,6 +40,7 @@ fn assignment(number: u64, queue_name: &str) -> Box<Assignment> {
         traceparent: String::new(),
         resources: None,
         renewal: None,
+        idempotency_key: String::new(),
         saved: Vec::new(),
         journal: None,
     })
