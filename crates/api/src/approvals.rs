@@ -33,8 +33,8 @@ pub const VALUE: Endpoint<(), (), Value> = Endpoint::new(Operation::GetApprovalV
 
 /// Decides a step that waits for approval.
 pub const APPROVE: Endpoint<(), ApproveRequest, Done> = Endpoint::new(Operation::ApproveStep, |doc| {
-    let conflict = "The step has already been decided (already_decided), or its value has another digest \
-                    (approval_changed)";
+    let conflict = "The step has already been decided or the decision could be meant for an earlier one \
+                    (already_decided), or its value has another digest (approval_changed)";
     doc.summary("Approve, edit or reject a step that is waiting for approval")
         .idempotency_key()
         .response::<Done>(200, "Success")
@@ -123,16 +123,17 @@ pub struct ApproveRequest {
     /// `approve`, `edit` or `reject`.
     #[serde(default = "default_decision")]
     pub decision: String,
-    /// The path or the `ref` of the step. Without it or `digest`, only one step may be waiting.
+    /// The path or the `ref` of the step. Without it or `digest`, the session must have had only one approval.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1))]
     pub step: Option<String>,
-    /// The digest that was shown with the value. If the value has another one, nothing is decided. Without `step`,
-    /// it also selects the step.
+    /// The digest that was shown with the value. If the approval has another one, nothing is decided. Without `step`,
+    /// it also selects the step. Required if the decision could be meant for an earlier approval of the session.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<Text<Digest>>")]
     pub digest: Option<String>,
-    /// With `edit`: the value to continue with.
+    /// With `edit`: the value to continue with. It is refused if a later step would ignore it, or if it does not fit
+    /// the schema of its tool.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Value", extend("not" = {"type": "null"}))]
     pub value: Option<Value>,

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     endpoint::{Describe, Done, Endpoint},
     error::{ApiError, Result},
-    number::WholeNumber,
+    number::{WholeNumber, nullable},
     operations::Operation,
 };
 
@@ -18,7 +18,7 @@ pub const LIST: Endpoint<BudgetQuery, (), BudgetList> = Endpoint::new(Operation:
 
 /// Sets the budget of a tenant.
 pub const SET: Endpoint<(), SetBudgetRequest, Done> = Endpoint::new(Operation::SetBudget, |doc| {
-    doc.summary("Set what a tenant may spend in a month, in each region; this replaces its whole budget")
+    doc.summary("Set what a tenant may spend in a month, in each region; what is absent stays as it is")
         .path("tenant", tenant_schema());
 });
 
@@ -91,47 +91,56 @@ impl From<Usage> for Spend {
     }
 }
 
-/// The new budget of a tenant, with at least one limit.
+/// A change of the budget of a tenant, with at least one limit. What is absent stays as it is.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(extend("not" = {"properties": {"cost_microusd": {"type": "null"}, "tokens": {"type": "null"}}}))]
 pub struct SetBudgetRequest {
     /// The limit of cost in millionths of a US dollar; null for none.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(default, deserialize_with = "nullable", skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1))]
-    pub cost_microusd: Option<WholeNumber>,
+    pub cost_microusd: Option<Option<WholeNumber>>,
     /// The limit of tokens, sent and received; null for none.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(default, deserialize_with = "nullable", skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1))]
-    pub tokens: Option<WholeNumber>,
-    /// What happens to a session that needs a model at a limit: `pause`, which is the default, or `stop`.
+    pub tokens: Option<Option<WholeNumber>>,
+    /// What happens to a session that needs a model at a limit: `pause`, as in a new budget, or `stop`.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(extend("enum" = ["pause", "stop", null]))]
     pub on_exceeded: Option<String>,
 }
 
 impl SetBudgetRequest {
-    /// The requested budget.
+    /// The budget after the change.
     ///
     /// # Errors
     ///
     /// A field is invalid, or there is no limit.
-    pub fn budget(&self) -> Result<TenantBudget> {
-        let limit = |field: &str, given: Option<&WholeNumber>| {
+    pub fn budget(&self, before: Option<TenantBudget>) -> Result<TenantBudget> {
+        let before =
+            before.unwrap_or(TenantBudget { cost_microusd: 0, tokens: 0, on_exceeded: OnExceeded::Pause });
+        let limit = |field: &str, given: &Option<WholeNumber>| {
             let invalid = || ApiError::invalid(format!("{field}: expected a whole number above 0, or null"));
-            given.map_or(Ok(0), |number| number.get().filter(|number| *number > 0).ok_or_else(invalid))
+            given
+                .as_ref()
+                .map_or(Ok(0), |number| number.get().filter(|number| *number > 0).ok_or_else(invalid))
         };
-        let cost_microusd = limit("cost_microusd", self.cost_microusd.as_ref())?;
-        let tokens = limit("tokens", self.tokens.as_ref())?;
-        if cost_microusd == 0 && tokens == 0 {
+        let cost_microusd =
+            self.cost_microusd.as_ref().map(|given| limit("cost_microusd", given)).transpose()?;
+        let tokens = self.tokens.as_ref().map(|given| limit("tokens", given)).transpose()?;
+        if cost_microusd.unwrap_or(0) == 0 && tokens.unwrap_or(0) == 0 {
             return Err(ApiError::invalid(
                 "expected `cost_microusd`, `tokens` or both; DELETE removes a budget",
             ));
         }
-        let name = self.on_exceeded.as_deref().unwrap_or_else(|| OnExceeded::Pause.name());
+        let name = self.on_exceeded.as_deref().unwrap_or_else(|| before.on_exceeded.name());
         let on_exceeded = OnExceeded::ALL.into_iter().find(|option| option.name() == name);
         let on_exceeded =
             on_exceeded.ok_or_else(|| ApiError::invalid("on_exceeded: expected `pause` or `stop`"))?;
-        Ok(TenantBudget { cost_microusd, tokens, on_exceeded })
+        Ok(TenantBudget {
+            cost_microusd: cost_microusd.unwrap_or(before.cost_microusd),
+            tokens: tokens.unwrap_or(before.tokens),
+            on_exceeded,
+        })
     }
 }

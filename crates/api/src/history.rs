@@ -40,7 +40,8 @@ pub(crate) const ENDPOINTS: &[&dyn Describe] =
 pub const FORK: Endpoint<(), ForkRequest, Continued> = Endpoint::new(Operation::ForkSession, |doc| {
     doc.summary("Fork a session: start a new one that continues from one of its events")
         .description(
-            "It keeps all earlier results. Needs feature level 2, or 4 beyond 10,000 events or 4 MiB.",
+            "It keeps all earlier results, the keys of its effects and its lock. Needs feature level 2, or 4 beyond \
+             10,000 events or 4 MiB.",
         )
         .idempotency_key()
         .response::<Started>(200, "The session that an earlier identical request created")
@@ -57,8 +58,11 @@ pub const EXPORT: Endpoint<ReadQuery, (), ExportedSession> = Endpoint::new(Opera
 /// Starts a session that continues an exported one.
 pub const IMPORT: Endpoint<(), ImportRequest, Continued> = Endpoint::new(Operation::ImportSession, |doc| {
     doc.summary("Import a session: start a new one that continues an exported one")
-        .description("Needs feature level 2.")
-        .response::<Started>(200, "The session that an earlier import created")
+        .description(
+            "Needs the right `workflows.apply` too, and feature level 2. 409 if the original goes on in this \
+             cluster, or if another session has its lock.",
+        )
+        .response::<Started>(200, "The session that an earlier import of this history created")
         .response::<Started>(201, "A new session");
 });
 

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 
 use crate::error::{ApiError, Result};
@@ -35,6 +35,13 @@ impl WholeNumber {
     pub fn read(&self, field: &str) -> Result<u64> {
         self.get().ok_or_else(|| ApiError::invalid(format!("{field}: expected a whole number")))
     }
+}
+
+/// Reads a field that may be null, so that `None` is left for one that is absent.
+pub(crate) fn nullable<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Option<Option<WholeNumber>>, D::Error> {
+    Option::deserialize(deserializer).map(Some)
 }
 
 impl Default for WholeNumber {

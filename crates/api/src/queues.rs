@@ -110,20 +110,22 @@ pub struct SetQueueRequest {
     #[schemars(range(max = u32::MAX))]
     pub limit: Option<WholeNumber>,
     /// No more than `limit` tasks are handed out within any period of this many milliseconds; null for any rate.
-    /// Needs a limit of at most 1,000,000.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    /// Needs a limit of at most 1,000,000. If it is absent, a limit keeps its period.
+    #[serde(default, deserialize_with = "crate::number::nullable", skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = *PERIOD_MS.start(), max = *PERIOD_MS.end()))]
-    pub per_ms: Option<WholeNumber>,
+    pub per_ms: Option<Option<WholeNumber>>,
 }
 
 impl SetQueueRequest {
-    /// The requested limit; `None` removes the limit.
+    /// The limit after the change; `None` removes the limit.
     ///
     /// # Errors
     ///
     /// A number is out of range, or there is a period without a limit.
-    pub fn queue_limit(&self) -> Result<Option<QueueLimit>> {
-        Ok(match (&self.limit, &self.per_ms) {
+    pub fn queue_limit(&self, before: Option<QueueLimit>) -> Result<Option<QueueLimit>> {
+        let kept = before.filter(|before| before.per_ms > 0 && self.limit.is_some());
+        let per_ms = self.per_ms.clone().unwrap_or_else(|| kept.map(|kept| u64::from(kept.per_ms).into()));
+        Ok(match (&self.limit, &per_ms) {
             (None, None) => None,
             (None, Some(_)) => return Err(ApiError::invalid("per_ms: it needs a limit")),
             (Some(limit), None) => {

@@ -51,10 +51,12 @@ impl Access {
     }
 }
 
-/// Answers a batch. `start_one` answers the headers and the body of a single start.
-pub async fn start_all<F: Future<Output = Result<Response, ApiError>>>(
+/// Answers a batch. `declared_lock` finds the lock that a named workflow takes for an input, and `start_one` answers
+/// the headers and the body of a single start.
+pub async fn start_all<L: Future<Output = Option<String>>, F: Future<Output = Result<Response, ApiError>>>(
     Parts { headers, uri, .. }: &Parts,
     body: Body,
+    declared_lock: impl Fn(String, Bytes) -> L,
     start_one: impl Fn(HeaderMap, Bytes) -> F,
 ) -> Result<Json<BatchResults<Value>>, ApiError> {
     if headers.contains_key(KEY_HEADER) {
@@ -71,6 +73,15 @@ pub async fn start_all<F: Future<Output = Result<Response, ApiError>>>(
     if sessions.len() > BATCH_STARTS_MAX {
         let detail = format!("sessions: expected at most {BATCH_STARTS_MAX}, found {}", sessions.len());
         return Err(ApiError::invalid(detail));
+    }
+    let mut keyed = Vec::new();
+    for (place, start) in sessions.into_iter().enumerate() {
+        let mut lock = text(&start, "lock_key");
+        if let (None, Some(workflow)) = (&lock, text(&start, "workflow")) {
+            let small = || start.get("input").unwrap_or(&Value::Null).to_string().into();
+            lock = declared_lock(workflow, inputs.get(&place).cloned().unwrap_or_else(small)).await;
+        }
+        keyed.push((lock.or_else(|| text(&start, "idempotency_key")).or_else(|| text(&start, "id")), start));
     }
     let (start_one, access, until) = (&start_one, &Mutex::new(Access::Unknown), Instant::now() + TIME_MAX);
     let run = move |sequence: Vec<(usize, Start)>| async move {
@@ -98,8 +109,7 @@ pub async fn start_all<F: Future<Output = Result<Response, ApiError>>>(
         }
         Ok::<_, ApiError>(results)
     };
-    let mut results =
-        stream::iter(sequences(sessions)).map(run).buffer_unordered(AT_ONCE).try_concat().await?;
+    let mut results = stream::iter(sequences(keyed)).map(run).buffer_unordered(AT_ONCE).try_concat().await?;
     results.sort_by_key(|(place, _)| *place);
     Ok(Json(BatchResults { results: results.into_iter().map(|(_, result)| result).collect() }))
 }
@@ -129,14 +139,16 @@ fn take_inputs(body: Bytes) -> Result<(Bytes, HashMap<usize, Bytes>), ApiError> 
     Ok((rest.into(), inputs))
 }
 
-/// Groups the starts whose order matters, each with its place in the batch.
-fn sequences(starts: Vec<Start>) -> Vec<Vec<(usize, Start)>> {
+fn text(start: &Start, field: &str) -> Option<String> {
+    start.get(field)?.as_str().filter(|text| !text.is_empty()).map(str::to_owned)
+}
+
+/// Groups the starts that have the same key, whose order matters. Each comes with its place in the batch.
+fn sequences(starts: Vec<(Option<String>, Start)>) -> Vec<Vec<(usize, Start)>> {
     let (mut sequences, mut of_key) = (Vec::<Vec<_>>::new(), HashMap::new());
-    for (place, start) in starts.into_iter().enumerate() {
-        let text = |field: &str| start.get(field)?.as_str().filter(|text| !text.is_empty());
-        let key = ["lock_key", "idempotency_key", "id"].into_iter().find_map(text);
+    for (place, (key, start)) in starts.into_iter().enumerate() {
         let next = sequences.len();
-        let sequence = key.map_or(next, |key| *of_key.entry(key.to_owned()).or_insert(next));
+        let sequence = key.map_or(next, |key| *of_key.entry(key).or_insert(next));
         if sequence == next {
             sequences.push(Vec::new());
         }
@@ -196,6 +208,11 @@ mod tests {
 
     use super::*;
 
+    /// Each workflow has a lock of its name.
+    fn lock(workflow: String, _: Bytes) -> std::future::Ready<Option<String>> {
+        std::future::ready(Some(workflow))
+    }
+
     /// Each start takes four seconds, and fails as its `input` says.
     async fn statuses(sessions: Value) -> Vec<u16> {
         let start_one = |_, body: Bytes| async move {
@@ -213,15 +230,17 @@ mod tests {
         };
         let body = Ok(json!({"sessions": sessions}).to_string().into());
         let Json(answer) =
-            start_all(&axum::http::Request::new(()).into_parts().0, body, start_one).await.unwrap();
+            start_all(&axum::http::Request::new(()).into_parts().0, body, lock, start_one).await.unwrap();
         answer.results.iter().map(|result| result.status).collect()
     }
 
     #[tokio::test(start_paused = true)]
     async fn no_start_overtakes_one_of_its_lock_that_must_be_repeated() {
         let starts = [("a", "unavailable"), ("b", "invalid"), ("a", ""), ("b", "")];
-        let starts = starts.map(|(lock, input)| json!({"lock_key": lock, "input": input}));
-        assert_eq!(statuses(json!(starts)).await, [503, 400, 429, 200]);
+        for field in ["lock_key", "workflow"] {
+            let starts = starts.map(|(lock, input)| json!({field: lock, "input": input}));
+            assert_eq!(statuses(json!(starts)).await, [503, 400, 429, 200]);
+        }
     }
 
     #[tokio::test(start_paused = true)]
@@ -234,7 +253,7 @@ mod tests {
                 Err(ApiError::new(code, ""))
             };
             let body = Ok(json!({"sessions": vec![json!({}); 100]}).to_string().into());
-            let answer = start_all(&axum::http::Request::new(()).into_parts().0, body, start_one).await;
+            let answer = start_all(&axum::http::Request::new(()).into_parts().0, body, lock, start_one).await;
             assert_eq!((answer.is_ok(), calls.load(Ordering::Relaxed)), (expected, 1));
         }
     }

@@ -45,7 +45,7 @@ try() { # what it is, and more arguments
   grep -E "generated|Tested:" "$work/out"
   kill -0 "$node" || { tail -20 "$work/log"; echo "FAILED: the node ended"; exit 1; }
 }
-start ''
+start 'simulated.enabled = true'
 try "everybody, without tokens" --exclude-checks ignored_auth
 
 echo "--- a generated client"

@@ -7,6 +7,7 @@ import re
 import shutil
 import subprocess
 import tempfile
+import time
 import unittest
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager
@@ -200,6 +201,11 @@ class Clients(Nodes):
         self.refusal(
             400, "unsupported_parameter", self.openai.embeddings.create, model="vectors", input="a", dimensions=1
         )
+
+    def test_a_completion_is_dated_in_seconds(self):
+        before = int(time.time())
+        dates = [self.create(**say("a")).created, *(chunk.created for chunk in self.create(**say("a", stream=True)))]
+        self.assertTrue(all(before <= date <= time.time() for date in dates), dates)
 
     def test_errors_have_their_status_also_before_the_first_token(self):
         once = self.openai.with_options(max_retries=0)

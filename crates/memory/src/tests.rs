@@ -58,6 +58,7 @@ impl Namespace {
             weight: 1_000,
             long_term: false,
             ttl_ms: 0,
+            expires_at: None,
             if_version: None,
         };
         self.update(MemoryUpdate::Write { request, records: vec![record] });

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use api::{
     ApiError, Result,
-    budgets::{BudgetList, TenantBalance},
+    budgets::{BudgetList, SetBudgetRequest, TenantBalance},
 };
 use ids::ShardId;
 use machine::{
@@ -94,6 +94,22 @@ impl Budgets {
             view.check().map_err(errors::storage)?;
         }
         Ok(balances)
+    }
+
+    /// Changes what a request names of the budget of a tenant.
+    ///
+    /// # Errors
+    ///
+    /// The request is invalid, or the change cannot be committed.
+    pub async fn change(&self, tenant: String, request: &SetBudgetRequest) -> Result<()> {
+        let catalog = self.shards.group(ShardId(0))?;
+        self.shards.read(catalog).await?;
+        let before = {
+            let view = catalog.latest();
+            let budget = tenant_budget(&view, &tenant);
+            view.check().map(|()| budget).map_err(errors::storage)?
+        };
+        self.set(tenant, Some(request.budget(before)?)).await
     }
 
     /// Sets the budget of a tenant, or removes it.

@@ -145,8 +145,10 @@ impl Queues {
             let detail = format!("name: expected at most {NAME_BYTES_MAX} bytes, found {}", queue.len());
             return Err(ApiError::invalid(detail));
         }
-        let limit = request.queue_limit()?;
         let group = self.shards.group(ShardId(0))?;
+        self.shards.read(group).await?;
+        let before = self.queue_limits(Some(&tenant))?.into_iter().find(|(key, _)| key.queue == queue);
+        let limit = request.queue_limit(before.map(|(_, limit)| limit))?;
         self.shards.check_level(group, Feature::QueueLimits.level(), "the limit of a queue needs").await?;
         self.shards.propose(group, Command::LimitQueue { tenant, queue, limit }).await.map(drop)
     }

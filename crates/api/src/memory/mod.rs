@@ -32,7 +32,7 @@ pub const GET: Endpoint<(), (), NamespaceInfo> = Endpoint::new(Operation::GetNam
     doc.summary("Get a namespace of agent memory").path("namespace", name::schema());
 });
 
-/// Replaces the settings of a namespace.
+/// Changes the given settings of a namespace.
 pub const CONFIGURE: Endpoint<(), Settings, NamespaceInfo> =
     Endpoint::new(Operation::ConfigureNamespace, |doc| {
         doc.summary(

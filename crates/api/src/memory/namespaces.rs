@@ -83,11 +83,11 @@ impl From<&NamespaceRow> for NamespaceInfo {
 }
 
 // Clients may use a string for `P`, because a newer node may know more presets.
-/// Settings of a namespace. What is absent is as in the preset.
+/// Settings of a namespace. What is absent is as in the preset, or stays as it is.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Settings<P = Preset> {
-    /// Settings for a kind of memory; other fields replace single ones.
+    /// Sets both terms, `half_life_ms` and `limit` for a kind of memory; other fields replace single ones.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub preset: Option<P>,
     /// Basic life of short-term records; 0 for no limit, as by default.

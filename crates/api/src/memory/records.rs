@@ -92,9 +92,18 @@ pub struct NewRecord {
     /// Maximum life; 0 for no limit beyond the namespace's.
     #[serde(default)]
     pub ttl_ms: u64,
+    /// When it expires, in RFC 3339, or `never`: an edit gives what the record had. Only the namespace's retention
+    /// limits it. Excludes `reason`, `long_term` and `ttl_ms`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub expires_at: Option<String>,
     /// Version that the record with this key must have, or nothing is written; 0 if there must be none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub if_version: Option<u64>,
+}
+
+impl NewRecord {
+    /// The `expires_at` of a record that is kept until it is deleted.
+    pub const NEVER: &str = "never";
 }
 
 /// The records that were written.

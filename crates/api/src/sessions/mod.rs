@@ -125,7 +125,7 @@ pub const RETRY: Endpoint<(), RetryRequest, Done> = Endpoint::new(Operation::Ret
 pub const RESUME: Endpoint<(), ResumeRequest, Done> = Endpoint::new(Operation::ResumeSession, |doc| {
     let conflict = "The session is not paused (not_paused), has already been resumed (already_decided), or would \
                     still be at a limit (still_exceeded)";
-    doc.summary("Add to the limits of a paused session, and let it go on")
+    doc.summary("Add to the limits of a session that has paused or failed at one, and let it go on")
         .idempotency_key()
         .response::<Done>(200, "Success")
         .problem(409, conflict);

@@ -50,7 +50,8 @@ pub struct ResumeRequest {
     /// What is added to the session's limits. It must be enough for the session to go on.
     #[serde(default)]
     pub raise: Raise,
-    /// The `pause` that was shown. If the session has paused again since, nothing is decided.
+    /// The `pause` that was shown. If the session has paused again since, nothing is decided. Required if the limits
+    /// have been raised before.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pause: Option<WholeNumber>,
 }

@@ -306,7 +306,7 @@ pub struct Shown {
     /// Where to read a value that is too large or too deep for this response.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub value_url: Option<String>,
-    /// For the decision: the SHA-256 of the value's JSON text. That of a task's question also tells it from others.
+    /// For the decision: it stands for this value at this approval. Send it back as it is.
     pub digest: Text<Digest>,
 }
 

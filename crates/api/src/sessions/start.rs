@@ -66,7 +66,7 @@ pub struct StartRequest {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("enum" = ["local", "geo"]))]
     pub durability: Option<String>,
-    /// Sessions with the same lock key run one at a time. It is also the scope of the idempotency key.
+    /// Sessions with the same lock key run one at a time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = limits::NAME_BYTES_MAX))]
     pub lock_key: Option<String>,

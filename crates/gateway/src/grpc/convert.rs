@@ -13,10 +13,7 @@ use prost::Message;
 use proto::api;
 use serde::Serialize;
 use serde_json::Value;
-use service::{
-    WorkflowRef,
-    sessions::{BeginFields, Start},
-};
+use service::sessions::{BeginFields, Start};
 use workflow::payload::Payload;
 
 /// Refuses a request that is too large apart from its value.
@@ -48,20 +45,15 @@ pub(super) fn parse_json(what: &str, text: &str) -> Result<Value, ApiError> {
 }
 
 pub(super) fn parse_start(
+    caller: &auth::Principal,
     request: api::StartSessionRequest,
     trace: Option<TraceContext>,
 ) -> Result<Start, ApiError> {
     check_rest(&request, "input_json", &request.input_json)?;
     let given = [request.workflow, request.workflow_source, request.queue].map(optional);
-    let workflow = match given {
-        [Some(name), None, None] => WorkflowRef::Name(name),
-        [None, Some(source), None] => WorkflowRef::Source(source),
-        [None, None, Some(queue)] => WorkflowRef::Source(workflow::task(&queue)),
-        _ => {
-            let detail = "expected exactly one of `workflow`, `workflow_source` and `queue`";
-            return Err(ApiError::invalid(detail));
-        }
-    };
+    let workflow = crate::rights::workflow(caller, given)?.ok_or_else(|| {
+        ApiError::invalid("expected exactly one of `workflow`, `workflow_source` and `queue`")
+    })?;
     let number = |number: u64| Some(number).filter(|number| *number > 0);
     let begin = BeginFields {
         lock_key: optional(request.lock_key),

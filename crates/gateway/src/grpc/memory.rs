@@ -93,6 +93,7 @@ fn new_record(of: api::NewRecord) -> Result<NewRecord, ApiError> {
         reason: name("reason", &of.reason)?,
         long_term: of.long_term,
         ttl_ms: of.ttl_ms,
+        expires_at: optional(of.expires_at),
         if_version: of.if_version,
     })
 }

@@ -56,10 +56,8 @@ pub(super) async fn start(
     // The message of a streamed start was not charged when it arrived.
     decoding::charge(request.workflow_source.len())?;
     let wait_ms = request.wait_ms.into();
-    if !request.workflow_source.is_empty() {
-        rights::check_source(caller)?;
-    }
-    let start = Start { is_away, starter: rights::starter(gateway, caller), ..parse_start(request, trace)? };
+    let start =
+        Start { is_away, starter: rights::starter(gateway, caller), ..parse_start(caller, request, trace)? };
     let on_commit = |id| {
         decoding::release();
         call.set_session(id, trace);

@@ -244,17 +244,16 @@ impl Sender {
 
     /// A worker may call the queues that it may serve. Any other child is a session that it starts.
     fn check_children(&self, waits: &api::TaskWaits) -> Result<(), ApiError> {
-        let is_foreign = |wait: &api::Awaited| match &wait.event {
-            Some(api::awaited::Event::Child(child)) => {
-                child.queue.is_empty() || !self.caller.grant.serves(&child.queue)
+        for wait in &waits.waits {
+            let Some(api::awaited::Event::Child(child)) = &wait.event else { continue };
+            if child.queue.is_empty() {
+                self.caller.require(::api::Right::SessionsStart)?;
+            } else if !self.caller.grant.serves(&child.queue) {
+                self.caller.require(::api::Right::SessionsStart)?;
+                self.caller.require_queue_start(&child.queue)?;
             }
-            _ => false,
-        };
-        if waits.waits.iter().any(is_foreign) {
-            self.caller.require(::api::Right::SessionsStart)
-        } else {
-            Ok(())
         }
+        Ok(())
     }
 }
 

@@ -33,8 +33,7 @@ pub(super) async fn set(
     body: Body,
 ) -> Result<Json<Done>, ApiError> {
     let request: SetBudgetRequest = parse(body)?;
-    let budget = request.budget()?;
-    gateway.budgets.set(tenant, Some(budget)).await?;
+    gateway.budgets.change(tenant, &request).await?;
     Ok(Json(Done {}))
 }
 

@@ -17,8 +17,8 @@ use futures_util::{StreamExt as _, stream};
 use ids::Seq;
 use service::sessions::Started;
 
-use super::{Body, Json, Tenant, parse, sessions::idempotency_key};
-use crate::state::Gateway;
+use super::{Body, Caller, Json, Tenant, parse, sessions::idempotency_key};
+use crate::{rights, state::Gateway};
 
 type Reply = Result<Response, ApiError>;
 
@@ -50,29 +50,30 @@ pub(super) async fn export_parts(
     Ok(([(header::CONTENT_TYPE, PARTS_MEDIA_TYPE)], lines).into_response())
 }
 
-pub(super) async fn import(State(gateway): State<Arc<Gateway>>, Tenant(tenant): Tenant, body: Body) -> Reply {
-    Ok(created(&gateway.sessions.import(&tenant, parse(within_limit(body)?)?).await?))
+pub(super) async fn import(State(gateway): State<Arc<Gateway>>, Caller(caller): Caller, body: Body) -> Reply {
+    rights::check_source(&caller)?;
+    Ok(created(&gateway.sessions.import(&caller.tenant, parse(within_limit(body)?)?).await?))
 }
 
 pub(super) async fn begin_import(
     State(gateway): State<Arc<Gateway>>,
-    Tenant(tenant): Tenant,
-    headers: HeaderMap,
+    Caller(caller): Caller,
     body: Body,
 ) -> Reply {
-    let (key, request) = (idempotency_key(&headers)?, parse(within_limit(body)?)?);
-    let (id, started) = gateway.sessions.begin_import(&tenant, request, key.as_deref()).await?;
+    rights::check_source(&caller)?;
+    let (id, started) = gateway.sessions.begin_import(&caller.tenant, parse(within_limit(body)?)?).await?;
     Ok(Json(ImportProgress { id: id.into(), session: started.as_ref().map(continued) }).into_response())
 }
 
 pub(super) async fn continue_import(
     State(gateway): State<Arc<Gateway>>,
-    Tenant(tenant): Tenant,
+    Caller(caller): Caller,
     Path(id): Path<String>,
     body: Body,
 ) -> Reply {
+    rights::check_source(&caller)?;
     let (id, part) = (parse_id(&id)?, parse(within_limit(body)?)?);
-    let started = gateway.sessions.continue_import(&tenant, id, part).await?;
+    let started = gateway.sessions.continue_import(&caller.tenant, id, part).await?;
     Ok(Json(ImportProgress { id: id.into(), session: started.as_ref().map(continued) }).into_response())
 }
 
@@ -86,7 +87,7 @@ fn within_limit(body: Body) -> Result<Body, ApiError> {
 
 pub(super) async fn fork(
     State(gateway): State<Arc<Gateway>>,
-    Tenant(tenant): Tenant,
+    Caller(caller): Caller,
     Path(id): Path<String>,
     headers: HeaderMap,
     body: Body,
@@ -96,7 +97,13 @@ pub(super) async fn fork(
     let at = body
         .at
         .map(|at| at.get().map(Seq).ok_or_else(|| ApiError::invalid("at: expected the number of an event")));
-    Ok(created(&gateway.sessions.fork(&tenant, parse_id(&id)?, at.transpose()?, key.as_deref()).await?))
+    let forker = rights::starter(&gateway, &caller);
+    Ok(created(
+        &gateway
+            .sessions
+            .fork((&caller.tenant, forker.as_deref()), parse_id(&id)?, at.transpose()?, key.as_deref())
+            .await?,
+    ))
 }
 
 fn continued(started: &Started) -> Continued {

@@ -23,9 +23,8 @@ use edge::{Endpoints, batch, parse_with_value};
 use ids::TRACE_LABEL;
 use machine::limits;
 use serde_json::Value;
-use service::{
-    WorkflowRef,
-    sessions::{BeginFields, Filter, INLINE_BYTES_MAX, Output, Start, link_session, output_placeholder},
+use service::sessions::{
+    BeginFields, Filter, INLINE_BYTES_MAX, Output, Start, link_session, output_placeholder,
 };
 
 use super::{
@@ -109,17 +108,15 @@ fn parse_start(caller: &Principal, headers: &HeaderMap, body: Body) -> Result<St
     if body.deadline.is_some() {
         return Err(ApiError::not_supported("deadline (use budget.duration_ms)"));
     }
-    let workflow = match (body.workflow, body.queue) {
-        (Some(Value::String(name)), None) => WorkflowRef::Name(name),
+    let asked = match body.workflow {
+        None => [None, None, body.queue],
+        Some(Value::String(name)) => [Some(name), None, body.queue],
         // JSON is YAML, so an inline workflow is also valid source.
-        (Some(inline @ Value::Object(_)), None) => {
-            rights::check_source(caller)?;
-            WorkflowRef::Source(inline.to_string())
-        }
-        (Some(_), None) => return Err(ApiError::invalid("workflow: expected a name or an inline workflow")),
-        (None, Some(queue)) => WorkflowRef::Source(workflow::task(&queue)),
-        _ => return Err(ApiError::invalid("body: expected exactly one of `workflow` and `queue`")),
+        Some(inline @ Value::Object(_)) => [None, Some(inline.to_string()), body.queue],
+        Some(_) => return Err(ApiError::invalid("workflow: expected a name or an inline workflow")),
     };
+    let workflow = rights::workflow(caller, asked)?
+        .ok_or_else(|| ApiError::invalid("body: expected exactly one of `workflow` and `queue`"))?;
     let number = |name: &str, number: Option<WholeNumber>| number.map(|number| number.read(name)).transpose();
     let begin = BeginFields {
         lock_key: body.lock_key,
@@ -167,7 +164,8 @@ pub(super) async fn start_batch(
         let query = Ok(Query(StartQuery { wait_ms: 0 }));
         start(State(Arc::clone(gateway)), Caller(Arc::clone(caller)), query, headers, Ok(body)).await
     };
-    batch::start_all(&request, body, start_one).await
+    let declared_lock = |workflow, input| gateway.sessions.lock_of(&caller.tenant, workflow, input);
+    batch::start_all(&request, body, declared_lock, start_one).await
 }
 
 pub(super) async fn list(

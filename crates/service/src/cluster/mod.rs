@@ -7,12 +7,13 @@ mod replicas;
 mod status;
 mod verify;
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc};
 
 use api::keys::RotateKeys;
-use consensus::{Node, Status};
+use consensus::{Group, Node, Status};
 use engine::{Engine, Services};
 use evaluator::Evaluator;
+use futures_util::future::join_all;
 use ids::{SessionId, ShardId};
 use proto::peer::{answer, question};
 use providers::{ProviderStatus, Router};
@@ -24,8 +25,6 @@ use crate::{
     capacity::{Capacity, Usage},
     shards::Shards,
 };
-
-const DRAIN_POLL: Duration = Duration::from_millis(20);
 
 /// Reports on the cluster and changes it. Owns the engines of this node, which stop when it is dropped.
 pub struct Cluster {
@@ -106,18 +105,21 @@ impl Cluster {
         }
     }
 
-    /// Transfers leadership of each shard as soon as none of its work is in flight here, so that its sessions wait
+    /// Transfers leadership of each shard as soon as none of its calls is in flight here, so that its sessions wait
     /// no longer than necessary.
     pub async fn transfer_leadership_when_idle(&self) {
-        let shards = self.engines.iter().map(|(shard, engine)| async move {
-            while engine.running_count() > 0 {
-                tokio::time::sleep(DRAIN_POLL).await;
-            }
-            if let Some(group) = self.node().groups().get(shard) {
-                group.transfer_leadership_here(None).await;
-            }
+        let shards = self.node().groups().values().map(|group| async move {
+            // Also if no other node can take over.
+            group.until_calls_end().await;
+            group.transfer_leadership_here(None).await;
         });
-        futures_util::future::join_all(shards).await;
+        join_all(shards).await;
+    }
+
+    /// Breaks off the calls in flight, and waits until what they have used is recorded.
+    pub async fn stop_calls(&self) {
+        self.engines.values().for_each(Engine::abort);
+        join_all(self.node().groups().values().map(Group::until_calls_end)).await;
     }
 
     /// Responds to a request about work or replicas, from another node or from this one.

@@ -14,7 +14,8 @@ use api::{
 use consensus::Group;
 use ids::{NamespaceId, Timestamp};
 use machine::{
-    Command, Feature, Key, MemoryRequest, MemoryUpdate, MemoryUsageRow, NamespaceRow, Read as _, Row, limits,
+    Command, Feature, Key, MemoryPolicy, MemoryRequest, MemoryUpdate, MemoryUsageRow, NamespaceRow,
+    Read as _, Row, limits,
 };
 use memory::{Memory, Namespace};
 use storage::View;
@@ -83,15 +84,26 @@ impl AgentMemory {
         self.find_namespace(group, tenant, name).map(|(_, row)| NamespaceInfo::from(&row))
     }
 
-    /// Replaces the settings of a namespace.
+    /// Changes the given settings of a namespace.
     pub async fn configure_memory(
         &self,
         tenant: &str,
         name: &str,
         settings: &Settings,
     ) -> Result<NamespaceInfo> {
-        self.update_memory(tenant, name, MemoryUpdate::Configure(convert::policy(settings)?)).await?;
+        let policy = convert::policy(self.policy(tenant, name).await?, settings)?;
+        self.update_memory(tenant, name, MemoryUpdate::Configure(policy)).await?;
         self.namespace(tenant, name).await
+    }
+
+    /// The settings of a namespace, or those of a new one.
+    async fn policy(&self, tenant: &str, name: &str) -> Result<MemoryPolicy> {
+        let group = self.group_of_memory(tenant, name)?;
+        self.shards.read(group).await?;
+        let view = group.latest();
+        let found = machine::namespace(&view, tenant, name);
+        view.check().map_err(errors::storage)?;
+        Ok(found.map(|(_, row)| row.policy).unwrap_or_default())
     }
 
     /// Deletes a namespace with all its records.
@@ -106,7 +118,14 @@ impl AgentMemory {
         name: &str,
         records: Vec<NewRecord>,
     ) -> Result<Vec<String>> {
-        let records = records.into_iter().map(convert::new_memory).collect::<Result<Vec<_>>>()?;
+        let mut records = records.into_iter().map(convert::new_memory).collect::<Result<Vec<_>>>()?;
+        if records.iter().any(|record| record.expires_at.is_some()) {
+            let (node, group) = (self.shards.node(), self.group_of_memory(tenant, name)?);
+            if !node.reaches_level(group, Feature::MemoryExpiry.level()).await.map_err(errors::request)? {
+                let (policy, now) = (self.policy(tenant, name).await?, node.clock().wall());
+                records.iter_mut().for_each(|record| convert::approximate_expiry(record, policy, now));
+            }
+        }
         let keys = records.iter().map(|record| record.key.clone()).collect();
         self.update_memory(tenant, name, MemoryUpdate::Write { request: request(), records }).await?;
         Ok(keys)

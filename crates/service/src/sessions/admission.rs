@@ -126,7 +126,7 @@ pub(super) fn parse_time(field: &str, text: &str) -> Result<Timestamp, String> {
 }
 
 impl Begin {
-    /// The lock key, which is also the scope of the idempotency key; empty for none.
+    /// The lock key; empty for none.
     pub(crate) fn lock_key(&self) -> &str {
         self.lock.as_ref().map_or("", |lock| &lock.key)
     }

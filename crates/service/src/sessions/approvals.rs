@@ -13,8 +13,8 @@ use consensus::Group;
 use engine::values::Values;
 use ids::{Digest, Seq, SessionId, StepId, Timestamp};
 use machine::{
-    Approval, Approver, Command, Decision, Durability, Event, EventData, Feature, InboxEntry, Key, NodeKind,
-    Read, Refusal, Row, StepRow, StepStatus,
+    Approval, Approver, Command, Decision, Durability, Event, EventData, Feature, InboxEntry, Key, Read,
+    Refusal, Row, StepRow, StepStatus,
 };
 use offload::offload;
 use tokio::task::block_in_place;
@@ -22,7 +22,9 @@ use tokio::task::block_in_place;
 use super::{
     Sessions,
     approvers::{self, Decider},
-    fingerprint, pending, questions, show,
+    fingerprint, pending, questions,
+    repeats::check_identified,
+    show,
     shown::read_shown,
     steer::Request,
 };
@@ -43,13 +45,24 @@ const LINKED_BYTES: usize = PAGE_BYTES / 8;
 /// A page of the inbox, and when each of its `geo` sessions last changed.
 type Inbox = (InboxPage, Vec<(SessionId, Timestamp)>);
 
-/// Which approval a decision is meant for. Without either, only one step may be waiting.
+/// Which approval a decision is meant for. Without either, the session must have had only one.
 #[derive(Debug, Clone, Copy)]
 pub struct ApprovalRef<'a> {
     /// The step's path or number.
     pub step: Option<&'a str>,
     /// The digest of the value that was shown.
     pub digest: Option<&'a str>,
+}
+
+/// What a decision has turned out to be for.
+struct Target {
+    step: StepId,
+    /// For a task, the event that opened its question.
+    question: Option<Seq>,
+    /// The role that the approval asks for.
+    role: Option<String>,
+    /// False if it has been decided already.
+    is_waiting: bool,
 }
 
 impl Sessions {
@@ -144,71 +157,62 @@ impl Sessions {
         let parts = ["approve", target.step.unwrap_or_default(), &text];
         let parts = parts.into_iter().chain(target.digest).chain(person);
         let request = Request { tenant, key, parts: &parts.collect::<Vec<_>>() };
-        let (mut step, question) =
-            self.find_question(group, id, &request, (target.step, digest)).await?.unzip();
-        let mut role = None;
-        if question.is_none() && (target.step.is_some() || digest.is_some() || has_rules) {
-            self.shards.read(group).await?;
+        self.shards.read(group).await?;
+        let found = block_in_place(|| {
             let view = group.session_view(id);
-            let found = block_in_place(|| self.find_approval(&view, (tenant, id), target.step, digest));
-            let found = found.and_then(|step| {
-                let (row, definition) = self.owned(&view, tenant, id)?;
-                let (session, wanted) = ((id, &*row, &*definition), (decider.as_ref(), &decision));
-                approvers::check_rule(&view, session, step, wanted).map(|role| (step, role))
-            });
-            let is_repeated = request.was_applied(&view, id);
-            view.check().map_err(errors::storage)?;
-            drop(view);
-            match found {
-                Ok((found, asked)) if !is_repeated => (step, role) = (Some(found), asked),
-                found => {
-                    self.until_durable(id).await?;
-                    return if is_repeated { Ok(()) } else { found.map(drop) };
+            let found = match request.was_applied(&view, id) {
+                true => Ok(None),
+                false => {
+                    let wanted = (decider.as_ref(), &decision);
+                    self.find_target(&view, (tenant, id), (target.step, digest), wanted).map(Some)
                 }
-            }
+            };
+            view.check().map_err(errors::storage).and(found)
+        });
+        let Ok(Some(Target { step, question, role, is_waiting })) = found else {
+            self.until_durable(id).await?;
+            return found.map(drop);
+        };
+        if let (Decision::Edit(edited), None, true) = (&decision, question, is_waiting) {
+            Box::pin(self.check_edit(group, (tenant, id), step, edited)).await?;
         }
         let is_recorded = has_rules || group.latest().shard().has(Feature::Approvers);
         let approver = decider.as_ref().filter(|_| is_recorded).map(|Decider { approver, .. }| {
             Box::new(Approver { role: role.unwrap_or_else(|| approver.role.clone()), ..approver.clone() })
         });
         let approval = Approval { decision, by: tenant.into(), approver, question };
-        let command = Command::Approve { session: id, step, approval };
+        let command = Command::Approve { session: id, step: Some(step), approval };
         let Err(refused) = self.propose_once(group, id, &request, command).await else { return Ok(()) };
         let may_be_late = [error::NOT_FOUND, error::NOT_AWAITING_APPROVAL, error::ALREADY_ENDED];
         if !may_be_late.contains(&refused.code) {
             return Err(refused);
         }
-        let is_meant = |decided, _: &str| step.is_none_or(|step| step == decided);
+        let is_meant = |decided, _: &str| step == decided;
         Err(self
             .decided_before(&group.session_view(id), (tenant, id), is_meant)
             .map_or(refused, |(_, before)| before))
     }
 
-    /// The question of a task that a decision is meant for, if there is one.
-    async fn find_question(
+    /// The approval or the question of a task that a decision is meant for, if the person may decide it.
+    fn find_target(
         &self,
-        group: &Group,
-        id: SessionId,
-        request: &Request<'_>,
+        view: &impl Read,
+        (tenant, id): (&str, SessionId),
         (name, digest): (Option<&str>, Option<Digest>),
-    ) -> Result<Option<(StepId, Seq)>> {
-        let (_, definition) = self.owned(&group.latest(), request.tenant, id)?;
-        if !definition.nodes.iter().any(|node| matches!(node.kind, NodeKind::Task { .. })) {
-            return Ok(None);
+        (decider, decision): (Option<&Decider<'_>>, &Decision),
+    ) -> Result<Target> {
+        let (row, definition) = self.owned(view, tenant, id)?;
+        let (step, question) = match questions::find(view, (id, &definition), name, digest)? {
+            Some((step, question)) => (step, Some(question)),
+            None => (self.find_approval(view, (tenant, id), name, digest)?, None),
+        };
+        let role = approvers::check_rule(view, (id, &row, &definition), step, (decider, decision))?;
+        let is_waiting =
+            question.is_some() || view.step(id, step).is_some_and(|row| row.status == StepStatus::Waiting);
+        if is_waiting && digest.is_none() {
+            check_identified(view, (id, &definition), name, (step, question), decision)?;
         }
-        self.shards.read(group).await?;
-        let found = block_in_place(|| {
-            let view = group.session_view(id);
-            let found = match request.was_applied(&view, id) {
-                true => Ok(None),
-                false => questions::find(&view, (id, &definition), name, digest),
-            };
-            view.check().map_err(errors::storage).and(found)
-        });
-        if found.is_err() {
-            self.until_durable(id).await?;
-        }
-        found
+        Ok(Target { step, question, role, is_waiting })
     }
 
     /// The step that a decision is meant for, by its path (`files[0]/review`) or number (`3.5`), its digest, or both.

@@ -10,6 +10,8 @@ use super::Start;
 
 /// The label that names who started a session.
 const STARTER_LABEL: &str = "orchestra.starter";
+/// The label that names who made a fork, and so has started it too.
+const FORKER_LABEL: &str = "orchestra.forker";
 
 /// An authenticated person who decides an approval.
 #[derive(Debug, Clone)]
@@ -22,8 +24,8 @@ pub struct Decider<'a> {
 
 /// Refuses the label of a client that would pass for that of a node.
 pub(crate) fn check_labels<'a>(mut keys: impl Iterator<Item = &'a String>) -> Result<()> {
-    if keys.any(|key| key == STARTER_LABEL) {
-        return Err(ApiError::invalid(format!("labels: only nodes set the label {STARTER_LABEL:?}")));
+    if let Some(key) = keys.find(|key| [STARTER_LABEL, FORKER_LABEL].contains(&key.as_str())) {
+        return Err(ApiError::invalid(format!("labels: only nodes set the label {key:?}")));
     }
     Ok(())
 }
@@ -42,16 +44,37 @@ pub(super) fn starter_label(definition: &Definition, start: &Start) -> Result<Op
     Ok((is_wanted && has_room).then(|| (STARTER_LABEL.to_owned(), as_label(starter).to_owned())))
 }
 
+/// Records who forks a session whose starter is recorded.
+pub(super) fn add_forker(labels: &mut Vec<(String, String)>, forker: Option<&str>) -> Result<()> {
+    let Some(forker) = forker.filter(|_| label(labels, STARTER_LABEL).is_some()) else { return Ok(()) };
+    labels.retain(|(key, _)| key != FORKER_LABEL);
+    if label(labels, STARTER_LABEL) == Some(as_label(forker)) {
+        return Ok(());
+    }
+    if labels.len() >= limits::LABELS_MAX {
+        return Err(ApiError::invalid(
+            "the session has no room for a label that names you: let its starter fork it",
+        ));
+    }
+    labels.push((FORKER_LABEL.to_owned(), as_label(forker).to_owned()));
+    Ok(())
+}
+
+fn label<'a>(labels: &'a [(String, String)], key: &str) -> Option<&'a str> {
+    labels.iter().find(|(other, _)| other == key).map(|(_, value)| value.as_str())
+}
+
 /// A subject that is cut to fit a label may exclude further people, but never fewer.
 fn as_label(subject: &str) -> &str {
     &subject[..subject.floor_char_boundary(limits::NAME_BYTES_MAX)]
 }
 
-/// Who started a session, or the root of its tree.
-fn starter(view: &impl Read, row: &SessionRow) -> Option<String> {
+/// Whether somebody has started or forked a session, or the root of its tree. `None` if its starter is unknown.
+fn is_starter(view: &impl Read, row: &SessionRow, subject: &str) -> Option<bool> {
     let ancestors = row.ancestors(view);
     let root = ancestors.last().map_or(row, |(_, root)| &**root);
-    root.labels.iter().find(|(key, _)| key == STARTER_LABEL).map(|(_, subject)| subject.clone())
+    let starter = label(&root.labels, STARTER_LABEL)?;
+    Some([Some(starter), label(&root.labels, FORKER_LABEL)].contains(&Some(as_label(subject))))
 }
 
 /// Checks that the rule of a step allows a decision. Returns the role that the rule asks for.
@@ -73,9 +96,9 @@ pub(super) fn check_rule(
         return Ok(rule.role.clone());
     }
     if rule.excludes_starter {
-        match starter(view, row) {
-            Some(starter) if starter != as_label(subject) => {}
-            Some(_) => {
+        match is_starter(view, row, subject) {
+            Some(false) => {}
+            Some(true) => {
                 return forbidden(&format!("needs somebody other than {subject}, who started the session"));
             }
             None => {

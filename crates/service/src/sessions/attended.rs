@@ -1,15 +1,20 @@
 //! Sessions that a client of another protocol waits for. Such a client does not know the session's id, so the session
 //! is canceled if the client leaves.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use api::{ApiError, Result, error};
-use consensus::SessionWatch;
+use consensus::{Leadership, SessionWatch};
 use engine::values::Values;
 use ids::{SessionId, TraceContext};
 use machine::{Definition, SessionLimits, SessionRow};
+use parking_lot::Mutex;
 use serde_json::Value;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 use workflow::Exposure;
 
 use super::{
@@ -23,6 +28,10 @@ use crate::{errors, waits::WaitPermit, workflows::WorkflowRef};
 const ENDPOINT_LABEL: &str = "endpoint";
 /// How often a session is read although no event has arrived. Those in a snapshot wake nobody.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
+const DRAIN_POLL: Duration = Duration::from_millis(20);
+
+/// The sessions that the end of their request at this node would cancel.
+pub(super) type Cancelable = Mutex<BTreeSet<SessionId>>;
 
 /// What a request says about a start, apart from its workflow and input. [`Start`] describes the fields.
 #[derive(Debug, Clone)]
@@ -79,9 +88,26 @@ impl Sessions {
         let starting = tokio::spawn(async move {
             let id = sessions.start_and_wait(&tenant, start, 0, drop).await?.id;
             let updates = sessions.shards.group_of(id)?.effects().watch(id);
+            if cancels {
+                sessions.attended.lock().insert(id);
+            }
             Ok(Attended { sessions, tenant, id, cancels, updates, _permit: permit })
         });
         starting.await.map_err(|_| ApiError::stopping())?
+    }
+
+    /// Waits for the requests under way whose sessions other nodes run. A stop would cancel these, and their clients
+    /// would pay for them again.
+    pub async fn finish_attended(&self) {
+        let runs_elsewhere = |id: SessionId| {
+            let leadership = self.shards.group_of(id).map(|group| group.current_leadership());
+            matches!(leadership, Ok(Leadership::Elsewhere { .. }))
+        };
+        let mut left = self.attended.lock().clone();
+        while !left.is_empty() {
+            sleep(DRAIN_POLL).await;
+            left.retain(|id| runs_elsewhere(*id) && self.attended.lock().contains(id));
+        }
     }
 
     /// Finds a session that was started through an endpoint, at any node. Dropping it cancels nothing.
@@ -157,6 +183,7 @@ impl Attended {
 
 impl Drop for Attended {
     fn drop(&mut self) {
+        self.sessions.attended.lock().remove(&self.id);
         let Some(runtime) = tokio::runtime::Handle::try_current().ok().filter(|_| self.cancels) else {
             return;
         };

@@ -1,17 +1,21 @@
 //! The lock, priority and fairness key that a workflow declares, where a start says nothing about them.
 //!
-//! They are no part of the request: its fingerprint and the scope of its idempotency key stay what the client sent.
+//! They are no part of the request: its fingerprint stays what the client sent.
 
 use api::{ApiError, Result, error};
-use consensus::Group;
+use bytes::Bytes;
 use evaluator::{EvalRequest, EvalResponse};
-use ids::ShardId;
-use machine::{Definition, Feature, IfLocked, Key, Lock, Read as _, conversation_lock, limits};
+use machine::{Definition, Feature, IfLocked, Lock, conversation_lock, limits};
 use offload::offload;
-use serde_json::Value;
+use serde_json::{Value, json};
 use tokio::task::block_in_place;
+use workflow::{
+    evaluate::{self, Template},
+    payload::Payload,
+};
 
 use super::{Begin, Sessions, Start, admission::Delay, conversations::check_name};
+use crate::workflows::WorkflowRef;
 
 impl Sessions {
     /// When a session may begin, by its start and its workflow. `None` if the workflow adds nothing.
@@ -25,6 +29,18 @@ impl Sessions {
         }
         // On the heap, as only few starts need the space.
         Box::pin(self.merge_declared(definition, start)).await.map(Some)
+    }
+
+    /// The key of the lock that a start of a named workflow would take. `input` is JSON text.
+    pub async fn lock_of(&self, tenant: &str, workflow: String, input: Bytes) -> Option<String> {
+        let (_, definition) = self.workflows.definition(tenant, &WorkflowRef::Name(workflow)).await.ok()?;
+        let declared = self.workflows.declared(&definition);
+        let template = &declared.admission.lock.as_ref()?.key;
+        let input = offload(input.len(), || {
+            let input = declared.inputs.complete_payload(Payload::read(input).ok()?).ok()?;
+            Some(input.small_fields(&|name| template.contains(name)))
+        })?;
+        self.render_field("lock.key", template, &json!({"input": input})).await.ok()
     }
 
     async fn merge_declared(&self, definition: &Definition, start: &mut Start) -> Result<Begin> {
@@ -68,7 +84,7 @@ impl Sessions {
         Ok(begin)
     }
 
-    async fn render_key(&self, field: &str, template: &str, variables: &Value) -> Result<String> {
+    pub(super) async fn render_key(&self, field: &str, template: &str, variables: &Value) -> Result<String> {
         let key = self.render_field(field, template, variables).await?;
         if key.is_empty() || key.len() > limits::NAME_BYTES_MAX {
             let reason = format!("expected 1 to {} bytes; found {}", limits::NAME_BYTES_MAX, key.len());
@@ -81,7 +97,7 @@ impl Sessions {
         let text = match workflow::plain::render(template, variables) {
             Some(text) => text,
             None => {
-                let request = EvalRequest::Render(vec![template.to_owned()]);
+                let request = EvalRequest::Render(vec![Template::name(field, template)]);
                 let payload = block_in_place(|| serde_json::to_vec(variables)).unwrap_or_default();
                 match self.workflows.evaluator.evaluate(&request, &payload, || ()).await {
                     Ok(EvalResponse::Texts(mut texts)) => texts.pop().unwrap_or_default(),
@@ -91,21 +107,14 @@ impl Sessions {
                     Err(busy @ (evaluator::Error::Unavailable(_) | evaluator::Error::Overloaded)) => {
                         return Err(ApiError::new(error::UNAVAILABLE, busy.to_string()));
                     }
+                    Err(evaluator::Error::Text(unfit @ evaluate::Error::Unfit { .. })) => {
+                        return Err(ApiError::new(error::INVALID_START, format!("the workflow's {unfit}")));
+                    }
                     Err(failed) => return Err(invalid_field(field, &failed.to_string())),
                 }
             }
         };
         Ok(text)
-    }
-
-    /// The shard that already knows a start whose lock is the workflow's, as far as this node's replicas tell. The lock
-    /// does not lead there if the workflow has changed since, or if the key is used again for another input.
-    pub(super) fn shard_of_earlier(&self, tenant: &str, start: &Start) -> Option<ShardId> {
-        let key =
-            start.idempotency_key.clone().map(|key| Key::Idempotency(tenant.into(), String::new(), key));
-        let key = key.or_else(|| start.id.map(Key::Session))?;
-        let mut groups = self.shards.node().groups().values();
-        groups.find(|group| group.latest().get(&key).is_some()).map(Group::shard)
     }
 }
 

@@ -244,12 +244,19 @@ mod tests {
         let (input, chunks) = split_value(&json!("x".repeat(100)).to_string().into());
         let definition = workflow::digest(SOURCE);
         let data = [
-            EventData::SessionStarted { tenant: "t".into(), workflow: "w".into(), definition, input },
+            EventData::SessionStarted {
+                tenant: "t".into(),
+                workflow: "w".into(),
+                definition,
+                input,
+                keys: None,
+            },
             EventData::WaitStarted { until: None },
             EventData::SessionCanceled { reason: String::new() },
         ];
         let event = |(seq, data)| Event { seq: Seq(seq), at: Timestamp(1), step: None, data };
         let history = History {
+            lock: None,
             origin: SessionId::default(),
             labels: Vec::new(),
             limits: SessionLimits::default(),

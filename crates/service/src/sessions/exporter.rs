@@ -122,6 +122,7 @@ impl Sessions {
             limits: machine::limits_at_start(&row, &[]),
             definition: first.hash,
             events: last.0 + 1,
+            lock: row.admission.lock.clone(),
             digest,
         };
         Ok(Exporter {

@@ -7,7 +7,7 @@ use api::{
     sessions::{ListQuery, TEXT_CHARS_MAX, parse_id},
 };
 use ids::{Seq, SessionId, ShardId, Timestamp};
-use machine::{NodeKind, Read, SessionRow, SessionStatus, Sketch, Term};
+use machine::{Read, SessionRow, SessionStatus, Sketch, Term};
 
 use super::admission::parse_time;
 
@@ -117,12 +117,7 @@ impl Filter {
 }
 
 fn has_failed_in(view: &impl Read, row: &SessionRow, wanted: &str) -> bool {
-    let error = row.error.as_ref().filter(|_| row.status == SessionStatus::Failed);
-    let Some(step) = error.and_then(|error| error.step) else { return false };
-    view.definition(row.definition).is_some_and(|definition| {
-        let kind = definition.nodes.get(usize::from(step.node)).map(|node| &node.kind);
-        matches!(kind, Some(NodeKind::Task { queue }) if queue == wanted)
-    })
+    view.definition(row.definition).is_some_and(|definition| row.failed_queue(&definition) == Some(wanted))
 }
 
 /// A text to search for, in lower case.

@@ -9,12 +9,19 @@ use api::{
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use consensus::Group;
-use ids::{Seq, SessionId, StepId};
-use machine::{Command, Definition, Durability, Feature, History, Key, Outcome, Read as _, Row, limits};
+use ids::{Digest, Seq, SessionId, StepId};
+use machine::{
+    Command, Definition, Durability, Feature, History, Key, Lock, Outcome, Read as _, Row, event_digest,
+    limits,
+};
 use proto::record::encode_history;
+use serde_json::{Value, json};
+use tokio::task::block_in_place;
 
 use super::{
     Sessions,
+    approvers::add_forker,
+    copies,
     export_check::{check_format, check_pinned, check_times, decode_whole},
     exporter::check_until,
     stages::Target,
@@ -37,52 +44,89 @@ impl Sessions {
         Ok(ExportedSession { format: FORMAT.into(), session: id.into(), workflow, history })
     }
 
-    /// Starts a session that continues an exported one.
+    /// Starts a session that continues an exported one, or finds the one that the same history has started.
     pub async fn import(&self, tenant: &str, export: ImportRequest) -> Result<Started> {
         check_format(&export.format, FORMAT)?;
-        let history = decode_whole(&export.history)?;
+        let mut history = decode_whole(&export.history)?;
         check_times(&history.events, self.shards.node().clock().wall())?;
         let (_, definition) =
             self.workflows.definition(tenant, &WorkflowRef::Source(export.workflow)).await?;
         check_pinned(&history, definition.hash)?;
         let durability = self.workflows.declared(&definition).durability;
-        self.start_from_history(tenant, (definition, durability), history, None).await
+        if history.lock.is_none() {
+            history.lock = Box::pin(self.declared_lock(&definition, &history)).await?;
+        }
+        history.lock = copies::inherited(history.lock);
+        let last = block_in_place(|| history.events.iter().fold(Digest::default(), event_digest));
+        let id = self.import_id(tenant, history.origin, last, history.lock.as_ref());
+        let group = self.shards.group(id.shard())?;
+        self.shards.read(group).await?;
+        if self.row_of(id).is_some_and(|row| row.tenant == tenant) {
+            return self.started(group, id, false).await;
+        }
+        self.check_original(tenant, history.origin, last).await?;
+        let target = Target { group, tenant, id };
+        if target.row().is_some() {
+            return Box::pin(self.import_in_stages(target, (definition, durability), history)).await;
+        }
+        self.start_from_history(tenant, (definition, durability), history, id).await
+    }
+
+    /// The lock that the workflow declares for the input of a history, for those that release 0.4 has exported.
+    async fn declared_lock(&self, definition: &Definition, history: &History) -> Result<Option<Lock>> {
+        let declared = self.workflows.declared(definition);
+        let Some(lock) = declared.admission.lock.as_ref().filter(|_| !declared.admission.is_conversation)
+        else {
+            return Ok(None);
+        };
+        let input = history.events.first().and_then(|event| serde_json::from_slice(event.data.value()?).ok());
+        let variables = json!({"input": input.unwrap_or(Value::Null)});
+        match self.render_key("lock.key", &lock.key, &variables).await {
+            // The start has named another lock, or had a null in the key.
+            Err(failure) if failure.code == error::INVALID_START => Ok(None),
+            key => Ok(Some(Lock { key: key?, ..lock.clone() })),
+        }
     }
 
     /// Starts a session that continues another one after event `at`, or from its latest event.
     pub async fn fork(
         &self,
-        tenant: &str,
+        (tenant, forker): (&str, Option<&str>),
         id: SessionId,
         at: Option<Seq>,
         key: Option<&str>,
     ) -> Result<Started> {
-        let new = match key {
-            Some(key) => {
-                let from = at.map(|at| at.0.to_string()).unwrap_or_default();
-                self.claim(tenant, id, key, &["fork", &from]).await?;
-                Some(self.derived_id(&[tenant, "fork", key, &id.to_string()]))
-            }
-            None => None,
-        };
-        if let Some(new) = new {
+        let source = self.check_owner(tenant, id).await?;
+        self.shards.read(source).await?;
+        let (row, _) = self.owned(&source.latest(), tenant, id)?;
+        let lock = copies::inherited(row.admission.lock.clone());
+        let mut new = None;
+        if let Some(key) = key {
+            let from = at.map(|at| at.0.to_string()).unwrap_or_default();
+            self.claim(tenant, id, key, &["fork", &from]).await?;
+            let derived = self.derived_id(&[tenant, "fork", key, &id.to_string()], tenant, lock.as_ref());
             // By now, the source may have grown too large, or the capacity may be used up.
-            let group = self.shards.group(new.shard())?;
+            let group = self.shards.group(derived.shard())?;
             self.shards.read(group).await?;
-            if group.latest().session(new).is_some() {
-                return self.started(group, new, false).await;
+            if group.latest().session(derived).is_some() {
+                return self.started(group, derived, false).await;
             }
-            let target = Target { group, tenant, id: new };
-            if target.row().is_some() {
-                return Box::pin(self.fork_in_stages(tenant, (id, at), Some(new))).await;
+            new = Some(derived);
+            if (Target { group, tenant, id: derived }).row().is_some() {
+                return Box::pin(self.fork_in_stages((tenant, forker), (id, at), new)).await;
             }
         }
+        block_in_place(|| copies::check_fork(&source.session_view(id), (id, &row), at))?;
         match self.history(tenant, id, at).await {
-            Ok((history, definition, durability)) => {
-                self.start_from_history(tenant, (definition, durability), history, new).await
+            Ok((mut history, definition, durability)) => {
+                add_forker(&mut history.labels, forker)?;
+                // The source is in the shard of its lock.
+                let new = new.unwrap_or_else(|| self.mint_id(lock.as_ref().map(|_| id.shard())));
+                self.start_from_history(tenant, (definition, durability), History { lock, ..history }, new)
+                    .await
             }
-            Err(failure) if failure.code == error::TOO_LARGE && has_stages(self.shards.group_of(id)?) => {
-                Box::pin(self.fork_in_stages(tenant, (id, at), new)).await
+            Err(failure) if failure.code == error::TOO_LARGE && has_stages(source) => {
+                Box::pin(self.fork_in_stages((tenant, forker), (id, at), new)).await
             }
             Err(failure) => Err(failure),
         }
@@ -148,7 +192,14 @@ impl Sessions {
             check_len(bytes)?;
         }
         view.check().map_err(errors::storage)?;
-        let history = History { origin: id, labels: row.labels.clone(), limits, events, items };
+        let history = History {
+            origin: id,
+            labels: row.labels.clone(),
+            limits,
+            events,
+            items,
+            lock: row.admission.lock.clone(),
+        };
         Ok((history, definition, row.durability))
     }
 
@@ -157,12 +208,14 @@ impl Sessions {
         tenant: &str,
         (definition, durability): (Arc<Definition>, Durability),
         mut history: History,
-        id: Option<SessionId>,
+        id: SessionId,
     ) -> Result<Started> {
         let _reservation = self.admit(tenant, durability)?;
         history.limits = self.capacity.capped(history.limits);
-        let id = id.unwrap_or_else(|| self.mint_id(None));
         let group = self.shards.group(id.shard())?;
+        // The first command of a new shard sets its feature level, so check the level afterwards.
+        self.workflows.put(group, Arc::clone(&definition)).await?;
+        history.lock = copies::supported(group, history.lock);
         let machine_version = history.machine_version();
         let history = Arc::new(history);
         let command = Command::ImportSession {
@@ -171,8 +224,6 @@ impl Sessions {
             history: Arc::clone(&history),
             durability,
         };
-        // The first command of a new shard sets its feature level, so check the level afterwards.
-        self.workflows.put(group, Arc::clone(&definition)).await?;
         if group.latest().shard().machine_version < machine_version {
             return Err(ApiError::new(
                 error::NOT_SUPPORTED,

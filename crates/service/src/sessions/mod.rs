@@ -6,8 +6,10 @@ pub(crate) mod approvers;
 mod attended;
 mod calls;
 mod conversations;
+mod copies;
 mod declared;
 mod durable;
+mod edits;
 mod ended;
 mod export_check;
 mod exporter;
@@ -24,6 +26,7 @@ mod profile;
 mod progress;
 mod questions;
 mod read;
+mod repeats;
 mod retry;
 mod show;
 mod shown;
@@ -31,6 +34,7 @@ mod skipping;
 mod spans;
 mod stages;
 mod start;
+mod start_keys;
 mod steer;
 mod steps;
 mod stream;
@@ -96,6 +100,7 @@ pub struct Sessions {
     embedding_model: Option<String>,
     specs: Arc<SpecCache>,
     waiters: Arc<ended::Waiters>,
+    attended: attended::Cancelable,
     wait_limit: WaitLimit,
     /// Streams of tokens are counted apart. A client opens one beside its wait, and can do without it.
     stream_limit: WaitLimit,
@@ -138,6 +143,7 @@ impl Sessions {
             embedding_model: services.memory.embedding_model().map(str::to_owned),
             specs: Arc::clone(&services.specs),
             waiters: Arc::default(),
+            attended: attended::Cancelable::default(),
             stream_limit: wait_limit.separate(),
             wait_limit,
             stopping,

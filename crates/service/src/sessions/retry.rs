@@ -2,12 +2,14 @@
 
 use std::sync::Arc;
 
-use api::{ApiError, Result, sessions::RetryRequest};
+use api::{ApiError, Result, error, sessions::RetryRequest};
+use engine::values::Values;
 use ids::{SessionId, ShardId};
-use machine::{Command, Feature, SessionStatus};
+use machine::{Command, Definition, Feature, Read, SessionRow, SessionStatus};
+use tokio::task::block_in_place;
 
-use super::{Sessions, steer::Request};
-use crate::workflows::WorkflowRef;
+use super::{Sessions, edits, steer::Request};
+use crate::{errors, workflows::WorkflowRef};
 
 impl Sessions {
     /// Runs the failed steps of a failed session again.
@@ -23,8 +25,22 @@ impl Sessions {
         let has_failed = self.row_of(id).is_some_and(|row| row.status == SessionStatus::Failed);
         let _reservation = has_failed.then(|| self.quotas.admit_session(tenant)).transpose()?;
         let RetryRequest { workflow_source: source, latest } = retry;
-        if source.is_empty() && !latest {
-            let request = Request { tenant, key, parts: &["retry"] };
+        let is_plain = source.is_empty() && !latest;
+        let parts = if is_plain { vec!["retry"] } else { vec!["correct", &source] };
+        let request = Request { tenant, key, parts: &parts };
+        self.shards.read(group).await?;
+        let check = |corrected: Option<&Definition>| {
+            block_in_place(|| {
+                let view = group.session_view(id);
+                let (row, definition) = self.owned(&view, tenant, id)?;
+                let is_due = row.status == SessionStatus::Failed && !request.was_applied(&view, id);
+                let checked =
+                    if is_due { check_retry(&view, (id, &row, &definition), corrected) } else { Ok(()) };
+                view.check().map_err(errors::storage).and(checked)
+            })
+        };
+        if is_plain {
+            check(None)?;
             return self.propose_once(group, id, &request, Command::Retry { session: id }).await;
         }
         if !source.is_empty() && latest {
@@ -48,10 +64,41 @@ impl Sessions {
                 format!("limits.duration: expected at most {allowed}ms, because of `minutes` in [capacity]");
             return Err(ApiError::invalid(detail));
         }
+        check(Some(&corrected))?;
         self.workflows.put(group, Arc::clone(&corrected)).await?;
-        let parts = ["correct", &source];
-        let request = Request { tenant, key, parts: &parts };
         self.propose_once(group, id, &request, Command::Correct { session: id, definition: corrected.hash })
             .await
     }
+}
+
+/// Refuses a retry that could only fail again at a limit, or that would ignore an edit or pay twice.
+fn check_retry(
+    view: &impl Read,
+    (id, row, definition): (SessionId, &SessionRow, &Definition),
+    corrected: Option<&Definition>,
+) -> Result<()> {
+    corrected.map_or(Ok(()), |corrected| edits::check_correction(view, (id, row, definition), corrected))?;
+    let keeps_limits = corrected.is_none_or(|corrected| corrected.limits == definition.limits);
+    if let Some(reason) = row.limit_against_retry(&row.limits).filter(|_| keeps_limits) {
+        let (spent, limit, unit) = (reason.spent, reason.limit, reason.unit());
+        let name = if reason.code == "cost" { "cost_usd" } else { &reason.code };
+        let mut detail = format!(
+            "{spent} of {limit} {unit} would be spent: go on with `orchestra sessions resume {id} --raise {name}=AMOUNT`"
+        );
+        if row.parent().is_some() {
+            detail += "; if its parent still needs it, raise the limit in its workflow, and retry the parent with a \
+                       changed `child` step";
+        }
+        return Err(ApiError::new(error::STILL_EXCEEDED, detail));
+    }
+    let has_numbered_keys = row.keys.as_ref().is_none_or(|keys| keys.numbered_scopes > 0);
+    let repeated = has_numbered_keys.then(|| machine::repeated_by_retry(view, id, definition)).flatten();
+    let Some(step) = repeated else { return Ok(()) };
+    let failure = view.step(id, step).and_then(|row| row.failed).map_or(0, |seq| seq.0);
+    let detail = format!(
+        "step {} would start over and repeat completed effects under new keys, because its recovery began before \
+         feature level 5: fork the session from before the step's first failure, at the latest from before event {failure}",
+        Values::new(view, id, definition).path(step)
+    );
+    Err(ApiError::new(error::CONFLICT, detail))
 }

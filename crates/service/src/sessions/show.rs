@@ -213,7 +213,7 @@ fn wait_json(wait: &NewWait, event: &machine::Event) -> Value {
 fn data_json(event: &machine::Event) -> Value {
     let parsed = |value: &Bytes| parse_stored(value, event.seq);
     match &event.data {
-        EventData::SessionStarted { tenant, workflow, definition, input } => json!({"tenant": tenant,
+        EventData::SessionStarted { tenant, workflow, definition, input, .. } => json!({"tenant": tenant,
             "workflow": workflow, "definition": definition.to_string(), "input": parsed(input)}),
         EventData::SessionQueued { lock, until } => {
             json!({"lock_key": lock, "until": until.map(|at| at.to_string())})
@@ -279,7 +279,7 @@ fn data_json(event: &machine::Event) -> Value {
         EventData::SessionFailed { failure } => json!({"error": to_failure(failure)}),
         EventData::SessionCanceled { reason } => json!({"reason": reason}),
         EventData::SessionCorrected { definition } => json!({"definition": definition.to_string()}),
-        EventData::SessionImported { origin, events } => {
+        EventData::SessionImported { origin, events, .. } => {
             json!({"origin": origin.to_string(), "events": events})
         }
         EventData::StepSkipped

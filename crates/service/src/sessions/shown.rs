@@ -26,13 +26,16 @@ pub(super) fn read_shown(
     room: &mut usize,
 ) -> Result<Shown> {
     let output = Values::new(rows, session, definition).to_approve(step);
-    read_output(
-        rows,
-        (session, definition),
-        output,
-        || format!("/v1/sessions/{session}/approvals/{step}"),
-        room,
-    )
+    let url = || format!("/v1/sessions/{session}/approvals/{step}");
+    let mut shown = read_output(rows, (session, definition), output, url, room)?;
+    // Several approvals may show the same value, and a decision must not pass for a later one.
+    let asked = rows.step(session, step).map(|row| (step, row.dispatch));
+    let first = rows.session(session).and_then(|row| row.first_approval);
+    if let Some((step, dispatch)) = asked.filter(|asked| first.is_some_and(|first| first != *asked)) {
+        let hash = Sha256::new().chain_update(shown.digest.0.0).chain_update(format!("{step}/{dispatch}"));
+        shown.digest = Text(Digest(hash.finalize().into()));
+    }
+    Ok(shown)
 }
 
 /// Like [`read_shown`], for any output.

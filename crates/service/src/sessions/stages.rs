@@ -14,12 +14,14 @@ use futures_util::future::try_join_all;
 use ids::{Digest, Seq, SessionId, ShardId};
 use machine::{
     Command, Definition, Durability, Feature, History, HistoryHead, HistoryPart, ImportRow, ImportStage, Key,
-    Outcome, Read, Row, chunk_digest, hash, is_chunked, limits, value_len,
+    Outcome, Read, Row, chunk_digest, is_chunked, limits, value_len,
 };
 use tokio::task::block_in_place;
 
 use super::{
     Sessions,
+    approvers::add_forker,
+    copies,
     export_check::{
         check_chunks, check_digest, check_format, check_times, check_values, decode_head, decode_part,
         invalid, is_json,
@@ -61,23 +63,20 @@ impl Sessions {
         &self,
         tenant: &str,
         request: BeginImportRequest,
-        key: Option<&str>,
     ) -> Result<(SessionId, Option<Started>)> {
         check_format(&request.format, FORMAT_IN_PARTS)?;
-        let head = decode_head(&request.history)?;
+        let mut head = decode_head(&request.history)?;
         let (_, definition) =
             self.workflows.definition(tenant, &WorkflowRef::Source(request.workflow)).await?;
         check_digest(head.definition, definition.hash)?;
-        let id = match key {
-            // The same key may import another history.
-            Some(key) => self.derived_id(&[tenant, "import", key, &request.history]),
-            None => self.mint_id(None),
-        };
+        head.lock = copies::inherited(head.lock);
+        let id = self.import_id(tenant, head.origin, head.digest, head.lock.as_ref());
         let target = Target { group: self.shards.group(id.shard())?, tenant, id };
         self.shards.read(target.group).await?;
         if target.is_complete() {
             return Ok((id, Some(self.started(target.group, id, false).await?)));
         }
+        self.check_original(tenant, head.origin, head.digest).await?;
         let durability = self.workflows.declared(&definition).durability;
         self.begin_stages(target, (definition, durability), head).await?;
         Ok((id, None))
@@ -109,7 +108,7 @@ impl Sessions {
     /// Forks a session of any size, with the id `new` if the request has a key. Continues an earlier attempt.
     pub(super) async fn fork_in_stages(
         &self,
-        tenant: &str,
+        (tenant, forker): (&str, Option<&str>),
         (source, at): (SessionId, Option<Seq>),
         new: Option<SessionId>,
     ) -> Result<Started> {
@@ -119,7 +118,10 @@ impl Sessions {
         let at = target.row().map(|row| Seq(row.head.events - 1)).or(at);
         let mut exporter = self.exporter(tenant, source, at, false).await?;
         let first = (Arc::clone(&exporter.first), exporter.durability);
-        self.begin_stages(target, first, exporter.head.clone()).await?;
+        let mut head = exporter.head.clone();
+        head.lock = copies::inherited(head.lock);
+        add_forker(&mut head.labels, forker)?;
+        self.begin_stages(target, first, head).await?;
         while let Some(piece) = exporter.next_piece()? {
             match piece {
                 Piece::Chunks(digests) if id.shard() == source.shard() => {
@@ -164,12 +166,6 @@ impl Sessions {
         SessionId::mint(identity.region, shard, self.shards.node().clock().wall(), random::any())
     }
 
-    /// The id that follows from a request with an idempotency key, so that a repetition makes the same session.
-    pub(super) fn derived_id(&self, request: &[&str]) -> SessionId {
-        let unique = hash(request);
-        SessionId::new(self.shards.node().identity().region, self.shards.shard_of(unique), unique)
-    }
-
     async fn begin_stages(
         &self,
         target: Target<'_>,
@@ -185,6 +181,7 @@ impl Sessions {
         let _reservation = self.admit(target.tenant, durability)?;
         head.limits = self.capacity.capped(head.limits);
         self.workflows.put(target.group, definition).await?;
+        head.lock = copies::supported(target.group, head.lock);
         self.propose_stage(target, Arc::new(ImportStage::Begin { head, durability })).await.map(drop)
     }
 
@@ -224,6 +221,11 @@ impl Sessions {
             let (_, corrected) =
                 self.workflows.definition(target.tenant, &WorkflowRef::Source(workflow)).await?;
             self.workflows.put(target.group, corrected).await?;
+        }
+        if part.events.iter().any(|event| event.data.has_effect_keys()) {
+            self.shards
+                .check_level(target.group, Feature::LastingEffects.level(), "this session needs")
+                .await?;
         }
         let Some(last) = part.events.last().map(|event| event.seq) else { return Ok(None) };
         let stage = Arc::new(ImportStage::Events(part));

@@ -9,10 +9,11 @@ use bytes::Bytes;
 use consensus::Group;
 use ids::{Seq, SessionId, ShardId, TRACE_LABEL};
 use machine::{
-    Admission, Command, Definition, Durability, Idempotency, Key, NodeKind, Outcome, Read, Refusal, Row,
+    Admission, Command, Definition, Durability, Feature, Idempotency, Key, NodeKind, Outcome, Read, Refusal,
     SessionRow, SessionStatus, StartSession, hash, limits,
 };
 use offload::offload;
+use workflow::payload::Payload;
 
 use super::{
     Sessions, approvers, fingerprint,
@@ -102,6 +103,10 @@ impl Sessions {
     ///
     /// What few starts need is boxed here and in the callees, because the future is copied several times.
     async fn start(&self, tenant: &str, start: &mut Start) -> Result<Committed> {
+        if let Some(used) = self.used_key(tenant, start)? {
+            let session = Box::pin(self.repeated(tenant, used, start)).await?;
+            return Box::pin(self.committed(session, false, None)).await;
+        }
         let (workflow, definition) = self.workflows.definition(tenant, &start.workflow).await?;
         if matches!(start.workflow, WorkflowRef::Source(_)) {
             self.workflows.check_policy(tenant, &definition)?;
@@ -115,31 +120,9 @@ impl Sessions {
         let declared = self.declared_begin(&definition, start).await?;
         let lock = declared.as_ref().unwrap_or(&start.begin).lock_key();
         let has_declared_lock = lock != start.begin.lock_key();
-        let earlier = has_declared_lock.then(|| self.shard_of_earlier(tenant, start)).flatten();
-        let identity = self.shards.node().identity();
-        let id = match start.id {
-            Some(id) if id.region() != identity.region || id.shard().0 >= identity.shards => {
-                return Err(ApiError::invalid(format!("id: {id} does not belong to a shard of this region")));
-            }
-            // The ranges of its rows would be empty, so nothing could list or remove them.
-            Some(id) if id.successor() == id => {
-                return Err(ApiError::invalid(format!("id: {id} is reserved; choose a lower one")));
-            }
-            Some(id) if earlier == Some(id.shard()) => id,
-            Some(id) => {
-                self.check_lock_shard(tenant, id, lock)?;
-                id
-            }
-            None => {
-                let shard = match (lock, &start.idempotency_key) {
-                    (lock, _) if !lock.is_empty() => self.shards.shard_of(hash(&[tenant, lock])),
-                    (_, Some(key)) => self.shards.shard_of(hash(&[tenant, key])),
-                    _ => self.pick_shard(),
-                };
-                let shard = earlier.unwrap_or(shard);
-                SessionId::mint(identity.region, shard, self.shards.node().clock().wall(), random::any())
-            }
-        };
+        // The lock does not lead to the session of a repeated id if the workflow has changed since.
+        let is_known = start.id.is_some_and(|id| self.row_of(id).is_some());
+        let id = self.choose_id(tenant, start, if is_known && has_declared_lock { "" } else { lock })?;
         let group = self.shards.group(id.shard())?;
         if start.limits.has_policy() {
             Box::pin(self.check_policy(group, start.limits, &definition)).await?;
@@ -148,9 +131,9 @@ impl Sessions {
         if start.is_away
             && definition.nodes.iter().any(|node| matches!(node.kind, NodeKind::Memory | NodeKind::Child))
         {
-            Box::pin(self.check_memory(group, tenant, id, start)).await?;
+            Box::pin(self.check_memory(group, tenant, start)).await?;
         }
-        if start.is_away && has_declared_lock && earlier.is_none() {
+        if start.is_away && has_declared_lock && !is_known {
             // The router then starts the session in the home region.
             return Err(ApiError::new(
                 error::WRONG_REGION,
@@ -161,35 +144,71 @@ impl Sessions {
         let mut prepared = offload(len, || self.prepare(tenant, id, (workflow, &definition), start))?;
         self.check_size(group, "the input", prepared.input.len()).await?;
         prepared.admission = self.admission(group, declared.as_ref().unwrap_or(&start.begin)).await?;
-        let (input, durability) = (prepared.input.clone(), prepared.durability);
-        let reservation = match self.admit(tenant, durability) {
-            Err(refused) if !is_retry(group, tenant, id, start) => return Err(refused),
+        let input = prepared.input.clone();
+        let reservation = match self.admit(tenant, prepared.durability) {
+            Err(refused) if !self.is_retry(tenant, start) => return Err(refused),
             admitted => admitted.ok(),
         };
-        let command = Command::StartSession(Arc::new(prepared));
-        let (session, created) = match self.propose_start(group, definition, command).await {
+        let proposed = async {
+            if let Some(key) = &start.idempotency_key {
+                Box::pin(self.claim_key(tenant, key, id)).await?;
+            }
+            self.propose_start(group, definition, Command::StartSession(Arc::new(prepared))).await
+        };
+        let (session, created) = match proposed.await {
+            Ok(Outcome::Started { session, created: false })
+                if start.idempotency_key.is_some() && self.row_of(session).is_none() =>
+            {
+                return Err(super::start_keys::removed(session));
+            }
             Ok(Outcome::Started { session, created }) => (session, created),
             Ok(_) => return Err(ApiError::new(error::INTERNAL, "unexpected outcome of a start")),
-            Err(refused) if [error::KEY_REUSED.name, error::ID_REUSED.name].contains(&refused.code.name) => {
-                let earlier = offload(len, || self.find_started(group, tenant, id, start, &input));
-                if earlier.is_none() {
-                    self.until_all_durable(group).await?;
-                }
-                (earlier.ok_or(refused)?, false)
-            }
-            Err(error) => return Err(error),
+            Err(refused) => (Box::pin(self.find_started(tenant, id, (start, input), refused)).await?, false),
         };
         drop(reservation);
-        let view = group.latest();
-        // Of the session that an earlier request started, if this one repeats it.
+        self.committed(session, created, warnings).await
+    }
+
+    /// The id that a start has chosen, or a new one in the shard of its lock or its key.
+    fn choose_id(&self, tenant: &str, start: &Start, lock: &str) -> Result<SessionId> {
+        let identity = self.shards.node().identity();
+        match start.id {
+            Some(id) if id.region() != identity.region || id.shard().0 >= identity.shards => {
+                Err(ApiError::invalid(format!("id: {id} does not belong to a shard of this region")))
+            }
+            // The ranges of its rows would be empty, so nothing could list or remove them.
+            Some(id) if id.successor() == id => {
+                Err(ApiError::invalid(format!("id: {id} is reserved; choose a lower one")))
+            }
+            Some(id) => self.check_lock_shard(tenant, id, lock).map(|()| id),
+            None => {
+                let shard = match (lock, &start.idempotency_key) {
+                    (lock, _) if !lock.is_empty() => self.shards.shard_of(hash(&[tenant, lock])),
+                    (_, Some(key)) => self.shard_of_key(tenant, key),
+                    _ => self.pick_shard(),
+                };
+                Ok(SessionId::mint(identity.region, shard, self.shards.node().clock().wall(), random::any()))
+            }
+        }
+    }
+
+    /// Waits until a session that has been started is as durable as it demands.
+    async fn committed(
+        &self,
+        id: SessionId,
+        created: bool,
+        warnings: Option<Arc<[String]>>,
+    ) -> Result<Committed> {
+        let view = self.shards.group_of(id)?.latest();
+        // A session with a short retention may be gone already.
         let (status, durability) = view
-            .session(session)
-            .map_or((SessionStatus::Running, durability), |row| (row.status, row.durability));
+            .session(id)
+            .map_or((SessionStatus::Running, Durability::Local), |row| (row.status, row.durability));
         let position = view.shard().position.0;
         view.check().map_err(errors::storage)?;
         drop(view);
-        let copied = self.until_durable(session).await?;
-        Ok(Committed { id: session, created, status, position, durability, copied, warnings })
+        let copied = self.until_durable(id).await?;
+        Ok(Committed { id, created, status, position, durability, copied, warnings })
     }
 
     /// Reserves room for a new session within the quotas of its tenant and the capacity of the node.
@@ -202,7 +221,7 @@ impl Sessions {
 
     /// Refuses a session that would not find the tenant's memory here, so that the router starts it in the home region.
     /// Release 0.3 kept memory in every region, and sessions go on using what it has left in theirs.
-    async fn check_memory(&self, group: &Group, tenant: &str, id: SessionId, start: &Start) -> Result<()> {
+    async fn check_memory(&self, group: &Group, tenant: &str, start: &Start) -> Result<()> {
         self.shards.read(group).await?;
         let [from, to] = [tenant.to_owned(), format!("{tenant}\0")]
             .map(|tenant| Key::NamespaceName(tenant, String::new()));
@@ -210,7 +229,7 @@ impl Sessions {
             let view = group.latest();
             view.shard().founded_at.0 == 0 && !view.scan(&from, &to, 1).is_empty()
         };
-        if is_retry(group, tenant, id, start) || self.shards.node().groups().values().any(has_old_memory) {
+        if self.is_retry(tenant, start) || self.shards.node().groups().values().any(has_old_memory) {
             return Ok(());
         }
         Err(ApiError::new(
@@ -251,6 +270,8 @@ impl Sessions {
         {
             labels.push((TRACE_LABEL.to_owned(), trace.to_string()));
         }
+        let is_scoped = !start.begin.lock_key().is_empty()
+            && !self.shards.group(id.shard())?.latest().shard().has(Feature::LastingStartKeys);
         Ok(StartSession {
             session: id,
             tenant: tenant.into(),
@@ -259,7 +280,7 @@ impl Sessions {
             limits: self.capacity.bounded(start.limits)?,
             durability: start.durability.unwrap_or(declared.durability),
             idempotency: start.idempotency_key.clone().map(|key| Idempotency {
-                lock_key: start.begin.lock_key().to_owned(),
+                lock_key: if is_scoped { start.begin.lock_key().to_owned() } else { String::new() },
                 key,
                 fingerprint: fingerprint::start(&definition.hash, &input, start),
             }),
@@ -299,28 +320,38 @@ impl Sessions {
         Box::pin(self.shards.propose(group, command)).await
     }
 
-    /// Finds the session that the same request started when the workflow's name stood for another definition. A
-    /// repeated request stays one, whatever was applied in between.
-    fn find_started(
+    /// Finds the session that a refused request has started before, when the workflow's name stood for another
+    /// definition. `input` has the defaults of the present one.
+    async fn find_started(
         &self,
-        group: &Group,
         tenant: &str,
         id: SessionId,
-        start: &Start,
-        input: &Bytes,
-    ) -> Option<SessionId> {
-        let WorkflowRef::Name(workflow) = &start.workflow else { return None };
-        let view = group.latest();
-        let is_of = |row: &Arc<SessionRow>| row.tenant == tenant && row.workflow == *workflow;
-        if let Some(key) = &start.idempotency_key {
-            let key = Key::Idempotency(tenant.into(), start.begin.lock_key().into(), key.clone());
-            let Some(Row::Idempotency(used)) = view.get(&key) else { return None };
-            let row = view.session(used.session).filter(is_of)?;
-            return (fingerprint::start(&row.first_definition(), input, start) == used.fingerprint)
-                .then_some(used.session);
+        (start, input): (&mut Start, Bytes),
+        refused: ApiError,
+    ) -> Result<SessionId> {
+        if let Some(key) = start.idempotency_key.as_ref().filter(|_| refused.code == error::KEY_REUSED) {
+            let used = self.refused_key(tenant, key, start).await?;
+            let input = offload(input.len(), || Payload::read(input));
+            start.input = input.map_err(|error| ApiError::from_json("input", &error))?;
+            return self.repeated(tenant, used, start).await;
         }
-        let first = view.session(id).filter(is_of).and_then(|_| view.event(id, Seq(0)))?;
-        (view.content(first.data.value()?).as_ref() == Some(input)).then_some(id)
+        if refused.code != error::ID_REUSED {
+            return Err(refused);
+        }
+        let group = self.shards.group(id.shard())?;
+        let is_repeated = offload(input.len(), || {
+            let WorkflowRef::Name(workflow) = &start.workflow else { return false };
+            let view = group.latest();
+            let is_same = |row: &Arc<SessionRow>| row.tenant == tenant && row.workflow == *workflow;
+            let first = view.session(id).filter(is_same).and_then(|_| view.value(id, Seq(0)));
+            start.idempotency_key.is_none()
+                && first.is_some_and(|first| view.content(&first) == Some(input.clone()))
+        });
+        if is_repeated {
+            return Ok(id);
+        }
+        self.until_all_durable(group).await?;
+        Err(refused)
     }
 
     /// A session and its definition, if the tenant owns it.
@@ -337,17 +368,13 @@ impl Sessions {
             .ok_or_else(|| ApiError::new(error::INTERNAL, "the session's definition is missing"))?;
         Ok((row, definition))
     }
-}
 
-/// Whether a request repeats one that started a session, as far as this replica knows. The session exists already,
-/// so quotas and capacity limits do not apply.
-fn is_retry(group: &Group, tenant: &str, id: SessionId, start: &Start) -> bool {
-    let view = group.latest();
-    match &start.idempotency_key {
-        Some(key) => {
-            let key = Key::Idempotency(tenant.into(), start.begin.lock_key().into(), key.clone());
-            view.get(&key).is_some()
+    /// Whether a request repeats one that started a session, as far as this replica knows. The session exists already,
+    /// so quotas and capacity limits do not apply.
+    fn is_retry(&self, tenant: &str, start: &Start) -> bool {
+        match &start.idempotency_key {
+            Some(_) => matches!(self.used_key(tenant, start), Ok(Some(_))),
+            None => start.id.is_some_and(|id| self.row_of(id).is_some()),
         }
-        None => start.id.is_some() && view.session(id).is_some(),
     }
 }

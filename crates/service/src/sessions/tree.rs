@@ -75,7 +75,8 @@ impl Sessions {
         self.shards.check_level(group, Feature::Pauses.level(), "this budget needs").await
     }
 
-    /// Lets a paused session go on, with `raise` added to its limits. `pause` names the pause that is meant.
+    /// Lets a session go on that is paused or has failed at a limit, with `raise` added to its limits. `pause` names
+    /// the event of the pause or the failure that is meant.
     pub async fn resume(
         &self,
         tenant: &str,
@@ -91,16 +92,33 @@ impl Sessions {
         let request = Request { tenant, key, parts: &parts };
         self.shards.read(group).await?;
         let (row, _) = self.owned(&group.latest(), tenant, id)?;
+        let has_failed = row.error.as_ref().is_some_and(|error| error.failure.class == FailureClass::Limit);
+        // A copy has one more event behind its failure.
+        let ends = |seq: &Seq| group.latest().event(id, *seq).is_some_and(|event| event.data.ends_session());
+        let failure = || (0..row.next_seq.0).rev().map(Seq).find(ends);
+        let present = row.paused().map(|paused| paused.event).or_else(|| has_failed.then(failure).flatten());
         // What is added does not matter for the budget of the tenant or the parent: the machine says whom to ask.
-        if row
+        let is_own = row
             .paused()
-            .is_some_and(|paused| !paused.reason.is_tenant_budget() && !paused.reason.is_inherited())
-            && !request.was_applied(&group.latest(), id)
-        {
+            .is_none_or(|paused| !paused.reason.is_tenant_budget() && !paused.reason.is_inherited());
+        let mut _reservation = None;
+        if let Some(present) = present.filter(|_| is_own && !request.was_applied(&group.latest(), id)) {
             self.check_raise(&raise, row.limits, row.extended_ms)?;
+            if pause.is_none() && row.was_raised() {
+                let detail = format!(
+                    "the limits of session {id} have been raised before: to raise them again, name the pause {present}"
+                );
+                return Err(ApiError::new(error::ALREADY_DECIDED, detail));
+            }
+            if has_failed {
+                self.shards
+                    .check_level(group, Feature::RaisedRetries.level(), "resuming a failed session needs")
+                    .await?;
+                _reservation = Some(self.quotas.admit_session(tenant)?);
+            }
         }
         // A decision that has no number is meant for the pause of now, even if its command is delayed.
-        let pause = pause.map(Seq).or_else(|| row.paused().map(|paused| paused.event));
+        let pause = pause.map(Seq).or(present);
         let resume = Resume { session: id, pause, raise, by: tenant.into() };
         let Err(refused) = self.propose_once(group, id, &request, Command::Resume(Box::new(resume))).await
         else {

@@ -40,7 +40,7 @@ pub struct Workflows {
     shards: Shards,
     pub(crate) evaluator: Arc<Evaluator>,
     specs: Arc<SpecCache>,
-    tools: Arc<tools::Tools>,
+    pub(crate) tools: Arc<tools::Tools>,
     pub(crate) roles: Roles,
 }
 
@@ -98,6 +98,8 @@ impl Workflows {
         let apply =
             Command::ApplyWorkflow { tenant: tenant.into(), name: name.clone(), definition: hash, revision };
         self.shards.propose(group, apply).await?;
+        // A start reads its own node's replica, and must not take the version that lacks a new approval.
+        group.spread().await;
         let row = group.latest().get(&Key::Workflow(tenant.into(), name.clone()));
         let version = if let Some(Row::Workflow(row)) = row { row.version } else { 0 };
         let warnings = block_in_place(|| workflow::warnings("workflow", source));
@@ -138,7 +140,9 @@ impl Workflows {
             definition: WorkflowRow::DELETED,
             revision,
         };
-        self.shards.propose(group, delete).await.map(drop)
+        self.shards.propose(group, delete).await?;
+        group.spread().await;
+        Ok(())
     }
 
     /// Stores a definition in a shard.

@@ -29,6 +29,8 @@ pub enum Gauge {
     GeoDegraded,
     /// Tasks that wait in a queue without workers.
     StrandedTasks,
+    /// Dead letters that nobody has retried or deleted for seven days.
+    OldDeadLetters,
     /// Standbys that hear nothing from their owner, or from which it hears nothing; unknown without standbys.
     StandbysCutOff,
     /// Standbys that cannot follow their owner; unknown without standbys.
@@ -67,7 +69,7 @@ pub enum Gauge {
 
 impl Gauge {
     /// All gauges.
-    pub const ALL: [Self; 29] = [
+    pub const ALL: [Self; 30] = [
         Self::QueueDepth,
         Self::Workers,
         Self::ProcessMemoryShare,
@@ -80,6 +82,7 @@ impl Gauge {
         Self::CertificatesExpiring,
         Self::GeoDegraded,
         Self::StrandedTasks,
+        Self::OldDeadLetters,
         Self::StandbysCutOff,
         Self::StandbysDiverged,
         Self::PartnersForeign,
@@ -115,6 +118,7 @@ impl Gauge {
             Self::CertificatesExpiring => "certificates_expiring",
             Self::GeoDegraded => "geo_degraded",
             Self::StrandedTasks => "stranded_tasks",
+            Self::OldDeadLetters => "old_dead_letters",
             Self::StandbysCutOff => "standbys_cut_off",
             Self::StandbysDiverged => "standbys_diverged",
             Self::PartnersForeign => "partners_foreign",

@@ -317,7 +317,7 @@ mod tests {
     #[test]
     fn built_in_rules_have_the_documented_thresholds() {
         let rules = parse(BUILT_IN).unwrap();
-        assert_eq!((rules.len(), rules.clone()), (37, built_in()));
+        assert_eq!((rules.len(), rules.clone()), (38, built_in()));
         let of = |name: &str| rules.iter().find(|rule| rule.name == name).unwrap();
         assert_eq!((of("high latency").hold_ms, of("high latency").severity), (300_000, Severity::Warning));
         assert_eq!(of("error spike").severity, Severity::Critical);

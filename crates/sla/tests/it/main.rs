@@ -322,6 +322,7 @@ fn exported_thresholds_fire_beyond_their_limit_only() {
         (vec![("geo_degraded{instance=\"a\"}", "1x30")], vec!["geo degraded"]),
         (vec![("geo_degraded{instance=\"a\"}", "0x30")], vec![]),
         (vec![("stranded_tasks{instance=\"a\"}", "1x30")], vec!["stranded tasks"]),
+        (vec![("old_dead_letters{instance=\"a\"}", "1x30")], vec!["old dead letters"]),
         (vec![("standbys_cut_off{instance=\"a\"}", "1x30")], vec!["standby cut off"]),
         (vec![("standbys_diverged{instance=\"a\"}", "1x30")], vec!["standby diverged"]),
         (vec![("partners_foreign{instance=\"a\"}", "1x30")], vec!["foreign partner"]),

@@ -25,6 +25,7 @@ pub const RUNBOOKS: &[(&str, &str)] = pages![
     "high-latency",
     "memory-usage",
     "node-down",
+    "old-dead-letters",
     "open-files",
     "provider-down",
     "queue-depth",

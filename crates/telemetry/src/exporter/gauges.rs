@@ -10,12 +10,18 @@ use sla::{
 
 use super::{Exporter, certificates, risks};
 
+/// Maximum number of old dead letters that a scrape counts in a shard.
+const COUNTED_MAX: usize = 1_000;
+
 /// All gauges whose value is known.
 pub(super) fn read(exporter: &Exporter) -> Gauges {
     let mut gauges = risks::read(exporter);
     let load = exporter.queues.workers().load();
     gauges.add(Gauge::QueueDepth, to_f64(load.waiting));
     gauges.add(Gauge::StrandedTasks, to_f64(exporter.queues.workers().stranded()));
+    let old =
+        exporter.node.groups().values().map(|group| machine::old_dead_letters(&group.latest(), COUNTED_MAX));
+    gauges.add(Gauge::OldDeadLetters, to_f64(old.sum()));
     if load.is_used {
         gauges.add(Gauge::Workers, to_f64(load.workers));
     }
@@ -70,6 +76,7 @@ pub(super) fn collect(snapshot: &mut Snapshot, exporter: Option<&Exporter>) {
         ),
         (Gauge::RivalOwners, "1 if another cluster is the owner in the same epoch; absent without standbys"),
         (Gauge::StrandedTasks, "Tasks that wait in a queue without workers"),
+        (Gauge::OldDeadLetters, "Dead letters that are older than seven days, up to 1,000 in each shard"),
         (Gauge::RedisDown, "1 if this node cannot reach Redis; absent without Redis"),
         (Gauge::RedisMemoryShare, "Memory of the fullest Redis server, as a share of its limit"),
         (Gauge::CertificatesExpiring, "Certificates of this node that expire within 30 days; only with TLS"),

@@ -66,7 +66,7 @@ impl Sessions {
         Ok(Chat {
             call,
             model,
-            created: row.created_at.0 / 1_000,
+            created: row.created_at.as_millis() / 1_000,
             is_streamed,
             has_usage_chunk,
             writer,

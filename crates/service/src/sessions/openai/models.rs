@@ -27,6 +27,9 @@ impl Sessions {
         if let Some(declared) = self.workflows.exposed(tenant, workflow, Exposure::OpenAi).await? {
             return Ok(Model::Workflow(workflow.to_owned(), declared));
         }
+        if self.providers.roles().is_empty() {
+            return Err(not_found(providers::NO_PROVIDER_ADVICE.to_owned()));
+        }
         let name: String = name.chars().take(machine::limits::NAME_BYTES_MAX).collect();
         let known = self.model_names(tenant).await?;
         let unknown = workflow::unknown("model", &name, known.iter().map(String::as_str));
