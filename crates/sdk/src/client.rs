@@ -265,8 +265,22 @@ impl Session {
     ///
     /// # Errors
     ///
-    /// No such step waits, or several do.
+    /// No such step waits, or several do. Or the verdict could be meant for an earlier approval of the session
+    /// (`already_decided`): use [`Session::decide`] then.
     pub async fn approve(&self, step: Option<&str>, verdict: Verdict<'_>) -> Result<(), Error> {
+        self.send_verdict(step.unwrap_or_default(), "", verdict).await
+    }
+
+    /// Decides exactly the approval or question that the inbox shows with this `step` and `digest`.
+    ///
+    /// # Errors
+    ///
+    /// It is decided already, or has changed.
+    pub async fn decide(&self, step: &str, digest: &str, verdict: Verdict<'_>) -> Result<(), Error> {
+        self.send_verdict(step, digest, verdict).await
+    }
+
+    async fn send_verdict(&self, step: &str, digest: &str, verdict: Verdict<'_>) -> Result<(), Error> {
         let (decision, value_json, reason) = match verdict {
             Verdict::Approve => ("approve", String::new(), ""),
             Verdict::Edit(value) => ("edit", value.to_string(), ""),
@@ -274,12 +288,12 @@ impl Session {
         };
         let message = ApproveStepRequest {
             id: self.id.clone(),
-            step: step.unwrap_or_default().into(),
+            step: step.into(),
             decision: decision.into(),
             value_json,
             reason: reason.into(),
             idempotency_key: random_key(),
-            digest: String::new(),
+            digest: digest.into(),
         };
         let send =
             || async { self.client.service().approve_step(self.client.request(message.clone())).await };

@@ -64,9 +64,11 @@ def test_several_approvals_wait_in_the_inbox_at_once(framework, node, client, ve
         session.approve(steps["2"], value="no arguments")
         (again,) = wait_until(lambda: [one for one in questions(client, session, 1) if "JSON object" in one["prompt"]])
         assert "refund 2" not in vendor.tool_calls
+        session.approve(again["step"], value={"order": 22})
+        (again,) = wait_until(lambda: [one for one in questions(client, session, 1) if "$.order" in one["prompt"]])
         session.approve(again["step"], value={"order": "22"})
         output = session.result(timeout=LIMIT)
-    assert "<refund 22>" in output and "too old" in output
+    assert re.search(r'{"order": "22"}[^<]*<refund 22>', output) and "too old" in output
     assert vendor.tool_calls == {"refund 1": 1, "refund 22": 1, "a": 1}
     assert list(vendor.model_calls.values()) == [1, 1]
 

@@ -69,7 +69,7 @@ def test_a_thread_gets_each_message_once(node, client, vendor):
             kit.questions(client, session, 1)
             session.approve(value={"order": "edited"})
             kit.wait_until(lambda: "allows only approve" in kit.questions(client, session, 1)[0]["prompt"])
-            session.approve()
+            session.approve(digest=kit.questions(client, session, 1)[0]["digest"])
             assert session.result(timeout=LIMIT) == 4 * turn
         assert len(agent.get_state(config).values["messages"]) == 4 * turn
     assert vendor.tool_calls == {"refund 1": 1, "refund 2": 1} and list(vendor.model_calls.values()) == [1] * 4

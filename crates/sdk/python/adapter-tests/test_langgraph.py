@@ -39,6 +39,12 @@ def graph_of(state, *nodes):
     return StateGraph(state).add_sequence([(f"n{at}", node) for at, node in enumerate(nodes)]).add_edge(START, "n0")
 
 
+def test_visitors_without_an_id_share_no_thread(client):
+    graph = graph_of(MessagesState, lambda _: {}).compile(checkpointer=OrchestraSaver(client))
+    with pytest.raises(ValueError, match="thread_id"):
+        graph.invoke({"messages": "my secret"}, {"configurable": {"thread_id": None}})
+
+
 def test_conformance(client):
     @checkpointer_test(name="Orchestra")
     async def saver():

@@ -1,5 +1,6 @@
 """What only the adapter for OpenAI Agents has."""
 
+import json
 import os
 import sys
 from dataclasses import dataclass
@@ -7,7 +8,18 @@ from datetime import date
 
 import kit
 import pytest
-from agents import Agent, ApplyPatchTool, FunctionTool, RunContextWrapper, Runner, SQLiteSession, function_tool, handoff
+from agents import (
+    Agent,
+    ApplyPatchTool,
+    FunctionTool,
+    RunContextWrapper,
+    Runner,
+    SQLiteSession,
+    ToolGuardrailFunctionOutput,
+    function_tool,
+    handoff,
+    tool_input_guardrail,
+)
 from agents.mcp import MCPServerStdio
 from desk_openai_agents import expert, stream
 from kit import LIMIT, lookup, script
@@ -101,7 +113,30 @@ def test_an_edit_reaches_a_tool_that_is_not_told_the_id_of_its_call(node, client
     with kit.session_of(node, client, work, script([kit.refund("1")])) as session:
         kit.questions(client, session, 1)
         session.approve(value={"order": "2"})
-        assert session.result(timeout=LIMIT) == '{"order": "2"}'
+        assert session.result(timeout=LIMIT).endswith('\n{"order": "2"}')
+
+
+def test_guardrails_and_the_session_see_an_edit(node, client, vendor):
+    @tool_input_guardrail
+    def small(data):
+        is_small = json.loads(data.context.tool_arguments)["euros"] < 50
+        return ToolGuardrailFunctionOutput.allow() if is_small else ToolGuardrailFunctionOutput.reject_content("large")
+
+    @function_tool(needs_approval=True, tool_input_guardrails=[small])
+    def pay(euros: int) -> str:
+        return use_tool(f"pay {euros}")
+
+    agent, memory = Agent(name="desk", model=MODEL, tools=[pay]), SQLiteSession("ann")
+
+    async def work(prompt):
+        return (await Runner.run(agent, prompt, session=memory)).final_output
+
+    with kit.session_of(node, client, work, script([["pay", {"euros": 1}], ["pay", {"euros": 900}]])) as session:
+        for question in kit.questions(client, session, 2):
+            session.approve(question["step"], value={"euros": {1: 800, 900: 2}[question["value"]["euros"]]})
+        assert "large" in session.result(timeout=LIMIT)
+    assert vendor.tool_calls == {"pay 2": 1}
+    assert client._run(memory.get_items)[-2]["output"].endswith('{"euros": 2}\n<pay 2>')
 
 
 def test_a_tool_that_cannot_be_saved_is_refused(node, client, vendor):

@@ -243,9 +243,11 @@ def test_schedules_workflows_budgets_and_queues(orchestra_node, orchestra_client
     assert list(client.schedules.list()) == []
 
     client.set_budget("default", cost_usd=1000)
+    client.set_budget("default", tokens=10**9)
     assert [one["cost_microusd"] for one in client.budgets()] == [1_000_000_000]
     client.remove_budget("default")
-    client.limit_queue("slow", 2, per=timedelta(seconds=3))
+    client.limit_queue("slow", 1, per=timedelta(seconds=3))
+    client.limit_queue("slow", 2)
     assert [(one["limit"], one["per_ms"]) for one in client.queues() if one["queue"] == "slow"] == [(2, 3000)]
     with pytest.raises(errors.NotFound):
         client.request("GET", "/v1/conversations/none")

@@ -87,6 +87,12 @@ class Models(unittest.TestCase):
         self.assertIn("annotate what the function returns", finish(handler, store)["message"])
         self.assertIn("$.items[0]: expected int, got 'x'", finish(handler, store)["message"])
 
+    def test_no_integer_is_rounded(self):
+        self.assertEqual((load(float, 1 << 53), load(int, 2.0)), (2.0**53, 2))
+        for kind, value in ((float, (1 << 53) + 1), (int, 1e19)):
+            with self.assertRaises(Mismatch):
+                load(kind, value)
+
     def test_a_mismatch_says_where_it_is(self):
         for kind, value, text in [
             (Box[bool], {"items": [True, 1]}, r"\$.items\[1\]: expected bool"),
@@ -189,6 +195,34 @@ class Options(unittest.TestCase):
         self.assertEqual(len(attempts(OSError("no"), Retry(on=(KeyError,)))), 1)
         self.assertEqual(len(attempts(TaskFailed("no", permanent=True), Retry())), 1)
         self.assertRaisesRegex(TypeError, "tuple of exception classes", Part, "p", raises=ValueError)
+
+
+class Questions(unittest.TestCase):
+    @staticmethod
+    def decided(decision, value, prompt="Pay?", **shown):
+        return {"value": value, **shown, "decision": decision, "reason": "", "by": "ann", "prompt": prompt}
+
+    def test_a_decision_holds_only_for_the_prompt_and_the_value_that_were_shown(self):
+        async def handler(task):
+            task._parts._is_extended = True
+            return (await task.ask("Pay?", 900)).value
+
+        for other in (
+            self.decided("approve", 20),
+            self.decided("approve", 900, "Refund?"),
+            self.decided("edit", 10, shown=20),
+            self.decided("edit", 10, shown=None),
+        ):
+            store = Store(("ask", other), ("ask#2", self.decided("edit", 5, shown=900)))
+            self.assertEqual(finish(handler, store), 5, other)
+
+    def test_no_part_begins_in_place_of_a_question_that_was_rejected(self):
+        async def handler(task):
+            return await task.run("pay", asyncio.sleep, 0, 900)
+
+        self.assertEqual(finish(handler, Store(("ask", self.decided("approve", 900)))), 900)
+        store = Store(("ask", self.decided("reject", None, shown=900)))
+        self.assertEqual((finish(handler, store)["code"], store.names), ("decision_ignored", ["ask"]))
 
 
 if __name__ == "__main__":

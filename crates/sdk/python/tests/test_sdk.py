@@ -99,6 +99,7 @@ class Cluster:
         self.nodes: list[subprocess.Popen[bytes]] = []
         self.urls: list[str] = []
         http, peers = [[free_address() for _ in range(size)] for _ in range(2)]
+        environment = os.environ | {"ORCHESTRA_SIMULATED": "true"}
         for number in range(size):
             grpc = free_address()
             self.urls.append(f"http://{grpc}")
@@ -107,7 +108,8 @@ class Cluster:
             data = ["--data-dir", f"node-{number}", "--join", ",".join(peers)]
             command = [os.environ["BINARY"], "node", *data, *addresses]
             with self.log.open("wb") as log:
-                self.nodes.append(subprocess.Popen(command, cwd=self.directory.name, stdout=log, stderr=log))
+                node = subprocess.Popen(command, cwd=self.directory.name, env=environment, stdout=log, stderr=log)
+                self.nodes.append(node)
         init = [os.environ["BINARY"], "cluster", "init", "--url", f"http://{http[0]}"]
         deadline = time.monotonic() + LIMIT
         while subprocess.run(init, capture_output=True).returncode or not self.is_complete(http[0]):
@@ -228,7 +230,8 @@ class Tests(unittest.IsolatedAsyncioTestCase):
                 found := [one async for one in client.inbox() if (one["session"], one["prompt"]) == (session, prompt)]
             ):
                 await asyncio.sleep(0.02)
-            await (client.reject if decision == "reject" else client.approve)(session, found[0]["step"], **rest)
+            send = client.reject if decision == "reject" else client.approve
+            await send(session, found[0]["step"], digest=found[0]["digest"], **rest)
 
         async def interpret(task: Task, program: list) -> list[object]:
             results: list[object] = []
@@ -272,6 +275,7 @@ class Tests(unittest.IsolatedAsyncioTestCase):
             ended = await client.wait(session, LIMIT)
             if case.get("sorted"):
                 calls.sort()
+            self.assertEqual(ended.error and ended.error["code"], case.get("error"), case["name"])
             self.assertEqual((ended.output, calls), (case["output"], case["calls"]), case["name"])
             used = [ended.details["usage"][name] for name in ("tokens_in", "tokens_out", "cost_microusd")]
             wanted = [case.get("usage", {}).get(name, 0) for name in ("input_tokens", "output_tokens", "cost_microusd")]

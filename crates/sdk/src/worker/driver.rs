@@ -15,6 +15,7 @@ use proto::api::{
 };
 use tokio::{
     sync::{mpsc, oneshot},
+    task::{coop, yield_now},
     time::{Instant, sleep_until},
 };
 
@@ -133,7 +134,15 @@ impl Parts {
         let mut handler = Handler { parts: self, future: pin!(handler), output: None };
         let mut cause = Some(Cause::Delivery);
         loop {
-            poll_fn(|context| Poll::Ready(handler.turn(context, cause.take()))).await;
+            let due = cause.take();
+            for _ in 0..TURN_POLLS_MAX {
+                poll_fn(|context| Poll::Ready(handler.turn(context, due))).await;
+                if due.is_none() || handler.output.is_some() || coop::has_budget_remaining() {
+                    break;
+                }
+                // Without its budget, `select!` waits although it could go on. That must not pass for a timer or I/O.
+                yield_now().await;
+            }
             if handler.output.is_none() {
                 // Neither a long replay nor a handler that keeps waking itself may keep the thread.
                 tokio::task::consume_budget().await;

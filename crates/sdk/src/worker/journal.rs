@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use hashbrown::HashMap;
 use proto::api::{SavedResult, saved_result::Result as Saved};
 
-use super::Failure;
+use super::{Failure, waits::is_objection};
 
 /// Results before the one with this name have the names of release 0.3.
 const FORMAT: &str = "#format";
@@ -121,6 +121,12 @@ impl Journal {
         self.results[position].is_none()
     }
 
+    /// The name of the result at this position, if that is a rejection or an edit which no call has claimed.
+    pub(super) fn objection(&self, position: usize) -> Option<&str> {
+        self.results[position].as_ref().filter(|saved| is_objection(saved))?;
+        self.positions.iter().find(|(_, found)| **found == position).map(|(name, _)| name.as_str())
+    }
+
     /// Notes that a part has received the result at this position.
     pub(super) fn note_delivery(&mut self, position: usize) {
         if position < self.divider {
@@ -147,6 +153,15 @@ pub(super) fn ambiguous(name: &str, reason: &str) -> Failure {
          Give each call a name of its own, such as \"{name}-17\" for item 17"
     );
     Failure::permanent("ambiguous_part", message)
+}
+
+pub(super) fn ignored(part: &str, question: &str) -> Failure {
+    let message = format!(
+        "the part {part:?} would begin before the handler has asked {question:?}, which a person has rejected or \
+         edited. Retry the session with code that asks first"
+    );
+    // A worker with the earlier code may get the next attempt.
+    Failure { permanent: false, ..Failure::permanent("decision_ignored", message) }
 }
 
 fn numbered(name: &str, number: u32) -> String {

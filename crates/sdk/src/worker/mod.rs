@@ -110,7 +110,7 @@ pub struct Task {
     pub attempt: u32,
     /// Input from the workflow.
     pub input: Value,
-    /// Key that external side effects should carry. It stays the same however often this attempt is assigned.
+    /// Key that external side effects should carry. The same in all attempts, retries, forks and imports.
     pub idempotency_key: String,
     /// Parent of the task's spans in the trace of the session, as W3C Trace Context. Empty if the node runs
     /// release 0.1.

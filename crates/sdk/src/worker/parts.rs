@@ -63,14 +63,14 @@ impl Task {
     /// that it spawns, every call needs a name of its own.
     ///
     /// `work` may be called again if the worker is lost before its result is saved: what it changes elsewhere should
-    /// carry a key that stays the same, such as the ids of session and step with the name of the part.
+    /// carry a key that stays the same: the task's `idempotency_key` with the name of the part.
     ///
     /// ```
     /// # use {sdk::worker::{Failure, Task}, serde_json::{Value, json}};
     /// # async fn charge(_key: &str) -> Result<String, Failure> { Ok(String::new()) }
     /// # async fn ship(_payment: &str) -> Result<u64, Failure> { Ok(0) }
     /// async fn order(task: Task) -> Result<Value, Failure> {
-    ///     let key = format!("{}/{}/charge", task.session, task.step);
+    ///     let key = format!("{}/charge", task.idempotency_key);
     ///     let payment = task.run("charge", || charge(&key)).await?;
     ///     let parcel = task.run("ship", || ship(&payment)).await?;
     ///     Ok(json!({"parcel": parcel}))

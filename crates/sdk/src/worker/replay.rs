@@ -27,7 +27,7 @@ use tokio::time::Instant;
 
 use super::{
     Failure,
-    journal::{Journal, ambiguous},
+    journal::{Journal, ambiguous, ignored},
 };
 
 /// How long a result that nobody asks for holds back the later ones, while a branch may be on its way to it.
@@ -64,6 +64,8 @@ pub(super) struct Scope {
     pub(super) waker: Arc<ScopeWaker>,
     /// Positions of the results that have been neither claimed nor passed over.
     expected: VecDeque<usize>,
+    /// Positions of the rejections and edits that have been passed over.
+    objections: Vec<usize>,
     /// The calls that wait for a saved result, by its position.
     claims: BinaryHeap<Reverse<(usize, usize)>>,
     /// Calls without a saved result that have not begun.
@@ -361,13 +363,21 @@ impl Replay {
                     if !self.has_waited_in_vain && !self.is_idle(index) {
                         return None;
                     }
-                    self.scopes[index].expected.pop_front();
+                    let passed = self.scopes[index].expected.pop_front();
+                    let objection = passed.filter(|position| self.journal.objection(*position).is_some());
+                    self.scopes[index].objections.extend(objection);
                 }
             }
         }
     }
 
     fn begin(&mut self, scope: usize) -> Step {
+        let Scope { objections, held, .. } = &self.scopes[scope];
+        if let Some(question) = objections.iter().find_map(|position| self.journal.objection(*position))
+            && let Some(part) = held.iter().map(|call| &self.calls[*call]).find(|call| call.is_part)
+        {
+            return Step::End(ignored(&part.name, question).into_outcome());
+        }
         // The next worker must not take another way than this one.
         let failures = mem::take(&mut self.scopes[scope].failures);
         if !failures.is_empty() {

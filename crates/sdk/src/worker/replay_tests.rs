@@ -349,7 +349,9 @@ fn interpret<'a>(
 async fn interrupted_runs_end_like_an_uninterrupted_one() {
     let number = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
     let first = number("SEED").unwrap_or_else(|| random::any::<u32>().into());
-    for seed in first..first + number("HANDLERS").unwrap_or(300) {
+    // With these, a delivery meets a `select!` just when tokio's budget is used up.
+    let exhausting = [10_017_540, 20_005_929, 30_015_316];
+    for seed in (first..first + number("HANDLERS").unwrap_or(300)).chain(exhausting) {
         println!("SEED={seed}");
         let dice = Dice(Cell::new(seed));
         let program = generate(&dice, 1 + u32::try_from(dice.roll(4)).unwrap(), true);

@@ -10,7 +10,7 @@ use proto::api::{
     saved_result::Result as Saved,
 };
 use serde::{Deserialize, de::DeserializeOwned};
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 use super::{DetailedFailure, Failure, Task, connection::OUTPUT_BYTES_MAX, replay::Kind};
 
@@ -58,6 +58,31 @@ pub struct Answer {
     pub reason: String,
     /// The person, or else their tenant.
     pub by: String,
+}
+
+/// A decision as it is saved. Nodes of release 0.4 say nothing about the question but the value of an approval.
+#[derive(Deserialize)]
+struct Decided {
+    #[serde(flatten)]
+    answer: Answer,
+    prompt: Option<String>,
+    /// An `Option` could not tell a `shown` of null from none.
+    #[serde(flatten)]
+    rest: Map<String, Value>,
+}
+
+impl Decided {
+    fn is_about(&self, prompt: &str, value: &Value) -> bool {
+        let Answer { decision, value: approved, .. } = &self.answer;
+        let shown = if *decision == Decision::Approve { Some(approved) } else { self.rest.get("shown") };
+        self.prompt.as_ref().is_none_or(|asked| asked == prompt) && shown.is_none_or(|shown| shown == value)
+    }
+}
+
+/// Whether a saved result is a person's rejection or edit.
+pub(super) fn is_objection(saved: &Saved) -> bool {
+    matches!(saved, Saved::OutputJson(json) if json.starts_with(r#"{"value":"#)
+        && serde_json::from_str::<Answer>(json).is_ok_and(|answer| answer.decision != Decision::Approve))
 }
 
 impl Task {
@@ -113,6 +138,8 @@ impl Task {
 
     /// Asks a person to approve, edit or reject a value, in the inbox of approvals. `None` if the time is over.
     ///
+    /// A saved decision holds only for this very prompt and value. If either has changed, the person is asked again.
+    ///
     /// ```
     /// # use {sdk::worker::{Decision, Failure, Task}, serde_json::{Value, json}};
     /// async fn refund(task: Task) -> Result<Value, Failure> {
@@ -131,7 +158,18 @@ impl Task {
         timeout: Option<Duration>,
     ) -> impl Future<Output = Result<Option<Answer>, Failure>> {
         let question = Question { prompt: prompt.to_owned(), value_json: value.to_string() };
-        self.wait_until(self.parts.call("ask", Kind::Event), "ask", Event::Question(question), timeout)
+        let mut call = self.parts.call("ask", Kind::Event);
+        async move {
+            loop {
+                let event = Event::Question(question.clone());
+                match self.wait_until::<Decided>(call, "ask", event, timeout).await? {
+                    Some(decided) if !decided.is_about(&question.prompt, value) => {
+                        call = self.parts.call("ask", Kind::Event);
+                    }
+                    decided => return Ok(decided.map(|decided| decided.answer)),
+                }
+            }
+        }
     }
 
     /// Runs a session as a child, once, and returns its output. It counts towards the budget of this session, and is

@@ -10,6 +10,7 @@ import { SessionFailed, SessionHandle } from "./handle.js";
 import { Budgets, callHttp, type HttpOptions } from "./http.js";
 import { parse, stringify, VALUE_BYTES_MAX, type Value } from "./json.js";
 import { Memory } from "./memory.js";
+import { required } from "./names.js";
 import { Nodes, pause, refusal } from "./nodes.js";
 import { fromMessage, type Received, toEntries, toMessage } from "./plain.js";
 import { Schedules } from "./schedules.js";
@@ -373,7 +374,7 @@ export class Client {
   /** Starts a session that goes on from an event of another, by default from its last. Returns the new id. */
   async fork(session: string, options: { at?: number; key?: string } = {}): Promise<string> {
     const { at, key = randomUUID() } = options;
-    const path = `/v1/sessions/${encodeURIComponent(session)}/fork`;
+    const path = `/v1/sessions/${encodeURIComponent(required(session, "session"))}/fork`;
     return (await this.request<{ id: string }>("POST", path, { body: { at }, key })).id;
   }
 
@@ -432,6 +433,7 @@ export class Client {
    * Adds to the limits of a paused session, and lets it go on. To refuse, cancel it.
    *
    * With the `pause` that was shown, the decision cannot apply to a later one: it fails with `already_decided`.
+   * It is needed once the session has been resumed before. This also continues a session that has failed at a limit.
    */
   async resume(session: string, raise: Limits = {}, options: { pause?: number } = {}): Promise<void> {
     const request = {

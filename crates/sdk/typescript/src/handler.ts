@@ -4,6 +4,7 @@ import { type Duration, timeLimit } from "./duration.js";
 import { cut, encode } from "./failure.js";
 import type * as messages from "./generated/messages.js";
 import type { Value } from "./json.js";
+import { checkName, required } from "./names.js";
 import { type Order, scopes } from "./order.js";
 import type { Ending, Parts } from "./parts.js";
 import type { Handler, Task } from "./task.js";
@@ -60,8 +61,11 @@ export function callHandler(
       ),
     ask: (prompt: string, value?: unknown, options: { name?: string; timeout?: Duration } = {}) =>
       heard(
-        parts.wait("ask", () => {
-          const [for_ms, text] = [timeLimit(options.timeout), cut(prompt, Number.POSITIVE_INFINITY)];
+        parts.ask(() => {
+          const [for_ms, text] = [
+            timeLimit(options.timeout),
+            cut(required(prompt, "prompt"), Number.POSITIVE_INFINITY),
+          ];
           if (Buffer.byteLength(text) > PROMPT_BYTES_MAX) {
             throw new RangeError(`the prompt exceeds ${PROMPT_BYTES_MAX} bytes: put long texts into the value`);
           }
@@ -76,7 +80,11 @@ export function callHandler(
     group: (name) => {
       const [label, within] = parts.group(name);
       return {
-        run: (name, work, options) => within(() => task.run(`${label}:${name}`, work, options)),
+        run: (name, work, options) => {
+          checkName(name, "run");
+          return within(() => task.run(`${label}:${name}`, work, options));
+        },
+        has: (name) => within(() => parts.has(`${label}:${name}`)),
         ask: (prompt: string, value?: unknown, options: { name?: string } = {}): Promise<Value> =>
           within(() => task.ask(prompt, value, { ...options, name: `${label}:${options.name ?? "ask"}` })),
       };

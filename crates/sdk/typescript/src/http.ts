@@ -5,6 +5,7 @@ import { asCallError } from "./connection.js";
 import type * as documents from "./generated/documents.js";
 import type * as messages from "./generated/messages.js";
 import { parse, stringify, type Value } from "./json.js";
+import { required } from "./names.js";
 import type { Nodes } from "./nodes.js";
 import { toMessage } from "./plain.js";
 
@@ -49,12 +50,13 @@ export class Budgets {
     return callHttp(this.#nodes, "GET", `/v1/budgets${options.allTenants ? "?all_tenants=true" : ""}`);
   }
 
+  /** Sets what a tenant may spend in a month. What is not given stays as it is. */
   async set(tenant: string, budget: TenantBudget): Promise<void> {
     const body = toMessage<messages.Budget>("Budget", budget);
-    await callHttp(this.#nodes, "PUT", `/v1/budgets/${encodeURIComponent(tenant)}`, { body });
+    await callHttp(this.#nodes, "PUT", `/v1/budgets/${encodeURIComponent(required(tenant, "tenant"))}`, { body });
   }
 
   async remove(tenant: string): Promise<void> {
-    await callHttp(this.#nodes, "DELETE", `/v1/budgets/${encodeURIComponent(tenant)}`);
+    await callHttp(this.#nodes, "DELETE", `/v1/budgets/${encodeURIComponent(required(tenant, "tenant"))}`);
   }
 }

@@ -25,6 +25,8 @@ interface Backlog {
   next: number;
   /** How many of the others are claimed. */
   claims: number;
+  /** The rejections and edits that have been passed over. */
+  readonly objections: Entry[];
 }
 
 export class Journal {
@@ -55,7 +57,7 @@ export class Journal {
       const { name } = result;
       const isLegacy = index < this.#legacyLength;
       const prefix = isLegacy ? "" : scopePrefix(name);
-      const backlog = this.#backlogs.get(prefix) ?? { entries: [], next: 0, claims: 0 };
+      const backlog = this.#backlogs.get(prefix) ?? { entries: [], next: 0, claims: 0, objections: [] };
       this.#backlogs.set(prefix, backlog);
       const entry = { index, result, backlog, rank: backlog.entries.length };
       backlog.entries.push(entry);
@@ -123,7 +125,7 @@ export class Journal {
   take(isPatient: boolean): (() => void) | undefined {
     const candidates = [...this.#belated];
     for (const backlog of this.#claimed) {
-      while (!isPatient && !backlog.entries[backlog.next]?.claim) backlog.next++;
+      while (!isPatient && !backlog.entries[backlog.next]?.claim) passOver(backlog);
       const head = backlog.entries[backlog.next];
       if (head?.claim) candidates.push(head);
     }
@@ -146,9 +148,30 @@ export class Journal {
   isReplayed(prefix: string, isPatient: boolean): boolean {
     const backlog = this.#backlogs.get(prefix);
     if (!backlog) return true;
-    if (!isPatient && backlog.claims === 0) backlog.next = backlog.entries.length;
+    while (!isPatient && backlog.claims === 0 && backlog.next < backlog.entries.length) passOver(backlog);
     return backlog.next === backlog.entries.length;
   }
+
+  /** Whether the first call of a name has a saved result. */
+  has(prefix: string, name: string): boolean {
+    return this.#entries.has(storedName(prefix, name, 1)) || this.#lastLegacy.has(name);
+  }
+
+  /** Throws if a part would begin in spite of a rejection or an edit. It may be the very thing that was objected to. */
+  checkObjections(prefix: string, part: string): void {
+    const objection = this.#backlogs.get(prefix)?.objections.find(({ claim }) => !claim);
+    if (!objection) return;
+    const message = `the part ${JSON.stringify(part)} would begin before the handler has asked ${JSON.stringify(objection.result.name)}, which a person has rejected or edited; retry the session with code that asks first`;
+    // A worker with the earlier code may get the next attempt.
+    throw new TaskFailed(message, { code: "decision_ignored" });
+  }
+}
+
+function passOver(backlog: Backlog): void {
+  const entry = backlog.entries[backlog.next++] as Entry;
+  const text = entry.result.output_json;
+  const decided = text?.startsWith('{"value":') ? JSON.parse(text) : {};
+  if (["reject", "edit"].includes(decided.decision) && "by" in decided) backlog.objections.push(entry);
 }
 
 export function ambiguous(name: string, reason: string): TaskFailed {

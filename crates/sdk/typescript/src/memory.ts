@@ -80,7 +80,7 @@ export class Memory {
     return fromMessage("Namespace", await this.#nodes.call("GetNamespace", { name }));
   }
 
-  /** Replaces the settings of a namespace. Creates it if necessary. */
+  /** Changes the given settings of a namespace. Creates it if necessary. */
   async configure(name: string, given: MemorySettings): Promise<Namespace> {
     const settings = toMessage<messages.MemorySettings>("MemorySettings", given);
     return fromMessage("Namespace", await this.#nodes.call("ConfigureNamespace", { name, settings }));

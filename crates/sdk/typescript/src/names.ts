@@ -1,12 +1,27 @@
 /** The names under which results are stored. All SDKs make the same ones: see `docs/decisions/named-parts-*.md`. */
 
-import { cut } from "./failure.js";
+import { cut, TaskFailed } from "./failure.js";
+import type { Kind } from "./journal.js";
 
 export const NAME_BYTES_MAX = 128;
 const SCOPE_BYTES_MAX = 48;
 const INNER_BYTES_MAX = 78;
 /** `#~` and a hash. */
 const HASH_BYTES = 18;
+
+/** Throws for a missing text, which would become "undefined" or "null". */
+export function required(name: string, what: string): string {
+  if (name !== undefined && name !== null) return name;
+  throw new TypeError(`${what}: expected a string, got ${name}`);
+}
+
+export function checkName(name: string, kind: Kind): void {
+  // The name of a part is shortened, but that of a signal is what its sender gives.
+  if (cut(name, kind === "signal" ? NAME_BYTES_MAX : Number.POSITIVE_INFINITY) === name) return;
+  const limit = kind === "signal" ? ` of at most ${NAME_BYTES_MAX} bytes` : "";
+  const message = `${JSON.stringify(String(name))}: expected a name that is a string of valid Unicode${limit}`;
+  throw new TaskFailed(message, { code: "invalid_name", permanent: true });
+}
 
 /** The name as release 0.3 stored it. `number` counts the calls of that name, from 1. */
 export function plainName(name: string, number: number): string {

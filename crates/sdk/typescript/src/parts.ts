@@ -8,14 +8,15 @@
 import { setImmediate } from "node:timers";
 import type { Draft } from "./connection.js";
 import { type Duration, milliseconds, timeLimit } from "./duration.js";
-import { cut, encode, failure, TaskFailed, withoutStack } from "./failure.js";
+import { encode, failure, TaskFailed, withoutStack } from "./failure.js";
 import type { Outcome, SavedResult, TaskFailure } from "./generated/messages.js";
 import { ambiguous, increment, Journal, type Kind } from "./journal.js";
 import { parse } from "./json.js";
-import { innerPrefix, NAME_BYTES_MAX } from "./names.js";
+import { checkName, innerPrefix } from "./names.js";
 import { Order, type Position, type Scope, scopes } from "./order.js";
 import { breathe, isOverdue } from "./pace.js";
 import { Alarm, answerable, never, signaled, thrower } from "./promises.js";
+import { ask } from "./questions.js";
 import { failureData, isAnyOf, raised } from "./raises.js";
 import { Report } from "./report.js";
 import { batches, replay } from "./results.js";
@@ -207,6 +208,15 @@ export class Parts {
     return promise;
   }
 
+  ask(describe: () => [string, Awaiting]): Promise<unknown> {
+    return ask(describe, (described) => this.wait("ask", described), this.#promised);
+  }
+
+  /** Whether an earlier run has saved a result for the first call of a name in this scope. */
+  has(name: string): boolean {
+    return this.#journal.has(this.#scope().prefix, name);
+  }
+
   /** The name and the result of the first of several waits that ends. The others are withdrawn. */
   async waitAny(waits: Record<string, Promise<unknown>>): Promise<{ name: string; value: unknown }> {
     const entries = Object.entries(waits);
@@ -214,11 +224,12 @@ export class Parts {
       throw new TypeError("waitAny: expected at least one promise of `sleep`, `signal`, `call` or `ask`, and no other");
     }
     this.#needLevel4("waitAny");
-    const calls = new Set(entries.flatMap(([, promise]) => this.#promised.get(promise) ?? []));
-    for (const call of calls) call.isShared = true;
+    const current = () => new Set(entries.flatMap(([, promise]) => this.#promised.get(promise) ?? []));
+    for (const call of current()) call.isShared = true;
     try {
       return await Promise.race(entries.map(async ([name, promise]) => ({ name, value: await promise })));
     } finally {
+      const calls = current();
       this.#requested = this.#requested.filter((call) => !calls.has(call));
       for (const call of calls) this.#waits.pending.delete(call);
       // A later `waitAny` would wait in vain for a loser.
@@ -241,6 +252,7 @@ export class Parts {
   /** Numbers a group like a call. Returns its label, and a function that acts in the scope of this call. */
   group(name: string): [string, <T>(act: () => T) => T] {
     const scope = this.#scope();
+    checkName(name, "run");
     this.#position(scope, `${name}:`, "run");
     const number = increment(this.#groups, JSON.stringify([scope.prefix, name]));
     return [number === 1 ? name : `${name}#${number}`, (act) => scopes.run(scope, act)];
@@ -429,6 +441,11 @@ export class Parts {
     const isDue = (call: Call) => call.isUnsaved || this.#journal.isReplayed(call.scope.prefix, isPatient);
     const due = this.#requested.filter(isDue);
     if (due.length > 0) {
+      // A part that ends unsaved has to run again before the handler comes to the question that follows it.
+      const isSettled = ![...due, ...this.#running].some(({ isUnsaved }) => isUnsaved);
+      for (const { scope, stored, begin } of due) {
+        if (begin && isSettled) this.#journal.checkObjections(scope.prefix, stored);
+      }
       // The next worker must not take another way than this one.
       await this.#save([]);
       await this.#turn(() => this.#begin(due));
@@ -531,12 +548,4 @@ export class Parts {
 
 function names(calls: Call[]): string {
   return calls.map(({ stored }) => JSON.stringify(stored)).join(", ");
-}
-
-function checkName(name: string, kind: Kind): void {
-  // The name of a part is shortened, but that of a signal is what its sender gives.
-  if (cut(name, kind === "signal" ? NAME_BYTES_MAX : Number.POSITIVE_INFINITY) === name) return;
-  const limit = kind === "signal" ? ` of at most ${NAME_BYTES_MAX} bytes` : "";
-  const message = `${JSON.stringify(String(name))}: expected a name that is a string of valid Unicode${limit}`;
-  throw new TaskFailed(message, { code: "invalid_name", permanent: true });
 }

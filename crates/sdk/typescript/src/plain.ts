@@ -92,7 +92,7 @@ export function fromMessage<T extends object>(message: string, received: T): Rec
 
 /** Loaded from a descriptor set, protobufjs treats a map as a list of entries and rejects an object. */
 export function toEntries(map: Record<string, string>): { key: string; value: string }[] {
-  return Object.entries(map).map(([key, value]) => ({ key, value }));
+  return Object.entries(map).flatMap(([key, value]) => (value === undefined || value === null ? [] : { key, value }));
 }
 
 /** No node takes a long value in these messages. */

@@ -8,8 +8,8 @@ import type { Target } from "./task.js";
 export interface StartOptions {
   /**
    * Equal starts with the same key are one session, for as long as the cluster remembers it: by default until 7 days
-   * after its end. Without a key, only the client's own repetitions are recognized, and a router starts the session in
-   * the nearest region.
+   * after its end. For 24 hours after that, a repetition fails with `idempotency_key_reused`. Without a key, only the
+   * client's own repetitions are recognized, and a router starts the session in the nearest region.
    */
   key?: string;
   labels?: Record<string, string>;
@@ -138,7 +138,10 @@ export type Inbox = documents.InboxPage;
 export interface DecisionOptions {
   /** May be missing if only one step waits. */
   step?: string;
-  /** The digest that was shown with the value. If the value has another, the decision fails with `approval_changed`. */
+  /**
+   * The digest that was shown with the value. If the value has another, the decision fails with `approval_changed`.
+   * Without it, a decision that could be meant for an earlier approval of the session fails with `already_decided`.
+   */
   digest?: string;
   reason?: string;
 }

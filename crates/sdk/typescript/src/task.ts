@@ -57,7 +57,10 @@ export type Decision<T = Value> = { reason: string; by?: string | null } & (
 export type Arrival<Waits> = { [Name in keyof Waits]: { name: Name; value: Awaited<Waits[Name]> } }[keyof Waits];
 
 /** Calls whose names begin with a label of their own. */
-export type Group = Pick<Task, "run" | "ask">;
+export interface Group extends Pick<Task, "run" | "ask"> {
+  /** Whether an earlier run of the handler has saved a result for the first call of this name. */
+  has(name: string): boolean;
+}
 
 /** The `resources` of a step. What it does not declare is missing. */
 export interface Resources {
@@ -80,7 +83,7 @@ export interface Task<Input = Value> {
   readonly attempt: number;
   /** Input from the workflow. Integers beyond `Number.MAX_SAFE_INTEGER` are `bigint`s. */
   readonly input: Input;
-  /** Pass this to the systems that you change. It stays the same however often this attempt is assigned. */
+  /** Pass this to the systems that you change. It is the same in all attempts, retries, forks and imports. */
   readonly idempotencyKey: string;
   /** Parent of the task's spans in the trace of the session, as W3C Trace Context. */
   readonly traceparent: string;
@@ -118,7 +121,7 @@ export interface Task<Input = Value> {
    * `options` change these rules.
    *
    * A function may be called again if the worker is lost before its result is saved: give what it changes elsewhere a
-   * key that stays the same, such as `${task.session}/${task.step}/charge`.
+   * key that stays the same, such as `${task.idempotencyKey}/charge`.
    */
   run<T>(name: string, work: () => T | Promise<T>, options?: PartOptions): Promise<Saved<T>>;
 
@@ -154,6 +157,8 @@ export interface Task<Input = Value> {
   /**
    * Puts a question about a value into the inbox, and waits like `sleep` until a person approves, edits or rejects it.
    * Returns `undefined` if nobody does within `timeout`.
+   *
+   * A saved decision holds only for this very prompt and value. If either has changed, the person is asked again.
    */
   ask<T = null>(prompt: string, value?: T, options?: { name?: string }): Promise<Decision<Saved<T>>>;
   ask<T>(

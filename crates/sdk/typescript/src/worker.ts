@@ -20,6 +20,7 @@ import type * as messages from "./generated/messages.js";
 import { callHandler } from "./handler.js";
 import { parse, SMALL_BYTES_MAX, type Value } from "./json.js";
 import { Link } from "./link.js";
+import { required } from "./names.js";
 import { Unsent } from "./output.js";
 import { type Ending, Parts } from "./parts.js";
 import { isLong, parseInSlices } from "./slices.js";
@@ -117,13 +118,13 @@ export class Worker {
   /** Registers the handler of a queue. */
   task<Input = Value>(queue: string, handler: Handler<Input>): this {
     if (this.#tools.has(queue)) throw new Error(`the queue ${queue} has tools: give the handler another queue`);
-    this.#handlers.set(queue, handler);
+    this.#handlers.set(required(queue, "queue"), handler);
     return this;
   }
 
   /** Offers a function to the agents of workflows, which name it as `tools: [{mcp: {queue: QUEUE, tools: [NAME]}}]`. */
   tool<Arguments = Value>(queue: string, definition: ToolDefinition<Arguments>, call: ToolFunction<Arguments>): this {
-    const tools = this.#tools.get(queue) ?? new Tools();
+    const tools = this.#tools.get(required(queue, "queue")) ?? new Tools();
     if (!this.#tools.has(queue) && this.#handlers.has(queue)) {
       throw new Error(`the queue ${queue} has a handler: give the tools another queue`);
     }

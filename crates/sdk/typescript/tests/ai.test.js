@@ -84,7 +84,8 @@ for (const mode of ["generate", "stream"]) {
     await session.approve(about(2));
     const results = JSON.parse(await session.result(limited()));
     assert.match(results.splice(4, 1)[0], /edited the arguments, which are now invalid/);
-    assert.deepEqual(results, [1, 2, "ToolCallDenied: too much", 40, "[5]"]);
+    const edited = 'A person changed this call. The arguments that were used: {"n":40}\n40';
+    assert.deepEqual(results, [1, 2, "ToolCallDenied: too much", edited, "[5]"]);
     assert.deepEqual(calls.sort(), [1, 2, 40, 5, "agent", "agent", "clerk", "clerk"]);
   });
 

@@ -246,12 +246,13 @@ test("conformance suite", async (t) => {
       for (const payload of expected.signals) await client.signal(session, "go", payload);
       for (const { prompt, decision, value, reason } of expected.decisions ?? []) {
         const isAsked = (open) => open.session === session && open.prompt === prompt;
-        const { step } = await until(async () => (await client.inbox()).approvals.find(isAsked));
+        const { step, digest } = await until(async () => (await client.inbox()).approvals.find(isAsked));
         await (decision === "reject"
-          ? client.reject(session, { step, reason })
-          : client.approve(session, { step, value }));
+          ? client.reject(session, { step, digest, reason })
+          : client.approve(session, { step, digest, value }));
       }
-      const { output, details } = await client.wait(session, limited());
+      const { output, error, details } = await client.wait(session, limited());
+      assert.equal(error?.code, expected.error, expected.name);
       if (expected.usage) {
         const { tokens_in: input_tokens, tokens_out: output_tokens, cost_microusd } = details.usage;
         assert.deepEqual({ input_tokens, output_tokens, cost_microusd }, expected.usage, expected.name);

@@ -54,7 +54,8 @@ export async function cluster(t, size) {
     const own = ["--http", http[number], "--grpc", grpc[number], "--peer", peer[number]];
     const data = ["--data-dir", `node-${number}`, "--join", peer.join()];
     const output = openSync(log, "a");
-    nodes.push(spawn(BINARY, ["node", ...data, ...own], { cwd: directory, stdio: ["ignore", output, output] }));
+    const env = { ...process.env, ORCHESTRA_SIMULATED: "true" };
+    nodes.push(spawn(BINARY, ["node", ...data, ...own], { cwd: directory, env, stdio: ["ignore", output, output] }));
   }
   const until = Date.now() + LIMIT_MS;
   const init = ["cluster", "init", "--url", `http://${http[0]}`];

@@ -82,9 +82,10 @@ class Catalog(Caller):
         tokens: int | None = None,
         on_exceeded: Literal["pause", "stop"] | None = None,
     ) -> None:
-        """Replaces what a tenant may spend in a month."""
+        """Sets what a tenant may spend in a month. What is not given stays as it is."""
         cost = None if cost_usd is None else units("cost_usd", cost_usd, 1_000_000, 63)
-        body = {"cost_microusd": cost, "tokens": tokens, "on_exceeded": on_exceeded}
+        given = {"cost_microusd": cost, "tokens": tokens, "on_exceeded": on_exceeded}
+        body = {name: value for name, value in given.items() if value is not None}
         await self.request("PUT", f"/v1/budgets/{quote(tenant, '')}", body)
 
     async def remove_budget(self, tenant: str) -> None:
@@ -95,8 +96,11 @@ class Catalog(Caller):
         return listed["queues"]
 
     async def limit_queue(self, queue: str, limit: int | None, *, per: Duration | None = None) -> None:
-        """Limits how many tasks of a queue run at once, or with `per` how many begin in that time. `None` lifts it."""
-        body = {"limit": limit, "per_ms": None if per is None else to_millis("per", per)}
+        """Limits how many tasks of a queue run at once, or with `per` how many begin in that time. `None` lifts it.
+        Without `per`, a limit keeps its period; 0 removes that."""
+        body = {"limit": limit}
+        if per is not None:
+            body["per_ms"] = to_millis("per", per) or None
         await self.request("PUT", f"/v1/queues/{quote(queue, '')}", body)
 
     async def workers(self) -> list[http_types.Worker]:

@@ -72,8 +72,8 @@ class Client(Catalog):
         workflow with that text.
 
         Equal starts with the same `key` are one session, for as long as the cluster remembers it: by default until 7
-        days after its end. Without a key, only the client's own repetitions are recognized, and a router starts the
-        session in the nearest region.
+        days after its end. For 24 hours after that, a repetition raises `IdempotencyKeyReused`. Without a key, only
+        the client's own repetitions are recognized, and a router starts the session in the nearest region.
 
         Sessions with the same `lock` run one at a time, or as many at once as `lock_limit` says. Each holds the lock
         for at least `lock_hold`, so no more of them begin within any such time. `priority` decides who goes
@@ -366,7 +366,8 @@ class Client(Catalog):
     ) -> None:
         """Approves a step or a question, with another value if one is given. `step` may be empty if only one waits.
 
-        With the `digest` from the inbox, the decision applies only to the value that was shown there.
+        With the `digest` from the inbox, the decision applies only to what was shown there. Without it, one that could
+        be meant for an earlier approval of the session raises `AlreadyDecided`.
         """
         decision = {"decision": "approve"}
         if value is not None:
@@ -398,7 +399,8 @@ class Client(Catalog):
     ) -> None:
         """Adds these amounts to the limits of a paused session, and lets it go on. To refuse, cancel the session.
 
-        With the number `pause` of :attr:`Session.paused`, a late decision cannot apply to the next pause.
+        With the number `pause` of :attr:`Session.paused`, a late decision cannot apply to the next pause. It is needed
+        once the session has been resumed before. This also continues a session that has failed at a limit.
         """
         more = Budget(steps=steps, iterations=iterations, tokens=tokens, cost_usd=cost_usd, duration=duration)
         fields = {"raise": limit_fields(more), "pause": pause, "idempotency_key": uuid.uuid4().hex}

@@ -104,7 +104,8 @@ class ModelNotFound(Error):
 
 
 class IdempotencyKeyReused(Error):
-    """The idempotency key has already been used for a different request."""
+    """The idempotency key has already been used for a different request, or for a session that has been removed
+    since."""
 
     code = "idempotency_key_reused"
 
@@ -141,7 +142,7 @@ class NotEnded(Error):
 
 
 class NotPaused(Error):
-    """Only a session that has paused at a limit of its budget can be resumed."""
+    """Only a session that has paused or failed at a limit of its budget can be resumed."""
 
     code = "not_paused"
 
@@ -153,8 +154,8 @@ class StillExceeded(Error):
 
 
 class HasParent(Error):
-    """The session is a child. Retry or resume its parent instead; it can be deleted once the parent no longer needs
-    it."""
+    """The session is a child. Retry or resume its parent instead; it can be retried or deleted once the parent no
+    longer needs it."""
 
     code = "has_parent"
 
@@ -166,7 +167,8 @@ class NotAwaitingApproval(Error):
 
 
 class AlreadyDecided(Error):
-    """The step or the pause has already been decided. For a step, the detail says how, and by whom."""
+    """The step or the pause has already been decided. For a step, the detail says how, and by whom. A decision that
+    could be meant for an earlier one must name its `digest` or its `pause`."""
 
     code = "already_decided"
 

@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import re
 from collections import defaultdict, deque
 from collections.abc import Iterable
@@ -45,6 +46,12 @@ class Record:
     """The call that it belongs to in this run."""
     is_claimed: bool = False
     """Whether that call has been awaited."""
+
+    def objection(self) -> dict[str, Any] | None:
+        """The result, if it is a person's rejection or edit."""
+        text = self.saved.output_json
+        decided = json.loads(text) if text.startswith('{"value":') else {}
+        return decided if decided.get("decision") in ("reject", "edit") and "by" in decided else None
 
 
 @dataclass(eq=False)
@@ -94,6 +101,8 @@ class Scope:
     """Failures that count only if the function goes on after them."""
     usages: list[dict[str, Any]] = field(default_factory=list)
     """What the function has reported about calls of models."""
+    objections: list[Record] = field(default_factory=list)
+    """Rejections and edits that have been passed over."""
 
     def next_expected(self) -> Record | None:
         while self.expected and self.expected[0].is_claimed:
@@ -140,6 +149,17 @@ class Journal:
     def scope(self, part: Call | None, branches: Branches) -> Scope:
         prefix = _fit(part.stored, _SCOPE_BYTES_MAX) + "#/" if part else ""
         return Scope(prefix, part.name if part else None, branches, self._scopes.pop(prefix, deque()))
+
+    def has(self, name: str) -> bool:
+        """Whether the first call of a name has a saved result, if the handler makes it `by_name`."""
+        stored = _fit(name.replace("#", "##"), _room(""))
+        return stored in self._records or stored in self._old
+
+    def named(self, name: str) -> list[Record]:
+        """The results of the handler's calls of a name, in all its branches."""
+        stem = _stem(name.replace("#", "##"), "")
+        old = [record for stored, record in self._old.items() if _NUMBER.sub("", stored) == name]
+        return old + [record for record in self._records.values() if record.stem == stem]
 
     def name(self, call: Call, is_alone: bool) -> None:
         """Names a call, and gives it the result of that name. Raises `TaskFailed` if that may be another's."""
@@ -265,6 +285,15 @@ def _ambiguous(call: Call, reason: str) -> TaskFailed:
         f"Give each call a name of its own, such as {call.name + '-17'!r} for item 17"
     )
     return TaskFailed(text, code="ambiguous_part", permanent=True)
+
+
+def ignored(part: str, question: str) -> TaskFailed:
+    text = (
+        f"the part {part!r} would begin before the handler has asked {question!r}, which a person has rejected or "
+        "edited. Retry the session with code that asks first"
+    )
+    # A worker with the earlier code may get the next attempt.
+    return TaskFailed(text, code="decision_ignored")
 
 
 def _numbered(name: str, number: int) -> str:

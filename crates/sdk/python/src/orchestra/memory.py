@@ -88,7 +88,7 @@ class Memory:
         return from_message(types.Namespace, await self._caller._ask("GetNamespace", name=name))
 
     async def configure(self, name: str, settings: types.MemorySettings) -> types.Namespace:
-        """Replaces the settings of a namespace. Creates it if necessary."""
+        """Changes the given settings of a namespace. Creates it if necessary."""
         return from_message(
             types.Namespace, await self._caller._ask("ConfigureNamespace", name=name, settings=settings)
         )

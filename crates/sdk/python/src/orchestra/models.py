@@ -130,9 +130,10 @@ def load(kind: Any, value: Any, path: str = "$") -> Any:
 def _load_leaf(kind: Any, value: Any) -> Any:
     if type(value) is kind:
         return value
-    if kind in (float, timedelta) and type(value) in (int, float):
+    # Beyond 2⁵³, a float is no exact integer, and an integer may be no exact float.
+    if kind in (float, timedelta) and type(value) in (int, float) and float(value) == value:
         return float(value) if kind is float else timedelta(seconds=value)
-    if kind is int and type(value) is float and value.is_integer():
+    if kind is int and type(value) is float and value.is_integer() and abs(value) < 1 << 53:
         return int(value)
     if kind in (File, bytes):
         return File.from_json(value) if kind is File else File.from_json(value).data

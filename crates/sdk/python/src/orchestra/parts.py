@@ -73,6 +73,18 @@ class Parts:
     def is_in_part(self) -> bool:
         return self._scope() is not self._pump.root
 
+    @property
+    def journal(self) -> Journal:
+        return self._pump.journal
+
+    def refuse(self, refused: TaskFailed) -> NoReturn:
+        """Ends the task with a failure, even if a framework catches it. Works in any thread."""
+        if self._is_at_home():
+            self._pump.refuse(refused)
+        else:
+            self._loop.call_soon_threadsafe(self._pump.refuse, refused)
+        raise refused
+
     def run(self, part: Part, work: Work, data: tuple[Any, ...], returns: Any) -> Coroutine[Any, Any, Any]:
         """`data` is what the part is given. It tells apart the calls of different branches."""
         if not self._is_at_home():
@@ -84,13 +96,13 @@ class Parts:
                 return await _in_loop(self._loop, lambda: self.run(part, there, data, returns))
 
             return from_afar()
-        return self._run(self._call(part.name, part, data), part, work, returns)
+        return self._run(self._call(part.name, part, data, part.by_name), part, work, returns)
 
     def suspend(self, wait: Wait) -> Coroutine[Any, Any, Any]:
         """Returns the result of a wait, or raises `TimeoutError`."""
         if not self._is_at_home():
             return _in_loop(self._loop, lambda: self.suspend(wait))
-        return self._suspend(self._call(wait.name), wait)
+        return self._suspend(self._call(wait.name, by_name=wait.by_name), wait)
 
     async def renew(self, input_json: str) -> NoReturn:
         async def give_back() -> None:
@@ -137,7 +149,7 @@ class Parts:
         found = branches.current.get()
         return self._scopes[found] if found is not None and found.owner is self._pump.id else self._pump.root
 
-    def _call(self, name: str, part: Part | None = None, data: tuple[Any, ...] = ()) -> Call:
+    def _call(self, name: str, part: Part | None = None, data: tuple[Any, ...] = (), by_name: bool = False) -> Call:
         """Names a call when it is made, because asyncio may start the tasks that await calls in any order."""
         scope = self._scope()
         call = Call(name, scope, is_part=part is not None, may_pass_unsaved=bool(part and part.unsaved))
@@ -149,7 +161,6 @@ class Parts:
         elif not call.is_part:
             call.refusal = _refuse_wait(call)
         if call.refusal is None:
-            by_name = part is not None and part.by_name
             call.branch = "" if by_name else scope.branches.current().id
             if call.branch or self._pump.journal.has_format:
                 call.data = branches.fingerprint(*() if by_name else data)
@@ -268,15 +279,17 @@ class Parts:
         wait.check()
         if wait.is_over_at_once and call.record is None and call.refusal is None and not self._pump.decided.done():
             return await asyncio.sleep(0)
-        record = await self._admit(call)
-        if record is None:
-            call.waits_alone = wait.event in (None, "signal") and not racing.get()
-            await self._give_back(call, await self._awaited(call, wait))
-        if record.saved.WhichOneof("result") != "elapsed":
-            return wait.result(_result(call, record.saved))
-        if wait.event is not None:
-            raise wait.timed_out()
-        return None
+        while (record := await self._admit(call)) is not None:
+            if record.saved.WhichOneof("result") == "elapsed":
+                if wait.event is not None:
+                    raise wait.timed_out()
+                return None
+            saved = _result(call, record.saved)
+            if wait.event != "question" or await wait.is_answered_by(saved):
+                return wait.result(saved)
+            call = self._call(wait.name, by_name=wait.by_name)
+        call.waits_alone = wait.event in (None, "signal") and not racing.get()
+        await self._give_back(call, await self._awaited(call, wait))
 
     async def _awaited(self, call: Call, wait: Wait) -> Result:
         # While a large value is encoded, the task must not be given back without this wait, which would close it.

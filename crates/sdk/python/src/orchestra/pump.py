@@ -19,7 +19,7 @@ from typing import Any
 
 from . import branches, wire
 from .failure import TaskFailed, describe, failure
-from .journal import FORMAT, Call, Journal, Record, Scope
+from .journal import FORMAT, Call, Journal, Record, Scope, ignored
 from .values import from_json
 
 _log = logging.getLogger("orchestra")
@@ -180,7 +180,7 @@ class Pump:
         """Whether a call without a saved result has nothing to wait for, and could not adopt one."""
         root = self.root
         is_alone = call.scope is root and not (root.branches.alive or self.awaited) and self._is_quiet()
-        return is_alone and not (root.failures or self.journal.unowned_count or root.next_expected())
+        return is_alone and not (root.failures or root.objections or self.journal.unowned_count or root.next_expected())
 
     def _owns(self, handle: Any) -> bool:
         found = handle._context.get(branches.current)
@@ -251,6 +251,8 @@ class Pump:
                 scope.expected.popleft()
                 if adopter := self.journal.adopt(scope, expected):
                     self.claim(adopter)
+                elif expected.objection():
+                    scope.objections.append(expected)
             else:
                 break
         return None
@@ -286,12 +288,21 @@ class Pump:
         if not scope.held or scope.claims or scope.next_expected() is not None:
             return False
         calls = list(scope.held)
+        self._check_objections(scope, calls)
         # The next worker must not take another way than this one.
         await self._save(self._take_failures(scope))
         for call in calls:
             scope.held.pop(call, None)
             _resume(call)
         return True
+
+    def _check_objections(self, scope: Scope, calls: list[Call]) -> None:
+        """Any new part may be the very thing that a person has objected to."""
+        record = next((record for record in scope.objections if record.call is None), None)
+        part = next((call for call in calls if call.is_part), None)
+        # A part that ends unsaved has to run again before the handler comes to the question that follows it.
+        if record and part and not any(call.may_pass_unsaved for call in [*calls, *self.running]):
+            raise ignored(part.name, record.stem or record.saved.name)
 
     def _take_failures(self, scope: Scope) -> list[Result]:
         failures, scope.failures = scope.failures, []

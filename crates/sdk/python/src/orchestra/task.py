@@ -12,13 +12,11 @@ from typing import Any, NoReturn, ParamSpec, TypeVar, overload
 
 from . import processes
 from .durations import Duration
-from .failure import build, cut, encode
+from .failure import build, encode
 from .models import Returned, returned_model
 from .options import Part, Usage
 from .parts import Parts
-from .waits import Decision, Wait, first
-
-_PROMPT_BYTES_MAX = 4096
+from .waits import Decision, Wait, first, question
 
 _F = TypeVar("_F", bound=Callable[..., Any])
 _P = ParamSpec("_P")
@@ -66,7 +64,7 @@ class Task:
     input: Any
     """Input from the workflow."""
     idempotency_key: str
-    """Pass this to the systems that you change. It stays the same however often this attempt is assigned."""
+    """Pass this to the systems that you change. It is the same in all attempts, retries, forks and imports."""
     traceparent: str
     """Parent of the task's spans in the trace of the session, as W3C Trace Context."""
     timeout: float | None
@@ -132,7 +130,7 @@ class Task:
         it; it arrives as `TaskFailed`, unless a :class:`Part` in place of the name says otherwise. A part cannot wait.
 
         A function may be called again if the worker is lost before its result is saved: give what it changes elsewhere
-        a key that stays the same, such as `f"{task.session}/{task.step}/charge"`.
+        a key that stays the same, such as `f"{task.idempotency_key}/charge"`.
         """
         part = name if isinstance(name, Part) else Part(name)
         work = functools.partial(processes.call, part.name, function, *args, **kwargs)
@@ -186,9 +184,11 @@ class Task:
         returns: type[Returned] | None = None,
     ) -> Coroutine[Any, Any, Decision[Returned]]:
         """Puts a question into the inbox, and waits until a person approves, edits or rejects `value`. Raises
-        `TimeoutError` after `timeout`. Only the first 4 KiB of `prompt` are shown."""
-        fields = {"prompt": cut(prompt, _PROMPT_BYTES_MAX)}
-        return self._parts.suspend(Wait(name, timeout, "question", fields, value, returns))
+        `TimeoutError` after `timeout`. Only the first 4 KiB of `prompt` are shown.
+
+        A saved decision holds only for this very prompt and value. If either has changed, the person is asked again.
+        """
+        return self._parts.suspend(question(name, prompt, value, timeout, returns))
 
     async def wait_any(self, *waits: Awaitable[_T]) -> tuple[int, _T]:
         """Waits for the first of several calls of :meth:`sleep`, :meth:`signal`, :meth:`call` and :meth:`ask`, and

@@ -77,6 +77,10 @@ class NewRecord:
     """Maximum life; 0 for no limit beyond the namespace's."""
     if_version: int | None = None
     """Version that the record with this key must have; 0 if there must be none."""
+    expires_at: str = ""
+    """When it expires, in RFC 3339, or `never`: an edit gives what the record had. Only the namespace's retention
+    limits it. Empty for the life that `importance`, `reason`, `long_term` and `ttl_ms` decide; the last three exclude
+    it."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -155,8 +159,8 @@ class Change:
 
 @dataclass(frozen=True, kw_only=True)
 class MemorySettings:
-    """How long records are kept, and how they are searched. What is absent in a request is as in the preset, or without
-    limit."""
+    """How long records are kept, and how they are searched. What is absent in a request is as in the preset, or stays
+    as it is."""
 
     preset: str = ""
     """sensory, working, episodic, semantic, procedural or meta; empty for none. Only in requests."""

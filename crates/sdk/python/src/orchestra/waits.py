@@ -10,11 +10,13 @@ from dataclasses import dataclass
 from typing import Any, Generic, Literal, TypeVar
 
 from .durations import Duration, to_seconds
-from .failure import build, encode
+from .failure import build, cut, encode
 from .models import is_model
+from .values import from_json
 
 _T = TypeVar("_T")
 _WAIT_MS_MAX = 1 << 63
+_PROMPT_BYTES_MAX = 4096
 
 # Set in the asyncio tasks that await the members of `wait_any`.
 racing = ContextVar("orchestra_racing", default=False)
@@ -47,6 +49,8 @@ class Wait:
     """The field of the message `Awaited` that `event` names, without the value."""
     value: object = None
     returns: Any = None
+    by_name: bool = False
+    """As for a :class:`Part`."""
 
     def check(self) -> None:
         if self.timeout is not None and not to_seconds(self.timeout) * 1000 < _WAIT_MS_MAX:
@@ -66,6 +70,13 @@ class Wait:
             fields = {**fields, "value_json": await encode(self.value, f"the value of {self.name!r}")}
         return {"name": stored, "for_ms": for_ms, **({self.event: fields} if self.event else {})}
 
+    async def is_answered_by(self, saved: Any) -> bool:
+        """Whether a saved decision is about this question. Of an edit or a rejection, a node of 0.4 does not say."""
+        if saved.get("prompt", self.fields["prompt"]) != self.fields["prompt"]:
+            return False
+        value = await from_json(await encode(self.value, f"the value of {self.name!r}"))
+        return bool(value == (saved["value"] if saved["decision"] == "approve" else saved.get("shown", value)))
+
     def result(self, saved: Any) -> Any:
         if self.event != "question":
             return build(self.returns, saved, f"the result of {self.name!r}") if self.event else None
@@ -77,6 +88,10 @@ class Wait:
     def timed_out(self) -> TimeoutError:
         what = {"child": "end of", "question": "answer to"}.get(self.event or "", "signal")
         return TimeoutError(f"no {what} {self.name!r} within {to_seconds(self.timeout or 0)} seconds")
+
+
+def question(name: str, prompt: str, value: object, timeout: Duration | None = None, returns: Any = None) -> Wait:
+    return Wait(name, timeout, "question", {"prompt": cut(prompt, _PROMPT_BYTES_MAX)}, value, returns)
 
 
 async def first(waits: Iterable[Awaitable[_T]]) -> tuple[int, _T]:

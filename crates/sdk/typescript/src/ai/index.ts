@@ -70,11 +70,11 @@ function begin(name = "agent"): Run | undefined {
 }
 
 function recorded(settings: Settings, run: Run, options: DurableOptions): Settings {
-  const { tools, toolApproval, maxRetries } = settings;
+  const { tools, toolApproval, maxRetries, experimental_refineToolInput: refine } = settings;
   // A step may choose another model.
   const prepareStep: Settings["prepareStep"] = async (step) => {
     const prepared = await settings.prepareStep?.(step);
-    return { ...prepared, model: durableModel(prepared?.model ?? step.model, run, maxRetries, step.stepNumber === 0) };
+    return { ...prepared, model: durableModel(prepared?.model ?? step.model, run, maxRetries, step.stepNumber) };
   };
   wrappers.add(prepareStep);
   // A repair usually asks a model.
@@ -84,7 +84,7 @@ function recorded(settings: Settings, run: Run, options: DurableOptions): Settin
     ((broken) => run.part(`${broken.toolCall.toolName}:${broken.toolCall.toolCallId}:repair`, () => repair(broken)));
   return {
     ...settings,
-    ...(tools && durableTools(tools, toolApproval, run, options.approvalTimeout)),
+    ...(tools && durableTools(tools, toolApproval, refine, run, options.approvalTimeout)),
     prepareStep,
     repairToolCall,
     // They happen inside the part, so that no replay repeats their pauses.

@@ -17,7 +17,7 @@ const SHOWN_LENGTH_MAX = 8 << 10;
 /** Chunks that are no output yet, so that the call can still be repeated. */
 const PREAMBLE = ["stream-start", "response-metadata", "ping", "raw"];
 
-export function durableModel(given: LanguageModel, run: Run, maxRetries: number | undefined, isFirst: boolean): Model {
+export function durableModel(given: LanguageModel, run: Run, maxRetries: number | undefined, step: number): Model {
   const model = resolveLanguageModel(given);
   const record = <T>(
     parameters: CallOptions,
@@ -44,10 +44,13 @@ export function durableModel(given: LanguageModel, run: Run, maxRetries: number 
         outputTokens: usage?.outputTokens.total,
         reasoningTokens: usage?.outputTokens.reasoning,
       });
-      return pack({ text, tool_calls, response });
+      return pack({ text, tool_calls, step, response });
     };
-    const input = newMessages(parameters.prompt, isFirst);
-    return run.part("model", work, { kind: "model", input }).then((saved) => unpack(saved.response));
+    const input = newMessages(parameters.prompt, step === 0);
+    return run.part("model", work, { kind: "model", input }).then((saved) => {
+      run.step = saved.step;
+      return unpack(saved.response);
+    });
   };
 
   const generate = (parameters: CallOptions) =>

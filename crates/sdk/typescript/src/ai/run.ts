@@ -11,6 +11,11 @@ const RAISES = [Error, TypeError, RangeError, SyntaxError, ReferenceError, AISDK
 export class Run {
   readonly task: Task;
   readonly group: Group;
+  /**
+   * The step of the latest answer. It is part of the names of that answer's calls, since vendors repeat their ids. An
+   * answer that release 0.4 has saved has none, and its calls are numbered as they are made.
+   */
+  step?: number;
   readonly #counts = new Map<string, number>();
 
   constructor(task: Task, name: string) {
@@ -28,7 +33,12 @@ export class Run {
   }
 
   part(name: string, work: () => Promise<unknown>, options?: PartOptions): Promise<Value> {
-    return this.group.run(this.unique(name), work, { raises: RAISES, ...options });
+    return this.uniquePart(this.unique(name), work, options);
+  }
+
+  /** For a name that is numbered already. */
+  uniquePart(name: string, work: () => Promise<unknown>, options?: PartOptions): Promise<Value> {
+    return this.group.run(name, work, { raises: RAISES, ...options });
   }
 
   /** Aborted with the given signal, or when the task is. */

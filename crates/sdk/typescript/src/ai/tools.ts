@@ -1,16 +1,10 @@
 /** Makes each call of a tool a part, and takes those that need approval to the inbox. */
 
-import {
-  asSchema,
-  type GenericToolApprovalFunction,
-  type Tool,
-  type ToolApprovalConfiguration,
-  type ToolExecutionOptions,
-  type ToolSet,
-} from "ai";
+import type { GenericToolApprovalFunction, Tool, ToolApprovalConfiguration, ToolExecutionOptions, ToolSet } from "ai";
 import { resolveToolApproval } from "ai/internal";
 import type { Duration } from "../duration.js";
 import type { Value } from "../json.js";
+import { givenInput, modelOutput, notice, validate } from "./edits.js";
 import type { Run } from "./run.js";
 import { pack, unpack } from "./values.js";
 
@@ -23,56 +17,88 @@ type Policy = ToolApprovalConfiguration<ToolSet, Value> | undefined;
 type Approver = GenericToolApprovalFunction<ToolSet, Value, Value>;
 type Execution = ToolExecutionOptions<Value>;
 
+/** A call that the AI SDK is about to execute. */
+interface Request {
+  readonly input: unknown;
+  /** The name of its part, unless it is numbered only when it runs. */
+  readonly name?: string;
+  /** Set if it needs approval. */
+  readonly prompt?: string;
+  readonly shown?: unknown;
+}
+
 export function durableTools(
   tools: ToolSet,
   policy: Policy,
+  refine: Record<string, ((input: Value) => unknown) | undefined> | undefined,
   run: Run,
   timeout?: Duration,
 ): { tools: ToolSet; toolApproval: Approver } {
   /**
-   * The prompts of the calls that need approval. The AI SDK decides about one call after the other, but executes them
+   * By tool and id, which several may share. The AI SDK decides about one call after the other, but executes them
    * together. So they ask when they are executed, and are all in the inbox at once.
    */
-  const prompts = new Map<string, string>();
+  const requests = new Map<string, Request[]>();
+  /** What the model is told of edited calls, by the input that it gave. */
+  const notices = new Map<unknown, string>();
 
   const toolApproval: Approver = async (request) => {
-    const { toolName, toolCallId, providerExecuted } = request.toolCall;
+    const { toolName, toolCallId, providerExecuted, input } = request.toolCall;
     const tool = Object.hasOwn(tools, toolName) ? tools[toolName] : undefined;
     const resolve = () => resolveToolApproval({ ...request, tools, toolApproval: policy });
     const rule = typeof policy === "function" ? policy : (policy?.[toolName] ?? tool?.needsApproval);
-    const name = `${toolName}:${toolCallId}`;
-    // In a replay, a function might let a call pass that a person has rejected.
-    const status: Awaited<ReturnType<typeof resolve>> = await (typeof rule === "function"
-      ? run.part(`${name}:policy`, resolve)
-      : resolve());
-    if (status.type !== "user-approval" || providerExecuted || !tool?.execute) return status;
-    prompts.set(name, `Call the tool ${toolName}?${status.reason ? ` ${status.reason.slice(0, 1_000)}` : ""}`);
-    return "not-applicable";
+    const id = `${toolName}:${toolCallId}`;
+    const name = run.step === undefined ? undefined : run.unique(run.step > 0 ? `${id}@${run.step}` : id);
+    // A call that was asked about needs its decision, whatever the rule says by now.
+    const wasAsked = name !== undefined && run.group.has(`${name}:asked`);
+    const isSaved = name !== undefined && run.group.has(`${name}:policy`);
+    // Nor can a new rule change the result of a call that has been made.
+    const isSettled = wasAsked || (name !== undefined && run.group.has(name));
+    let status: Awaited<ReturnType<typeof resolve>> = { type: wasAsked ? "user-approval" : "not-applicable" };
+    if (isSaved || (typeof rule === "function" && !isSettled)) status = await run.part(`${name ?? id}:policy`, resolve);
+    else if (!isSettled) status = await resolve();
+    if (status.type === "denied" || providerExecuted || !tool?.execute) return status;
+    const reason = status.type === "user-approval" && status.reason ? ` ${status.reason.slice(0, 1_000)}` : "";
+    const prompt = status.type === "user-approval" ? `Call the tool ${toolName}?${reason}` : undefined;
+    const shown = name === undefined ? input : givenInput(request.toolCall);
+    requests.set(id, [...(requests.get(id) ?? []), { input, name, prompt, shown }]);
+    return prompt ? "not-applicable" : status;
+  };
+
+  const take = (id: string, input: unknown): Request => {
+    const waiting = requests.get(id) ?? [];
+    const index = waiting.findIndex((request) => request.input === input);
+    return waiting.splice(Math.max(index, 0), 1)[0] ?? { input };
   };
 
   /** The input as it was approved or edited. */
-  const approved = async (tool: Tool, name: string, input: unknown): Promise<unknown> => {
-    const prompt = prompts.get(name);
-    if (!prompt) return input;
-    prompts.delete(name);
-    const decided = await run.group.ask(prompt, await pack(input), { name: run.unique(`${name}:approval`), timeout });
+  const approved = async (toolName: string, id: string, request: Request): Promise<unknown> => {
+    const { input, name, shown } = request;
+    if (!request.prompt) return input;
+    // A node tells a worker of decisions, but not of the questions that are still open.
+    const prompt = name ? await run.part(`${name}:asked`, async () => request.prompt) : request.prompt;
+    const options = { name: run.unique(`${name ?? id}:approval`), timeout };
+    const decided = await run.group.ask(prompt, await pack(shown), options);
     if (!decided) throw new ToolCallDenied("nobody has approved the call in time");
     if (!decided.approved) throw new ToolCallDenied(decided.reason || "a person has rejected the call");
     if (decided.decision === "approve") return input;
-    const checked = (await asSchema(tool.inputSchema).validate?.(decided.value)) ?? {
-      success: true,
-      value: decided.value,
-    };
-    if (checked.success) return checked.value;
-    throw new ToolCallDenied(`a person has edited the arguments, which are now invalid: ${checked.error.message}`);
+    const checked = await validate(tools[toolName] as Tool, decided.value);
+    if (!checked.success) {
+      throw new ToolCallDenied(`a person has edited the arguments, which are now invalid: ${checked.error.message}`);
+    }
+    notices.set(input, await notice(decided.value));
+    return refine && Object.hasOwn(refine, toolName)
+      ? (refine[toolName]?.(checked.value) ?? checked.value)
+      : checked.value;
   };
 
   const durable = (toolName: string, tool: Tool): Tool => {
     const { execute } = tool;
     if (!execute) return tool;
     const call = async (given: unknown, execution: Execution, preliminary?: (output: unknown) => void) => {
-      const name = `${toolName}:${execution.toolCallId}`;
-      const input = await approved(tool, name, given);
+      const id = `${toolName}:${execution.toolCallId}`;
+      const request = take(id, given);
+      const input = await approved(toolName, id, request);
       const work = async () => {
         let output: Value = await execute.call(tool, input, {
           ...execution,
@@ -85,7 +111,13 @@ export function durableTools(
         }
         return pack(output);
       };
-      return unpack(await run.part(name, work, { kind: "tool", input, canWait: true }));
+      try {
+        return unpack(
+          await run.uniquePart(request.name ?? run.unique(id), work, { kind: "tool", input, canWait: true }),
+        );
+      } catch (error) {
+        throw notices.has(given) ? new Error(`${notices.get(given)}${error}`, { cause: error }) : error;
+      }
     };
     const streamed = (input: unknown, execution: Execution) =>
       new ReadableStream({
@@ -102,6 +134,7 @@ export function durableTools(
     return {
       ...tool,
       execute: isGenerator ? streamed : (input: unknown, execution: Execution) => call(input, execution),
+      toModelOutput: (result: Value) => modelOutput(tool, result, notices.get(result.input)),
     } as Tool;
   };
 

@@ -147,10 +147,7 @@ export type Description = {
     value?: Value;
     /** Where to read a value that is too large or too deep for this response. */
     value_url?: string;
-    /**
-     * For the decision: the SHA-256 of the value's JSON text. That of a task's question also tells it from
-     * others.
-     */
+    /** For the decision: it stands for this value at this approval. Send it back as it is. */
     digest?: string;
     /** The path of the step. */
     step: string;
@@ -195,10 +192,7 @@ export type InboxPage = {
     value?: Value;
     /** Where to read a value that is too large or too deep for this response. */
     value_url?: string;
-    /**
-     * For the decision: the SHA-256 of the value's JSON text. That of a task's question also tells it from
-     * others.
-     */
+    /** For the decision: it stands for this value at this approval. Send it back as it is. */
     digest: string;
   }[];
   /**

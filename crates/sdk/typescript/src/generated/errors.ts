@@ -2,7 +2,10 @@
 
 import { OrchestraError } from "../error.js";
 
-/** The step or the pause has already been decided. For a step, the detail says how, and by whom. */
+/**
+ * The step or the pause has already been decided. For a step, the detail says how, and by whom. A decision
+ * that could be meant for an earlier one must name its `digest` or its `pause`.
+ */
 export class AlreadyDecided extends OrchestraError {
   static readonly code = "already_decided";
 }
@@ -74,8 +77,8 @@ export class GeoPending extends OrchestraError {
 }
 
 /**
- * The session is a child. Retry or resume its parent instead; it can be deleted once the parent no longer
- * needs it.
+ * The session is a child. Retry or resume its parent instead; it can be retried or deleted once the parent
+ * no longer needs it.
  */
 export class HasParent extends OrchestraError {
   static readonly code = "has_parent";
@@ -86,7 +89,10 @@ export class IdReused extends OrchestraError {
   static readonly code = "id_reused";
 }
 
-/** The idempotency key has already been used for a different request. */
+/**
+ * The idempotency key has already been used for a different request, or for a session that has been removed
+ * since.
+ */
 export class IdempotencyKeyReused extends OrchestraError {
   static readonly code = "idempotency_key_reused";
 }
@@ -157,7 +163,7 @@ export class NotFound extends OrchestraError {
   static readonly code = "not_found";
 }
 
-/** Only a session that has paused at a limit of its budget can be resumed. */
+/** Only a session that has paused or failed at a limit of its budget can be resumed. */
 export class NotPaused extends OrchestraError {
   static readonly code = "not_paused";
 }

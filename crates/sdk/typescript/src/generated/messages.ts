@@ -59,7 +59,7 @@ export interface Namespace {
 
 /**
  * How long records are kept, and how they are searched. What is absent in a request is as in the preset, or
- * without limit.
+ * stays as it is.
  */
 export interface MemorySettings {
   /** sensory, working, episodic, semantic, procedural or meta; empty for none. Only in requests. */
@@ -180,6 +180,12 @@ export interface NewRecord {
   ttl_ms: number;
   /** Version that the record with this key must have; 0 if there must be none. */
   if_version?: number;
+  /**
+   * When it expires, in RFC 3339, or `never`: an edit gives what the record had. Only the namespace's
+   * retention limits it. Empty for the life that `importance`, `reason`, `long_term` and `ttl_ms` decide; the
+   * last three exclude it.
+   */
+  expires_at: string;
 }
 
 export interface WriteRecordsRequest {
@@ -392,10 +398,7 @@ export interface StartSessionRequest {
   input_json: string;
   /** At most 128 bytes; empty for none. */
   idempotency_key: string;
-  /**
-   * Sessions with the same lock key run one at a time. Also the scope of the idempotency key. At most 128
-   * bytes; empty for none.
-   */
+  /** Sessions with the same lock key run one at a time. At most 128 bytes; empty for none. */
   lock_key: string;
   labels: { key: string; value: string }[];
   /**
@@ -760,8 +763,8 @@ export interface ApproveStepRequest {
   /** Optional; makes the call safe to repeat. */
   idempotency_key: string;
   /**
-   * The digest that was shown with the value. If the value has another one, nothing is decided. Empty for any
-   * value.
+   * The digest that was shown with the value. If the approval has another one, nothing is decided. May be
+   * empty unless the decision could be meant for an earlier approval of the session.
    */
   digest: string;
 }
@@ -794,8 +797,8 @@ export interface ResumeSessionRequest {
   /** What is added to the session's limits. It must be enough for the session to go on. */
   raise?: Raise | null;
   /**
-   * The `pause` that was shown. If the session has paused again since, nothing is decided. 0 for the present
-   * one.
+   * The `pause` that was shown. If the session has paused again since, nothing is decided. May be 0 unless
+   * the limits have been raised before.
    */
   pause: number;
   /** Optional; makes the call safe to repeat. */
@@ -1205,7 +1208,9 @@ export interface Awaited {
   child?: ChildCall;
   /**
    * The result is `{"decision", "value", "reason", "by"}`. The decision is `approve`, `edit` or `reject`; the
-   * value is the one that was shown, the edited one, or null.
+   * value is the one that was shown, the edited one, or null. A worker takes it only for the question that
+   * was asked: nodes from release 0.5 on add its `prompt`, and to an edit or a rejection its value as
+   * `shown`, if both fit into 64 MiB.
    */
   question?: Question;
 }

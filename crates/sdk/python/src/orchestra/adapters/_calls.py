@@ -1,16 +1,17 @@
-"""Calls of models and tools as parts, and approvals as questions: what the adapters have in common.
+"""Calls of models and tools as parts: what the adapters have in common.
 
 The names of the parts, and the form of their results, are stored. Running sessions depend on both.
 """
 
 from __future__ import annotations
 
-import asyncio
 import json
+import secrets
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass, replace
 from typing import Any
+from weakref import WeakKeyDictionary
 
 import genai_prices
 from genai_prices.data_snapshot import get_snapshot
@@ -35,6 +36,47 @@ class ToolCall:
 
 
 @dataclass(frozen=True)
+class Verdict:
+    """What a person has decided about a call of a tool."""
+
+    refusal: str | None = None
+    """What the model is told, unless the tool may run."""
+    edit: dict[str, Any] | None = None
+    """Arguments in place of the model's."""
+
+
+@dataclass(eq=False)
+class Request:
+    """A call that a model has asked for, and what has become of it in this run of the handler."""
+
+    call: ToolCall
+    """With its arguments as they are shown."""
+    key: str = ""
+    """Saved with the answer, because vendors repeat ids or give none. Without it, as in an answer that release 0.4 has
+    saved, results and decisions are found by their order."""
+    schema_of: Callable[[str], Any] = lambda _: None
+    """The JSON Schemas of the tools that the model was offered, by name."""
+    is_reviewed: bool = False
+    verdict: Verdict | None = None
+    is_taken: bool = False
+    """Whether the framework has come to run it."""
+    runs: int = 0
+
+    @property
+    def name(self) -> str:
+        """Of its part."""
+        return ":".join((self.call.name, self.call.id, self.key)) if self.key else _unkeyed_name(self.call)
+
+    @property
+    def edit(self) -> dict[str, Any] | None:
+        return self.verdict.edit if self.verdict else None
+
+
+def _unkeyed_name(call: ToolCall) -> str:
+    return f"{call.name}:{call.id}" if call.id else call.name
+
+
+@dataclass(frozen=True)
 class Answer:
     """What a model has answered. Later runs get `response`; the rest is for people and budgets."""
 
@@ -51,6 +93,8 @@ class _ModelCall:
 
 
 _model_call: ContextVar[_ModelCall | None] = ContextVar("orchestra_model_call", default=None)
+# By the object that stands for a run of a handler. Those of the latest answer come first.
+_requests: WeakKeyDictionary[object, list[Request]] = WeakKeyDictionary()
 
 
 class _Opaque:
@@ -83,6 +127,7 @@ async def call_model(
     agent: str | None,
     messages: Iterable[tuple[str, str]],
     work: Callable[[], Awaitable[Answer]],
+    schema_of: Callable[[str], Any],
     *,
     by_name: bool = False,
 ) -> Any:
@@ -97,12 +142,55 @@ async def call_model(
         task.report_usage(_priced(answered.usage))
         if answered.text:
             task.output("\n" if call.has_streamed else f"{answered.text}\n")
-        calls = [{"id": one.id, "name": one.name, "arguments": shown(one.arguments)} for one in answered.tool_calls]
+        key = secrets.token_hex(4)
+        calls = [
+            {"id": one.id, "name": one.name, "arguments": shown(one.arguments), "key": f"{key}{index:02}"}
+            for index, one in enumerate(answered.tool_calls)
+        ]
         return {"text": answered.text, "tool_calls": calls, "response": answered.response}
 
     input = [{"role": role, "content": text} for role, text in messages]
     part = Part(f"model:{agent}" if agent else "model", kind="model", input=input or None, by_name=by_name)
-    return (await record(task, part, answer))["response"]
+    saved = await record(task, part, answer)
+    requests(task)[:0] = [
+        Request(ToolCall(one["id"], one["name"], one["arguments"]), one.get("key", ""), schema_of)
+        for one in saved["tool_calls"]
+    ]
+    return saved["response"]
+
+
+def requests(task: Task) -> list[Request]:
+    return _requests.setdefault(task._parts, [])
+
+
+def _is_spent(request: Request) -> bool:
+    return request.is_taken or bool(request.verdict and request.verdict.refusal)
+
+
+def find(task: Task, call: ToolCall, is_spent: Callable[[Request], bool] = _is_spent) -> Request:
+    """The request behind a call. Of several with its id, that is one with its arguments, and one that is not spent."""
+    arguments, known = shown(call.arguments), requests(task)
+
+    def differs(request: Request) -> bool:
+        is_edit = request.edit is not None and request.edit == call.arguments
+        return request.call.name != call.name or not (is_edit or request.call.arguments == arguments)
+
+    if call.id:
+        fitting = [request for request in known if request.call.id == call.id]
+    else:
+        # The answers of agents that run side by side arrive in any order, but their keys stay.
+        fitting = sorted((one for one in known if not differs(one) and not is_spent(one)), key=lambda one: one.key)
+        fitting = fitting or [one for one in known if not differs(one)]
+    if fitting:
+        return min(fitting, key=lambda request: (differs(request), is_spent(request)))
+    known.append(Request(replace(call, arguments=arguments)))
+    return known[-1]
+
+
+def has_result(task: Task, request: Request) -> bool:
+    """Whether an earlier run of the handler has made this call."""
+    journal = task._parts.journal
+    return journal.has(request.name) if request.key else bool(journal.named(request.name))
 
 
 def stream_text(text: str) -> None:
@@ -113,41 +201,19 @@ def stream_text(text: str) -> None:
 
 
 async def call_tool(
-    task: Task, call: ToolCall, work: Work, *, unsaved: tuple[type[Exception], ...] = (), by_name: bool = False
+    task: Task,
+    request: Request,
+    call: ToolCall,
+    work: Work,
+    *,
+    unsaved: tuple[type[Exception], ...] = (),
+    by_name: bool = False,
 ) -> Any:
-    name = f"{call.name}:{call.id}" if call.id else call.name
-    part = Part(name, kind="tool", input=shown(call.arguments), unsaved=unsaved, by_name=by_name)
+    """`call` is the request as the framework runs it."""
+    name = request.name if request.key else _unkeyed_name(call)
+    request.runs += 1
+    part = Part(name, kind="tool", input=shown(call.arguments), unsaved=unsaved, by_name=by_name or bool(request.key))
     return await record(task, part, work)
-
-
-@dataclass(frozen=True)
-class Verdict:
-    """What a person has decided about a call of a tool."""
-
-    refusal: str | None = None
-    """What the model is told, unless the tool may run."""
-    edit: dict[str, Any] | None = None
-    """Arguments in place of the model's."""
-
-
-async def review(task: Task, call: ToolCall, prompt: str = "") -> Verdict:
-    """Puts a call of a tool into the inbox, and waits for the decision."""
-    prompt, arguments = prompt or f"May the agent call the tool {call.name}?", shown(call.arguments)
-    note = ""
-    while True:
-        decision = await task.ask(note + prompt, arguments, name=f"approve:{call.name}")
-        if not decision.approved:
-            return Verdict(refusal=decision.reason or "A person has rejected this call.")
-        if decision.decision == "approve" or decision.value == arguments:
-            return Verdict()
-        if isinstance(decision.value, dict):
-            return Verdict(edit=decision.value)
-        note = "The edit was not used: the arguments of a tool are a JSON object.\n\n"
-
-
-async def review_all(task: Task, calls: Iterable[ToolCall]) -> list[Verdict]:
-    """Puts several calls into the inbox at once."""
-    return await asyncio.gather(*(review(task, call) for call in calls))
 
 
 def shown(value: object) -> Any:

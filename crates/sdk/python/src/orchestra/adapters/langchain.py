@@ -7,6 +7,7 @@ import json
 import uuid
 from collections.abc import Awaitable, Callable, Iterator
 from contextvars import ContextVar
+from dataclasses import replace
 from itertools import takewhile
 from typing import Any
 
@@ -15,7 +16,9 @@ from langchain_core.callbacks import BaseCallbackHandler
 from langchain_core.messages import AIMessage, HumanMessage, ToolMessage
 from langchain_core.runnables import RunnableConfig
 from langchain_core.runnables.config import merge_configs
+from langchain_core.tools import BaseTool
 from langchain_core.tracers.context import register_configure_hook
+from langchain_core.utils.function_calling import convert_to_openai_function
 from langgraph.checkpoint.base import BaseCheckpointSaver, empty_checkpoint
 from langgraph.checkpoint.memory import InMemorySaver
 from langgraph.config import get_config
@@ -27,7 +30,7 @@ from langgraph.types import Command, Interrupt
 from ..failure import TaskFailed
 from ..options import Part, Usage
 from ..task import Task, current_task
-from . import _calls, _objects
+from . import _approvals, _calls, _objects
 
 __all__ = ["OrchestraMiddleware", "invoke"]
 
@@ -146,17 +149,13 @@ async def _answer(task: Task, interrupt: Interrupt) -> Any:
 
 
 async def _decide(task: Task, action: dict[str, Any], allowed: list[str]) -> dict[str, Any]:
-    call, note = _calls.ToolCall("", action["name"], action["args"]), ""
-    while True:
-        verdict = await _calls.review(task, call, note + action.get("description", ""))
-        decision: dict[str, Any] = {"type": "approve"}
-        if verdict.refusal:
-            decision = {"type": "reject" if "reject" in allowed else "respond", "message": verdict.refusal}
-        elif verdict.edit is not None:
-            decision = {"type": "edit", "edited_action": {"name": call.name, "args": verdict.edit}}
-        if decision["type"] in allowed:
-            return decision
-        note = f"The decision was not used: this tool allows only {', '.join(allowed)}.\n\n"
+    call = _calls.ToolCall(action.get("tool_call_id", ""), action["name"], action["args"])
+    verdict = await _approvals.review(task, call, action.get("description", ""), allowed)
+    if verdict.refusal:
+        return {"type": "reject" if "reject" in allowed else "respond", "message": verdict.refusal}
+    if verdict.edit is not None:
+        return {"type": "edit", "edited_action": {"name": call.name, "args": verdict.edit}}
+    return {"type": "approve"}
 
 
 async def _call_model(
@@ -184,8 +183,12 @@ async def _call_model(
         saved = _objects.dump([response.result, response.structured_response])
         return _calls.Answer(saved, str(message.text), calls, _usage(message))
 
+    def schema_of(name: str) -> Any:
+        tools = (tool for tool in request.tools if isinstance(tool, BaseTool) and tool.name == name)
+        return next((convert_to_openai_function(tool).get("parameters") for tool in tools), None)
+
     agent = config.get("metadata", {}).get("lc_agent_name")
-    saved = await _calls.call_model(task, agent, _new_messages(request), answer, by_name=by_name)
+    saved = await _calls.call_model(task, agent, _new_messages(request), answer, schema_of, by_name=by_name)
     return ModelResponse(*_objects.load(saved))
 
 
@@ -199,10 +202,35 @@ async def _call_tool(
         return _objects.dump(await handler(request))
 
     call = _calls.ToolCall(request.tool_call["id"] or "", request.tool_call["name"], request.tool_call["args"])
+    requested = _calls.find(task, call)
+    requested.is_taken = True
+    verdict = await _approvals.verdict_on(task, requested)
+    if verdict.refusal:
+        return ToolMessage(verdict.refusal, tool_call_id=call.id, name=call.name, status="error")
+    # `HumanInTheLoopMiddleware` applies an edit and tells the model, unless the tool no longer needs approval.
+    edit = verdict.edit if _calls.shown(call.arguments) == requested.call.arguments else None
+    if edit is not None:
+        call, request = replace(call, arguments=edit), request.override(tool_call={**request.tool_call, "args": edit})
+    # A part that may end unsaved finds a result of release 0.4 only in the same branch, which new code shifts. Unless
+    # an interrupt has been answered, that result is of this very call, and not of its repetition.
+    is_done = not requested.key and _calls.has_result(task, requested) and not task._parts.journal.named("ask")
+    unsaved = () if is_done else (GraphBubbleUp,)
     result: _ToolResult = _objects.load(
-        await _calls.call_tool(task, call, work, unsaved=(GraphBubbleUp,), by_name=by_name)
+        await _calls.call_tool(task, requested, call, work, unsaved=unsaved, by_name=by_name)
     )
+    if edit is not None:
+        _tell(result, call.id, _approvals.notice(edit))
     return result
+
+
+def _tell(result: _ToolResult, id: str, notice: str) -> None:
+    update = result.update if isinstance(result, Command) else {"messages": [result]}
+    for message in update.get("messages", ()) if isinstance(update, dict) else ():
+        if isinstance(message, ToolMessage) and message.tool_call_id == id:
+            content = message.content
+            message.content = (
+                notice + content if isinstance(content, str) else [{"type": "text", "text": notice}, *content]
+            )
 
 
 def _refuse_in_loop() -> None:

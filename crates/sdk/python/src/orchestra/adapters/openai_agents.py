@@ -20,6 +20,7 @@ from typing import Any
 import agents
 from agents import Agent, Model, ModelResponse, RunConfig, RunResult, RunResultStreaming, RunState
 from agents.run import AgentRunner
+from agents.tool_context import ToolContext
 from agents.usage import deserialize_usage, serialize_usage
 from openai.types import responses
 from pydantic_core import to_jsonable_python
@@ -27,7 +28,7 @@ from pydantic_core import to_jsonable_python
 from ..failure import TaskFailed
 from ..options import Part, Usage
 from ..task import Task, current_task
-from . import _calls, _objects
+from . import _approvals, _calls, _objects
 
 __all__ = ["OrchestraRunner", "decide"]
 
@@ -38,8 +39,6 @@ _RESPONSE_FIELDS = ("response_id", "request_id", "raw_usage", "checkpoint_reason
 _agent: ContextVar[list[str] | None] = ContextVar("orchestra_agent", default=None)
 # Whether an agent is a tool of another here. The outermost run then asks for its approvals.
 _is_tool: ContextVar[bool] = ContextVar("orchestra_is_tool", default=False)
-# Calls that are approved with other arguments, and have not begun. The SDK's own approvals cannot say that.
-_edits: ContextVar[list[tuple[_calls.ToolCall, str]] | None] = ContextVar("orchestra_edits", default=None)
 
 
 class OrchestraRunner(AgentRunner):
@@ -95,19 +94,16 @@ async def decide(result: RunResult | RunResultStreaming) -> RunState[Any]:
     task = current_task()
     if task is None:
         raise RuntimeError("decide() needs a task: call it in a handler")
-    state, items, edits = result.to_state(), result.interruptions, list(_edits.get() or ())
+    state, items = result.to_state(), result.interruptions
     calls = [_calls.ToolCall(item.call_id or "", item.name or "", _parsed(item.arguments)) for item in items]
-    for item, call, verdict in zip(items, calls, await _calls.review_all(task, calls), strict=True):
+    for item, verdict in zip(items, await _approvals.review_all(task, calls), strict=True):
         if verdict.refusal:
             state.reject(item, rejection_message=verdict.refusal)
-        elif verdict.edit is None:
-            state.approve(item)
-        elif isinstance(item.raw_item, responses.ResponseFunctionToolCall):
-            edits.append((call, json.dumps(verdict.edit)))
+        elif verdict.edit is None or isinstance(item.raw_item, responses.ResponseFunctionToolCall):
+            # The SDK's own approvals cannot change arguments, so the wrapper of the tool does.
             state.approve(item)
         else:
             state.reject(item, rejection_message=f"A person wants these arguments instead: {json.dumps(verdict.edit)}")
-    _edits.set(edits)
     return state
 
 
@@ -155,6 +151,8 @@ def _wrap_agent(agent: Agent[Any], seen: set[int]) -> Agent[Any]:
 
 def _wrap_tool(tool: agents.Tool) -> None:
     if isinstance(tool, agents.FunctionTool | agents.CustomTool):
+        for guardrail in getattr(tool, "tool_input_guardrails", None) or ():
+            _wrap(guardrail, "run", _guardrail_function)
         # Inside the SDK's own wrapper, which checks the arguments for approvals and turns errors into results.
         if hasattr(tool.on_invoke_tool, "_invoke_tool_impl"):
             _wrap(tool.on_invoke_tool, "_invoke_tool_impl", functools.partial(_tool_function, tool))
@@ -173,7 +171,7 @@ def _tool_function(tool: agents.FunctionTool | agents.CustomTool, invoke: _Funct
     async def call(context: Any, arguments: str) -> Any:
         # A tool that asks for a plain context is not told the id.
         id, name = getattr(context, "tool_call_id", ""), getattr(context, "tool_name", tool.name)
-        arguments = _take_edit(name, id, arguments) or arguments
+        task = _calls.recording_task()
 
         async def result() -> Any:
             token = _is_tool.set(getattr(tool, "_is_agent_tool", False))
@@ -191,27 +189,88 @@ def _tool_function(tool: agents.FunctionTool | agents.CustomTool, invoke: _Funct
                 # That is all that the model would get of it.
                 return str(output)
 
-        task = _calls.recording_task()
-        # An agent's own calls are parts, and every run has to come to its approvals again.
-        if task is None or getattr(tool, "_is_agent_tool", False):
+        if task is None:
             return await result()
-        return _objects.load(await _calls.call_tool(task, _calls.ToolCall(id, name, _parsed(arguments)), work))
+        request = _calls.find(task, _calls.ToolCall(id, name, _parsed(arguments)))
+        request.is_taken = True
+        is_late = _approvals.is_skipped(task, request)
+        verdict = await _approvals.verdict_on(task, request)
+        if verdict.refusal:
+            return verdict.refusal
+        if verdict.edit is not None:
+            # Its guardrails have seen only the model's arguments then, and a custom tool takes no edit.
+            if is_late and getattr(tool, "tool_input_guardrails", isinstance(tool, agents.CustomTool)):
+                _approvals.refuse(task, request)
+            arguments = _apply(verdict.edit, context)
+        # An agent's own calls are parts, and every run has to come to its approvals again.
+        if getattr(tool, "_is_agent_tool", False):
+            return await result()
+        return _objects.load(await _calls.call_tool(task, request, _calls.ToolCall(id, name, _parsed(arguments)), work))
 
     return call
 
 
-def _take_edit(name: str, id: str, arguments: str) -> str | None:
-    edits = _edits.get() or []
-    for index, (call, _) in enumerate(edits):
-        if call.name == name and (call.id == id if id else call.arguments == _parsed(arguments)):
-            return edits.pop(index)[1]
-    return None
+def _guardrail_function(run: _Function) -> _Function:
+    async def check(data: agents.ToolInputGuardrailData) -> Any:
+        if (task := _calls.recording_task()) is not None:
+            context = data.context
+            call = _calls.ToolCall(context.tool_call_id, context.tool_name, _parsed(context.tool_arguments))
+            if (edit := _calls.find(task, call).edit) is not None:
+                _apply(edit, context)
+        return await run(data)
+
+    return check
+
+
+def _apply(edit: dict[str, Any], context: Any) -> str:
+    """Returns the edited arguments, and shows them to the guardrails and hooks that read the context."""
+    arguments = json.dumps(edit)
+    if isinstance(context, ToolContext):
+        # The SDK keeps the model's arguments as it has parsed them for `needs_approval`.
+        context.tool_arguments, context._function_tool_arguments = arguments, None
+    return arguments
+
+
+def _with_notices(task: Task, items: Any) -> Any:
+    """The items of a conversation, in which the result of each edited call says so."""
+    edited = {request.call.id for request in _calls.requests(task) if request.edit is not None}
+    if not edited or not isinstance(items, list):
+        return items
+    told, calls = list(items), {}
+    for index, item in enumerate(items):
+        if not isinstance(item, dict) or (id := item.get("call_id")) not in edited:
+            continue
+        if item.get("type") == "function_call":
+            calls[id] = _calls.shown(_parsed(item["arguments"]))
+        elif item.get("type") == "function_call_output":
+            known = (one for one in _calls.requests(task) if one.call.id == id)
+            edit = next((one.edit for one in known if id not in calls or calls[id] == one.call.arguments), None)
+            if edit is not None:
+                told[index] = {**item, "output": _prefixed(_approvals.notice(edit), item["output"])}
+    return told
+
+
+def _prefixed(notice: str, output: Any) -> Any:
+    """What comes from a session has its notice already."""
+    if isinstance(output, str):
+        return notice + output.removeprefix(notice)
+    first = {"type": "input_text", "text": notice}
+    return [first, *(part for part in output if part != first)]
+
+
+def _told(task: Task, args: tuple[Any, ...], options: dict[str, Any]) -> tuple[tuple[Any, ...], dict[str, Any]]:
+    """The arguments of a call of a model, with the notices in its input."""
+    if "input" in options:
+        return args, {**options, "input": _with_notices(task, options["input"])}
+    return (args[0], _with_notices(task, args[1]), *args[2:]), options
 
 
 def _session_method(name: str, method: _Function) -> _Function:
     async def call(*args: Any, **options: Any) -> Any:
         if (task := _calls.recording_task()) is None:
             return await method(*args, **options)
+        if name == "session.add_items":
+            args = tuple(_with_notices(task, items) for items in args)
         return await _calls.record(task, Part(name), lambda: method(*args, **options))
 
     return call
@@ -237,6 +296,7 @@ def _get_response(model: Model, get: _Function) -> _Function:
 
         if (task := _calls.recording_task()) is None:
             return await get(*args, **options)
+        args, options = _told(task, args, options)
         saved = await _call_model(task, answer, *args, **options)
         # Without validation, as OpenAI's client does it: vendors leave out fields, and add their own.
         output = responses.Response.construct(output=saved["output"]).output
@@ -278,7 +338,7 @@ def _stream_response(model: Model, stream: _Function) -> _Function:
 
     def stream_response(*args: Any, **options: Any) -> Any:
         task = _calls.recording_task()
-        return stream(*args, **options) if task is None else events(task, args, options)
+        return stream(*args, **options) if task is None else events(task, *_told(task, args, options))
 
     return stream_response
 
@@ -311,7 +371,14 @@ def _replayed_events(saved: dict[str, Any]) -> Iterator[Any]:
 
 
 async def _call_model(
-    task: Task, answer: _Function, system_instructions: str | None, input: Any, *_: Any, **__: Any
+    task: Task,
+    answer: _Function,
+    system_instructions: str | None,
+    input: Any,
+    model_settings: Any = None,
+    tools: Sequence[agents.Tool] = (),
+    *_: Any,
+    **__: Any,
 ) -> Any:
     items = [{"role": "user", "content": input}] if isinstance(input, str) else input
     new = list(takewhile(lambda item: isinstance(item, dict) and item.get("role") == "user", reversed(items)))[::-1]
@@ -319,7 +386,8 @@ async def _call_model(
     for item in new:
         content = [{"text": item["content"]}] if isinstance(item["content"], str) else item["content"]
         messages.append(("user", "\n".join(part["text"] for part in content if "text" in part)))
-    return await _calls.call_model(task, (_agent.get() or [""])[0], messages, answer)
+    schemas = {tool.name: tool.params_json_schema for tool in tools if isinstance(tool, agents.FunctionTool)}
+    return await _calls.call_model(task, (_agent.get() or [""])[0], messages, answer, schemas.get)
 
 
 def _answer(model: Model, saved: Any, output: Sequence[Any], used: Any) -> _calls.Answer:

@@ -7,27 +7,40 @@ import time
 import uuid
 from collections import Counter
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from contextvars import ContextVar
 from datetime import datetime, timedelta, timezone
 from typing import Any, cast
 from weakref import WeakKeyDictionary
 
 from pydantic import JsonValue
-from pydantic_ai import AgentRunResult, ModelAPIError, RunContext, durable_exec, messages
+from pydantic_ai import AgentRunResult, ApprovalRequired, ModelAPIError, RunContext, durable_exec, messages
 from pydantic_ai.agent import EventStreamHandler
-from pydantic_ai.capabilities import WrapRunHandler
+from pydantic_ai.capabilities import WrapRunHandler, WrapToolExecuteHandler
 from pydantic_ai.durable_exec._model_error_codec import decode_model_error, encode_model_error
-from pydantic_ai.tools import AgentDepsT, DeferredToolRequests, DeferredToolResults, ToolApproved, ToolDenied
+from pydantic_ai.models import ModelRequestContext, ModelRequestParameters
+from pydantic_ai.tools import (
+    AgentDepsT,
+    DeferredToolRequests,
+    DeferredToolResults,
+    ToolApproved,
+    ToolDefinition,
+    ToolDenied,
+)
 
 from ..failure import TaskFailed
 from ..options import Part, Usage
 from ..pump import Suspended
 from ..task import Task, current_task
-from . import _calls
+from . import _approvals, _calls
 
 __all__ = ["OrchestraDurability"]
 
 # How many agents each run of a handler has started, by the object that stands for that run.
 _runs: WeakKeyDictionary[object, Counter[str]] = WeakKeyDictionary()
+# In the same way, the edits that a model has yet to be told of, by the ids of the agent's run and of the call.
+_edits: WeakKeyDictionary[object, dict[tuple[str | None, str], dict[str, Any]]] = WeakKeyDictionary()
+# What the tool that is being run was asked for. The backend sees its arguments only after hooks have changed them.
+_request: ContextVar[_calls.Request | None] = ContextVar("orchestra_request", default=None)
 
 
 class OrchestraDurability(durable_exec.BaseDurabilityCapability[AgentDepsT]):
@@ -94,11 +107,48 @@ class OrchestraDurability(durable_exec.BaseDurabilityCapability[AgentDepsT]):
             return None
         calls = [_tool_call(part) for part in requests.approvals]
         results = DeferredToolResults()
-        for call, verdict in zip(calls, await _calls.review_all(task, calls), strict=True):
+        for call, verdict in zip(calls, await _approvals.review_all(task, calls), strict=True):
             results.approvals[call.id] = (
                 ToolDenied(verdict.refusal) if verdict.refusal else ToolApproved(override_args=verdict.edit)
             )
+            if verdict.edit is not None:
+                _edits.setdefault(task._parts, {})[ctx.run_id, call.id] = verdict.edit
         return results
+
+    async def wrap_tool_execute(
+        self,
+        ctx: RunContext[AgentDepsT],
+        *,
+        call: messages.ToolCallPart,
+        tool_def: ToolDefinition,
+        args: dict[str, Any],
+        handler: WrapToolExecuteHandler,
+    ) -> Any:
+        request = None
+        if (task := current_task()) is not None:
+            request = _calls.find(task, _tool_call(call))
+            # Without a key, nothing tells whether the tool itself is about to ask. The SDK then refuses a new part.
+            if request.key and _approvals.is_skipped(task, request):
+                if task.in_part or ctx.tool_call_approved:
+                    _approvals.refuse(task, request)
+                raise ApprovalRequired
+            request.is_taken = True
+        token = _request.set(request)
+        try:
+            return await super().wrap_tool_execute(ctx, call=call, tool_def=tool_def, args=args, handler=handler)
+        finally:
+            _request.reset(token)
+
+    async def before_model_request(
+        self, ctx: RunContext[AgentDepsT], request_context: ModelRequestContext
+    ) -> ModelRequestContext:
+        edits = {} if (task := current_task()) is None else _edits.get(task._parts, {})
+        for part in (part for message in reversed(request_context.messages if edits else ()) for part in message.parts):
+            if isinstance(part, messages.ToolReturnPart) and (ctx.run_id, part.tool_call_id) in edits:
+                notice, content = _approvals.notice(edits.pop((ctx.run_id, part.tool_call_id))), part.content
+                items = content if isinstance(content, list) else [content]
+                part.content = notice + content if isinstance(content, str) else [notice, *items]
+        return await super().before_model_request(ctx, request_context)
 
     def _model_stream_event_handler(self) -> EventStreamHandler[AgentDepsT]:
         """Only this hook sees the events while the model writes, without a part for each of the run's other events."""
@@ -147,10 +197,16 @@ class _Backend(durable_exec.JournalCallableOperationBackend[None]):
         try:
             if isinstance(operation_id, durable_exec.ModelRequestId):
                 history = cast("Sequence[messages.ModelMessage]", cache_key[1])
-                return await _calls.call_model(task, self._agent, _new_messages(history), answer)
+                offered = (one for one in cache_key if isinstance(one, ModelRequestParameters))
+                schemas = {tool.name: tool.parameters_json_schema for one in offered for tool in one.function_tools}
+                return await _calls.call_model(task, self._agent, _new_messages(history), answer, schemas.get)
             if isinstance(operation_id, durable_exec.ToolsetCallToolId):
                 tool, arguments, ctx, _ = cast("tuple[str, object, RunContext[Any], object]", cache_key)
-                return await _calls.call_tool(task, _calls.ToolCall(ctx.tool_call_id or "", tool, arguments), work)
+                call = _calls.ToolCall(ctx.tool_call_id or "", tool, arguments)
+                request = _request.get()
+                if request is None or request.call.id != call.id:
+                    request = _calls.Request(call)
+                return await _calls.call_tool(task, request, call, work)
             return await _calls.record(task, Part(name), work)
         except ModelAPIError as error:
             if not has_run and (exact := decode_model_error(vars(error).get("encoded") or {})):

@@ -46,6 +46,8 @@ class Writes(TypedDict):
 
 class Thread:
     def __init__(self, client: Client, prefix: str, id: object, cache: Cache) -> None:
+        if id is None:
+            raise ValueError("thread_id: expected the id of a thread, got None")
         self.id = str(id)
         self._is_readable = bool(_READABLE_ID.fullmatch(self.id))
         self.records = Records(client, f"{prefix}:{self.id}" if self._is_readable else f"{prefix}@{_digest(self.id)}")
