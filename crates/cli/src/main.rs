@@ -8,6 +8,7 @@ mod json_lines;
 mod limits;
 mod log;
 mod output;
+mod overwrite;
 mod process;
 mod progress;
 #[cfg(test)]
@@ -235,6 +236,14 @@ fn main() -> ExitCode {
         let raised = rustix::process::Rlimit { current: files.maximum, ..files };
         if let Err(error) = rustix::process::setrlimit(rustix::process::Resource::Nofile, raised) {
             output::warn(&format!("cannot raise the open file limit from {:?}: {error}", files.current));
+        }
+    }
+    if matches!(cli.command, Command::Dev(_) | Command::Node(_) | Command::Up(_) | Command::Router(_)) {
+        // A core dump would put tokens and keys on the disk. The hard limit stays, so that `prlimit` can allow one.
+        let core = rustix::process::getrlimit(rustix::process::Resource::Core);
+        let none = rustix::process::Rlimit { current: Some(0), ..core };
+        if let Err(error) = rustix::process::setrlimit(rustix::process::Resource::Core, none) {
+            output::warn(&format!("cannot turn core dumps off: {error}"));
         }
     }
     let runtime = match cli.command {

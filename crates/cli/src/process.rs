@@ -4,11 +4,13 @@
 //! is then terminated, and so is the whole group when the command is no longer needed: with SIGTERM, and with
 //! SIGKILL some seconds later. A process that must outlive the command needs its own session (`setsid`).
 
+mod credentials;
+
 use std::{
     io,
     os::fd::AsFd,
     process::{ExitStatus, Stdio},
-    sync::OnceLock,
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 
@@ -20,6 +22,9 @@ use tokio::{
     time::Instant,
 };
 use tokio_util::task::{TaskTracker, task_tracker::TaskTrackerToken};
+
+pub(crate) use self::credentials::Credentials;
+use self::credentials::Environment;
 
 /// Time between SIGTERM and SIGKILL.
 pub(crate) const GRACE: Duration = Duration::from_secs(5);
@@ -33,10 +38,17 @@ pub(crate) trait Sink {
 }
 
 /// Runs commands and cleans up everything that they start.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct Commands(TaskTracker);
+#[derive(Clone, Default)]
+pub(crate) struct Commands {
+    tasks: TaskTracker,
+    environment: Arc<Environment>,
+}
 
 impl Commands {
+    pub(crate) fn new(environment: Environment) -> Self {
+        Self { tasks: TaskTracker::new(), environment: Arc::new(environment) }
+    }
+
     /// Runs a command with `input` on its standard input until it exits. Dropping the future terminates it.
     pub(crate) async fn run(
         &self,
@@ -73,6 +85,12 @@ impl Commands {
 
     /// Starts a command, and sets `group` to its process group. Dropping the result terminates it.
     pub(crate) fn spawn(&self, command: &mut Command, group: &OnceLock<Pid>) -> io::Result<ProcessGroup> {
+        for (name, value) in self.environment.iter() {
+            match value {
+                Some(value) => command.env(name, value),
+                None => command.env_remove(name),
+            };
+        }
         let running = ProcessGroup::new(self, command.process_group(0).spawn()?)?;
         group.get_or_init(|| running.group);
         Ok(running)
@@ -80,8 +98,8 @@ impl Commands {
 
     /// Waits until all process groups have ended or were killed.
     pub(crate) async fn end(&self) {
-        self.0.close();
-        self.0.wait().await;
+        self.tasks.close();
+        self.tasks.wait().await;
     }
 }
 
@@ -112,14 +130,14 @@ impl ProcessGroup {
     fn new(commands: &Commands, child: Child) -> io::Result<Self> {
         let group = child.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw);
         let group = group.ok_or_else(|| io::Error::other("the process has no id"))?;
-        Ok(Self { child, group, commands: commands.clone(), _token: commands.0.token() })
+        Ok(Self { child, group, commands: commands.clone(), _token: commands.tasks.token() })
     }
 }
 
 impl Drop for ProcessGroup {
     fn drop(&mut self) {
         if kill_process_group(self.group, Signal::TERM).is_ok() {
-            self.commands.0.spawn(end(self.group));
+            self.commands.tasks.spawn(end(self.group));
         }
     }
 }

@@ -12,6 +12,8 @@ use ignore::{
 };
 use serde_json::{Value, json};
 
+use crate::overwrite;
+
 /// How much of a directory is sent.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Limits {
@@ -171,8 +173,9 @@ fn ignore_rules(directory: &Path) -> anyhow::Result<Gitignore> {
     Ok(builder.build()?)
 }
 
-/// Writes a result file. Refuses paths outside `root`.
-pub(crate) fn write(root: &Path, path: &str, content: &str) -> anyhow::Result<PathBuf> {
+/// Writes a result file. Refuses paths outside `root`, and replaces a file only if the session has seen what it has:
+/// `sent` are the files of its input.
+pub(crate) fn write(root: &Path, path: &str, content: &str, sent: &[Value]) -> anyhow::Result<PathBuf> {
     let relative = checked(path)?;
     fs::create_dir_all(root).with_context(|| root.display().to_string())?;
     let mut at = root.to_owned();
@@ -189,6 +192,14 @@ pub(crate) fn write(root: &Path, path: &str, content: &str) -> anyhow::Result<Pa
             }
             Err(_) => {}
         }
+    }
+    let is_same_path = |file: &&Value| {
+        file["path"].as_str().and_then(|path| checked(path).ok()).is_some_and(|path| path == relative)
+    };
+    let mut known =
+        sent.iter().filter(is_same_path).filter_map(|file| file["content"].as_str()).chain([content]);
+    if !overwrite::is_safe(&at, |found| known.any(|known| known.as_bytes() == found))? {
+        bail!("kept {}, because the session was not sent what it contains", at.display());
     }
     fs::write(&at, content).with_context(|| at.display().to_string())?;
     Ok(at)
@@ -220,15 +231,15 @@ mod tests {
     fn writes_outside_the_root_are_refused() {
         let temp = tempfile::tempdir().unwrap();
         let out = temp.path().join("out");
-        assert_eq!(write(&out, "a/b.txt", "x").unwrap(), out.join("a/b.txt"));
-        assert_eq!(write(&out, "./a/b.txt", "y").unwrap(), out.join("a/b.txt"));
+        assert_eq!(write(&out, "a/b.txt", "x", &[]).unwrap(), out.join("a/b.txt"));
+        assert_eq!(write(&out, "./a/b.txt", "x", &[]).unwrap(), out.join("a/b.txt"));
         for path in ["../x", "a/../../x", "/etc/x", "", ".", "a\0b"] {
-            assert!(write(&out, path, "x").is_err(), "{path:?}");
+            assert!(write(&out, path, "x", &[]).is_err(), "{path:?}");
         }
         std::os::unix::fs::symlink(temp.path(), out.join("link")).unwrap();
-        assert!(write(&out, "link/x", "x").is_err());
+        assert!(write(&out, "link/x", "x", &[]).is_err());
         std::os::unix::fs::symlink(temp.path().join("target"), out.join("file")).unwrap();
-        assert!(write(&out, "file", "x").is_err());
+        assert!(write(&out, "file", "x", &[]).is_err());
         assert!(!temp.path().join("x").exists() && !temp.path().join("target").exists());
     }
 

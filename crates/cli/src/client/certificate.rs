@@ -11,10 +11,10 @@ use sdk::worker::ClientCertificate;
 pub(crate) struct CertificateFiles {
     /// Client certificate, instead of a token (PEM file).
     #[arg(long, env = "ORCHESTRA_CLIENT_CERT", global = true)]
-    client_cert: Option<PathBuf>,
+    pub(crate) client_cert: Option<PathBuf>,
     /// Private key of the client certificate (PEM file).
     #[arg(long, env = "ORCHESTRA_CLIENT_KEY", global = true)]
-    client_key: Option<PathBuf>,
+    pub(crate) client_key: Option<PathBuf>,
 }
 
 impl CertificateFiles {

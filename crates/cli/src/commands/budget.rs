@@ -123,7 +123,8 @@ pub(super) fn explain(pause: &Pause) -> String {
     }
     format!(
         "paused at its limit of {name}: {spent} of {limit} spent. \
-         `orchestra sessions resume ID --raise {name}=AMOUNT` lets it go on, until {until}"
+         `orchestra sessions resume ID --raise {name}=AMOUNT --pause {}` lets it go on, until {until}",
+        pause.pause
     )
 }
 

@@ -2,7 +2,7 @@
 
 use std::{path::PathBuf, process::ExitCode, time::Duration};
 
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
 use clap::Subcommand;
 
 use crate::output::line;
@@ -24,11 +24,19 @@ pub(crate) enum Command {
         /// Validity in days.
         #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=3650))]
         days: u32,
+        /// Replace files that exist. Nodes and clients that trust the former CA refuse the new certificate.
+        #[arg(long)]
+        force: bool,
     },
 }
 
 pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
-    let Command::Dev { out, hosts, days } = command;
+    let Command::Dev { out, hosts, days, force } = command;
+    let tls::DevCertificates { ca, cert, key } = tls::DevCertificates::in_directory(&out);
+    for path in [ca, cert, key] {
+        let is_free = force || path.symlink_metadata().is_err();
+        ensure!(is_free, "{} exists, so nothing was written; --force replaces it", path.display());
+    }
     let local = ["localhost", "127.0.0.1", "::1"].map(str::to_owned);
     let hosts: Vec<String> = local.into_iter().chain(hosts).collect();
     let files = tls::dev_certificates(&out, &hosts, DAY * days).with_context(|| out.display().to_string())?;

@@ -16,6 +16,9 @@ use crate::{
 
 /// Timeout for a scrub of all nodes.
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(3_600);
+/// Default timeouts of a drain. A node first lets its calls finish, by default for up to 300 seconds.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
+const BUSY_DRAIN_TIMEOUT: Duration = Duration::from_secs(330);
 /// Polling interval while a node catches up or drains.
 const POLL: Duration = Duration::from_millis(200);
 
@@ -59,8 +62,8 @@ pub(crate) enum Command {
         #[command(flatten)]
         remote: Remote,
     },
-    /// Transfer the leadership of a shard. If the shard has another preferred leader, leadership returns to
-    /// it after a few quiet seconds.
+    /// Transfer the leadership of a shard, once its calls in flight have finished. If the shard has another preferred
+    /// leader, leadership returns to it after a few quiet seconds.
     TransferLeader {
         /// Number of the shard.
         shard: u16,
@@ -85,9 +88,10 @@ pub(crate) enum Command {
         /// Let the node lead again.
         #[arg(long)]
         undo: bool,
-        /// Seconds to wait for other nodes to take over. After that the command fails, but the node keeps draining.
-        #[arg(long, default_value_t = 30, conflicts_with = "undo")]
-        timeout: u32,
+        /// Seconds to wait for other nodes to take over: by default 30, or 330 if the node has work under way. After
+        /// that the command fails, but the node keeps draining.
+        #[arg(long, conflicts_with = "undo")]
+        timeout: Option<u32>,
         #[command(flatten)]
         remote: Remote,
     },
@@ -120,7 +124,7 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
             (remote.client()?.call(&cluster::DRAIN).body(&request).send().await?.json, remote.output)
         }
         Command::Drain { timeout, remote, .. } => {
-            return drain(&remote, Duration::from_secs(timeout.into())).await;
+            return drain(&remote, timeout.map(|seconds| Duration::from_secs(seconds.into()))).await;
         }
         Command::Finalize { remote } => {
             let client = remote.client()?;
@@ -152,15 +156,15 @@ fn print_fields(response: &Value, format: Format) {
 }
 
 /// Drains a node, and waits until it leads no shard. The node itself retries transfers that fail.
-async fn drain(remote: &Remote, timeout: Duration) -> anyhow::Result<ExitCode> {
+async fn drain(remote: &Remote, given: Option<Duration>) -> anyhow::Result<ExitCode> {
     let client = remote.client()?;
-    let until = Instant::now() + timeout;
+    let (began, mut timeout) = (Instant::now(), given.unwrap_or(DRAIN_TIMEOUT));
     // Only once: another request could reach another node behind a load balancer, or override an `--undo`.
     let Reply { body: mut drained, mut json } =
         client.call(&cluster::DRAIN).body(&Drain { undo: false }).send().await?;
     while drained.draining && drained.leads != 0 {
         ensure!(
-            Instant::now() < until,
+            began.elapsed() < timeout,
             "the node still leads {} of the shards after {timeout:?} and keeps draining; check the other nodes \
              with `orchestra cluster status`, or run `orchestra cluster drain --undo`",
             drained.leads
@@ -177,6 +181,9 @@ async fn drain(remote: &Remote, timeout: Duration) -> anyhow::Result<ExitCode> {
         );
         drained.leads = status.shards.values().filter(|shard| shard.leader == Some(node)).count();
         drained.draining = status.draining;
+        if given.is_none() && status.work_running > 0 {
+            timeout = BUSY_DRAIN_TIMEOUT;
+        }
     }
     ensure!(drained.draining, "the node is no longer draining: it restarted, or someone ran --undo");
     json["leads"] = drained.leads.into();

@@ -158,14 +158,10 @@ fn instructions(id: &str, step: &PendingStep, value: Option<&str>) -> String {
     if let Some(signal) = step.signal.as_deref().map(escape::shell) {
         return format!("{name} is waiting for a signal: orchestra sessions signal {id} {signal} [JSON]");
     }
-    let command = format!("orchestra sessions approve {id} --step {}", escape::shell(name));
-    let value = value.map(|value| format!("{value}\n")).unwrap_or_default();
-    match digest(step) {
-        Some(digest) => format!(
-            "{name} is waiting for approval: {command}\n{value}add --digest {digest} to approve no other value than this"
-        ),
-        None => format!("{name} is waiting for approval: {command}"),
-    }
+    let digest = digest(step).map(|digest| format!(" --digest {digest}")).unwrap_or_default();
+    let command = format!("orchestra sessions approve {id} --step {}{digest}", escape::shell(name));
+    let value = value.map(|value| format!("\n{value}")).unwrap_or_default();
+    format!("{name} is waiting for approval: {command}{value}")
 }
 
 /// Prints a message above the progress line, or as a warning if there is none.

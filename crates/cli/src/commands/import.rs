@@ -11,9 +11,9 @@ use service::sessions::ExportCheck;
 use super::queued_import::{self, QueuedArgs};
 use crate::{
     Remote,
-    client::{Client, Reply, random_key},
+    client::{Client, Problem, Reply, random_key},
     json_lines::Records,
-    output::{Format, json, line, text},
+    output::{Format, json, line, text, warn},
     progress,
 };
 
@@ -31,7 +31,7 @@ pub(crate) struct ImportArgs {
     remote: Remote,
 }
 
-/// Checks all lines, and then imports the sessions one by one. If the node refuses one, those before it stay imported.
+/// Checks all lines, and then imports the sessions one by one. After a failure, those before it stay imported.
 pub(crate) async fn import(args: ImportArgs) -> anyhow::Result<ExitCode> {
     if args.queued.is_given() {
         return Box::pin(queued_import::import(&args.file.to_string_lossy(), &args.queued, &args.remote))
@@ -58,27 +58,42 @@ pub(super) fn check_line(check: &mut ExportCheck, line: Value) -> anyhow::Result
     Ok(json!({"id": line.get("id").unwrap_or_else(|| &export["session"]), "export": export}))
 }
 
-/// Imports checked lines, and prints each new session.
+/// Imports checked lines, and prints each copy. Leaves out the sessions that the cluster's own stand in the way of.
 pub(super) async fn send(client: &Client, records: Records, format: Format) -> anyhow::Result<()> {
     let bar = progress::items("importing", records.total());
     // The exported session, and the id of its import if that is in parts.
     let (mut origin, mut import) = (Value::Null, String::new());
+    let (mut refused, mut is_refused) = (0, false);
     for record in records {
         let record = record?;
+        bar.inc(1);
         let is_part = record.value["kind"] == PART_KIND;
+        if is_part && is_refused {
+            continue;
+        }
         // The body goes to the node as it is, which may be of a later release than this program.
         let body = if is_part { &record.value } else { &record.value["export"] };
         let (has_parts, body) = (body["format"] == FORMAT_IN_PARTS, body.to_string());
         if !is_part {
             origin = record.value["id"].clone();
         }
-        let session = if is_part || has_parts {
-            let sent = send_piece(client, is_part.then_some(import.as_str()), body).await;
-            let mut progress = sent.context(record.place)?;
-            import = progress.body.id.to_string();
-            progress.json["session"].take()
+        let sent = if is_part || has_parts {
+            send_piece(client, is_part.then_some(import.as_str()), body).await.map(|mut progress| {
+                import = progress.body.id.to_string();
+                progress.json["session"].take()
+            })
         } else {
-            client.call(&IMPORT).bytes("application/json", body).send().await.context(record.place)?.json
+            client.call(&IMPORT).bytes("application/json", body).send().await.map(|reply| reply.json)
+        };
+        let problem = sent.as_ref().err().and_then(|error| error.downcast_ref::<Problem>());
+        is_refused = problem.is_some_and(|problem| ["conflict", "locked"].contains(&problem.code.as_str()));
+        let session = match sent.context(record.place) {
+            Err(error) if is_refused => {
+                refused += 1;
+                bar.suspend(|| warn(&format!("{error:#}")));
+                continue;
+            }
+            sent => sent?,
         };
         bar.suspend(|| match format {
             _ if session.is_null() => {}
@@ -87,9 +102,9 @@ pub(super) async fn send(client: &Client, records: Records, format: Format) -> a
                 line(format!("{} -> {}", text(&origin), text(&session["id"])))
             }
         });
-        bar.inc(1);
     }
     bar.finish_and_clear();
+    anyhow::ensure!(refused == 0, "{refused} of the sessions could not be imported; any others have been");
     Ok(())
 }
 

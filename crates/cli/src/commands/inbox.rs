@@ -70,7 +70,7 @@ pub(crate) async fn inbox(args: InboxArgs) -> anyhow::Result<ExitCode> {
     for (sessions, title) in [
         (
             by_session,
-            "paused: `orchestra sessions resume SESSION --raise BUDGET=AMOUNT` lets a session go on"
+            "paused: `orchestra sessions resume SESSION --raise BUDGET=AMOUNT --pause PAUSE` lets a session go on"
                 .to_owned(),
         ),
         (by_tenant, format!("paused by the tenant's budget: {TENANT_ADVICE}")),

@@ -6,7 +6,7 @@
 use std::{
     io::IsTerminal as _,
     os::unix::process::ExitStatusExt as _,
-    process::{ExitCode, ExitStatus},
+    process::{ExitCode, ExitStatus, Stdio},
     time::Duration,
 };
 
@@ -16,6 +16,7 @@ use clap::Args;
 use ids::Timestamp;
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use tokio::{
+    io::AsyncWriteExt as _,
     process::{Child, Command},
     signal::unix::{SignalKind, signal},
     time::Instant,
@@ -36,6 +37,8 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 const GRACE: Duration = Duration::from_secs(2);
 /// Shortest time that a lock outlives its holder, in milliseconds. Several times [`GRACE`].
 const TTL_MS_MIN: u64 = 10_000;
+/// Reads the id of a process, or the negative one of a group, and kills that once its own input closes.
+const WATCHDOG: &str = r#"read -r target || exit; read -r _; kill -s KILL -- "$target""#;
 
 #[derive(Debug, Args)]
 pub(crate) struct LockArgs {
@@ -146,7 +149,9 @@ impl Lock<'_> {
         if has_group {
             command.process_group(0);
         }
+        let mut watchdog = Watchdog::start()?;
         let mut child = command.spawn().with_context(|| format!("cannot start {program}"))?;
+        watchdog.watch(&child, has_group).await?;
         let (mut interrupt, mut terminate) =
             (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
         let mut renew_at = Instant::now() + Duration::from_millis(self.ttl_ms / 3);
@@ -173,6 +178,7 @@ impl Lock<'_> {
                 }
             }
         };
+        drop(watchdog);
         if !matches!(tokio::time::timeout(TIMEOUT, self.release(held.version)).await, Ok(Ok(()))) {
             warn(&format!("cannot release the lock {:?}: it stays until it expires", self.name));
         }
@@ -182,6 +188,33 @@ impl Lock<'_> {
     async fn release(&self, version: u64) -> anyhow::Result<()> {
         let query = DeleteQuery { key: self.name.to_owned(), if_version: Some(version) };
         self.client.call(&memory::DELETE_RECORD).path(self.namespace).query(&query).send().await.map(drop)
+    }
+}
+
+/// Kills the command if this process is killed, because nobody renews the lock then. Dropping it ends the watch.
+struct Watchdog(Child);
+
+impl Watchdog {
+    fn start() -> anyhow::Result<Self> {
+        let mut shell = Command::new("/bin/sh");
+        shell.args(["-c", WATCHDOG]).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
+        // A signal to the group of this process must not end it too.
+        shell.process_group(0);
+        shell.spawn().map(Self).context("cannot start /bin/sh, which watches the command")
+    }
+
+    async fn watch(&mut self, command: &Child, has_group: bool) -> anyhow::Result<()> {
+        let id = command.id().context("the command has no process id")?;
+        let target = if has_group { format!("-{id}\n") } else { format!("{id}\n") };
+        let input = self.0.stdin.as_mut().context("the watchdog has no standard input")?;
+        input.write_all(target.as_bytes()).await.context("cannot watch the command")
+    }
+}
+
+impl Drop for Watchdog {
+    fn drop(&mut self) {
+        // Before its input closes. Fails if it has exited.
+        let _ = self.0.start_kill();
     }
 }
 

@@ -28,8 +28,8 @@ pub(crate) enum Command {
         #[command(flatten)]
         remote: Remote,
     },
-    /// Set how long records are kept that are written from now on, and how they are searched. Replaces earlier
-    /// settings. Creates the namespace if necessary.
+    /// Set how long records are kept that are written from now on, and how they are searched. Changes only the
+    /// settings that you name; the duration 0s removes one. Creates the namespace if necessary.
     Configure(ConfigureArgs),
     /// Write a record, and print its key.
     Put(PutArgs),
@@ -105,8 +105,8 @@ pub(crate) enum Command {
         #[command(flatten)]
         remote: Remote,
     },
-    /// Write the records from the output of `memory export`. They keep their keys, and expire when they would have or
-    /// earlier, if the namespace says so. A record needs only `content`. Nothing is written if a line is wrong.
+    /// Write the records from the output of `memory export`. They keep their keys, and their expiry within the
+    /// namespace's retention. A record needs only `content`. Nothing is written if a line is wrong.
     Import {
         /// Namespace.
         namespace: String,

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, path::Path};
 use anyhow::{Context as _, anyhow, bail, ensure};
 use api::memory::{NewRecord, WRITE, WriteBody};
 use ids::Timestamp;
-use machine::limits;
+use machine::{Feature, limits};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -43,17 +43,20 @@ pub(super) async fn import(client: &Client, namespace: &str, file: &Path) -> any
     for name in &unknown {
         warn(&format!("{} is not imported", workflow::unknown("field", name, FIELDS.into_iter())));
     }
+    let has_expiry = client.may_have(Feature::MemoryExpiry).await;
     let (mut batch, mut bytes, mut written, mut expired) = (Vec::new(), 0, 0, 0);
     for record in records {
         let Record { place: location, value } = record?;
         let Checked { mut record, expires_ms } = serde_json::from_value(value)?;
-        match expires_ms.map(|expires_ms| expires_ms.saturating_sub(now().as_millis())) {
-            Some(0) => {
-                expired += 1;
-                continue;
-            }
-            Some(ttl_ms) => record.ttl_ms = ttl_ms,
-            None => {}
+        let ttl_ms = expires_ms.map(|expires_ms| expires_ms.saturating_sub(now().as_millis()));
+        if ttl_ms == Some(0) {
+            expired += 1;
+            continue;
+        }
+        // A node of release 0.4 refuses `expires_at`. These give the longest life that it knows.
+        if !has_expiry && record.expires_at.take().is_some() {
+            (record.long_term, record.reason) = (Some(true), Some(workflow::MemoryReason::UserCorrection));
+            record.ttl_ms = ttl_ms.unwrap_or(0);
         }
         let size = serde_json::to_vec(&record)?.len();
         if batch.len() == limits::MEMORIES_PER_COMMAND || bytes + size > BATCH_BYTES {
@@ -103,11 +106,11 @@ fn check(record: &Value) -> anyhow::Result<Checked> {
         given => given.as_f64().filter(|importance| (0.0..=1.0).contains(importance)),
     };
     let importance = importance.ok_or_else(|| expected("importance", "a number from 0 to 1"))?;
-    let expires_ms = match &record["expires_at"] {
+    let expires_at = match &record["expires_at"] {
         Value::Null => None,
         given => {
             let invalid = || expected("expires_at", "a time with its offset, such as 2026-12-31T08:30:00Z");
-            Some(given.as_str().and_then(parse_time).ok_or_else(invalid)?.as_millis())
+            Some(given.as_str().and_then(parse_time).ok_or_else(invalid)?)
         }
     };
     let record = NewRecord {
@@ -115,9 +118,13 @@ fn check(record: &Value) -> anyhow::Result<Checked> {
         content: content.to_owned(),
         metadata: (!metadata.is_null()).then(|| metadata.clone()),
         importance,
+        // An export has null for never. Without the field, the namespace decides.
+        expires_at: record
+            .get("expires_at")
+            .map(|_| expires_at.map_or_else(|| NewRecord::NEVER.into(), |at| at.to_string())),
         ..NewRecord::default()
     };
-    Ok(Checked { record, expires_ms })
+    Ok(Checked { record, expires_ms: expires_at.map(Timestamp::as_millis) })
 }
 
 /// Parses any spelling of RFC 3339. A time before 1970 becomes its beginning.

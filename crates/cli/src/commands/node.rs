@@ -60,6 +60,9 @@ pub(crate) struct NodeArgs {
     /// Do not count the time in which every node was down, because nobody promises that `dev` runs overnight.
     #[arg(long, hide = true)]
     ignore_outages: bool,
+    /// Simulate models unless the configuration says otherwise, as `dev` does.
+    #[arg(long, hide = true)]
+    simulate: bool,
     #[command(flatten)]
     common: CommonArgs,
 }
@@ -104,6 +107,9 @@ pub(crate) async fn node(args: NodeArgs) -> anyhow::Result<ExitCode> {
     config.node.found |= args.found;
     config.node.standby |= args.standby;
     config.sla.ignores_outages = args.ignore_outages;
+    if args.simulate {
+        config.simulate_by_default();
+    }
     if let Some(advertise) = args.advertise {
         config.node.advertise = advertise;
     }

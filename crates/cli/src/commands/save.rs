@@ -2,19 +2,22 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
 use api::{approvals, events, sessions};
 use clap::Args;
 use serde_json::Value;
 
-use crate::{Remote, output, values};
+use crate::{Remote, output, overwrite, values};
 
 #[derive(Debug, Args)]
 pub(crate) struct SaveArgs {
     /// Session id.
     id: String,
-    /// File to write, or `-` for standard output. It is replaced if it exists.
+    /// File to write, or `-` for standard output.
     path: PathBuf,
+    /// Replace a file that has other content.
+    #[arg(long)]
+    force: bool,
     /// Save only this part of the value, as a JSON Pointer such as /report or /pages/0.
     #[arg(long, value_name = "POINTER")]
     at: Option<String>,
@@ -47,5 +50,7 @@ pub(super) async fn save(args: SaveArgs) -> anyhow::Result<()> {
         output::file_content(&content);
         return Ok(());
     }
+    let is_free = args.force || overwrite::is_safe(&args.path, |found| *found == content[..])?;
+    ensure!(is_free, "{} exists, so nothing was written; --force replaces it", args.path.display());
     std::fs::write(&args.path, content).with_context(|| args.path.display().to_string())
 }

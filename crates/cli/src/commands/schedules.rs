@@ -5,12 +5,12 @@ use std::process::ExitCode;
 use anyhow::Context as _;
 use api::schedules::{self, LastSlot, ListQuery, ScheduleInfo, SetBody};
 use clap::{Args, Subcommand};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::{PAGE_SIZE, raw_entries, start::label};
 use crate::{
     Remote,
-    client::{Reply, random_key},
+    client::{Client, Problem, Reply, random_key},
     output::{Format, json, line, message, table, text},
 };
 
@@ -23,7 +23,7 @@ pub(crate) enum Command {
         #[command(flatten)]
         remote: Remote,
     },
-    /// Start sessions of a workflow at certain times. Replaces the schedule of this name, if there is one.
+    /// Start sessions of a workflow at certain times. A schedule that exists keeps the settings that you do not name.
     Set(SetArgs),
     /// Show a schedule, and what became of its last slot.
     Show(Named),
@@ -53,15 +53,15 @@ pub(crate) struct SetArgs {
     /// With six fields, the first is the second.
     #[arg(long)]
     cron: String,
-    /// IANA name of the time zone, such as Europe/Berlin.
-    #[arg(long, default_value = "UTC")]
-    time_zone: String,
+    /// IANA name of the time zone, such as Europe/Berlin. Default: UTC.
+    #[arg(long)]
+    time_zone: Option<String>,
     /// Name of the workflow. Each session has the version that is current at its start.
     #[arg(long)]
     workflow: String,
-    /// Input of the sessions, as JSON.
-    #[arg(long, default_value = "{}")]
-    input: String,
+    /// Input of the sessions, as JSON. Default: {}.
+    #[arg(long)]
+    input: Option<String>,
     /// Label to find the sessions by, as key=value. May be repeated. They also have the labels `schedule` and `slot`.
     #[arg(long = "label", value_name = "KEY=VALUE", value_parser = label)]
     labels: Vec<(String, String)>,
@@ -78,6 +78,9 @@ pub(crate) struct SetArgs {
     /// End the schedule once it has started this many sessions, counted from its creation. Default: no end.
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     max_runs: Option<u64>,
+    /// Give the settings that you do not name their defaults, and remove other labels and the budget.
+    #[arg(long)]
+    replace: bool,
     #[command(flatten)]
     remote: Remote,
 }
@@ -86,21 +89,9 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
         Command::List { remote } => list(&remote).await?,
         Command::Set(set) => {
-            let input: Value =
-                workflow::json::parse(set.input.as_bytes()).context("--input: expected JSON")?;
-            let schedule = SetBody {
-                cron: set.cron,
-                time_zone: set.time_zone,
-                workflow: set.workflow,
-                input,
-                labels: set.labels.into_iter().collect(),
-                budget: None,
-                durability: set.durability,
-                overlap: set.overlap,
-                skip_missed: set.skip_missed,
-                max_runs: set.max_runs.unwrap_or(0).into(),
-            };
             let client = set.remote.client()?;
+            let before = if set.replace { None } else { existing(&client, &set.name).await? };
+            let schedule = settings(&set, before)?;
             show(&set.remote, &client.call(&schedules::SET).path(set.name).body(&schedule).send().await?);
         }
         Command::Show(Named { name, remote }) => {
@@ -141,6 +132,41 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+async fn existing(client: &Client, name: &str) -> anyhow::Result<Option<ScheduleInfo>> {
+    match client.call(&schedules::GET).path(name).send().await {
+        Ok(reply) => Ok(Some(reply.body)),
+        Err(error) if error.downcast_ref::<Problem>().is_some_and(|problem| problem.code == "not_found") => {
+            Ok(None)
+        }
+        Err(error) => Err(error),
+    }
+}
+
+/// The settings that the command names, and otherwise those from before.
+fn settings(set: &SetArgs, before: Option<ScheduleInfo>) -> anyhow::Result<SetBody> {
+    let before = before.as_ref();
+    let input = match &set.input {
+        Some(input) => workflow::json::parse(input.as_bytes()).context("--input: expected JSON")?,
+        None => before.map_or_else(|| json!({}), |before| before.input.clone()),
+    };
+    let time_zone = set.time_zone.as_deref().or_else(|| Some(&before?.time_zone));
+    let labels = before.map(|before| before.labels.clone()).unwrap_or_default();
+    // A schedule shows its budget with the fields of a request.
+    let budget = serde_json::to_value(before.map(|before| &before.budget))?;
+    Ok(SetBody {
+        cron: set.cron.clone(),
+        time_zone: time_zone.unwrap_or("UTC").to_owned(),
+        workflow: set.workflow.clone(),
+        input,
+        labels: labels.into_iter().chain(set.labels.iter().cloned()).collect(),
+        budget: serde_json::from_value(budget)?,
+        durability: set.durability.clone().or_else(|| before?.durability.as_deref().map(str::to_owned)),
+        overlap: set.overlap || before.is_some_and(|before| before.overlap),
+        skip_missed: set.skip_missed || before.is_some_and(|before| before.skip_missed),
+        max_runs: set.max_runs.or_else(|| Some(before?.max_runs)).unwrap_or(0).into(),
+    })
 }
 
 async fn list(remote: &Remote) -> anyhow::Result<()> {

@@ -140,7 +140,7 @@ pub(crate) enum Command {
     Approve {
         /// Session id.
         id: String,
-        /// Step to decide on; required if several are waiting.
+        /// Step to decide on; this or --digest is required if the session has had several approvals.
         #[arg(long)]
         step: Option<String>,
         /// Approve with this value instead: JSON, @PATH for a file that has it, or `-` for standard input.
@@ -149,22 +149,21 @@ pub(crate) enum Command {
         /// Reject with this reason.
         #[arg(long)]
         reject: Option<String>,
-        /// Digest of the value that you have seen, from `sessions describe` or `inbox`. The decision is refused if the
-        /// step waits with another value.
+        /// Digest of the approval that you have seen, from `sessions describe` or `inbox`. Required if the decision
+        /// could be meant for an earlier approval of the session.
         #[arg(long)]
         digest: Option<String>,
         #[command(flatten)]
         remote: Remote,
     },
-    /// Add to the limits of a session that has paused at one, and let it go on.
+    /// Add to the limits of a session that has paused or failed at one, and let it go on.
     Resume {
         /// Session id.
         id: String,
         /// Amount to add to a limit: steps, iterations, tokens, cost_usd or duration. Can be repeated.
         #[arg(long, value_name = "LIMIT=AMOUNT", value_parser = budget::amount)]
         raise: Vec<Amount>,
-        /// Number of the pause that you have seen in `inbox`. The decision is refused if the session has paused again
-        /// since.
+        /// Number of the pause that you have seen in `inbox`. Required if the limits have been raised before.
         #[arg(long, value_name = "NUMBER")]
         pause: Option<u64>,
         #[command(flatten)]

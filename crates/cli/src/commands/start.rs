@@ -72,7 +72,8 @@ pub(crate) struct StartArgs {
     /// List the files that would be sent, without starting a session.
     #[arg(long, requires = "workdir")]
     dry_run: bool,
-    /// Directory to write the result files to. Requires --wait.
+    /// Directory to write the result files to. A file there is replaced only if the session was sent its present
+    /// content. Requires --wait.
     #[arg(long, requires = "wait")]
     out: Option<PathBuf>,
     /// Ask for approval of the plan before files are written.
@@ -155,6 +156,7 @@ pub(crate) async fn start(mut args: StartArgs) -> anyhow::Result<ExitCode> {
         Some(path) => Some(inputs::read(&client, path, &declared_inputs(&args, &client).await?).await?),
         None => None,
     };
+    let sent = args.out.as_ref().and_then(|_| input["files"].as_array().cloned()).unwrap_or_default();
     let body = request(&args, &client, input).await?;
     if let Some(records) = records {
         return inputs::start_all(&client, (records, &key), &body, args.remote.output).await;
@@ -181,7 +183,7 @@ pub(crate) async fn start(mut args: StartArgs) -> anyhow::Result<ExitCode> {
         let output = client.call(&sessions::OUTPUT).path(&id).send_with_retries().await?;
         (session.body.output, session.json["output"]) = (output.body, output.json);
     }
-    finish(&args, &session)
+    finish(&args, &session, &sent)
 }
 
 /// Sets the workflow file among those of `--file`, and returns the others. A path that exists is a workflow even if it
@@ -357,13 +359,13 @@ fn print_files(files: &Value, format: Format) {
     }
 }
 
-fn finish(args: &StartArgs, reply: &Reply<Session>) -> anyhow::Result<ExitCode> {
+fn finish(args: &StartArgs, reply: &Reply<Session>, sent: &[Value]) -> anyhow::Result<ExitCode> {
     let session = &reply.body;
     let mut refused = 0;
     if let Some(out) = &args.out {
-        let output = &session.output;
-        let files = output.get("files").unwrap_or(output).as_array().cloned().unwrap_or_default();
-        for file in &files {
+        let list = if session.output.get("files").is_some() { "/files" } else { "" };
+        let files = session.output.pointer(list).and_then(Value::as_array);
+        for (index, file) in files.into_iter().flatten().enumerate() {
             if is_reverted(file) {
                 warn(&format!("reverted {}: it was not approved, so it is not written", text(&file["path"])));
                 continue;
@@ -378,7 +380,7 @@ fn finish(args: &StartArgs, reply: &Reply<Session>) -> anyhow::Result<ExitCode> 
                 }
                 continue;
             };
-            match workdir::write(out, path, content) {
+            match workdir::write(out, path, content, sent) {
                 Ok(at) if args.remote.output != Format::Json => {
                     let approved = file["approved"].as_bool() != Some(false);
                     line(format!(
@@ -390,7 +392,9 @@ fn finish(args: &StartArgs, reply: &Reply<Session>) -> anyhow::Result<ExitCode> 
                 Ok(_) => {}
                 Err(error) => {
                     refused += 1;
-                    warn(&format!("{error:#}"));
+                    let save =
+                        format!("sessions save {} PATH --at {list}/{index}/content", session.summary.id);
+                    warn(&format!("{error:#}; `orchestra {save}` writes the result elsewhere"));
                 }
             }
         }

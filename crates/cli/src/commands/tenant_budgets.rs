@@ -21,17 +21,17 @@ pub(crate) enum Command {
         #[command(flatten)]
         remote: Remote,
     },
-    /// Set what a tenant may spend in a month, in each region. This replaces its whole budget, and needs an admin
-    /// token.
+    /// Set what a tenant may spend in a month, in each region. This changes only what you name, and needs an admin
+    /// token. `tenants set TENANT tokens=default` removes a single limit.
     Set {
         /// The tenant.
         tenant: String,
         /// A limit of cost_usd, of tokens, or one of each.
         #[arg(required = true, value_name = "LIMIT=AMOUNT", value_parser = limit)]
         limits: Vec<Amount>,
-        /// What happens to a session that needs a model at a limit.
-        #[arg(long, value_parser = ["pause", "stop"], default_value = "pause")]
-        on_exceeded: String,
+        /// What happens to a session that needs a model at a limit. A new budget pauses it.
+        #[arg(long, value_parser = ["pause", "stop"])]
+        on_exceeded: Option<String>,
         #[command(flatten)]
         remote: Remote,
     },
@@ -64,12 +64,11 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
             return Ok(ExitCode::SUCCESS);
         }
         Command::Set { tenant, limits, on_exceeded, remote } => {
-            let mut request =
-                SetBudgetRequest { on_exceeded: Some(on_exceeded), ..SetBudgetRequest::default() };
+            let mut request = SetBudgetRequest { on_exceeded, ..SetBudgetRequest::default() };
             for limit in limits {
                 let before = match limit {
-                    Amount::CostMicrousd(cost) => request.cost_microusd.replace(cost.into()),
-                    Amount::Tokens(tokens) => request.tokens.replace(tokens.into()),
+                    Amount::CostMicrousd(cost) => request.cost_microusd.replace(Some(cost.into())),
+                    Amount::Tokens(tokens) => request.tokens.replace(Some(tokens.into())),
                     _ => None,
                 };
                 anyhow::ensure!(before.is_none(), "a limit is given twice");

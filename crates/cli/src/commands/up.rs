@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Context as _, anyhow, bail};
+use anyhow::{Context as _, anyhow, bail, ensure};
 use clap::Args;
 use serde::Serialize;
 use server::{
@@ -20,7 +20,10 @@ use super::{
     node::stop_signal,
     supervisor::{Process, stop_all, supervise},
 };
-use crate::output::{line, warn};
+use crate::{
+    output::{line, warn},
+    overwrite,
+};
 
 /// Variables that would override what was derived for a node. The image sets the first one, for example.
 const OVERRIDES: [&str; 8] = [
@@ -33,6 +36,8 @@ const OVERRIDES: [&str; 8] = [
     "ORCHESTRA_JOIN",
     "ORCHESTRA_FOUND",
 ];
+/// Begins every derived configuration, and tells it from the files of users.
+const HEADER: &str = "# Derived by `orchestra up`, which overwrites this file.";
 /// How long the processes get to stop beyond the times in `[node]`. A router takes up to 30 seconds.
 const STOP_MARGIN: Duration = Duration::from_secs(35);
 
@@ -134,7 +139,7 @@ fn planned(
 ) -> anyhow::Result<Planned> {
     let file = directory.join(format!("{name}.toml"));
     let settings = toml::to_string(config).with_context(|| file.display().to_string())?;
-    let text = format!("# Derived by `orchestra up`, which overwrites this file.\n{settings}");
+    let text = format!("{HEADER}\n{settings}");
     let args = vec![command.into(), "--config".into(), file.clone().into()];
     let mut process = Process::new(name.to_owned(), args, addresses, None);
     let secrets = secrets.iter().flat_map(|variable| [variable.clone(), format!("{variable}_FILE")]);
@@ -143,6 +148,13 @@ fn planned(
 }
 
 fn write(planned: &[Planned], directory: &Path) -> anyhow::Result<()> {
+    for Planned { file, .. } in planned {
+        ensure!(
+            overwrite::is_safe(file, |found| found.starts_with(HEADER.as_bytes()))?,
+            "{} is not from `orchestra up`, so nothing was written; move it, or choose another directory",
+            file.display()
+        );
+    }
     std::fs::create_dir_all(directory).with_context(|| directory.display().to_string())?;
     for Planned { file, text, .. } in planned {
         std::fs::write(file, text).with_context(|| file.display().to_string())?;

@@ -11,6 +11,7 @@ use anyhow::Context as _;
 use api::queues::{self, QueueList, SetQueueRequest};
 use clap::{Args, Subcommand};
 use futures_util::FutureExt as _;
+use rustix::process::{DumpableBehavior, set_dumpable_behavior};
 use sdk::worker::{Failure, Options, Task};
 use serde::Serialize;
 use serde_json::{Map, Value};
@@ -26,7 +27,7 @@ use crate::{
     client::CertificateFiles,
     limits::{Limiter, Limits},
     output::{Format, json, line, table, text, warn},
-    process::{Commands, Sink},
+    process::{Commands, Credentials, Sink},
     utf8::Decoder,
 };
 
@@ -60,7 +61,8 @@ pub(crate) enum Command {
         /// Number of tasks; 0 pauses the queue.
         #[arg(required_unless_present = "remove")]
         limit: Option<u32>,
-        /// Also hand out no more than this number of tasks within any such time: 1s to 24h.
+        /// Also hand out no more than this number of tasks within any such time: 1s to 24h. Without it, a limit keeps
+        /// its period; 0s removes that.
         #[arg(long, value_name = "DURATION", value_parser = duration, conflicts_with = "remove")]
         per: Option<u64>,
         /// Remove the limit.
@@ -78,7 +80,7 @@ pub(crate) enum Command {
 /// failure that is retried according to the step's `retry`. Lines on standard error are shown as progress,
 /// appear in the session's stream, and their last 4 KiB become the error message. The command's environment
 /// contains ORCHESTRA_SESSION, ORCHESTRA_STEP, ORCHESTRA_QUEUE, ORCHESTRA_ATTEMPT,
-/// ORCHESTRA_IDEMPOTENCY_KEY and TRACEPARENT.
+/// ORCHESTRA_IDEMPOTENCY_KEY and TRACEPARENT, and the worker's variables except those with its credentials.
 ///
 /// Each command runs in its own process group. Processes that it leaves running are terminated when it exits.
 /// The whole group is terminated when its task is canceled or times out: with SIGTERM, and with SIGKILL 5 s
@@ -110,6 +112,9 @@ pub(crate) struct RunWorkerArgs {
     token: Option<String>,
     #[command(flatten)]
     certificate: CertificateFiles,
+    /// Give the worker's token and client certificate to the command, which can then act as the worker.
+    #[arg(long)]
+    pass_credentials: bool,
     #[command(flatten)]
     limits: Limits,
     /// The command is an MCP server on standard input and output. Workflows call its tools with `mcp` and `queue`.
@@ -156,9 +161,19 @@ async fn set_limit(
     per_ms: Option<u64>,
     remote: &Remote,
 ) -> anyhow::Result<ExitCode> {
-    let request =
-        SetQueueRequest { limit: limit.map(|limit| u64::from(limit).into()), per_ms: per_ms.map(Into::into) };
-    remote.client()?.call(&queues::SET).path(queue).body(&request).send().await?;
+    let request = SetQueueRequest {
+        limit: limit.map(|limit| u64::from(limit).into()),
+        per_ms: per_ms.map(|ms| (ms > 0).then(|| ms.into())),
+    };
+    let client = remote.client()?;
+    client.call(&queues::SET).path(queue).body(&request).send().await?;
+    let per_ms = if limit.is_some() && per_ms.is_none() {
+        // Shows the period that was kept. The limit is set by now, also for a caller who may not list queues.
+        let queues = client.call(&queues::LIST).send().await.map(|list| list.body.queues).unwrap_or_default();
+        queues.iter().find(|listed| listed.queue == queue).and_then(|listed| listed.per_ms).map(u64::from)
+    } else {
+        per_ms.filter(|ms| *ms > 0)
+    };
     let rate = per_ms.map(|ms| format!(", and per {:?}", Duration::from_millis(ms))).unwrap_or_default();
     match limit {
         _ if remote.output == Format::Json => json(&serde_json::json!({"limit": limit, "per_ms": per_ms})),
@@ -222,6 +237,15 @@ pub(crate) async fn run_worker(args: RunWorkerArgs) -> anyhow::Result<ExitCode> 
         None => None,
     };
     let certificate = args.certificate.read()?;
+    let credentials = Credentials {
+        token: args.token.as_deref(),
+        client_cert: args.certificate.client_cert.as_deref(),
+        client_key: args.certificate.client_key.as_deref(),
+    };
+    let commands =
+        Commands::new(if args.pass_credentials { credentials.passed() } else { credentials.withheld() });
+    // Commands run as the same user, and could otherwise read this process's environment and memory in /proc.
+    set_dumpable_behavior(DumpableBehavior::NotDumpable).context("cannot hide the worker's memory")?;
     let options = Options {
         ca,
         endpoints: args.endpoints,
@@ -258,7 +282,7 @@ pub(crate) async fn run_worker(args: RunWorkerArgs) -> anyhow::Result<ExitCode> 
         let again = abandon.wait_for(|count| *count > 1);
         let _ = tokio::time::timeout(Duration::from_secs(drain_seconds), again).await;
     };
-    let (command, commands) = (Arc::new(args.command), Commands::default());
+    let command = Arc::new(args.command);
     let limiter = Limiter::new(args.limits);
     let servers =
         args.mcp.then(|| Arc::new(McpServers::new(Vec::clone(&command), commands.clone(), limiter.clone())));
@@ -376,6 +400,6 @@ async fn run_command(
         let message = format!("standard output has {} bytes, the limit is {OUTPUT_BYTES_MAX}", output.len);
         return Err(failed("output_too_large", true, message));
     }
-    serde_json::from_slice(&output.kept)
+    workflow::json::parse(&output.kept)
         .map_err(|error| failed("malformed_output", true, format!("standard output is not JSON: {error}")))
 }

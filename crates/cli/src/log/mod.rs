@@ -1,6 +1,7 @@
 //! Log destinations: standard error and, if configured, a directory, a file and a collector. Secrets are redacted,
 //! and logging never fails or blocks the caller.
 
+mod daily;
 pub(crate) mod filter;
 mod sink;
 
@@ -15,10 +16,7 @@ use server::{
     Redactor,
     config::{Log, LogFormat},
 };
-use tracing_appender::{
-    non_blocking::{NonBlocking, NonBlockingBuilder, WorkerGuard},
-    rolling::{RollingFileAppender, Rotation},
-};
+use tracing_appender::non_blocking::{NonBlocking, NonBlockingBuilder, WorkerGuard};
 use tracing_subscriber::{
     field::RecordFields,
     fmt::{
@@ -65,12 +63,7 @@ impl LogWriter {
             builder.thread_name(name)
         };
         let files = log.directory.as_ref().map(|directory| {
-            let files = RollingFileAppender::builder()
-                .rotation(Rotation::DAILY)
-                .filename_prefix("orchestra")
-                .filename_suffix("log")
-                .max_log_files(log.days_kept)
-                .build(directory)
+            let files = daily::DailyFiles::new(directory, log.days_kept)
                 .with_context(|| format!("log.directory: {}", directory.display()))?;
             anyhow::Ok(in_background("log").finish(files))
         });

@@ -106,6 +106,24 @@ fn generated_configurations_load_for_every_tier() {
 }
 
 #[test]
+fn workers_get_a_token_that_can_only_work() {
+    let temp = directory("[[tokens]]\ntenant = 'shop'\ntoken_env = 'SHOP_TOKEN'\n");
+    let read = |path: &str| fs::read_to_string(temp.path().join(path)).unwrap();
+    let printed = TARGETS.map(|target| generate(temp.path(), target, "--workflow workflow.yaml").unwrap());
+    let values = read("kubernetes/values.yaml");
+    let systemd = read("systemd/node-0/etc/orchestra/node.toml");
+    for text in [read("compose/config/node.toml"), block(&values, "config"), systemd] {
+        let tokens = Config::parse(&text).unwrap().tokens;
+        let roles: Vec<String> =
+            tokens.iter().map(|token| format!("{} {}", token.token_env, token.roles.join(","))).collect();
+        assert_eq!(roles, ["SHOP_TOKEN ", "API_TOKEN ", "WORKER_TOKEN worker"]);
+    }
+    assert!(read("compose/compose.yaml").contains("ORCHESTRA_TOKEN: \"${WORKER_TOKEN"));
+    assert!(values.contains("tokenVariable: \"WORKER_TOKEN\""), "{values}");
+    assert!(printed[2].contains("ORCHESTRA_TOKEN=<WORKER_TOKEN>"), "{}", printed[2]);
+}
+
+#[test]
 fn a_world_gives_the_same_regions_on_every_target() {
     let temp = directory(include_str!("../../../../deploy/world.toml"));
     let read = |path: &str| fs::read_to_string(temp.path().join(path)).unwrap();
@@ -193,6 +211,17 @@ fn generating_again_changes_nothing_and_loses_no_edit() {
     again("--nodes 3 --force").unwrap();
     assert_eq!(Config::parse(&fs::read_to_string(&edited).unwrap()).unwrap().node.join.len(), 3);
     assert!(files(&output).keys().all(|path| !path.starts_with("node-4")));
+}
+
+#[test]
+fn secrets_stay_ignored_when_another_target_takes_the_directory() {
+    let temp = directory("");
+    for target in ["compose", "systemd"] {
+        let arguments = format!("deploy generate --target {target} --output out --config in.toml");
+        run(&mut orchestra(temp.path(), &arguments)).unwrap();
+    }
+    assert!(!temp.path().join("out/compose.yaml").exists());
+    assert!(fs::read_to_string(temp.path().join("out/.gitignore")).unwrap().contains("/.env"));
 }
 
 /// Starts the command of a unit as systemd would, but in the host's directory, with the files in `credentials`.

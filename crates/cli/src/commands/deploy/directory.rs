@@ -16,6 +16,8 @@ pub(super) type Files = BTreeMap<String, String>;
 
 /// In the format of `sha256sum`.
 const MANIFEST: &str = ".generated";
+/// Never removed, because the user's secrets that it names stay in the directory.
+const GITIGNORE: &str = ".gitignore";
 
 /// Brings a directory up to date, and returns a line for each difference. After a refusal, nothing has changed.
 pub(super) fn write(directory: &Path, files: &Files, force: bool) -> anyhow::Result<Vec<String>> {
@@ -28,8 +30,8 @@ pub(super) fn write(directory: &Path, files: &Files, force: bool) -> anyhow::Res
         .collect();
     let is_inside =
         |path: &&str| Path::new(path).components().all(|part| matches!(part, Component::Normal(_)));
-    let paths: BTreeSet<&str> =
-        recorded.keys().copied().filter(is_inside).chain(files.keys().map(String::as_str)).collect();
+    let removable = recorded.keys().copied().filter(is_inside).filter(|path| *path != GITIGNORE);
+    let paths: BTreeSet<&str> = removable.chain(files.keys().map(String::as_str)).collect();
     let (mut pending, mut conflicts, mut changes) = (Vec::new(), Vec::new(), Vec::new());
     for path in paths {
         let (text, before) = (files.get(path), recorded.get(path).map(|digest| (*digest).to_owned()));

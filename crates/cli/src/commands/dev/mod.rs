@@ -82,11 +82,17 @@ pub(crate) async fn dev(args: DevArgs) -> anyhow::Result<ExitCode> {
     }
 }
 
+fn load_for_dev(args: &DevArgs) -> anyhow::Result<Config> {
+    let mut config = load(&args.common)?;
+    config.simulate_by_default();
+    Ok(config)
+}
+
 async fn run_one(args: DevArgs) -> anyhow::Result<ExitCode> {
     if args.restart {
         bail!("--restart requires --nodes 2 or more: a single node runs in this process");
     }
-    let mut config = load(&args.common)?;
+    let mut config = load_for_dev(&args)?;
     config.node.data_dir = node_directory(&args.data_dir, 0);
     config.node.found = true;
     config.sla.ignores_outages = true;
@@ -101,7 +107,7 @@ async fn run_one(args: DevArgs) -> anyhow::Result<ExitCode> {
 
 /// Prints the addresses of a single node, and what to try.
 async fn announce(server: &Server, config: &Config) {
-    let simulated = config.providers.is_empty();
+    let simulated = config.simulates();
     let directory = config.node.data_dir.display().to_string();
     let url = format!("http://{}", server.http());
     line(format!(
@@ -119,6 +125,13 @@ async fn announce(server: &Server, config: &Config) {
     }
     let flag = if server.http().port() == HTTP { String::new() } else { format!(" --url {url}") };
     print_next_steps(&flag);
+}
+
+async fn note_simulation(config: &Config) {
+    if config.simulates() {
+        line("\nSIMULATED: no provider is configured, so responses are fake.");
+        suggest_vendors().await;
+    }
 }
 
 /// Points out vendors that are available but not configured, because the user may expect them to be used.
@@ -162,6 +175,7 @@ fn member(args: &DevArgs, number: u16) -> Process {
     if let Some(replies) = &args.common.replies {
         add("--replies", replies.into());
     }
+    arguments.push("--simulate".into());
     if number == 0 {
         arguments.push("--found".into());
     }
@@ -177,7 +191,7 @@ async fn run_several(args: &DevArgs) -> anyhow::Result<ExitCode> {
         );
     }
     // Report configuration errors here rather than in the nodes' logs.
-    load(&args.common)?;
+    let config = load_for_dev(args)?;
     let mut members: Vec<Process> = (0..args.nodes).map(|number| member(args, number)).collect();
     for member in &mut members {
         member.start()?;
@@ -196,10 +210,7 @@ async fn run_several(args: &DevArgs) -> anyhow::Result<ExitCode> {
             node_directory(&args.data_dir, number).display()
         ));
     }
-    if load(&args.common)?.providers.is_empty() {
-        line("\nSIMULATED: no provider is configured, so responses are fake.");
-        suggest_vendors().await;
-    }
+    note_simulation(&config).await;
     line(format!(
         "\nTry:\n  orchestra cluster status\n  kill -9 $(cat {}/pid)    # then use another node:\n  \
          orchestra start \"Add a health endpoint\" --workdir . --out ./out --wait --url http://{}",

@@ -2,15 +2,12 @@
 
 use std::{net::SocketAddr, path::Path, process::ExitCode, time::Duration};
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, bail, ensure};
 use server::{Config, config::Partner};
 use tls::DevCertificates;
 
-use super::{DevArgs, HTTP, PORTS_PER_NODE, Transport, run_until_interrupted};
-use crate::{
-    commands::{node::load, supervisor::Process},
-    output::line,
-};
+use super::{DevArgs, HTTP, PORTS_PER_NODE, Transport, load_for_dev, note_simulation, run_until_interrupted};
+use crate::{commands::supervisor::Process, output::line};
 
 /// Names of the regions.
 const NAMES: [&str; 3] = ["eu", "us", "ap"];
@@ -142,13 +139,33 @@ fn shareable(mut config: Config) -> Config {
     config
 }
 
+/// Refuses a directory in which a start would replace files that no earlier start has written.
+fn check_directory(data: &Path) -> anyhow::Result<()> {
+    // Every start writes this file first.
+    let witness = std::fs::read_to_string(data.join("witness.toml")).unwrap_or_default();
+    let witness: toml::Table = toml::from_str(&witness).unwrap_or_default();
+    let directory = witness.get("node").and_then(|node| node.get("data_dir")?.as_str());
+    if directory.is_some_and(|directory| directory.ends_with("/witness")) {
+        return Ok(());
+    }
+    for path in ["witness.toml", "certs"].into_iter().chain(NAMES).map(|name| data.join(name)) {
+        ensure!(
+            path.symlink_metadata().is_err(),
+            "{} is not from `orchestra dev`, so nothing was written; choose another --data-dir",
+            path.display()
+        );
+    }
+    Ok(())
+}
+
 pub(super) async fn run(args: &DevArgs, count: usize) -> anyhow::Result<ExitCode> {
-    let base = shareable(load(&args.common)?);
+    let base = shareable(load_for_dev(args)?);
     if args.common.sets_an_address() || base.partner.is_some() {
         bail!("--regions does not work with --http, --grpc, --peer or [partner]");
     }
     let size = Size { count, nodes: args.nodes };
     let data = std::path::absolute(&args.data_dir)?;
+    check_directory(&data)?;
     let directory = data.join("witness");
     let mut config = with_addresses(&base, &directory, from(WITNESS));
     (config.node.found, config.node.shards) = (true, 1);
@@ -188,6 +205,7 @@ pub(super) async fn run(args: &DevArgs, count: usize) -> anyhow::Result<ExitCode
         process.until("/health/ready").await?;
     }
     report(&processes, count);
+    note_simulation(&base).await;
     run_until_interrupted(&mut processes, args).await
 }
 

@@ -57,6 +57,11 @@ pub(super) async fn run(client: &Client, options: &Options) -> Report {
 
     match &cluster {
         Ok(cluster) => checks.extend(check_circuits(&cluster.body)),
+        Err(error)
+            if error.downcast_ref::<Problem>().is_some_and(|problem| problem.code == FORBIDDEN.name) =>
+        {
+            checks.push(Finding::skipped("circuits of providers", format!("{error:#}")));
+        }
         Err(error) => checks.push(not_checked("circuits of providers", error)),
     }
     // Without a file, a REDIS_URL in this shell may well be meant for another program.
@@ -145,7 +150,10 @@ fn check_this_machine(path: Option<&Path>) -> (Vec<Finding>, Option<Config>) {
     // Without a file, the nodes may well have providers that this machine knows nothing of.
     if path.is_some() {
         checks.push(match config.providers.len() {
-            0 => Finding::ok("providers", "none configured; using the simulated vendor"),
+            0 if config.simulates() => {
+                Finding::ok("providers", "none configured; using the simulated vendor")
+            }
+            0 => Finding::ok("providers", "none configured; agent steps fail, except under `orchestra dev`"),
             count => Finding::ok("providers", format!("{count} configured")),
         });
     }

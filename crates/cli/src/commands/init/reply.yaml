@@ -4,7 +4,7 @@ description: A model drafts a reply, a person may check it, and a worker sends i
 inputs:
   question: {type: string}
   review: {type: boolean, default: false}
-limits: {cost_usd: 0.10}
+limits: {tokens: 20000}
 
 # `--profile production` makes these changes.
 profiles:

@@ -2,9 +2,12 @@
 
 use super::Verdict;
 
+/// Begins every report.
+pub(super) const HEADER: &str = "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<testsuites>\n";
+
 /// The report, with a suite for each file.
 pub(super) fn report(suites: &[(String, Vec<Verdict>)]) -> String {
-    let mut xml = "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<testsuites>\n".to_owned();
+    let mut xml = HEADER.to_owned();
     for (file, verdicts) in suites {
         let (file, tests) = (escape(file), verdicts.len());
         let failures = verdicts.iter().filter(|verdict| !verdict.problems.is_empty()).count();

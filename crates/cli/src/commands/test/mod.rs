@@ -17,7 +17,10 @@ use tokio::time::Instant;
 
 use self::case::{Case, span};
 use super::workflows::{read_file, select_profile};
-use crate::output::{line, message, text};
+use crate::{
+    output::{line, message, text},
+    overwrite,
+};
 
 const SUFFIXES: [&str; 3] = [".test.yaml", ".test.yml", ".test.json"];
 
@@ -29,7 +32,7 @@ pub(crate) struct TestArgs {
     /// Run only the cases whose names contain this text.
     #[arg(long, value_name = "TEXT")]
     only: Option<String>,
-    /// Write the results to this file, as JUnit XML.
+    /// Write the results to this file, as JUnit XML. It may replace only an earlier report.
     #[arg(long, value_name = "FILE")]
     junit: Option<PathBuf>,
     /// Fail unless the cases of each file complete this percentage of their workflow's steps.
@@ -46,6 +49,14 @@ struct Verdict {
 }
 
 pub(crate) fn test(args: &TestArgs) -> anyhow::Result<ExitCode> {
+    if let Some(file) = &args.junit {
+        let is_free = overwrite::is_safe(file, |found| found.starts_with(junit::HEADER.as_bytes()))?;
+        ensure!(
+            is_free,
+            "--junit {}: it exists, and is no earlier report; name another file",
+            file.display()
+        );
+    }
     let mut suites = Vec::new();
     for file in find(&args.paths)? {
         let name = file.display().to_string();
