@@ -113,7 +113,7 @@ client-test: setup ## Runs the official OpenAI and MCP clients against three nod
 deploy-test: build ## Checks the Compose files, and all that `deploy generate` writes, with Compose, Helm and systemd. Needs micromamba.
 	BINARY="$(abspath $(TARGET))/debug/orchestra" deploy/dev/deploy-test.sh
 
-compat-test: setup ## Checks that nothing of the previous release is gone, and runs its SDKs and command line against this node.
+compat-test: setup ## Checks that nothing of the previous release is gone, and runs its SDKs, command line and manual against this node.
 	@deploy/dev/setup.sh testing
 	@deploy/dev/previous.sh
 	$(BUILD)

@@ -25,7 +25,7 @@ impl Certificates {
         hosts: impl IntoIterator<Item = &'a HostSpec>,
     ) -> anyhow::Result<Self> {
         let mut command = Command::new(binary()?);
-        command.args(["certs", "dev", "--out"]).arg(directory);
+        command.args(["certs", "dev", "--force", "--out"]).arg(directory);
         command.args(hosts.into_iter().map(|host| format!("--host={}", host.http.ip())));
         let output = command.output()?;
         anyhow::ensure!(output.status.success(), "{output:?}");

@@ -90,6 +90,11 @@ groups:
         labels: {rule: "stranded tasks", severity: warning, action: "run orchestra workers stranded, and start workers for these queues"}
         annotations: {summary: "stranded tasks: stranded_tasks > 0 for 1m", runbook_url: "http://127.0.0.1:7100/runbooks/stranded-tasks.md"}
       - alert: OrchestraThreshold
+        expr: "max(orchestra_old_dead_letters) > 0"
+        for: 60s
+        labels: {rule: "old dead letters", severity: warning, action: "run orchestra sessions list --status failed, and retry or delete the dead letters"}
+        annotations: {summary: "old dead letters: old_dead_letters > 0 for 1m", runbook_url: "http://127.0.0.1:7100/runbooks/old-dead-letters.md"}
+      - alert: OrchestraThreshold
         expr: "max(orchestra_standbys_cut_off) > 0"
         for: 30s
         labels: {rule: "standby cut off", severity: warning, action: "run orchestra standby status, and check the standby and the link to it"}

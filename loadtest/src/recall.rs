@@ -90,6 +90,7 @@ pub(crate) async fn writes(directory: &Path, clients: usize, at_once: usize) -> 
                 weight: 1_000,
                 long_term: false,
                 ttl_ms: 0,
+                expires_at: None,
                 if_version: None,
             };
             let records = (0..at_once).map(record).collect();

@@ -186,8 +186,7 @@ async fn run_in_one(options: &Options) -> anyhow::Result<Run> {
     let target = Target { with_redis, ..Target::of(&cluster) };
     let load = Arc::new(Load::start(target, options.seed).await?);
     let _workers = Arc::clone(&load).start_workers(&options.scenario);
-    // The previous release keeps the cluster below feature level 4.
-    let agents = if needs.releases { None } else { Some(start_agents(&load).await?) };
+    let agents = start_agents(&load).await?;
     let retention = Box::pin(start_retention(&load)).await?;
     let clients = Arc::clone(&load).run(&options.scenario);
     let poll_counters = Arc::new(PollCounters::default());
@@ -195,7 +194,7 @@ async fn run_in_one(options: &Options) -> anyhow::Result<Run> {
     let polling = tokio::spawn(async move { watch::watch(&polled, &counters).await });
     let injected = faults::inject(&mut cluster, &load, options, &testbed, &vendor).await;
     load.stop();
-    agents.iter().for_each(Agents::stop);
+    agents.stop();
     for client in clients {
         client.await?;
     }
@@ -206,7 +205,7 @@ async fn run_in_one(options: &Options) -> anyhow::Result<Run> {
     let mut verdict = judge::judge(&cluster, &load, &vendor, options, injected).await;
     let removed = removed.map(|line| verdict.lines.extend(line));
     verdict.record_error(removed.with_logs(|| cluster.log_tails()));
-    if let Some(agents) = agents.filter(|_| verdict.passed()) {
+    if verdict.passed() {
         let judged = Box::pin(judge_agents(agents, &mut cluster, &mut verdict.lines)).await;
         verdict.record_error(judged.with_logs(|| cluster.log_tails()));
     }

@@ -115,7 +115,7 @@ class Node:
         files = ["--config", "node.toml", "--data-dir", "data"]
         addresses = ["--http", self.http, "--grpc", self.grpc, "--peer", self._peer]
         command = [str(self.program), "node", role, "--until-stdin-closes", *files, *addresses]
-        self._process = Process(command, self.directory / "log")
+        self._process = Process(command, self.directory / "log", {"ORCHESTRA_SIMULATED": "true"})
         self._process.until_answers(self.url + health)
 
     def kill(self) -> None:

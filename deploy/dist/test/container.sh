@@ -19,7 +19,7 @@ run() {
 }
 # Runs a session on a node whose further options for `podman run` are the arguments.
 serve() {
-  run --detach --name node "$@" "$image" node --found
+  run --detach --name node --env ORCHESTRA_SIMULATED=true "$@" "$image" node --found
   local deadline=$((SECONDS + 60))
   until podman exec node orchestra-healthcheck /health/ready; do
     [[ $SECONDS -lt $deadline && $(podman inspect --format '{{.State.Running}}' node) == true ]] \

@@ -10,7 +10,8 @@ credential=$(setting LoadCredential)
 install -D -m 400 -o "$user" "${credential#*:}" "/run/credentials/${credential%%:*}"
 mapfile -t variables < <(setting Environment | sed 's|%d|/run/credentials|'; grep '^[A-Z]' "$(setting EnvironmentFile)")
 read -ra command < <(setting ExecStart)
-setpriv --reuid "$user" --regid "$user" --clear-groups env "${variables[@]}" "${command[@]}" >/tmp/node.log 2>&1 &
+setpriv --reuid "$user" --regid "$user" --clear-groups env ORCHESTRA_SIMULATED=true "${variables[@]}" \
+  "${command[@]}" >/tmp/node.log 2>&1 &
 node=$!
 until (: </dev/tcp/127.0.0.1/7100) 2>/dev/null; do kill -0 "$node"; sleep 0.1; done
 

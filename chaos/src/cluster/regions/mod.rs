@@ -41,7 +41,6 @@ use tokio::time::Instant;
 
 use super::{
     Fault, Options, Run,
-    agents::Agents,
     faults::pause,
     judge,
     load::{Load, Target},
@@ -106,7 +105,7 @@ pub(super) async fn run(options: &Options) -> anyhow::Result<Run> {
     if during_faults == 0.0 {
         verdict.violations.push("no operation overlapped with a fault".to_owned());
     }
-    let judged = judged.and_then(|()| agent_load::judge_chunks(&mut world, scenario, &mut verdict));
+    let judged = judged.and_then(|()| agent_load::judge_chunks(&mut world, &mut verdict));
     verdict.record_error(judged);
     let (seed, transport) = (options.seed, if world.ca.is_some() { "QUIC" } else { "TCP" });
     let summary =
@@ -170,12 +169,12 @@ async fn with_registers(
     let load = Arc::new(Load::start(target, options.seed).await?);
     let mut outside = Outside::start(world, &load)?;
     let streams = Streams::start(world, &load);
-    let agents = agent_load::start(world, &options.scenario, options.seed).await?;
+    let agents = agent_load::start(world, options.seed).await?;
     let retention = retention_load::start(world, options.seed).await?;
     let clients = Arc::clone(&load).run(&options.scenario);
     let survived = inject(world, options, (&load.history, &retention), injected).await;
     load.stop();
-    agents.iter().for_each(Agents::stop);
+    agents.stop();
     for client in clients {
         client.await?;
     }
@@ -205,12 +204,12 @@ async fn with_orphans(
 ) -> anyhow::Result<Seen> {
     let apis = world.apis()?;
     let clients = Clients::start(&apis, CLIENTS, PACE).await?;
-    let agents = agent_load::start(world, &options.scenario, options.seed).await?;
+    let agents = agent_load::start(world, options.seed).await?;
     let retention = retention_load::start(world, options.seed).await?;
     clients.wait_for(SESSIONS_MIN).await?;
     let history = clients.history();
     let survived = inject(world, options, (&history, &retention), injected).await;
-    agents.iter().for_each(Agents::stop);
+    agents.stop();
     let sessions = clients.stop().await?;
     let mut verdict = Verdict::default();
     let judged = async {

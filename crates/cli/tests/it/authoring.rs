@@ -27,7 +27,7 @@ fn a_new_project_passes_its_tests_and_wrong_ones_say_why() {
         input: {question: q}
         answers: {support: [{error: unavailable}, {text: x, delay: 1h}, x], outbox: 1}
         expect: {elapsed: 1803s}
-      - {name: limits hold, input: {question: q}, answers: {'*': {text: x, cost_usd: 1}}, expect: {error: limit_cost}}";
+      - {name: limits hold, input: {question: q}, answers: {'*': {text: x, tokens: 30000}}, expect: {error: limit_tokens}}";
     fs::write(temp.path().join("more.yaml"), cases).unwrap();
     let (code, printed) = offline(temp.path(), "test more.yaml --junit report.xml");
     for expected in [

@@ -61,10 +61,11 @@ async fn a_tree_pauses_after_one_call_too_many_and_a_decision_counts_once() {
 
     let raise = Some(Raise { tokens: 1_000_000, ..Raise::default() });
     let mut client = SessionServiceClient::new(crate::grpc::connect(node.grpc).await);
-    client
-        .resume_session(ResumeSessionRequest { id: id.clone(), raise, ..Default::default() })
-        .await
-        .unwrap();
+    let unnumbered = ResumeSessionRequest { id: id.clone(), raise, ..Default::default() };
+    let refused = client.resume_session(unnumbered.clone()).await.unwrap_err();
+    assert!(refused.message().contains("have been raised before"), "{refused}");
+    let pause = again["pause"].as_u64().unwrap();
+    client.resume_session(ResumeSessionRequest { pause, ..unnumbered }).await.unwrap();
     node.until(&id, &["completed"]).await;
     assert_eq!(calls(&node).await, 4);
 }
@@ -86,15 +87,15 @@ async fn resuming_the_child_of_a_paused_session_names_the_parent() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_a_budget_with_a_policy_holds_back_parallel_calls() {
+async fn every_budget_holds_back_parallel_calls() {
     let node = Fixture::start("").await;
     let map =
         json!({"items": "input", "parallel": 4, "steps": ask("Chapter {{ item }} of {{ session.id }}")});
     let workflow = json!({"name": "book", "steps": [{"id": "all", "map": map}]});
     for (budget, error, total) in [
-        (json!({"tokens": 1}), Value::Null, 4),
-        (json!({"tokens": 1, "on_exceeded": "stop"}), json!("limit_tokens"), 5),
-        (json!({"tokens": 1, "on_exceeded": "pause", "decide_within_ms": 50}), json!("budget_undecided"), 6),
+        (json!({"tokens": 1}), json!("limit_tokens"), 1),
+        (json!({"tokens": 1, "on_exceeded": "stop"}), json!("limit_tokens"), 2),
+        (json!({"tokens": 1, "on_exceeded": "pause", "decide_within_ms": 50}), json!("budget_undecided"), 3),
     ] {
         let id = start(&node, &workflow, &budget).await;
         assert_eq!(node.until(&id, &["completed", "failed"]).await["error"]["code"], error, "{budget}");

@@ -186,12 +186,14 @@ async fn the_rust_sdk_passes_the_conformance_suite() {
                 "edit" => Verdict::Edit(&decision["value"]),
                 _ => Verdict::Reject(decision["reason"].as_str().unwrap()),
             };
-            session.approve(asked["step"].as_str(), verdict).await.unwrap();
+            let [step, digest] = ["step", "digest"].map(|field| asked[field].as_str().unwrap());
+            session.decide(step, digest, verdict).await.unwrap();
         }
         let output = tokio::time::timeout(TIMEOUT, session.result::<Value>()).await;
-        let output = output
-            .unwrap_or_else(|_| panic!("{name} hangs"))
-            .unwrap_or_else(|error| panic!("{name}: {error}"));
+        let output = output.unwrap_or_else(|_| panic!("{name} hangs"));
+        let code = output.as_ref().err().map(|error| error.code().unwrap_or_default());
+        assert_eq!(code, case["error"].as_str(), "{name}: {output:?}");
+        let output = output.unwrap_or_default();
         let mut calls = std::mem::take(&mut *calls.lock().unwrap());
         if case["sorted"] == true {
             calls.sort();

@@ -73,26 +73,3 @@ async fn a_correction_is_held_to_the_allow_list() {
     let (status, refused) = node.post(&format!("/v1/sessions/{id}/retry"), &correction).await;
     assert!(status.is_client_error() && refused.to_string().contains("may not use the queue"), "{refused}");
 }
-
-#[tokio::test(flavor = "multi_thread")]
-async fn options_that_the_previous_release_lacks_are_refused() {
-    let Some(previous) = testkit::previous_binary() else { return };
-    let temp = tempfile::tempdir().unwrap();
-    let mut cluster = testkit::Cluster::start(temp.path(), 1, "").await.unwrap();
-    cluster.kill(0).unwrap();
-    cluster.wipe(0).unwrap();
-    cluster.set_program(0, Some(previous));
-    cluster.restart(0).await.unwrap();
-    let url = cluster.url(0);
-    let id = start_failing(&url).await;
-    for (arguments, expected) in [
-        (&["sessions", "retry", id.as_str(), "--workflow", "latest"][..], "nothing was retried"),
-        (&["start", "--queue", "q", "--on-exceeded", "pause"][..], "on_exceeded"),
-        (&["start", "--queue", "q", "--decide-within", "1h"][..], "decide_within_ms"),
-    ] {
-        let mut command = std::process::Command::new(testkit::binary().unwrap());
-        let output = command.args(arguments).args(["--url", &url]).output().unwrap();
-        let error = String::from_utf8_lossy(&output.stderr);
-        assert!(!output.status.success() && error.contains(expected), "{arguments:?}: {error}");
-    }
-}

@@ -3,16 +3,18 @@
 
 use std::{future::Ready, path::Path, process::Command};
 
+use providers::simulated;
 use reqwest::StatusCode;
 use sdk::worker::{self, Failure, Options, Task};
 use serde_json::{Value, json};
 use testkit::{NodeProcess, free_address, wait_until};
 
-use crate::fixture::TIMEOUT;
+use crate::fixture::{Fixture, TIMEOUT, any_port};
 
 /// Each release with its feature level. Its data has one completed and one waiting session of the same workflow in
 /// flushed state, and a third only in the log of a killed node.
-const RELEASES: [(&str, u32); 3] = [("0.1.0", 1), ("0.2.0", 2), ("0.3.0", 3)];
+const RELEASES: [(&str, u32); 5] =
+    [("0.1.0", 1), ("0.2.0", 2), ("0.3.0", 3), ("0.4.0", 4), ("0.4.0-encrypted", 4)];
 
 /// A node of this release on the data of another.
 struct Upgraded {
@@ -21,19 +23,36 @@ struct Upgraded {
     version: &'static str,
     client: reqwest::Client,
     temp: tempfile::TempDir,
+    _vendor: simulated::Server,
+}
+
+fn unpack(version: &str) -> tempfile::TempDir {
+    let temp = tempfile::tempdir().unwrap();
+    let archive = format!("tests/fixtures/data-{version}.tar.gz");
+    let archive = Path::new(&std::env::var("CARGO_MANIFEST_DIR").unwrap()).join(archive);
+    let unpacked = Command::new("tar").arg("-xzf").arg(&archive).arg("-C").arg(temp.path()).status().unwrap();
+    assert!(unpacked.success(), "{version}");
+    temp
 }
 
 impl Upgraded {
     async fn open(version: &'static str) -> Self {
-        let temp = tempfile::tempdir().unwrap();
-        let archive = format!("tests/fixtures/data-{version}.tar.gz");
-        let archive = Path::new(&std::env::var("CARGO_MANIFEST_DIR").unwrap()).join(archive);
-        let unpacked =
-            Command::new("tar").arg("-xzf").arg(&archive).arg("-C").arg(temp.path()).status().unwrap();
-        assert!(unpacked.success(), "{version}");
+        let temp = unpack(version);
+        let vendor = simulated::serve(any_port(), simulated::Options::default(), vec![]).await.unwrap();
+        let mut config = chaos::crash::node_config(&[vendor.base_url()], 30_000);
+        let master = temp.path().join("master.key");
+        if master.exists() {
+            config = format!("{config}[encryption]\nmaster = 'file:{}'\n", master.display());
+        }
         let (http, grpc) = (free_address().unwrap(), free_address().unwrap());
-        let node = NodeProcess::start(temp.path(), http, grpc, "[log]\nlevel = \"warn\"\n").await.unwrap();
-        Self { node, grpc: format!("http://{grpc}"), version, client: reqwest::Client::new(), temp }
+        let node = NodeProcess::start(temp.path(), http, grpc, &config).await.unwrap();
+        let grpc = format!("http://{grpc}");
+        Self { node, grpc, version, client: reqwest::Client::new(), temp, _vendor: vendor }
+    }
+
+    fn worker_options(&self, queues: &[&str]) -> Options {
+        let (endpoints, queues) = (vec![self.grpc.clone()], queues.iter().map(ToString::to_string).collect());
+        Options { endpoints, name: "w".into(), queues, capacity: 1, ca: None, token: None }
     }
 
     async fn get(&self, path: &str) -> Value {
@@ -133,7 +152,7 @@ fn releases_with_everything() -> impl Iterator<Item = (&'static str, u32)> {
 async fn what_a_release_stored_works_before_finalize() {
     for (version, level) in releases_with_everything() {
         let node = Upgraded::open(version).await;
-        everything_works(&node).await;
+        everything_works(&node, level).await;
         assert_eq!(node.get("/v1/cluster").await["feature_level"], level, "{version}");
         // What has ended meanwhile keeps its key, and does not come back to the inbox.
         node.finalize().await;
@@ -144,10 +163,10 @@ async fn what_a_release_stored_works_before_finalize() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_a_release_stored_works_after_finalize() {
-    for (version, _) in releases_with_everything() {
+    for (version, level) in releases_with_everything() {
         let node = Upgraded::open(version).await;
         node.finalize().await;
-        everything_works(&node).await;
+        everything_works(&node, level).await;
     }
 }
 
@@ -193,16 +212,8 @@ async fn what_needs_level_4_is_refused_until_finalize() {
         );
     }
 
-    let options = Options {
-        endpoints: vec![node.grpc.clone()],
-        name: "w".into(),
-        queues: vec!["long".into()],
-        capacity: 1,
-        ca: None,
-        token: None,
-    };
     let handler = |_: Task| std::future::ready(Ok::<_, Failure>(json!("x".repeat(2 << 20))));
-    tokio::spawn(worker::run(options, handler, std::future::pending()));
+    tokio::spawn(worker::run(node.worker_options(&["long"]), handler, std::future::pending()));
     let task = json!({"queue": "long"});
     let ended = node.post("/v1/sessions?wait_ms=60000", &task).await;
     let session = node.get(&format!("/v1/sessions/{}", ended["id"].as_str().unwrap())).await;
@@ -216,7 +227,24 @@ async fn what_needs_level_4_is_refused_until_finalize() {
     assert_eq!(ended["output"].as_str().map(str::len), Some(2 << 20));
 }
 
-async fn everything_works(node: &Upgraded) {
+/// A node of release 0.4 may have a replica until then, and would leave the session failed.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_limits_of_a_failed_session_are_raised_only_after_finalize() {
+    let node = Upgraded::open("0.4.0").await;
+    let steps = json!([{"id": "a", "value": "1"}, {"id": "b", "value": "steps.a.output + 1"}]);
+    let start = json!({"workflow": {"name": "w", "steps": steps}, "budget": {"steps": 1}});
+    let failed = node.post("/v1/sessions?wait_ms=60000", &start).await;
+    assert_eq!(failed["status"], "failed", "{failed}");
+    let id = failed["id"].as_str().unwrap();
+    let (path, raise) = (format!("/v1/sessions/{id}/resume"), json!({"raise": {"steps": 9}}));
+    let (status, refused) = node.send(&path, None, &raise).await;
+    assert!(!status.is_success() && refused.to_string().contains("cluster finalize"), "{refused}");
+    node.finalize().await;
+    node.post(&path, &raise).await;
+    assert_eq!(node.output(id).await, 2);
+}
+
+async fn everything_works(node: &Upgraded, level: u32) {
     approvals_are_listed_and_decided(node).await;
     repeated_starts_find_their_sessions(node).await;
     a_repeated_signal_has_no_effect(node).await;
@@ -224,6 +252,36 @@ async fn everything_works(node: &Upgraded) {
     saved_parts_reach_a_worker(node).await;
     memory_is_found_and_replaced(node).await;
     schedules_start_sessions(node).await;
+    if level >= 4 {
+        a_large_value_is_whole(node).await;
+        a_parent_gets_the_outputs_of_its_children(node).await;
+        a_conversation_goes_on(node).await;
+        a_running_task_keeps_its_key(node).await;
+        failed_sessions_are_copied_and_retried(node).await;
+    }
+    let verified = node.post("/v1/cluster/verify", &json!({"scrub": true})).await;
+    assert_eq!(verified["equal"], true, "{}: {verified}", node.version);
+}
+
+/// No request shows how rows are stored, so the other tests would pass on data without these.
+#[test]
+fn the_flushed_state_of_release_0_4_has_packs_and_chunks() {
+    const PACK_TAG: u8 = 251;
+    let temp = unpack("0.4.0");
+    let options = storage::StateOptions { block_cache_bytes: 8 << 20, cached_rows: 1_024 };
+    let state = storage::StateDb::open_read_only(&temp.path().join("data/state"), options).unwrap();
+    let (mut packs, mut chunks) = (0, 0);
+    for shard in (0..4).map(ids::ShardId) {
+        let exported = state.export(shard, |part| {
+            if let storage::Exported::Rows(rows) = part {
+                packs += rows.iter().filter(|(key, _)| key[0] == PACK_TAG).count();
+            }
+            Ok::<_, storage::Error>(())
+        });
+        exported.unwrap();
+        chunks += machine::Read::shard(&state.view(shard)).chunks;
+    }
+    assert!(packs > 0 && chunks > 1, "{packs} packs, {chunks} chunks");
 }
 
 async fn approvals_are_listed_and_decided(node: &Upgraded) {
@@ -297,9 +355,7 @@ async fn ship(task: Task) -> Result<Value, Failure> {
 }
 
 async fn saved_parts_reach_a_worker(node: &Upgraded) {
-    let (endpoints, queues) = (vec![node.grpc.clone()], vec!["parcels".into()]);
-    let options = Options { endpoints, name: "w".into(), queues, capacity: 1, ca: None, token: None };
-    let worker = tokio::spawn(worker::run(options, ship, std::future::pending()));
+    let worker = tokio::spawn(worker::run(node.worker_options(&["parcels"]), ship, std::future::pending()));
     let id = node.session("parts");
     node.signal(&id, json!("at noon")).await;
     let saved = json!([{"price": "5 €"}, "first", "second", "no_such_address", 1, 2, "box with a label"]);
@@ -334,4 +390,76 @@ async fn schedules_start_sessions(node: &Upgraded) {
     }
     let yearly = node.get("/v1/schedules/yearly").await;
     assert!(yearly["next_slot"].as_str().unwrap().contains("-01-01T02:30:00"), "{yearly}");
+}
+
+async fn a_large_value_is_whole(node: &Upgraded) {
+    let listed = node.get("/v1/sessions?workflow=large").await;
+    let id = listed["sessions"][0]["id"].as_str().unwrap();
+    node.signal(id, json!(1)).await;
+    let expected = (0..270).map(|number| format!("{number:999}")).collect::<Vec<_>>().concat();
+    assert!(node.output(id).await == expected, "{}: the value has changed", node.version);
+}
+
+async fn a_parent_gets_the_outputs_of_its_children(node: &Upgraded) {
+    let parent = node.session("parent");
+    let listed = node.get(&format!("/v1/sessions?parent={parent}")).await;
+    let [waiting, ended] = listed["sessions"].as_array().unwrap().as_slice() else { panic!("{listed}") };
+    assert_eq!(node.output(ended["id"].as_str().unwrap()).await, 42);
+    node.signal(waiting["id"].as_str().unwrap(), json!("late")).await;
+    assert_eq!(node.output(&parent).await, json!([42, "late"]));
+}
+
+async fn a_conversation_goes_on(node: &Upgraded) {
+    let started =
+        node.post("/v1/sessions", &json!({"workflow": "chat", "input": "What is it called?"})).await;
+    // The simulated model repeats what it was sent.
+    let answer = node.output(started["id"].as_str().unwrap()).await;
+    assert!(answer.as_str().unwrap().contains("Miso"), "{answer}");
+    let listed = node.get("/v1/conversations/ann/exchanges").await;
+    assert_eq!(listed["exchanges"].as_array().unwrap().len(), 2, "{listed}");
+}
+
+async fn a_running_task_keeps_its_key(node: &Upgraded) {
+    let handler = |task: Task| std::future::ready(Ok::<_, Failure>(json!(task.idempotency_key)));
+    let worker = tokio::spawn(worker::run(node.worker_options(&["slow"]), handler, std::future::pending()));
+    let key = std::fs::read_to_string(node.temp.path().join("task-key")).unwrap();
+    assert_eq!(node.output(&node.session("running")).await, key.trim());
+    worker.abort();
+}
+
+/// Checks that a fork of a session that has ended, and its import into a new cluster, replay to the same steps.
+async fn copies_are_alike(node: &Upgraded, id: &str) {
+    let outline = |session: Value| {
+        let steps = session["steps"].as_array().unwrap().iter();
+        let steps: Vec<_> = steps.map(|step| json!([step["id"], step["status"]])).collect();
+        json!([session["status"], session["output"], session["error"]["code"], steps])
+    };
+    let original = outline(node.get(&format!("/v1/sessions/{id}")).await);
+    let fork = node.post(&format!("/v1/sessions/{id}/fork"), &json!({})).await;
+    assert_eq!(outline(node.get(&format!("/v1/sessions/{}", fork["id"].as_str().unwrap())).await), original);
+
+    let other = Fixture::start("").await;
+    let (status, imported) =
+        other.post("/v1/sessions/import", &node.get(&format!("/v1/sessions/{id}/history")).await).await;
+    assert!(status.is_success(), "{}: {imported}", node.version);
+    let path = format!("/v1/sessions/{}", imported["id"].as_str().unwrap());
+    assert_eq!(outline(other.get(&path).await.1), original);
+}
+
+async fn failed_sessions_are_copied_and_retried(node: &Upgraded) {
+    let (letter, recovered) = (node.session("letter"), node.session("recovered"));
+    let dead_letters = node.get("/v1/sessions?failed_queue=broken").await;
+    assert!(dead_letters.to_string().contains(&letter), "{dead_letters}");
+    // Its history has a retry by the rules of level 4, which began the block anew.
+    copies_are_alike(node, &recovered).await;
+
+    let handler = |_: Task| std::future::ready(Ok::<_, Failure>(json!("shipped")));
+    let worker = tokio::spawn(worker::run(node.worker_options(&["broken"]), handler, std::future::pending()));
+    for (id, expected) in [(&letter, json!("shipped")), (&recovered, json!(["shipped"]))] {
+        node.post(&format!("/v1/sessions/{id}/retry"), &json!({})).await;
+        assert_eq!(node.output(id).await, expected);
+    }
+    worker.abort();
+    // After `finalize`, its two retries have followed different rules.
+    copies_are_alike(node, &recovered).await;
 }

@@ -32,10 +32,13 @@ async fn a_decision_releases_only_the_value_that_was_shown() {
     let shown = until_approvals(&node, &id, 3).await;
     let values: Vec<_> = shown.iter().map(|step| step.get("value")).collect();
     assert_eq!(values, [Some(&json!(60)), Some(&json!(9000)), Some(&Value::Null)]);
-    assert_eq!(
-        shown[0]["digest"], "39fa9ec190eee7b6f4dff1100d6343e10918d044c75eac8f9e9a2596173f80c9",
-        "the SHA-256 of `60`"
-    );
+    // The SHA-256 of each value. Only the approval that began to wait first has that as its digest.
+    let plain = [
+        "39fa9ec190eee7b6f4dff1100d6343e10918d044c75eac8f9e9a2596173f80c9",
+        "c4fe6b6dbe94790f232013154cb80fc5dd3ec9106d433492f20f038b1ce25656",
+        "74234e98afe7498fb5daf1f36ac2d78acc339464f950703b8c019892f982b90b",
+    ];
+    assert_eq!(shown.iter().zip(plain).filter(|(step, plain)| step["digest"] == *plain).count(), 1);
     let path = format!("/v1/sessions/{id}/approve");
 
     for (decision, status, code) in [
@@ -58,7 +61,8 @@ async fn a_decision_releases_only_the_value_that_was_shown() {
     assert_eq!(node.post(&path, &edit).await.0, StatusCode::OK);
     // The only approval that is left is not the one that was shown.
     assert_eq!(node.post(&path, &small).await.0, StatusCode::CONFLICT);
-    assert_eq!(node.post(&path, &json!({})).await.0, StatusCode::OK);
+    assert_eq!(node.post(&path, &json!({})).await.1["code"], "already_decided");
+    assert_eq!(node.post(&path, &json!({"step": shown[2]["step"]})).await.0, StatusCode::OK);
     assert_eq!(node.until(&id, &["completed"]).await["output"], json!([60, 20, null]));
 }
 

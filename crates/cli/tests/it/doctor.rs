@@ -11,7 +11,7 @@ use std::{
 
 use api::doctor::{
     Finding,
-    FindingStatus::{self, Failed, Skipped, Warning},
+    FindingStatus::{self, Failed, Warning},
 };
 use providers::simulated::{self, Outage};
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
@@ -384,17 +384,13 @@ async fn the_doctor_names_an_unfinished_upgrade_and_does_not_fail_the_previous_r
     cluster.wipe(0).unwrap();
     cluster.set_program(0, Some(previous));
     cluster.restart(0).await.unwrap();
-    let through_older = Doctor::new(&cluster.url(0), &[]);
-    through_older.finds_nothing(&["node"]).await;
-    through_older.names(&[("cluster", Skipped, "before 0.4")]).await;
+    Doctor::new(&cluster.url(0), &[]).finds_nothing(&["node", "quorum"]).await;
 
     let newer = cluster.add().await.unwrap();
     cluster.until_healthy().await.unwrap();
     let doctor = Doctor::new(&cluster.url(newer), &[]);
     let works = [("node", FindingStatus::Ok, ""), ("quorum", FindingStatus::Ok, "")];
-    let findings = doctor
-        .names(&[works, [("release", Warning, "on node-0"), ("checks", Skipped, "node-0")]].concat())
-        .await;
+    let findings = doctor.names(&[&works[..], &[("release", Warning, "on node-0")]].concat()).await;
     assert!(findings.iter().all(|finding| finding.status != Failed), "{findings:#?}");
 
     cluster.kill(0).unwrap();

@@ -73,7 +73,7 @@ async fn evaluator_process_handles_every_kind_of_request() {
         evaluator.evaluate(&question, payload.as_bytes(), || ()).await
     };
     let variables = r#"{"input": {"n": 3, "files": ["a", "b"]}}"#;
-    let texts = vec!["{{ input.files | join('+') }}".to_owned(), "n={{ input.n }}".to_owned()];
+    let texts = vec!["{{ input.files | join('+') }}".into(), "n={{ input.n }}".into()];
     assert_eq!(
         ask(EvalRequest::Render(texts), variables).await.unwrap(),
         EvalResponse::Texts(vec!["a+b".into(), "n=3".into()])

@@ -127,7 +127,7 @@ async fn exported_session_continues_in_another_cluster() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_import_cannot_postpone_its_removal() {
-    let node = Fixture::start("").await;
+    let (node, other) = (Fixture::start("").await, Fixture::start("").await);
     let workflow = json!({"name": "short", "steps": [{"id": "a", "value": "1"}]});
     let id = node.start_inline(&workflow, &json!({})).await;
     node.until(&id, &["completed"]).await;
@@ -140,7 +140,7 @@ async fn an_import_cannot_postpone_its_removal() {
         }
         let history = STANDARD.encode(encode_history(&history));
         let body = json!({"format": export["format"], "workflow": export["workflow"], "history": history});
-        node.post("/v1/sessions/import", &body).await
+        other.post("/v1/sessions/import", &body).await
     };
     let (status, imported) = import_hours_ahead(23).await;
     assert!(status.is_success(), "{imported}");

@@ -75,6 +75,60 @@ pub(crate) async fn run(node: &Fixture, mut step: Value, input: Value) -> Value 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_null_becomes_no_request_and_no_name() {
+    let site = Site::start().await;
+    let (node, url) = (node_for(&[site.url.as_str()]).await, &site.url);
+    let (id, lower) = ("{{ input.id }}", "{{ input.id | lower }}");
+    // Of a large input, a step reads only what it names.
+    for padding in [String::new(), "x".repeat(10_000)] {
+        let input = json!({"id": null, "dry": true, "padding": padding});
+        for (step, code, field) in [
+            (json!({"http": {"get": format!("{url}/a/{id}")}}), "invalid_request", "URL:"),
+            (json!({"http": {"get": url, "query": {"q": lower}}}), "invalid_request", "query.q:"),
+            (json!({"http": {"get": url, "headers": {"x-own": id}}}), "invalid_request", "headers.x-own:"),
+            (json!({"memory": {"namespace": id, "read": "k"}}), "invalid_memory", "namespace:"),
+            (json!({"memory": {"namespace": "n", "write": "t", "key": id}}), "invalid_memory", "key:"),
+            (json!({"memory": {"namespace": "n", "search": "t", "prefix": id}}), "invalid_memory", "prefix:"),
+            (json!({"memory": {"namespace": "n", "delete": lower}}), "invalid_memory", "delete:"),
+        ] {
+            let error = &run(&node, step, input.clone()).await["error"];
+            let message = error["message"].as_str().unwrap_or_default();
+            assert!(
+                error["code"] == code && message.contains(field) && message.contains("`input.id`"),
+                "{error}"
+            );
+        }
+        let dry = "{{ input.dry }}";
+        let http = json!({"post": format!("{url}/{dry}"), "query": {"q": dry}, "headers": {"x-own": dry}, "text": dry});
+        let sent = &run(&node, json!({"http": http}), input).await["output"]["body"];
+        assert_eq!([&sent["line"], &sent["own"], &sent["body"]], ["POST /true?q=true", "true", "True"]);
+    }
+    assert_eq!(site.seen().len(), 2);
+
+    let texts = json!({"id": "texts", "template": {"name": "c-{{ input.id }}", "note": "{{ input.note }}"}});
+    let copy = json!({"id": "copy", "value": "steps.texts.output"});
+    let read = json!({"id": "read", "memory": {"namespace": "{{ steps.copy.output.name }}", "read": "k"}});
+    let workflow = json!({"name": "w", "steps": [texts, copy, read]});
+    for (customer, code) in [(Value::Null, json!("invalid_memory")), (json!(7), Value::Null)] {
+        let id = node.start_inline(&workflow, &json!({"id": customer, "note": null})).await;
+        assert_eq!(node.until(&id, &["completed", "failed"]).await["error"]["code"], code);
+    }
+
+    let agent = json!({"role": "r", "prompt": "Hi.", "conversation": true});
+    for (table, field, step) in [
+        ("lock", "key", json!({"id": "a", "value": "1"})),
+        ("fairness", "key", json!({"id": "a", "value": "1"})),
+        ("conversation", "name", json!({"id": "a", "agent": agent})),
+    ] {
+        let workflow = json!({"name": "w", table: {field: "{{ 'u-' ~ input.id }}"}, "steps": [step]});
+        let (_, refusal) =
+            node.post("/v1/sessions", &json!({"workflow": workflow, "input": {"id": null}})).await;
+        let text = refusal.to_string();
+        assert!(text.contains("invalid_start") && text.contains(&format!("{table}.{field}:")), "{text}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_http_step_sends_its_values_and_never_shows_its_secret() {
     let site = Site::start().await;
     let (node, url) = (node_for(&[site.url.as_str()]).await, &site.url);

@@ -40,8 +40,9 @@ async fn every_reader_of_json_lines_takes_what_editors_write() {
     assert_eq!((started.lines().count(), sessions(&node).await), (2, 2), "{started}");
 
     let exported = text(&run(&node, &["export"]));
-    let imported = pipe(&node, &["import"], &from_powershell(&exported));
-    assert_eq!((imported.status.code(), sessions(&node).await), (Some(0), 4), "{}", text(&imported));
+    let other = Fixture::start("").await;
+    let imported = pipe(&other, &["import"], &from_powershell(&exported));
+    assert_eq!((imported.status.code(), sessions(&other).await), (Some(0), 2), "{}", text(&imported));
 
     let records = r#"{"key": "short", "content": "Zoë", "expires_at": "2099-01-01 01:00:00+01:00"}
         {"content": "no key", "tags": []}

@@ -69,12 +69,11 @@ async fn an_import_is_invisible_until_its_last_part_and_survives_a_restart() {
     let (id, input) = start_large(&node).await;
     let parts = node.request(Method::GET, &format!("/v1/sessions/{id}/history/parts")).send().await.unwrap();
     let text = parts.text().await.unwrap();
+    // No import is taken beside an original that goes on.
+    assert_eq!(node.post(&format!("/v1/sessions/{id}/cancel"), &json!({})).await.0, StatusCode::OK);
     let lines: Vec<Value> = text.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     let [head, chunks @ .., last] = &lines[..] else { panic!("{} lines", lines.len()) };
-    let begin = async |node: &Fixture| {
-        let request = node.request(Method::POST, "/v1/imports").header("idempotency-key", "once").json(head);
-        node.send(request).await.1
-    };
+    let begin = async |node: &Fixture| node.post("/v1/imports", head).await.1;
     let new = begin(&node).await["id"].as_str().unwrap().to_owned();
     let path = format!("/v1/imports/{new}");
 
@@ -118,7 +117,7 @@ async fn more_retries_than_one_command_replays_are_copied_in_stages() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn more_events_than_one_command_replays_are_copied_in_stages() {
-    let node = Fixture::start("").await;
+    let (node, other) = (Fixture::start("").await, Fixture::start("").await);
     let items: Vec<usize> = (0..machine::limits::IMPORT_EVENTS_MAX / 2).collect();
     let workflow = json!({"name": "long", "steps": [
         {"id": "each", "map": {"items": "input", "parallel": 256, "steps": [
@@ -130,7 +129,8 @@ async fn more_events_than_one_command_replays_are_copied_in_stages() {
     ]});
     let id = node.start_inline(&workflow, &json!(items)).await;
     node.until_within(std::time::Duration::from_secs(120), &id, &["waiting"]).await;
-    for copy in copy(&node, &node, &id).await {
-        assert!(finish(&node, &copy).await == json!(items), "the output differs");
+    let [fork, imported] = copy(&node, &other, &id).await;
+    for (node, copy) in [(&node, fork), (&other, imported)] {
+        assert!(finish(node, &copy).await == json!(items), "the output differs");
     }
 }

@@ -369,16 +369,17 @@ async fn only_one_holder_of_a_lock_runs_its_command() {
     let tokens: Vec<u64> = read("tokens").lines().map(|token| token.parse().unwrap()).collect();
     assert!(tokens.is_sorted_by(|a, b| a < b), "{tokens:?}");
 
-    // A holder that dies loses the lock, but not at once.
-    let until_orphaned = "touch held; while kill -0 $PPID; do sleep 0.1; done";
-    let mut holder = locked(&["--ttl", "10s"], until_orphaned).spawn().unwrap();
+    // A holder that dies loses the lock, but not at once, and its command does not outlive it.
+    let until_test_ends = "echo $$ > held; while test -e held; do sleep 0.1; done";
+    let mut holder = locked(&["--ttl", "10s"], until_test_ends).spawn().unwrap();
     let held = async || node.directory().join("held").exists().then_some(());
     wait_until("the lock to be held", TIMEOUT, held).await.unwrap();
     let refused = locked(&["--wait", "0s"], "true").output().await.unwrap();
     let errors = String::from_utf8_lossy(&refused.stderr);
     assert!(!refused.status.success() && errors.contains("somebody else has the lock"), "{errors}");
     holder.kill().await.unwrap();
-    assert!(locked(&["--wait", "1m"], "true").status().await.unwrap().success());
+    let is_alone = "! grep -qsv ') Z ' /proc/$(cat held)/stat";
+    assert!(locked(&["--wait", "1m"], is_alone).status().await.unwrap().success());
 }
 
 #[tokio::test(flavor = "multi_thread")]

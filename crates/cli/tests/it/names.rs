@@ -11,8 +11,9 @@ use crate::fixture::{TIMEOUT, any_port};
 
 const NAMES: [&str; 3] = ["eu", "us", "ap"];
 const TOKENS: [(&str, &str); 2] = [("all", "token-of-any-region"), ("kept", "token-kept-within-us")];
-const TENANTS: &str = "[[tokens]]\ntenant = 'all'\ntoken_env = 'T_all'\n[[tokens]]\ntenant = 'kept'\n\
-                       token_env = 'T_kept'\n[tenants.kept]\nregions = [2]\n";
+const TENANTS: &str = "[access_roles.observer]\nrights = ['cluster.read']\n\
+                       [[tokens]]\ntenant = 'all'\ntoken_env = 'T_all'\nroles = ['legacy', 'observer']\n\
+                       [[tokens]]\ntenant = 'kept'\ntoken_env = 'T_kept'\n[tenants.kept]\nregions = [2]\n";
 
 struct World {
     temp: tempfile::TempDir,
@@ -70,8 +71,8 @@ impl World {
     async fn until_acting(&self, count: usize) {
         for router in &self.routers {
             let acting = wait_until("the regions at a router", TIMEOUT, async || {
-                let list: Value =
-                    reqwest::get(format!("{}/v1/regions", router.url())).await.ok()?.json().await.ok()?;
+                let request = reqwest::Client::new().get(format!("{}/v1/regions", router.url()));
+                let list: Value = request.bearer_auth(TOKENS[0].1).send().await.ok()?.json().await.ok()?;
                 let acting = list["regions"].as_array()?.iter().filter(|region| region["acting"] == 1);
                 (acting.count() == count).then_some(())
             });

@@ -73,13 +73,27 @@ fn grep(directory: &Path, found: &mut Vec<String>) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_node_writes_no_core_dump() {
+    use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+    // The node inherits this limit. One byte is too little for the dump of any other test's process.
+    let limit = getrlimit(Resource::Core);
+    let current = Some(limit.maximum.unwrap_or(1).min(1));
+    setrlimit(Resource::Core, Rlimit { current, ..limit }).unwrap();
+    let node = Fixture::start("").await;
+    let limits = fs::read_to_string(format!("/proc/{}/limits", node.node.pid())).unwrap();
+    let core = limits.lines().find_map(|line| line.strip_prefix("Max core file size")).unwrap();
+    assert_eq!(core.split_whitespace().next(), Some("0"), "{limits}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn canary_secrets_stay_secret() {
     let vendor = echoing_vendor().await;
     let secrets = tempfile::tempdir().unwrap();
     let key_file = secrets.path().join("key");
     fs::write(&key_file, format!("{}\n", CANARIES[1])).unwrap();
     // Appended after the fixture's sections. The role that uses these vendors goes into its `[roles]` table.
-    let mut extra = String::from("[[tokens]]\ntenant = \"t\"\ntoken_env = \"CANARY_TOKEN\"\n");
+    let mut extra = String::from("[[tokens]]\ntenant = \"t\"\ntoken_env = \"CANARY_TOKEN\"\nadmin = true\n");
     for (name, wire, variable) in
         [("byenv", "openai", "CANARY_KEY"), ("byfile", "anthropic", "CANARY_KEY_IN_FILE")]
     {

@@ -244,7 +244,7 @@ async fn children_and_questions_outlast_the_leader_behind_a_router() {
     let branches: Vec<Value> = (0..20).map(child).chain(asks).collect();
     let session = client.start(program(&json!([{"branches": branches}]))).await.unwrap();
     let first = until_asked(&client, &session, "first").await;
-    until_asked(&client, &session, "second").await;
+    let second = until_asked(&client, &session, "second").await;
     // A page does not end between the questions of a task.
     let page: Value = client.http("GET", "/v1/inbox?limit=1", None).await.unwrap();
     assert_eq!(page["approvals"].as_array().unwrap().len(), 2, "{page}");
@@ -256,7 +256,10 @@ async fn children_and_questions_outlast_the_leader_behind_a_router() {
     session.approve(first["step"].as_str(), Verdict::Approve).await.unwrap();
     let again = session.approve(first["step"].as_str(), Verdict::Reject("no")).await.unwrap_err();
     assert_eq!(again.code(), Some("already_decided"));
-    session.approve(None, Verdict::Edit(&json!(2))).await.unwrap();
+    let repeated = session.approve(None, Verdict::Approve).await.unwrap_err();
+    assert_eq!(repeated.code(), Some("already_decided"));
+    let [step, digest] = ["step", "digest"].map(|field| second[field].as_str().unwrap());
+    session.decide(step, digest, Verdict::Edit(&json!(2))).await.unwrap();
     let answers = [json!([["approve", "first", ""]]), json!([["edit", 2, ""]]), json!(true)];
     let expected: Vec<Value> = (0..20).map(|n| json!([[n]])).chain(answers).collect();
     assert_eq!(result(&session).await, Ok(json!([expected])), "{}", cluster.log_tails());

@@ -68,7 +68,8 @@ async fn failed_tasks_are_kept_until_they_are_retried_or_deleted() {
     let deleted: Value = serde_json::from_str(&printed(&run(&node, &delete))).unwrap();
     assert_eq!(deleted, json!({"sessions": TASKS - 1}));
     until_completed(&node, 0, 0).await;
-    assert_ne!(printed(&run(&node, &batch)), started, "a key is forgotten with its session");
+    let repeated = String::from_utf8(run(&node, &batch).stderr).unwrap();
+    assert!(repeated.contains("which has been removed since"), "a key outlives its session: {repeated}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

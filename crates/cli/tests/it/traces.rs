@@ -150,7 +150,7 @@ fn check_calls_of_grpc(spans: &[Span]) {
 async fn a_session_is_one_connected_trace_across_nodes() {
     let (otlp, received) = receiver().await;
     let temp = tempfile::tempdir().unwrap();
-    let config = format!("[node]\nshards = 4\n[traces]\notlp = \"{otlp}\"\n");
+    let config = format!("[node]\nshards = 4\n[simulated]\nenabled = true\n[traces]\notlp = \"{otlp}\"\n");
     let mut cluster = Cluster::start(temp.path(), 3, &config).await.unwrap();
     cluster.until_balanced().await.unwrap();
     let apis: Vec<Api> = cluster.urls().iter().map(|url| Api::new(url).unwrap()).collect();
@@ -231,7 +231,8 @@ async fn steps_have_the_same_attributes_in_both_naming_schemes() {
     for (scheme, names) in schemes {
         let (otlp, received) = receiver().await;
         let temp = tempfile::tempdir().unwrap();
-        let config = format!("[traces]\notlp = \"{otlp}\"\nspan_names = \"{scheme}\"\n");
+        let config =
+            format!("simulated.enabled = true\n[traces]\notlp = \"{otlp}\"\nspan_names = \"{scheme}\"\n");
         let cluster = Cluster::start(temp.path(), 1, &config).await.unwrap();
         let (working, _) = start_worker(&cluster);
         let api = Api::new(&cluster.url(0)).unwrap();

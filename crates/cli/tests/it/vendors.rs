@@ -59,6 +59,28 @@ fn calling(arguments: &str) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_node_without_providers_makes_up_answers_only_on_request() {
+    let temp = tempfile::tempdir().unwrap();
+    let mut node = Cluster::start(temp.path(), 1, "node.shards = 1").await.unwrap();
+    let api = Api::new(&node.url(0)).unwrap();
+    let id = run(&api, json!({}), &json!("Hi.")).await;
+    let session = api.get(&format!("/v1/sessions/{id}")).await.unwrap();
+    assert_eq!(session["error"]["code"], "no_provider", "{session}");
+    assert!(session["error"]["message"].as_str().unwrap().contains("`[providers]`"), "{session}");
+    let chat = json!({"model": "default", "messages": [{"role": "user", "content": "Hi."}]});
+    let refusal = format!("{:#}", api.post("/v1/chat/completions", &chat).await.unwrap_err());
+    assert!(refusal.contains("`[providers]`"), "{refusal}");
+
+    node.kill(0).unwrap();
+    node.set_config(0, "node.shards = 1\nsimulated.enabled = true");
+    node.restart(0).await.unwrap();
+    let api = Api::new(&node.url(0)).unwrap();
+    let id = run(&api, json!({}), &json!("Hi.")).await;
+    let session = api.get(&format!("/v1/sessions/{id}")).await.unwrap();
+    assert_eq!(session["steps"][0]["simulated"], true, "{session}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_unusable_answer_and_what_was_left_out_are_kept_with_the_failure() {
     let temp = tempfile::tempdir().unwrap();
     let (_node, api) = with_obedient_model(temp.path()).await;

@@ -75,6 +75,10 @@ fn up_prints_valid_configurations_and_names_mistakes() {
         assert!(printed.contains(&file), "{printed}");
         assert_eq!(world.run(&["config", "check", &file], 0), "the configuration is valid\n");
     }
+    let print_again = ["up", "world.toml", "--host", &world.hosts[0], "--print", "out"];
+    world.run(&print_again, 0);
+    std::fs::write(world.directory.path().join("out/router.toml"), "listen = '127.0.0.1:1'").unwrap();
+    assert!(world.run(&print_again, 1).contains("router.toml is not from `orchestra up`"));
     assert!(world.run(&["up", "world.toml", "--host", "eu"], 1).contains("--host: expected one of 127."));
     let mut up = world.command(&["up", "world.toml", "--host", &world.hosts[0]]);
     let refused = String::from_utf8(up.env(TOKENS[2].0, TOKENS[0].1).output().unwrap().stderr).unwrap();

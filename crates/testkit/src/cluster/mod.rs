@@ -367,7 +367,8 @@ impl Cluster {
     pub async fn transfer(&self, shard: u16) -> anyhow::Result<()> {
         let through = *self.running().first().context("no node is running")?;
         let url = format!("{}/v1/cluster/transfer-leader", self.url(through));
-        let response = self.http.post(url).json(&serde_json::json!({"shard": shard})).send().await?;
+        let body = serde_json::json!({"shard": shard});
+        let response = self.http.post(url).timeout(TIMEOUT).json(&body).send().await?;
         if !response.status().is_success() {
             bail!("transfer: {}", response.text().await?);
         }

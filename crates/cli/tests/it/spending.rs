@@ -1,0 +1,148 @@
+//! Limits of cost hold on every way to a model, and count the calls that are stopped.
+
+use std::{
+    convert::Infallible,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::SeqCst},
+    },
+};
+
+use axum::{body::Body, routing::post};
+use futures_util::{StreamExt as _, stream};
+use reqwest::{Method, StatusCode};
+use serde_json::{Value, json};
+use testkit::wait_until;
+
+use crate::{
+    conformance::serve_programs,
+    fixture::{Fixture, TIMEOUT, any_port},
+    parts::options,
+};
+
+/// Every call of a model with a price costs a cent.
+const ROLES: &str = "plain = ['p/plain']\nunpriced = ['p/unpriced']\nthen_free = ['p/unpriced', 'p/free']\n\
+    endless = ['p/endless']\nsilent = ['p/silent']\nthen_plain = ['p/cut', 'p/cut', 'p/plain']\n";
+
+/// A node, and the number of calls that its vendor has had. The name of a model says how it answers.
+async fn node() -> (Fixture, Arc<AtomicUsize>) {
+    let calls = Arc::new(AtomicUsize::new(0));
+    let counted = Arc::clone(&calls);
+    let answer = async move |request: String| {
+        let request: Value = serde_json::from_str(&request).unwrap();
+        counted.fetch_add(1, SeqCst);
+        let model = request["model"].as_str().unwrap();
+        if model == "silent" {
+            return std::future::pending().await;
+        }
+        let mut chunk = json!({"choices": [{"delta": {"content": "word ".repeat(400)}}]});
+        if model == "endless" {
+            // As some vendors count at the beginning.
+            chunk["usage"] = json!({"prompt_tokens": 900, "completion_tokens": 1});
+            let begun = stream::iter([Ok::<_, Infallible>(format!("data: {chunk}\n\n"))]);
+            return Body::from_stream(begun.chain(stream::pending()));
+        }
+        chunk["choices"][0]["finish_reason"] = json!(if model == "cut" { "length" } else { "stop" });
+        chunk["usage"] = json!({"prompt_tokens": 900, "completion_tokens": 100});
+        Body::from(format!("data: {chunk}\n\ndata: [DONE]\n\n"))
+    };
+    let listener = tokio::net::TcpListener::bind(any_port()).await.unwrap();
+    let address = listener.local_addr().unwrap();
+    tokio::spawn(axum::serve(listener, axum::Router::new().fallback(post(answer))).into_future());
+    let price = |model| format!("[prices.{model}]\ninput_usd = 10\noutput_usd = 10\n");
+    let config = format!(
+        "[providers.p]\nwire = 'openai'\nbase_url = 'http://{address}'\n[memory]\nembed = 'p/vectors'\n\
+         [prices.free]\ninput_usd = 0\noutput_usd = 0\n{}",
+        ["plain", "endless", "silent", "cut"].map(price).concat()
+    );
+    (Fixture::with_table("roles", ROLES, &config, &[]).await, calls)
+}
+
+fn ask(role: &str) -> Value {
+    json!({"id": "ask", "agent": {"role": role, "prompt": "Write about {{ session.id }}."}})
+}
+
+async fn start(node: &Fixture, limits: Value, step: Value) -> String {
+    node.start_inline(&json!({"name": "w", "limits": limits, "steps": [step]}), &json!([1, 2, 3, 4])).await
+}
+
+async fn run(node: &Fixture, limits: Value, step: Value) -> Value {
+    node.until(&start(node, limits, step).await, &["completed", "failed"]).await
+}
+
+async fn until_usage(node: &Fixture, id: &str) -> Value {
+    let counted = wait_until("the call to count", TIMEOUT, async || {
+        let usage = node.get(&format!("/v1/sessions/{id}")).await.1["usage"].take();
+        (usage["cost_microusd"] != 0).then_some(usage)
+    });
+    counted.await.unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn parallel_calls_and_fallbacks_end_at_the_limit() {
+    let (node, calls) = node().await;
+    let map = json!({"id": "all", "map": {"items": "input", "parallel": 4, "steps": [ask("plain")]}});
+    for (limit, step, error, count) in [
+        (0.015, map, json!("limit_cost"), 2),
+        (0.015, ask("then_plain"), json!("limit_cost"), 2),
+        // The second has room for all estimates at once, and the first has not.
+        (0.025, ask("then_plain"), Value::Null, 3),
+        (1.0, ask("then_plain"), Value::Null, 3),
+    ] {
+        let session = run(&node, json!({"cost_usd": limit}), step).await;
+        assert_eq!((&session["error"]["code"], calls.swap(0, SeqCst)), (&error, count), "{session}");
+        assert_eq!(session["usage"]["cost_microusd"], count * 10_000, "{session}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stopped_call_counts_for_its_session_and_its_tenant() {
+    let (node, calls) = node().await;
+    let id = start(&node, json!({}), ask("endless")).await;
+    let mut words = node.request(Method::GET, &format!("/v1/sessions/{id}/stream")).send().await.unwrap();
+    while !String::from_utf8_lossy(&words.chunk().await.unwrap().unwrap()).contains("word word") {}
+    node.post(&format!("/v1/sessions/{id}/cancel"), &json!({})).await;
+    let usage = until_usage(&node, &id).await;
+    assert_eq!((&usage["tokens_in"], &usage["tokens_out"]), (&json!(900), &json!(500)));
+    assert_eq!(node.get("/v1/budgets").await.1["budgets"][0]["spent"]["tokens"], 1_400);
+
+    let id = start(&node, json!({}), ask("silent")).await;
+    wait_until("the call", TIMEOUT, async || (calls.load(SeqCst) == 2).then_some(())).await.unwrap();
+    node.post(&format!("/v1/sessions/{id}/cancel"), &json!({})).await;
+    assert_eq!(until_usage(&node, &id).await["tokens_out"], 0, "its prompt counts");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_model_without_a_price_is_not_called_under_a_limit_of_cost() {
+    let (node, calls) = node().await;
+    let limit = || json!({"cost_usd": 1});
+    let search = json!({"id": "find", "memory": {"namespace": "n", "search": "parcels"}});
+    for (step, model) in [(ask("unpriced"), "p/unpriced"), (search, "p/vectors")] {
+        let error = run(&node, limit(), step).await["error"].take();
+        assert_eq!(error["code"], "no_price", "{error}");
+        assert!(error["message"].as_str().unwrap().contains(&format!("[prices.{model:?}]")), "{error}");
+    }
+    assert_eq!(calls.load(SeqCst), 0);
+    for (limits, role) in [(limit(), "then_free"), (limit(), "default"), (json!({"tokens": 9}), "unpriced")] {
+        assert_eq!(run(&node, limits, ask(role)).await["status"], "completed", "{role}");
+    }
+    assert_eq!(calls.load(SeqCst), 2);
+
+    let budget = node.request(Method::PUT, "/v1/budgets/default").json(&json!({"cost_microusd": 1_000_000}));
+    assert_eq!(node.send(budget).await.0, StatusCode::OK);
+    assert_eq!(run(&node, json!({}), ask("unpriced")).await["error"]["code"], "no_price");
+    assert_eq!(calls.load(SeqCst), 2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_worker_is_stopped_after_a_call_without_a_price() {
+    let (node, _) = node().await;
+    let parts = serve_programs(options(&node, "q"));
+    let usage = |model| json!({"provider": "p", "model": model, "input_tokens": 9, "output_tokens": 9});
+    let program = ["free", "unpriced", "plain"].map(|model| json!({"run": model, "usage": usage(model)}));
+    let steps = json!([{"id": "work", "task": {"queue": "q", "input": "input"}}]);
+    let workflow = json!({"name": "w", "limits": {"cost_usd": 1}, "steps": steps});
+    let id = node.start_inline(&workflow, &json!(program)).await;
+    assert_eq!(node.until(&id, &["completed", "failed"]).await["error"]["code"], "no_price");
+    assert_eq!(*parts.lock().unwrap(), ["free", "unpriced"]);
+}
