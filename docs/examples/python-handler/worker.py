@@ -16,7 +16,7 @@ async def fulfill(task: Task) -> dict[str, str]:
     if not items:
         raise TaskFailed("an order needs at least one item", code="empty_order", permanent=True)
     # A part runs again if the worker dies before its result is saved. This key lets the shop recognize that.
-    key = f"{task.session}/{task.step}"
+    key = task.idempotency_key
 
     reservations = await asyncio.gather(
         *(task.run(f"reserve-{index}", shop.reserve, item, f"{key}/{index}") for index, item in enumerate(items))
