@@ -59,7 +59,7 @@ pub async fn measure(
     let clients = async {
         let clients = (0..CLIENTS).map(|_| async {
             // Independent clients do not all call at the same moments.
-            let mut next = Instant::now() + interval.clone().unwrap_or_default().mul_f64(random::any());
+            let mut next = Instant::now() + interval.clone().unwrap_or_default().mul_f64(rand::random());
             while Instant::now() < until {
                 // Without a limit, there is no interval.
                 next += interval.clone().unwrap_or_default();

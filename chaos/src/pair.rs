@@ -159,14 +159,15 @@ impl Pair {
 
     /// Starts a session of [`STEPS`] steps whose input consists of random letters.
     pub(crate) async fn start_session(&self, input_bytes: usize) -> anyhow::Result<()> {
-        self.start_in(random::within(0..SHARDS), input_bytes).await
+        self.start_in(rand::random_range(0..SHARDS), input_bytes).await
     }
 
     /// The same in a given shard.
     pub(crate) async fn start_in(&self, shard: u16, input_bytes: usize) -> anyhow::Result<()> {
-        let id = SessionId::mint(RegionId(0), ShardId(shard), Timestamp(0), random::any());
-        let input: String =
-            std::iter::repeat_with(|| char::from(random::within(b'a'..=b'z'))).take(input_bytes).collect();
+        let id = SessionId::mint(RegionId(0), ShardId(shard), Timestamp(0), rand::random());
+        let input: String = std::iter::repeat_with(|| char::from(rand::random_range(b'a'..=b'z')))
+            .take(input_bytes)
+            .collect();
         let steps: Vec<_> =
             (0..STEPS).map(|number| json!({"id": format!("s{number}"), "value": "size(input)"})).collect();
         let workflow = json!({"name": "link", "steps": steps});

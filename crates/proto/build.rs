@@ -9,10 +9,9 @@ const STORAGE: &str = "orchestra/storage/v1/records.proto";
 const SLA: &str = "orchestra/sla/v1/sla.proto";
 const PEER: [&str; 3] =
     ["orchestra/peer/v1/peer.proto", "orchestra/peer/v1/work.proto", "orchestra/peer/v1/partner.proto"];
-const API: [&str; 5] = [
+const API: [&str; 4] = [
     "orchestra/v1/sessions.proto",
     "orchestra/v1/workers.proto",
-    "orchestra/v1/tasks.proto",
     "orchestra/v1/memory.proto",
     "orchestra/v1/schedules.proto",
 ];

@@ -423,7 +423,7 @@ pub(crate) async fn telemetry(directory: &Path, share: f64) -> anyhow::Result<f6
     let (url, mut is_polled) = (loaded.cluster.url(0), false);
     let (mut seconds_without, mut seconds_with) = (0.0, 0.0);
     while seconds_with < POLL_SECONDS {
-        let first = random::any::<bool>();
+        let first = rand::random::<bool>();
         for has_telemetry in [first, !first] {
             if !has_telemetry {
                 seconds_without += turn(&without).await?;
@@ -487,7 +487,7 @@ pub(crate) async fn transfers(directory: &Path, count: usize) -> anyhow::Result<
 
 /// Starts a session in a given shard, which takes one commit.
 async fn commit(http: &reqwest::Client, url: &str, shard: u16) -> anyhow::Result<()> {
-    let unique: u128 = random::any();
+    let unique: u128 = rand::random();
     let id = ids::SessionId::new(ids::RegionId(0), ids::ShardId(shard), unique);
     let body = json!({"workflow": "one", "id": id.to_string()});
     let response = http.post(format!("{url}/v1/sessions")).json(&body).send().await?;

@@ -30,7 +30,7 @@ const SMALL_SESSIONS_PER_SECOND: f64 = 500.0;
 /// The request that starts a session with a new value. Its text can be neither compressed nor packed as base64.
 fn start_request(workflow: &str) -> Bytes {
     let mut text = vec![0; VALUE_BYTES as usize];
-    StdRng::seed_from_u64(random::any()).fill_bytes(&mut text);
+    StdRng::seed_from_u64(rand::random()).fill_bytes(&mut text);
     for byte in &mut text {
         // From `(` to `g`, with a space for the backslash.
         let printable = b'(' + *byte % 64;

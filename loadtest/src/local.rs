@@ -159,7 +159,7 @@ impl Local {
     async fn session(&self) -> anyhow::Result<()> {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         let shard = ShardId(u16::try_from(number % u64::from(SHARDS))?);
-        let id = SessionId::new(RegionId(0), shard, random::any());
+        let id = SessionId::new(RegionId(0), shard, rand::random());
         let (done, ended) = oneshot::channel();
         self.waiting.lock().await.insert(id, done);
         match self.node.groups()[&shard].propose(start_command(id, &self.definition)).await? {

@@ -73,7 +73,7 @@ impl Busy {
 
     /// Reads a random session. Returns the microseconds that it took.
     async fn read(&self, http: &reqwest::Client) -> anyhow::Result<u64> {
-        let id = &self.ids[random::within(0..self.ids.len())];
+        let id = &self.ids[rand::random_range(0..self.ids.len())];
         let (url, began) = (format!("{}/v1/sessions/{id}", self.node.cluster.url(0)), Instant::now());
         let body = http.get(url).send().await?.error_for_status()?.bytes().await?;
         let took = began.elapsed();

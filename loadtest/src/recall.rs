@@ -94,7 +94,7 @@ pub(crate) async fn writes(directory: &Path, clients: usize, at_once: usize) -> 
                 if_version: None,
             };
             let records = (0..at_once).map(record).collect();
-            let request = MemoryRequest { id: random::any(), repeatable_ms: 60_000 };
+            let request = MemoryRequest { id: rand::random(), repeatable_ms: 60_000 };
             propose(&group, MemoryUpdate::Write { request, records }).await
         }
     };

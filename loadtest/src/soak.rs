@@ -353,7 +353,7 @@ async fn fill(http: &reqwest::Client, urls: &Arc<[String]>, sessions: usize) -> 
             for number in (part..sessions).step_by(8) {
                 // Random text, because it hardly compresses.
                 let text: String =
-                    (0..INPUT_BYTES).map(|_| char::from(random::within(b'0'..=b'z'))).collect();
+                    (0..INPUT_BYTES).map(|_| char::from(rand::random_range(b'0'..=b'z'))).collect();
                 let text = text.replace('\\', "/");
                 start(&http, &urls[number % urls.len()], &json!(text)).await?;
             }

@@ -120,7 +120,8 @@ async fn memory(loaded: &BenchCluster) -> anyhow::Result<()> {
         let (mut client, namespace) = (client.clone(), "notes".to_owned());
         async move {
             let text = |words| {
-                let words: Vec<_> = (0..words).map(|_| format!("w{}", random::within(0..=999u32))).collect();
+                let words: Vec<_> =
+                    (0..words).map(|_| format!("w{}", rand::random_range(0..=999u32))).collect();
                 words.join(" ")
             };
             let records =

@@ -137,7 +137,7 @@ async fn compare(args: &VersusArgs, nodes: usize, work: Work) -> anyhow::Result<
     let mut order: Vec<&mut Build> = builds.iter_mut().collect();
     for _ in 0..args.rounds {
         // A flush may outlast its turn. In a fixed order, it would always slow down the same build.
-        order.sort_by_cached_key(|_| random::any::<u64>());
+        order.sort_by_cached_key(|_| rand::random::<u64>());
         for build in &mut order {
             build.turns.push(turn(&build.loaded).await?);
         }

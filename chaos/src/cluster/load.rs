@@ -106,7 +106,7 @@ impl Load {
             history: History::default(),
             registers: Vec::new(),
             seed,
-            unique: random::any(),
+            unique: rand::random(),
             token: target.token,
             ca: target.ca,
             http,

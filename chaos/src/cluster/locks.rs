@@ -103,7 +103,7 @@ impl Load {
     async fn post_until(&self, path: &str, key: &str, body: &Value, field: &str) -> anyhow::Result<Value> {
         let until = tokio::time::Instant::now() + END_TIMEOUT;
         let mut last = String::new();
-        for url in self.urls().into_iter().cycle().skip(random::within(0..100)) {
+        for url in self.urls().into_iter().cycle().skip(rand::random_range(0..100)) {
             let request = self.http.post(format!("{url}{path}")).header("idempotency-key", key).json(body);
             match async { request.send().await?.error_for_status()?.json::<Value>().await }.await {
                 Ok(mut response) if field.is_empty() || !response[field].is_null() => {

@@ -69,7 +69,7 @@ impl Load {
 
     /// Runs a session with a single task to its end. Returns how often the task was dispatched.
     async fn run_single_task(&self) -> anyhow::Result<usize> {
-        let key = format!("alone-{:016x}", random::any::<u64>());
+        let key = format!("alone-{:016x}", rand::random::<u64>());
         let body = json!({"workflow": "chaos-alone"});
         let start =
             self.set_up("/v1/sessions", |request| request.json(&body).header("idempotency-key", &key));

@@ -54,7 +54,7 @@ impl Network {
         let (run, number) = (std::process::id(), NUMBER.fetch_add(1, Ordering::Relaxed) % 36);
         namespace::remove_stale()?;
         let subnet = namespace::free_subnet(run + number)?;
-        let token = format!("chaos-{:032x}", random::any::<u128>());
+        let token = format!("chaos-{:032x}", rand::random::<u128>());
         let switch = Switch::start(seed).context("start the switch")?;
         let network = Self { run, number, subnet, switch, namespaces: Vec::new(), token, mtu: MTU };
         let name = network.device_name('h');

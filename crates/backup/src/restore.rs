@@ -111,7 +111,7 @@ pub async fn restore(
         None => None,
     };
     let identity = Identity {
-        cluster: random::any(),
+        cluster: rand::random(),
         node: consensus::new_node_id(),
         region: RegionId(manifest.region),
         shards: manifest.shard_count(),

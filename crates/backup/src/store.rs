@@ -135,7 +135,7 @@ impl Store {
     /// A store operation fails.
     pub async fn check_writable(&self) -> Result<(), Error> {
         // All nodes check at the same time.
-        let path = format!("doctor-{:016x}", random::any::<u64>());
+        let path = format!("doctor-{:016x}", rand::random::<u64>());
         self.inner.put(&Key::from(path.as_str()), vec![0_u8].into()).await?;
         self.delete(&path).await
     }
@@ -287,7 +287,7 @@ impl Store {
 
     /// Current time of the store, which also dates its objects, in seconds since 1970.
     pub(crate) async fn now(&self) -> Result<i64, Error> {
-        let now = Key::from(format!("now-{:016x}", random::any::<u64>()));
+        let now = Key::from(format!("now-{:016x}", rand::random::<u64>()));
         self.inner.put(&now, Vec::new().into()).await?;
         let at = self.inner.head(&now).await?.last_modified;
         self.delete(now.as_ref()).await?;

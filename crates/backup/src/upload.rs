@@ -81,7 +81,7 @@ impl Staged {
             }
             // The suffix marks the file as temporary. Its random number separates concurrent writers of the same
             // file.
-            let at = PathBuf::from(format!("{}{STAGED}{}", to.display(), random::any::<u32>()));
+            let at = PathBuf::from(format!("{}{STAGED}{}", to.display(), rand::random::<u32>()));
             let file = fs::File::create_new(&at).await?;
             io::Result::Ok(Self { file, at, to: to.clone(), unsynced: 0 })
         };

@@ -21,7 +21,6 @@ use openraft::{
     EntryPayload,
     storage::{RaftLogStorage as _, RaftStateMachine as _},
 };
-use proto::record;
 use storage::{Directory, Identity, LogDb, LogOptions, StateDb, StateOptions};
 
 use crate::{
@@ -322,7 +321,7 @@ pub async fn recover(
         shards.push(recover_shard(&survivors, shard).await?);
     }
     let new = Identity {
-        cluster: random::any(),
+        cluster: rand::random(),
         node: new_node_id(),
         region: first.region,
         shards: first.shards,

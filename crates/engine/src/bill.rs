@@ -59,7 +59,7 @@ impl Bill {
         if usage == Usage::default() || !group.latest().shard().has(Feature::StoppedCalls) {
             return;
         }
-        let command = Command::CountStopped { session, usage }.once(session, random::any(), 0);
+        let command = Command::CountStopped { session, usage }.once(session, rand::random(), 0);
         let propose = async {
             while let Err(error) = group.propose(command.clone()).await {
                 if matches!(error, ProposeError::Stopped | ProposeError::NotOwner) {

@@ -204,7 +204,7 @@ impl Job {
         // Replicas on an older release would ignore the delay.
         let supported = self.context.group.latest().shard().has(Feature::RetryPauses);
         let pause = if supported { pause } else { Pause::default() };
-        Resolution::Failed { failure, random: random::within(0..=1000), pause }
+        Resolution::Failed { failure, random: rand::random_range(0..=1000), pause }
     }
 
     /// Whether the step certainly no longer needs this work.

@@ -97,7 +97,7 @@ impl Key {
 
     fn encrypt(&self, context: &[u8], body: &[u8], form: u8, out: &mut Vec<u8>) {
         let mut nonce = [0; NONCE_LEN];
-        nonce.copy_from_slice(&random::any::<u128>().to_le_bytes()[..NONCE_LEN]);
+        nonce.copy_from_slice(&rand::random::<u128>().to_le_bytes()[..NONCE_LEN]);
         out.clear();
         out.reserve(HEADER_LEN + body.len() + 1 + TAG_LEN);
         out.push(MARK);

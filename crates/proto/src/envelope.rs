@@ -88,7 +88,7 @@ pub fn seal(kind: Kind, body: &impl prost::Message) -> Bytes {
 }
 
 /// Like [`seal`], at the end of a buffer.
-pub(crate) fn append(out: &mut Vec<u8>, kind: Kind, body: &impl prost::Message) {
+pub fn append(out: &mut Vec<u8>, kind: Kind, body: &impl prost::Message) {
     let start = out.len();
     out.extend_from_slice(&[0; HEADER_LEN]);
     // A `Vec` grows as needed, so encoding into it cannot fail.

@@ -159,10 +159,8 @@ fn next_field<'a>(encoded: &mut &'a [u8]) -> Option<(u32, &'a [u8])> {
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
-
     use super::*;
-    use crate::{api, storage};
+    use crate::api;
 
     #[test]
     fn empty_elements_are_refused_also_behind_an_unknown_group() {
@@ -184,17 +182,5 @@ mod tests {
         assert!(
             check(".orchestra.storage.v1.SessionHistory", &[0x22, 2, 0x52, 4, 0x78, 0, 0x78, 0]).is_err()
         );
-    }
-
-    #[test]
-    fn the_densest_history_that_a_node_accepts_passes() {
-        let event = storage::Event { digest: Bytes::from_static(&[1; 32]), ..Default::default() };
-        let items = vec![Bytes::from_static(b"0"); machine::limits::IMPORT_ROWS_MAX];
-        let history = storage::SessionHistory {
-            events: vec![event; machine::limits::IMPORT_EVENTS_MAX],
-            items: vec![storage::session_history::Items { step: None, items }],
-            ..Default::default()
-        };
-        assert_eq!(check_history(&envelope::seal(Kind::History, &history)), Ok(()));
     }
 }

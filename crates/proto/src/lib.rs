@@ -1,17 +1,14 @@
-//! Generated messages, and the only conversions between domain types and bytes.
+//! Generated messages, and their framing.
 //!
 //! - [`envelope`] wraps everything that is stored or exchanged between versions.
-//! - [`record`] converts log entries, rows and Raft's own records.
 //! - [`api`] is the generated gRPC API, [`peer`] the protocols between nodes and between clusters.
-//! - **Invariant:** an entry's bytes are kept as received, never decoded and re-encoded.
-//! - **Not here:** storage, networking.
+//! - **Not here:** the state machine's types, which the crate `record` converts. So the Rust SDK does not compile them.
 
 pub mod batches;
 mod codec;
 pub mod envelope;
 pub mod footprint;
 pub mod pieces;
-pub mod record;
 
 /// A module of generated code.
 macro_rules! generated {
@@ -50,5 +47,6 @@ generated! {
 }
 
 generated! {
-    pub(crate) mod storage = "orchestra.storage.v1"
+    /// Log entries and rows, as they are stored.
+    pub mod storage = "orchestra.storage.v1"
 }

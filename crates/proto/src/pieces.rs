@@ -2,7 +2,6 @@
 //! the limits of libraries and proxies, and leave its buffer behind for as long as the stream lasts.
 
 use bytes::Bytes;
-use machine::limits::LARGE_VALUE_BYTES_MAX;
 use prost::Message;
 use tonic::Status;
 
@@ -16,7 +15,7 @@ pub const PIECE_BYTES_MAX: usize = 1 << 20;
 /// Maximum size of a message that nodes and workers of every release accept whole.
 pub const WHOLE_BYTES_MAX: usize = 4 << 20;
 /// Maximum size of a value in a message.
-pub const VALUE_BYTES_MAX: usize = LARGE_VALUE_BYTES_MAX;
+pub const VALUE_BYTES_MAX: usize = 64 << 20;
 /// Maximum size of a message in pieces: a value at its limit, and the smaller ones that are saved with it.
 const JOINED_BYTES_MAX: usize = VALUE_BYTES_MAX + (2 << 20);
 

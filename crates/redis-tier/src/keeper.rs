@@ -111,7 +111,7 @@ pub(crate) async fn run(
             drop(state.send_replace(Err(error)));
         }
         // Not all nodes at the same time.
-        time::sleep(pause.mul_f64(random::within(0.5..1.0))).await;
+        time::sleep(pause.mul_f64(rand::random_range(0.5..1.0))).await;
         pause = (pause * 2).min(longest);
     }
 }

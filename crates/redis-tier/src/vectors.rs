@@ -110,7 +110,7 @@ impl Redis {
         if let Some(position) = Position::parse(attribute.as_deref()).filter(|_| len <= len_max) {
             return Some(position);
         }
-        let position = Position { set: format!("{:016x}", random::any::<u64>()), until: 0 };
+        let position = Position { set: format!("{:016x}", rand::random::<u64>()), until: 0 };
         let mut commands = redis::pipe();
         commands.cmd("UNLINK").arg(set).ignore();
         add(&mut commands, set, POSITION, vector);

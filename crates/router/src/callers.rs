@@ -79,7 +79,7 @@ impl Callers {
         let mut authorization =
             authorization.and_then(|value| HeaderValue::from_bytes(value.as_bytes()).ok());
         authorization.iter_mut().for_each(|value| value.set_sensitive(true));
-        let caller = Arc::new(Caller { id: random::any(), authorization, ..Caller::default() });
+        let caller = Arc::new(Caller { id: rand::random(), authorization, ..Caller::default() });
         if caller.authorization.as_ref().is_none_or(|value| value.len() <= CREDENTIAL_BYTES_MAX) {
             self.0.insert(caller.authorization.clone(), Arc::clone(&caller));
         }

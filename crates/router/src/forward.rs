@@ -90,7 +90,7 @@ impl Outgoing {
             && !headers.contains_key(KEY_HEADER)
         {
             // With a key, the router can repeat the request if the response is lost.
-            key = HeaderValue::from_str(&format!("router-{:032x}", random::any::<u128>())).ok();
+            key = HeaderValue::from_str(&format!("router-{:032x}", rand::random::<u128>())).ok();
         }
         Self { method, target, headers, body, plan, key }
     }

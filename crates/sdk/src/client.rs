@@ -318,7 +318,7 @@ impl Session {
 }
 
 fn random_key() -> String {
-    format!("{:032x}", random::any::<u128>())
+    format!("{:032x}", rand::random::<u128>())
 }
 
 /// Repeats a request while its node is unavailable or overloaded.
@@ -331,7 +331,7 @@ async fn repeat<T, F: Future<Output = tonic::Result<T>>>(send: impl Fn() -> F) -
         };
         let advice =
             status.metadata().get("retry-after").and_then(|seconds| seconds.to_str().ok()?.parse().ok());
-        let pause = advice.map_or_else(|| backoff.mul_f64(random::within(0.5..1.0)), Duration::from_secs);
+        let pause = advice.map_or_else(|| backoff.mul_f64(rand::random_range(0.5..1.0)), Duration::from_secs);
         // An error of the transport has a source.
         let is_passing = status.code() == Code::Unavailable
             || advice.is_some()

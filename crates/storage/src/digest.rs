@@ -223,8 +223,7 @@ impl RowSum {
 
     fn add_row(&mut self, encoded: &[u8], record: &[u8]) -> Result<(Key, u128), Fault> {
         let key = keys::decode_key(encoded).ok_or_else(|| (None, "invalid key".to_owned()))?;
-        proto::record::decode_row(&key, record)
-            .map_err(|error| (Some(format!("{key:?}")), error.to_string()))?;
+        record::decode_row(&key, record).map_err(|error| (Some(format!("{key:?}")), error.to_string()))?;
         let hash = RowDigest::row(encoded, record);
         self.digest.add(hash);
         self.rows += 1;

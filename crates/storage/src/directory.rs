@@ -8,10 +8,8 @@ use std::{
 };
 
 use ids::{NodeId, RegionId, ShardId};
-use proto::{
-    envelope::{self, Kind},
-    record::raft::NodeIdentity,
-};
+use proto::envelope::{self, Kind};
+use record::raft::NodeIdentity;
 
 use crate::Error;
 

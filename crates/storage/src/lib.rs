@@ -69,5 +69,5 @@ pub fn free_bytes(path: &std::path::Path) -> std::io::Result<u64> {
 /// Encoded size of a row in bytes, including its envelope but not its key.
 #[must_use]
 pub fn row_len(row: &machine::Row) -> usize {
-    proto::record::encode_row(row).len()
+    record::encode_row(row).len()
 }

@@ -29,7 +29,7 @@ pub(crate) fn decode<'a>(
 }
 
 pub(crate) fn decode_record(key: &Key, record: &[u8]) -> Result<Row, Error> {
-    proto::record::decode_row(key, record).map_err(|error| Error::corrupt(format!("state, {key:?}"), error))
+    record::decode_row(key, record).map_err(|error| Error::corrupt(format!("state, {key:?}"), error))
 }
 
 pub(crate) fn keep_first<T>(slot: &Cell<Option<Error>>, error: Error) -> Option<T> {
@@ -223,7 +223,7 @@ mod tests {
         let db = DB::open(&options, temp.path()).unwrap();
         let key = |number| Key::SignalId(SessionId::default(), number);
         for number in 0..5 {
-            db.put(keys::stored_key(PREFIX, &key(number)), proto::record::encode_row(&Row::Present)).unwrap();
+            db.put(keys::stored_key(PREFIX, &key(number)), record::encode_row(&Row::Present)).unwrap();
         }
         let rows =
             merge(SortedRows::new(), scan_db(&db, None, PREFIX, &key(0), &key(5)), 3, &Cell::new(None));

@@ -296,7 +296,7 @@ mod tests {
         let mut import = db.import(ShardId(5), Bytes::from_static(b"applied")).unwrap();
         let row = |number| {
             let key = crate::encode_key(&Key::Item(SessionId::default(), StepId::default(), number));
-            (Bytes::from(key), proto::record::encode_row(&Row::Item(Bytes::from_static(b"1"))))
+            (Bytes::from(key), record::encode_row(&Row::Item(Bytes::from_static(b"1"))))
         };
         import.put((0..20_000).map(row)).unwrap();
         disk.fill().unwrap();

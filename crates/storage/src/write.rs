@@ -76,7 +76,7 @@ impl StateDb {
                 deletions.count(key);
                 continue;
             };
-            let encode = |out: &mut Vec<u8>| proto::record::append_row(out, row);
+            let encode = |out: &mut Vec<u8>| record::append_row(out, row);
             let (hash, record) = RowDigest::written_row(&mut scratch, encoded, encode);
             digest.add(hash);
             *written = hash;

@@ -43,7 +43,7 @@ pub(crate) fn request_within(
         if message.len() <= WHOLE_BYTES_MAX {
             return ask(peers, node, message, timeout).await;
         }
-        let (id, total) = (random::any::<u64>(), message.len());
+        let (id, total) = (rand::random::<u64>(), message.len());
         for (index, piece) in pieces::divide(message.into()).enumerate() {
             let offset = index * PIECE_BYTES_MAX;
             let is_last = offset + piece.data.len() == total;

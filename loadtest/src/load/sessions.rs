@@ -36,7 +36,7 @@ impl Sessions {
             http,
             urls: urls.to_vec(),
             work: scenario.work.iter().map(|work| (work.clone(), text(work))).collect(),
-            unique: random::any(),
+            unique: rand::random(),
             number: AtomicU64::new(0),
             next_url: AtomicUsize::new(0),
         };

@@ -75,7 +75,7 @@ impl Lane {
             self.takeovers = takeovers;
             let is_reused = self.is_settled && !round.is_multiple_of(NEW_ID_EVERY);
             if !is_reused {
-                self.id = SessionId::mint(self.id.region(), self.id.shard(), wall(), random::any());
+                self.id = SessionId::mint(self.id.region(), self.id.shard(), wall(), rand::random());
                 self.shared.ids.lock().unwrap_or_else(PoisonError::into_inner).insert(self.id);
                 self.is_settled = true;
             }

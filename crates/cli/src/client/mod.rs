@@ -202,7 +202,7 @@ fn base(url: &str) -> anyhow::Result<Url> {
 
 /// Generates a random idempotency key.
 pub(crate) fn random_key() -> String {
-    format!("cli-{:032x}", random::any::<u128>())
+    format!("cli-{:032x}", rand::random::<u128>())
 }
 
 /// An error response of a node.

@@ -68,7 +68,7 @@ pub(crate) async fn lock(args: LockArgs) -> anyhow::Result<ExitCode> {
         client: &client,
         namespace: &args.namespace,
         name: &args.name,
-        holder: format!("{:032x}", random::any::<u128>()),
+        holder: format!("{:032x}", rand::random::<u128>()),
         ttl_ms: args.ttl,
     };
     let give_up = args.wait.map(|wait| Instant::now() + Duration::from_millis(wait));

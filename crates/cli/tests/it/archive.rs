@@ -72,7 +72,7 @@ fn count_files(directory: &Path) -> u64 {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_archive_that_is_killed_20_times_loses_and_doubles_nothing() {
-    let mut seed = std::env::var("SEED").map_or_else(|_| random::any::<u64>(), |seed| seed.parse().unwrap());
+    let mut seed = std::env::var("SEED").map_or_else(|_| rand::random::<u64>(), |seed| seed.parse().unwrap());
     println!("SEED={seed}");
     let temp = tempfile::tempdir().unwrap();
     let store = temp.path().join("store");

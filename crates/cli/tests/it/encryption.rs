@@ -75,7 +75,7 @@ async fn write_canaries(api: &Api, prefix: &str) -> String {
     let [source, input, large, label, signal, memory, schedule] =
         KINDS.map(|kind| format!("{prefix}-{kind}"));
     api.apply(&format!("# {source}\n{WAITS}")).await.unwrap();
-    api.start("waits", &random::any::<u64>().to_string(), &json!([large, document(400_000)])).await.unwrap();
+    api.start("waits", &rand::random::<u64>().to_string(), &json!([large, document(400_000)])).await.unwrap();
     let start = json!({"workflow": "waits", "input": input, "labels": {"of": label}});
     let id = api.post("/v1/sessions", &start).await.unwrap()["id"].as_str().unwrap().to_owned();
     api.post(&format!("/v1/sessions/{id}/signal"), &json!({"name": "go", "payload": signal})).await.unwrap();
@@ -238,7 +238,7 @@ fn number_from_env(name: &str) -> Option<u64> {
 #[tokio::test(flavor = "multi_thread")]
 async fn kill_9_during_either_rotation_loses_nothing() {
     let moments = number_from_env("ROTATION_KILLS").unwrap_or(2);
-    let seed = number_from_env("ROTATION_SEED").unwrap_or_else(random::any);
+    let seed = number_from_env("ROTATION_SEED").unwrap_or_else(rand::random);
     println!("seed {seed}");
     let temp = tempfile::tempdir().unwrap();
     let file = temp.path().join("master.key");

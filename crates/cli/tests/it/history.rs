@@ -2,7 +2,7 @@
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use machine::EventData;
-use proto::record::{decode_history, encode_history};
+use record::{decode_history, encode_history};
 use reqwest::StatusCode;
 use serde_json::{Value, json};
 

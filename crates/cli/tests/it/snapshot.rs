@@ -127,8 +127,7 @@ async fn corrupted_or_incomplete_snapshots_are_refused() {
     let sum = rows.iter().fold(0, |sum, (key, value)| storage::row_checksum(sum, key, value));
     let end = Part::End(SnapshotEnd { rows: rows.len() as u64, crc32c: sum });
     let wrong_end = Part::End(SnapshotEnd { rows: rows.len() as u64, crc32c: sum ^ 1 });
-    let head =
-        Part::Head(SnapshotHead { shard: 1, vote: Some(proto::record::raft::Vote::default()), applied });
+    let head = Part::Head(SnapshotHead { shard: 1, vote: Some(record::raft::Vote::default()), applied });
     let of = |rows: &[(Bytes, Bytes)]| {
         let (keys, values) = rows.iter().cloned().unzip();
         Part::Rows(Rows { keys, values })

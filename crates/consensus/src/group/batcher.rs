@@ -20,7 +20,7 @@ use openraft::{
     async_runtime::watch::WatchReceiver as _, errors::ClientWriteError, impls::ProgressResponder,
 };
 use parking_lot::Mutex;
-use proto::record::{Entry, chain};
+use record::{Entry, chain};
 use storage::StateDb;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch},
@@ -61,7 +61,7 @@ pub(crate) enum Proposed {
 impl Proposed {
     pub(crate) fn bytes(&self) -> usize {
         match self {
-            Self::Command(command) => proto::record::command_len(command),
+            Self::Command(command) => record::command_len(command),
             Self::Entry(body) => body.len(),
         }
     }

@@ -10,10 +10,8 @@ use bytes::Bytes;
 use ids::{Epoch, Position, Timestamp};
 use machine::{Command, Feature, Lineage, Read as _, ShardRow, Succession};
 use openraft::EntryPayload;
-use proto::{
-    peer::SnapshotPart,
-    record::{Entry, chain},
-};
+use proto::peer::SnapshotPart;
+use record::{Entry, chain};
 use storage::RowDigest;
 use tokio::sync::mpsc;
 

@@ -13,10 +13,8 @@ use openraft::{
     async_runtime::watch::WatchReceiver as _,
     errors::{ChangeMembershipError, ClientWriteError, RaftError},
 };
-use proto::{
-    peer::{self, problem::Kind, request, response},
-    record::raft,
-};
+use proto::peer::{self, problem::Kind, request, response};
+use record::raft;
 use tokio::time::Instant;
 
 use super::catch_up;

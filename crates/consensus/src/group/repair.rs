@@ -20,10 +20,8 @@ use futures_util::future::join_all;
 use ids::{NodeId, ShardId};
 use openraft::raft::VoteRequest;
 use parking_lot::Mutex;
-use proto::{
-    peer::{Empty, Recalled, request, response},
-    record::raft,
-};
+use proto::peer::{Empty, Recalled, request, response};
+use record::raft;
 use storage::Directory;
 
 use super::members::REQUEST_TIMEOUT;

@@ -354,10 +354,10 @@ impl Links {
         shard: ShardId,
         command: &Command,
     ) -> Result<(Outcome, u64), ProposeError> {
-        let body = request::Body::Propose(proto::record::encode_command(command));
+        let body = request::Body::Propose(record::encode_command(command));
         match self.forward(node, shard, body, FORWARD_TIMEOUT).await {
             Ok(response::Body::Proposed(proposed)) => {
-                let outcome = proto::record::decode_outcome(&proposed.outcome);
+                let outcome = record::decode_outcome(&proposed.outcome);
                 outcome.map(|outcome| (outcome, proposed.index)).map_err(|_| ProposeError::Unknown)
             }
             Ok(response::Body::Problem(problem)) => Err(to_propose_error(problem)),

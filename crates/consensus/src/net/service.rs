@@ -215,14 +215,14 @@ impl Service {
                 }
             }
             request::Body::Propose(command) => {
-                let command = proto::record::decode_command(&command).map_err(records::invalid)?;
+                let command = record::decode_command(&command).map_err(records::invalid)?;
                 // The chunks of all nodes share the leader's window.
                 let is_chunk = matches!(command, machine::Command::PutChunk(_));
                 let _turn = if is_chunk && group.leads() { group.chunk_turn().await.ok() } else { None };
                 match group.propose_here(command).await {
                     Ok((outcome, index)) => {
                         group.commits().expedite(index);
-                        let outcome = proto::record::encode_outcome(&outcome);
+                        let outcome = record::encode_outcome(&outcome);
                         response::Body::Proposed(peer::Proposed { outcome, index })
                     }
                     Err(error) => propose_problem(&error),

@@ -91,7 +91,7 @@ pub fn new_node_id() -> NodeId {
         std::env::args().skip_while(|argument| argument != "--name").nth(1).hash(&mut hasher);
         return NodeId(hasher.finish() >> 16);
     }
-    NodeId(random::within(1..1 << 48))
+    NodeId(rand::random_range(1..1 << 48))
 }
 
 /// Whether a node has finished joining. While a shard changes its voters, it also needs a majority of the former ones:

@@ -75,7 +75,7 @@ impl Node {
         let anchor = disk::read_anchor(&options.path, clock.as_ref());
         let (stop, stopped) = watch::channel(None);
         let runtime = scheduling::runtime().worker_threads(2).thread_name("raft").build()?;
-        let start = Start { count: directory.starts(), nonce: random::any() };
+        let start = Start { count: directory.starts(), nonce: rand::random() };
         let me = CallerIdentity { cluster: identity.cluster, node: identity.node, start };
         let links =
             Links::new(me, runtime.handle().clone(), options.tls.clone(), &options.moved, options.heartbeat);

@@ -12,7 +12,6 @@ use openraft::{
     EntryPayload,
     storage::{ApplyResponder, EntryResponder},
 };
-use proto::record;
 
 use super::{Entry, LogId, Reply, Types, records};
 use crate::{Observer, node::observer::ObservedBatch};

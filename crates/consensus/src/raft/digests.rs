@@ -5,7 +5,6 @@ use std::collections::VecDeque;
 use ::machine::Command;
 use ids::Position;
 use parking_lot::Mutex;
-use proto::record;
 use storage::RowDigest;
 
 /// Number of row digests kept.

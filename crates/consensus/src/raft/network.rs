@@ -332,7 +332,7 @@ impl NetSnapshot<Types> for Client {
 pub(crate) fn export(
     db: &StateDb,
     shard: ShardId,
-    vote: Option<proto::record::raft::Vote>,
+    vote: Option<record::raft::Vote>,
     parts: &mpsc::Sender<SnapshotPart>,
 ) {
     if let Err(error) = try_export(db, shard, vote, parts)
@@ -345,7 +345,7 @@ pub(crate) fn export(
 fn try_export(
     db: &StateDb,
     shard: ShardId,
-    vote: Option<proto::record::raft::Vote>,
+    vote: Option<record::raft::Vote>,
     parts: &mpsc::Sender<SnapshotPart>,
 ) -> io::Result<()> {
     let send = |part| {

@@ -1,14 +1,12 @@
-//! Raft's stored records: converts openraft's types to [`proto::record::raft`] and back.
+//! Raft's stored records: converts openraft's types to [`record::raft`] and back.
 
 use std::{collections::BTreeMap, io};
 
 use bytes::Bytes;
 use ids::NodeId;
 use openraft::{EntryPayload, Membership, impls::leader_id_adv::LeaderId};
-use proto::{
-    envelope::{self, Kind},
-    record::{Empty, raft},
-};
+use proto::envelope::{self, Kind};
+use record::{Empty, raft};
 
 use super::{Body, Entry, LogId, Member, StoredMembership, Vote};
 

@@ -134,7 +134,7 @@ impl Job {
     ) -> (Timestamp, ChildStart) {
         let (Work { session, step, dispatch, .. }, now) = (self.work, self.context.services.clock.wall());
         let child = ChildStart {
-            session: SessionId::mint(session.region(), session.shard(), now, random::any()),
+            session: SessionId::mint(session.region(), session.shard(), now, rand::random()),
             workflow: workflow.to_owned(),
             definition: definition.hash,
             input,

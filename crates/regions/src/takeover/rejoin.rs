@@ -30,7 +30,7 @@ fn next_generation(cluster: u128) -> u128 {
 /// the next one never make two clusters with the same id.
 #[must_use]
 pub fn successor(cluster: u128) -> u128 {
-    next_generation(cluster) | u128::from(random::any::<u64>())
+    next_generation(cluster) | u128::from(rand::random::<u64>())
 }
 
 /// Whether a cluster has replaced another one, directly or not.

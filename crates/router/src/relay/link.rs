@@ -44,7 +44,7 @@ impl Link {
         queue_len: usize,
         events: mpsc::Sender<Event>,
     ) -> Self {
-        let (id, (sender, outgoing)) = (random::any(), mpsc::channel(queue_len));
+        let (id, (sender, outgoing)) = (rand::random(), mpsc::channel(queue_len));
         let channel = router.clients.grpc.dedicated(region, node);
         // What a node of any release takes whole is not split.
         let split = |message: FromWorker| {

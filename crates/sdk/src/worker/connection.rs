@@ -91,7 +91,7 @@ where
             return Err(Error::Endpoint { endpoint: String::new() });
         }
         let (sender, messages) = mpsc::channel(options.capacity as usize + OUTGOING_LEN);
-        let instance = format!("{:032x}", random::any::<u128>());
+        let instance = format!("{:032x}", rand::random::<u128>());
         Ok(Self {
             options,
             certificate,
@@ -115,7 +115,7 @@ where
 
     pub(super) async fn run(mut self, stop: impl Future<Output = ()>) -> Result<(), Error> {
         tokio::pin!(stop);
-        let (mut backoff, mut next) = (BACKOFF_MIN, random::within(0..self.endpoints.len()));
+        let (mut backoff, mut next) = (BACKOFF_MIN, rand::random_range(0..self.endpoints.len()));
         // A node may be lost at the moment when the worker takes leave of it. Without work left, no other is needed.
         while !self.is_finished() {
             let began = Instant::now();
@@ -128,7 +128,7 @@ where
                     if began.elapsed() > BACKOFF_MAX {
                         backoff = BACKOFF_MIN;
                     }
-                    tokio::time::sleep(backoff.mul_f64(random::within(0.5..1.0))).await;
+                    tokio::time::sleep(backoff.mul_f64(rand::random_range(0.5..1.0))).await;
                     backoff = (backoff * 2).min(BACKOFF_MAX);
                 }
             }

@@ -348,7 +348,7 @@ fn interpret<'a>(
 #[tokio::test(start_paused = true)]
 async fn interrupted_runs_end_like_an_uninterrupted_one() {
     let number = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
-    let first = number("SEED").unwrap_or_else(|| random::any::<u32>().into());
+    let first = number("SEED").unwrap_or_else(|| rand::random::<u32>().into());
     // With these, a delivery meets a `select!` just when tokio's budget is used up.
     let exhausting = [10_017_540, 20_005_929, 30_015_316];
     for seed in (first..first + number("HANDLERS").unwrap_or(300)).chain(exhausting) {

@@ -66,6 +66,6 @@ pub(super) async fn run(clients: Arc<Clients>, stored: Stored, entry: Arc<Entry>
         }
         entry.failure.lock().clone_from(&failure);
         // Nodes that started together should not ask together.
-        tokio::time::sleep(delay.mul_f64(random::within(0.8..1.0))).await;
+        tokio::time::sleep(delay.mul_f64(rand::random_range(0.8..1.0))).await;
     }
 }

@@ -135,7 +135,7 @@ impl Node {
         let (data_dir, name) = (self.data_dir.clone(), self.name.clone());
         // A standby need not state its region, so the default says nothing.
         let region = (self.region != 0).then_some(RegionId(self.region));
-        let (intake_mib_per_second, cluster) = (self.intake_mib_per_second, random::any());
+        let (intake_mib_per_second, cluster) = (self.intake_mib_per_second, rand::random());
         regions::CopyOptions { data_dir, name, intake_mib_per_second, region, cluster, encryption }
     }
 

@@ -127,7 +127,7 @@ pub(super) fn check_sync(config: &Config) -> Vec<Finding> {
 
 /// Appends to a file and syncs it, as the log does. Returns at least one duration.
 fn time_syncs(directory: &Path) -> io::Result<Vec<Duration>> {
-    let path = directory.join(format!("doctor-{:016x}", random::any::<u64>()));
+    let path = directory.join(format!("doctor-{:016x}", rand::random::<u64>()));
     let mut file = File::create_new(&path)?;
     // Without a name, the file cannot be left behind.
     fs::remove_file(&path)?;

@@ -43,7 +43,7 @@ pub(super) async fn identify(
         shards => shards,
     };
     let founder = Identity {
-        cluster: random::any(),
+        cluster: rand::random(),
         node: consensus::new_node_id(),
         region: RegionId(config.node.region),
         shards,

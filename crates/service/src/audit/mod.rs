@@ -274,7 +274,7 @@ impl Audit {
         // Boxed, because a proposal is large, and would be part of every future that reads the log.
         while Box::pin(self.chain_some()).await? {
             // A proposal is void if that of another node comes first, so they must not keep in step.
-            sleep(Duration::from_millis(random::within(1..30))).await;
+            sleep(Duration::from_millis(rand::random_range(1..30))).await;
         }
         Ok(())
     }
@@ -351,5 +351,5 @@ impl std::fmt::Debug for Audit {
 }
 
 fn new_id() -> String {
-    format!("{:032x}", random::any::<u128>())
+    format!("{:032x}", rand::random::<u128>())
 }

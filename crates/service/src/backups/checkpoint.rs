@@ -46,7 +46,7 @@ async fn copy_state(node: &Node, config: &serde_json::Value) -> Result<Manifest,
         std::fs::remove_dir_all(old)?;
     }
     // Ids sort by time.
-    let id = format!("{:020}-{:08}", now.0, random::any::<u32>() % 100_000_000);
+    let id = format!("{:020}-{:08}", now.0, rand::random::<u32>() % 100_000_000);
     let made = node.checkpoint(&all.join(&id)).await?;
     let identity = node.identity();
     let shard = |of: consensus::backup::CheckpointShard| Shard {

@@ -36,7 +36,7 @@ pub(super) fn new_memory(record: NewRecord) -> Result<NewMemory> {
         ));
     }
     let expires_at = expires_at.as_deref().map(expiry).transpose()?;
-    let key = key.unwrap_or_else(|| format!("{:032x}", random::any::<u128>()));
+    let key = key.unwrap_or_else(|| format!("{:032x}", rand::random::<u128>()));
     let metadata = metadata.unwrap_or_else(|| json!({})).to_string().into();
     let life = MemoryLife { importance, reason, long_term, ttl_ms };
     Ok(NewMemory { expires_at, if_version, ..life.record(key, content, metadata) })

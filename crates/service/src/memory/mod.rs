@@ -39,7 +39,7 @@ const CHANGES_WAIT_MAX: Duration = Duration::from_secs(20);
 
 /// A new request, which the node repeats until its outcome is known.
 fn request() -> MemoryRequest {
-    MemoryRequest { id: random::any(), repeatable_ms: REPEATABLE_MS }
+    MemoryRequest { id: rand::random(), repeatable_ms: REPEATABLE_MS }
 }
 
 /// Reads, writes and searches the tenants' namespaces.

@@ -231,7 +231,7 @@ impl Schedules {
             return self.shards.propose(group, command(SlotAction::Record(session))).await.map(|_| false);
         }
         let region = self.shards.node().identity().region;
-        let id = SessionId::mint(region, group.shard(), self.shards.node().clock().wall(), random::any());
+        let id = SessionId::mint(region, group.shard(), self.shards.node().clock().wall(), rand::random());
         // Only the log can tell of them: nobody waits for a response.
         self.sessions.workflows.roles.check(&definition);
         let mut prepared =

@@ -14,10 +14,8 @@ use ids::{Digest, Timestamp};
 use machine::{
     Event, EventData, History, HistoryHead, HistoryPart, chunk_digest, chunk_digests, is_chunked, limits,
 };
-use proto::{
-    footprint::{self, TooLarge},
-    record::{decode_history, decode_history_head, decode_history_part},
-};
+use proto::footprint::{self, TooLarge};
+use record::{decode_history, decode_history_head, decode_history_part};
 use serde::{Deserialize as _, de::IgnoredAny};
 
 /// How far the clock of an exporting cluster may be ahead: a day, in milliseconds.
@@ -232,7 +230,7 @@ pub(super) fn invalid(why: &str) -> ApiError {
 mod tests {
     use ids::{Seq, SessionId};
     use machine::{SessionLimits, split_value};
-    use proto::record::{encode_history, encode_history_head, encode_history_part};
+    use record::{encode_history, encode_history_head, encode_history_part};
     use serde_json::{Value, json};
 
     use super::*;

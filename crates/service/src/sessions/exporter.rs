@@ -20,7 +20,7 @@ use machine::{
     Definition, Durability, Event, EventData, HistoryHead, HistoryPart, Key, Read, Row, StepStatus,
     chunk_digests,
 };
-use proto::record::{encode_history_head, encode_history_part};
+use record::{encode_history_head, encode_history_part};
 use serde::Serialize;
 use tokio::task::block_in_place;
 

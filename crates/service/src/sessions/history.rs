@@ -14,7 +14,7 @@ use machine::{
     Command, Definition, Durability, Feature, History, Key, Lock, Outcome, Read as _, Row, event_digest,
     limits,
 };
-use proto::record::encode_history;
+use record::encode_history;
 use serde_json::{Value, json};
 use tokio::task::block_in_place;
 
@@ -230,7 +230,7 @@ impl Sessions {
                 "the session needs a higher feature level: run `orchestra cluster finalize`",
             ));
         }
-        let outcome = match proto::record::command_len(&command) {
+        let outcome = match record::command_len(&command) {
             bytes if bytes > limits::IMPORT_BYTES_MAX => Err(too_large(&format!("about {bytes} bytes"))),
             _ => self.shards.propose(group, command).await,
         };

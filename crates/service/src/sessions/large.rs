@@ -33,7 +33,7 @@ pub const INLINE_BYTES_MAX: usize = 1 << 20;
 pub(super) const OUTPUT: OutputRef = OutputRef::Scope(ScopeId(0));
 
 /// What every placeholder begins with. It is random, so that no value of a client can look like one.
-static MARK: LazyLock<String> = LazyLock::new(|| format!("{:032x}:", random::any::<u128>()));
+static MARK: LazyLock<String> = LazyLock::new(|| format!("{:032x}:", rand::random::<u128>()));
 
 /// The JSON text of a value, piece by piece. Each is read when it is asked for.
 pub type Chunks = BoxStream<'static, io::Result<Vec<u8>>>;

@@ -162,8 +162,8 @@ impl Sessions {
     /// A new id in a shard, or in any.
     pub(super) fn mint_id(&self, shard: Option<ShardId>) -> SessionId {
         let identity = self.shards.node().identity();
-        let shard = shard.unwrap_or_else(|| ShardId(random::any::<u16>() % identity.shards));
-        SessionId::mint(identity.region, shard, self.shards.node().clock().wall(), random::any())
+        let shard = shard.unwrap_or_else(|| ShardId(rand::random::<u16>() % identity.shards));
+        SessionId::mint(identity.region, shard, self.shards.node().clock().wall(), rand::random())
     }
 
     async fn begin_stages(

@@ -187,7 +187,7 @@ impl Sessions {
                     (_, Some(key)) => self.shard_of_key(tenant, key),
                     _ => self.pick_shard(),
                 };
-                Ok(SessionId::mint(identity.region, shard, self.shards.node().clock().wall(), random::any()))
+                Ok(SessionId::mint(identity.region, shard, self.shards.node().clock().wall(), rand::random()))
             }
         }
     }
@@ -297,8 +297,8 @@ impl Sessions {
         let local = groups.filter(|(_, group)| group.is_leader() && group.waiting() < LOCAL_WAITING_MAX);
         let local: Vec<ShardId> = local.map(|(shard, _)| *shard).collect();
         match local.len() {
-            0 => self.shards.shard_of(random::any()),
-            count => local[random::within(0..count)],
+            0 => self.shards.shard_of(rand::random()),
+            count => local[rand::random_range(0..count)],
         }
     }
 

@@ -63,7 +63,7 @@ impl Sessions {
             }
             // The command is sent again if its outcome is unknown. A second approval would decide the next step.
             None if supports_once && !matches!(command, Command::Signal { .. }) => {
-                command.once(id, random::any(), 0)
+                command.once(id, rand::random(), 0)
             }
             None => command,
         };
@@ -102,7 +102,7 @@ impl Sessions {
         self.check_size(group, "the payload", payload.len()).await?;
         let text = key.map(|_| offload(payload.len(), || fingerprint::value(&payload)));
         // Below feature level 3, shards recognize a repeated signal by this id alone.
-        let signal = key.map_or_else(random::any, |key| hash(&[tenant, "signal", key]));
+        let signal = key.map_or_else(rand::random, |key| hash(&[tenant, "signal", key]));
         let parts = ["signal", &name, text.as_deref().unwrap_or_default()];
         let request = Request { tenant, key, parts: &parts };
         let command = Command::Signal { session: id, name: name.clone(), payload, id: signal };

@@ -96,7 +96,7 @@ async fn load(node: &Node, every: Duration) -> Record {
         // At a random time, so that nodes which were installed together do not scrub together.
         _ => Record {
             node: id,
-            due: Text(after(now, every * random::within(500..=1_000_u32) / 1_000)),
+            due: Text(after(now, every * rand::random_range(500..=1_000_u32) / 1_000)),
             last: None,
         },
     }

@@ -112,7 +112,7 @@ async fn swapped_values_and_plaintext_are_refused() {
         values.swap(0, 1);
         // The same key in two shards.
         values.swap(2, 5);
-        values[3] = proto::record::encode_row(&Row::Item(Bytes::from_static(b"1"))).to_vec();
+        values[3] = record::encode_row(&Row::Item(Bytes::from_static(b"1"))).to_vec();
     });
     let db = open();
     for (shard, number) in [(SHARD, 0), (SHARD, 1), (SHARD, 2), (ShardId(2), 2)] {

@@ -112,7 +112,7 @@ fn snapshot_install_can_be_retried_after_a_full_disk() {
     let mut noise = noise();
     let rows = (0..200u32).map(|number| {
         let key = Key::Item(session(1), StepId::default(), number);
-        (storage::encode_key(&key).into(), proto::record::encode_row(&Row::Item(noise())))
+        (storage::encode_key(&key).into(), record::encode_row(&Row::Item(noise())))
     });
     import.put(rows.collect::<Vec<_>>()).unwrap();
     disk.fill().unwrap();

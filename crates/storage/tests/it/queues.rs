@@ -25,7 +25,7 @@ fn imported_rows_are_found_where_there_were_none() {
     let scan = || db.latest(SHARD).scan(&key(0), &key(9), 1);
     assert_eq!(scan(), []);
     let mut import = db.import(SHARD, Bytes::new()).unwrap();
-    import.put([(storage::encode_key(&key(5)).into(), proto::record::encode_row(&Row::Present))]).unwrap();
+    import.put([(storage::encode_key(&key(5)).into(), record::encode_row(&Row::Present))]).unwrap();
     import.install().unwrap();
     assert_eq!(scan(), [(key(5), Row::Present)]);
 }

@@ -273,7 +273,7 @@ fn rows(path: &std::path::Path) -> usize {
 
 fn encoded_row(unique: u128) -> (Bytes, Bytes) {
     let key = storage::encode_key(&Key::SignalId(session(unique), 1));
-    (key.into(), proto::record::encode_row(&Row::Present))
+    (key.into(), record::encode_row(&Row::Present))
 }
 
 #[test]
@@ -331,10 +331,10 @@ fn corrupt_row_is_rejected() {
         revision: 0,
         earlier: None,
     }));
-    let mut bytes = proto::record::encode_row(&row).to_vec();
-    assert_eq!(proto::record::decode_row(&key, &bytes), Ok(row));
+    let mut bytes = record::encode_row(&row).to_vec();
+    assert_eq!(record::decode_row(&key, &bytes), Ok(row));
     *bytes.last_mut().unwrap() ^= 1;
-    assert!(proto::record::decode_row(&key, &bytes).is_err());
+    assert!(record::decode_row(&key, &bytes).is_err());
 }
 
 /// The buffer is written once it holds many or large rows.

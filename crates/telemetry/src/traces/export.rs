@@ -94,7 +94,7 @@ impl Exporter {
         let left = || timeout.saturating_sub(began.elapsed());
         for retry in 0..RETRIES_MAX {
             let sent = self.send(request.clone(), left()).await;
-            let backoff = (BACKOFF * (1 << retry)).mul_f64(random::within(1.0..1.5));
+            let backoff = (BACKOFF * (1 << retry)).mul_f64(rand::random_range(1.0..1.5));
             let pause = sent.as_ref().err().and_then(|failure| Some(failure.retry_after?.max(backoff)));
             let Some(pause) = pause.filter(|pause| *pause < left()) else { return sent };
             tokio::time::sleep(pause).await;

@@ -141,7 +141,7 @@ impl Traces {
         }
         let parent = given.map_or(root.span, |given| given.span);
         // Random, because many requests may be about one session.
-        let context = root.child(REQUEST, &[from.0, random::any()]);
+        let context = root.child(REQUEST, &[from.0, rand::random()]);
         let failed = failed.then(|| status.to_string());
         self.queue.push(&Span {
             name,

@@ -8,28 +8,28 @@ use std::{
 };
 
 /// The crates that each crate may use. The diagram in docs/ARCHITECTURE.md is generated from this table and the next.
-const MAY_USE: [(&str, &[&str]); 40] = [
+const MAY_USE: [(&str, &[&str]); 39] = [
     ("ids", &[]),
-    ("random", &[]),
     ("offload", &[]),
     ("textfile", &[]),
-    ("keyring", &["random", "textfile"]),
+    ("keyring", &["textfile"]),
     ("machine", &["ids"]),
     ("geo", &["ids", "machine"]),
     ("tls", &["textfile"]),
-    ("redis-tier", &["random", "textfile"]),
+    ("redis-tier", &["textfile"]),
     ("quic", &["tls"]),
-    ("proto", &["ids", "machine"]),
+    ("proto", &[]),
+    ("record", &["ids", "machine", "proto"]),
     ("workflow", &["ids", "machine"]),
     ("evaluator", &["workflow"]),
     ("import", &["workflow"]),
-    ("storage", &["ids", "keyring", "machine", "proto"]),
-    ("secrets", &["keyring", "offload", "random", "textfile"]),
+    ("storage", &["ids", "keyring", "machine", "proto", "record"]),
+    ("secrets", &["keyring", "offload", "textfile"]),
     ("providers", &["ids", "machine", "offload", "secrets"]),
     ("tools", &["providers", "workflow"]),
-    ("consensus", &["ids", "keyring", "machine", "proto", "random", "storage", "tls"]),
+    ("consensus", &["ids", "keyring", "machine", "proto", "record", "storage", "tls"]),
     ("memory", &["consensus", "ids", "machine", "redis-tier", "storage"]),
-    ("workers", &["consensus", "ids", "machine", "offload", "proto", "random", "storage", "workflow"]),
+    ("workers", &["consensus", "ids", "machine", "offload", "proto", "storage", "workflow"]),
     (
         "engine",
         &[
@@ -41,7 +41,6 @@ const MAY_USE: [(&str, &[&str]); 40] = [
             "offload",
             "proto",
             "providers",
-            "random",
             "storage",
             "tools",
             "workers",
@@ -52,7 +51,7 @@ const MAY_USE: [(&str, &[&str]); 40] = [
     ("auth", &["api", "ids", "textfile"]),
     ("edge", &["api", "offload", "proto", "quic", "tls", "workflow"]),
     ("dashboard", &["api"]),
-    ("router", &["api", "edge", "ids", "machine", "offload", "proto", "random", "sla", "tls"]),
+    ("router", &["api", "edge", "ids", "machine", "offload", "proto", "sla", "tls"]),
     (
         "service",
         &[
@@ -68,7 +67,7 @@ const MAY_USE: [(&str, &[&str]); 40] = [
             "offload",
             "proto",
             "providers",
-            "random",
+            "record",
             "redis-tier",
             "storage",
             "tools",
@@ -76,10 +75,7 @@ const MAY_USE: [(&str, &[&str]); 40] = [
             "workflow",
         ],
     ),
-    (
-        "regions",
-        &["api", "auth", "consensus", "edge", "geo", "ids", "machine", "proto", "quic", "random", "storage"],
-    ),
+    ("regions", &["api", "auth", "consensus", "edge", "geo", "ids", "machine", "proto", "quic", "storage"]),
     (
         "telemetry",
         &[
@@ -90,7 +86,6 @@ const MAY_USE: [(&str, &[&str]); 40] = [
             "machine",
             "proto",
             "providers",
-            "random",
             "redis-tier",
             "regions",
             "service",
@@ -113,7 +108,6 @@ const MAY_USE: [(&str, &[&str]); 40] = [
             "machine",
             "offload",
             "proto",
-            "random",
             "regions",
             "service",
             "telemetry",
@@ -138,7 +132,6 @@ const MAY_USE: [(&str, &[&str]); 40] = [
             "proto",
             "providers",
             "quic",
-            "random",
             "redis-tier",
             "regions",
             "router",
@@ -154,9 +147,8 @@ const MAY_USE: [(&str, &[&str]); 40] = [
         ],
     ),
     ("sla", &["ids", "machine", "proto", "workflow"]),
-    ("sdk", &["proto", "random"]),
-    ("worker", &["sdk"]),
-    ("backup", &["consensus", "ids", "keyring", "random", "storage"]),
+    ("sdk", &["proto"]),
+    ("backup", &["consensus", "ids", "keyring", "storage"]),
     (
         "cli",
         &[
@@ -168,7 +160,6 @@ const MAY_USE: [(&str, &[&str]); 40] = [
             "import",
             "keyring",
             "machine",
-            "random",
             "redis-tier",
             "router",
             "sdk",
@@ -182,7 +173,7 @@ const MAY_USE: [(&str, &[&str]); 40] = [
         ],
     ),
     ("testkit", &[]),
-    ("chaos", &["ids", "machine", "providers", "random", "storage", "testkit", "sdk"]),
+    ("chaos", &["ids", "machine", "providers", "storage", "testkit", "sdk"]),
     (
         "loadtest",
         &[
@@ -195,7 +186,6 @@ const MAY_USE: [(&str, &[&str]); 40] = [
             "memory",
             "proto",
             "providers",
-            "random",
             "redis-tier",
             "sla",
             "storage",
@@ -210,7 +200,7 @@ const MAY_USE: [(&str, &[&str]); 40] = [
 /// The further crates that the tests of a crate may use. All may use `testkit`.
 const TESTS_MAY_USE: [(&str, &[&str]); 3] = [
     ("api", &["proto"]),
-    ("cli", &["chaos", "proto", "providers", "quic", "storage"]),
+    ("cli", &["chaos", "proto", "providers", "quic", "record", "storage"]),
     ("machine", &["workflow"]),
 ];
 
@@ -226,9 +216,9 @@ const SIX_FILES: [&str; 6] = [
 
 /// The dependencies that a crate must not have, because of what it must not know.
 const MUST_NOT_KNOW: [(&str, &[&str]); 11] = [
-    ("geo", &["tokio", "quinn", "storage", "rand", "random"]),
+    ("geo", &["tokio", "quinn", "storage", "rand"]),
     ("ids", &["serde", "tokio", "prost"]),
-    ("machine", &["serde", "tokio", "prost", "rand", "random", "serde_json"]),
+    ("machine", &["serde", "tokio", "prost", "rand", "serde_json"]),
     ("workflow", &["tokio", "rocksdb", "openraft", "reqwest"]),
     ("storage", &["openraft", "tokio", "axum"]),
     ("providers", &["openraft", "redis", "rocksdb", "tonic"]),
@@ -291,6 +281,11 @@ fn routers_and_the_contract_know_neither_raft_nor_rocksdb() {
         let below = below(name);
         assert!(!below.contains("consensus") && !below.contains("storage"), "{name} reaches {below:?}");
     }
+}
+
+#[test]
+fn the_rust_sdk_compiles_only_the_messages() {
+    assert_eq!(below("sdk"), BTreeSet::from(["proto"]));
 }
 
 /// A Mermaid diagram of the tables, without the arrows that follow from others.

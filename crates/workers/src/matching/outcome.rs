@@ -171,7 +171,7 @@ pub(super) fn belongs_to(group: &Group, id: TaskId, tenant: &str) -> Option<bool
 pub fn resolution(result: &TaskResult) -> Option<Resolution> {
     let failed = |class, code: &str, message: String| Resolution::Failed {
         failure: Failure::new(class, code, message),
-        random: random::within(0..=1000),
+        random: rand::random_range(0..=1000),
         pause: Pause::default(),
     };
     let checked = |what: &str, json: &Bytes, resolution: fn(Bytes) -> Resolution| {

@@ -70,7 +70,7 @@ impl Pool {
             peers,
             matching: OnceLock::new(),
             timeouts,
-            incarnation: random::within(1..=u64::MAX),
+            incarnation: rand::random_range(1..=u64::MAX),
             started: Instant::now(),
             registry: Mutex::default(),
             limited_at: Mutex::default(),

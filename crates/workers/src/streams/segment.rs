@@ -56,7 +56,7 @@ pub(super) struct Segment {
 
 impl Segment {
     pub(super) fn new(since: Seq) -> Self {
-        let (run, answer, side) = (random::within(1..=u32::MAX), Track::default(), Track::default());
+        let (run, answer, side) = (rand::random_range(1..=u32::MAX), Track::default(), Track::default());
         Self { since, run, is_restarted: false, is_output: false, answer, side }
     }
 

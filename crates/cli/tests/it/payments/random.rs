@@ -120,7 +120,7 @@ impl Run {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_is_paid_unapproved_twice_or_beyond_the_limit() {
-    let seed = std::env::var("PAYMENTS_SEED").map_or_else(|_| ::random::any(), |seed| seed.parse().unwrap());
+    let seed = std::env::var("PAYMENTS_SEED").map_or_else(|_| ::rand::random(), |seed| seed.parse().unwrap());
     let (node, bank) = node_and_bank().await;
     let mut sessions = Vec::new();
     for order in 0..ORDERS {

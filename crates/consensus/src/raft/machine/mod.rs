@@ -21,7 +21,6 @@ use openraft::{
     storage::{ApplyResponder, EntryResponder, RaftStateMachine},
 };
 use parking_lot::Mutex;
-use proto::record;
 use storage::{RowDigest, StateDb};
 use tokio::sync::watch;
 

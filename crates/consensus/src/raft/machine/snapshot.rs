@@ -151,7 +151,7 @@ mod tests {
     #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
     use openraft::storage::RaftStateMachine as _;
-    use proto::record::raft;
+    use record::raft;
     use storage::StateOptions;
 
     use super::*;

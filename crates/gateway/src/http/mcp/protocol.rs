@@ -149,7 +149,7 @@ pub(super) fn initialize(params: &Value) -> (String, Value) {
     let version = version.unwrap_or(WITH_HANDSHAKE[0]);
     let prefix = if shows_forms(&params["capabilities"]) { WITH_FORMS } else { "" };
     let result = json!({"protocolVersion": version, "capabilities": {"tools": {}}, "serverInfo": server()});
-    (format!("{prefix}{:032x}", random::any::<u128>()), result)
+    (format!("{prefix}{:032x}", rand::random::<u128>()), result)
 }
 
 pub(super) fn discovery() -> Value {
