@@ -1,10 +1,11 @@
 #!/usr/bin/env bash
-# Installs the Cargo plugins of `make lint` into the target directory, unless it has them, and prints the directory of
-# their programs. They come prebuilt from conda-forge if micromamba can get them, and are compiled otherwise.
+# Installs Cargo plugins into the target directory, unless it has them, and prints the directory of their programs:
+# `cargo-tools.sh NAME CRATE@VERSION...`. They come prebuilt from conda-forge if micromamba can get them, and are
+# compiled otherwise.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
-tools=(cargo-deny@0.19.0 cargo-machete@0.9.1)
-into=$(realpath -m "${CARGO_TARGET_DIR:-target}")/environments/cargo-tools
+into=$(realpath -m "${CARGO_TARGET_DIR:-target}")/environments/${1:?a name for the environment}
+tools=("${@:2}")
 download() {
   command -v micromamba >/dev/null \
     && micromamba create --yes --quiet --prefix "$into" --override-channels --channel conda-forge "${tools[@]/@/==}"

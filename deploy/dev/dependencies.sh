@@ -2,7 +2,7 @@
 # Checks the Rust dependencies: their licences and sources, that none is banned, and that each is used.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
-tools=$(deploy/dev/cargo-tools.sh)
+tools=$(deploy/dev/cargo-tools.sh cargo-tools cargo-deny@0.19.0 cargo-machete@0.9.1)
 # cargo-machete has no `--locked`, and would update a stale Cargo.lock.
 cargo metadata --quiet --locked --format-version 1 >/dev/null
 status=0

@@ -25,21 +25,25 @@ known=
 [ "$source" = "$root" ] || known=$(for page in $(pages_with_blocks); do fingerprint "$page"; done)
 mapfile -t pages < <(cd "$source" && pages_with_blocks | grep -F -- "${1:-}" | sort)
 [ ${#pages[@]} -gt 0 ] || { echo "error: no page with sh blocks has \"${1:-}\" in its path" >&2; exit 1; }
+deploy/dev/setup.sh docs
 python=$(deploy/dev/python.sh docs grpcio==1.86.1 protobuf==7.37.1)
 export PATH=$python:$PATH PYTHONPATH=$PWD/crates/sdk/python/src PYTHONDONTWRITEBYTECODE=1
-log=$(mktemp)
-trap 'rm -f "$log"' EXIT
-status=0
 cd "$source"
-# One page at a time, because they all use the default ports.
-for page in "${pages[@]}"; do
-  began=$SECONDS verdict=passed
-  if [[ -n $known && $known == *"$(fingerprint "$page")"* ]]; then
-    continue
-  elif ! docs/run-blocks.sh "$page" </dev/null >"$log" 2>&1; then
+run_page() {
+  local began=$SECONDS log status=0 verdict=passed namespaces=(--net)
+  # Not a pipe, which a process that a page leaves behind would hold open.
+  log=$(mktemp)
+  # All pages use the default ports, so each has a network of its own.
+  [ "$(id -u)" -eq 0 ] || namespaces+=(--map-root-user)
+  if ! unshare "${namespaces[@]}" sh -c "ip link set lo up && docs/run-blocks.sh '$1'" </dev/null >"$log" 2>&1; then
     cat "$log"
     status=1 verdict=FAILED
   fi
-  printf '%s %4d s  %s\n' "$verdict" $((SECONDS - began)) "$page"
-done
-exit "$status"
+  rm "$log"
+  printf '%s %4d s  %s\n' "$verdict" $((SECONDS - began)) "$1"
+  return $status
+}
+export -f run_page
+for page in "${pages[@]}"; do
+  [[ -n $known && $known == *"$(fingerprint "$page")"* ]] || echo "$page"
+done | xargs --no-run-if-empty --max-procs 3 -I '{}' bash -c 'run_page {}'

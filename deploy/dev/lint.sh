@@ -36,14 +36,14 @@ done <"$scratch/renames"
 scripts=() javascript=() modules=()
 declare -A sources
 while IFS= read -r -d '' file; do
-  # The dashboard's bundle is generated, and `make ui-test` compares it with its source.
+  # The dashboard's bundle is generated, and `make suite NAME=ui` compares it with its source.
   [[ -f $file && -z ${is_exempt[$file]:-} && $file != crates/dashboard/ui/dist/* ]] || continue
   interpreter=$(head -c 100 "$file" | tr -d '\0' | sed -n '1s/^#!//p')
   if [[ $file == *.sh || $interpreter =~ [/\ ](ba)?sh($|\ ) ]]; then
     scripts+=("$file")
   elif [[ $file =~ \.([cm]?[jt]sx?|css)$ ]]; then
     javascript+=("$PWD/$file")
-  # The Python SDK has settings of its own, and `make sdk-test` checks all of it.
+  # The Python SDK has settings of its own, and `make suite NAME=sdk` checks all of it.
   elif [[ ($file == *.py || $interpreter == *python*) && $file != crates/sdk/python/* ]]; then
     modules+=("$file")
     [[ /$file == */tests/* || /$file == */test_*.py ]] || sources[$(dirname "$file")]+=$file$'\n'

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Installs Ollama and the weights of two small models below the given directory, for `make model-test`, and prints
+# Installs Ollama and the weights of two small models below the given directory, for `make suite NAME=models`, and prints
 # where: `ollama/bin/ollama`, `chat/` and `embed/` are in there.
 set -euo pipefail
 ollama=0.24.0 hub=2.9.0

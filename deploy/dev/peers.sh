@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Installs Restate's server from npm below the given directory, for `make bench-peers`, and prints its path.
+# Installs Restate's server from npm below the given directory, for `make bench NAME=peers`, and prints its path.
 set -euo pipefail
 version=1.8.1
 into="$1/peers/restate-$version"

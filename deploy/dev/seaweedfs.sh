@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Installs SeaweedFS, an S3 server, below the given directory for `make s3-test`, and prints the path of its program.
+# Installs SeaweedFS, an S3 server, below the given directory for `make suite NAME=s3`, and prints the path of its program.
 set -euo pipefail
 version=4.18
 into="$1/seaweedfs-$version"

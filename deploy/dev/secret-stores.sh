@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Installs Vault and moto below the given directory for `make secrets-test`, and prints the directory that has both.
+# Installs Vault and moto below the given directory for `make suite NAME=secrets`, and prints the directory that has both.
 set -euo pipefail
 vault=2.0.1
 moto=5.2.7

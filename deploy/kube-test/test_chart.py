@@ -156,7 +156,7 @@ class Chart(unittest.TestCase):
     def test_the_plain_manifests_are_up_to_date_and_hold_no_secret(self):
         text = self.succeeds(run(DEPLOY / "kubernetes/render.sh"))
         stored = (DEPLOY / "kubernetes/orchestra.yaml").read_text()
-        self.assertTrue(text.strip() == stored.strip(), "run `make manifests`")
+        self.assertTrue(text.strip() == stored.strip(), "run `make generate`")
         self.assertNotIn("kind: Secret", stored)
 
     def test_all_objects_match_the_schemas_of_kubernetes(self):

@@ -1,4 +1,4 @@
-# Generated from deploy/helm/orchestra by `make manifests`. Change the chart, or values.yaml beside this file.
+# Generated from deploy/helm/orchestra by `make generate`. Change the chart, or values.yaml beside this file.
 ---
 # Source: orchestra/templates/network.yaml
 # No pod of the release accepts a connection unless a policy below allows it. So workers and jobs accept none.

@@ -121,7 +121,7 @@ step_image() {
   isolated "$root/deploy/dist/test/container.sh" "$packages"/orchestra-*-image-*.tar "orchestra:$version" "$PWD"
 }
 
-# `make kube-test` installs the chart in a real Kubernetes.
+# `make suite NAME=kube` installs the chart in a real Kubernetes.
 step_chart() {
   local tools
   tools=$("$root/deploy/dist/tools.sh")

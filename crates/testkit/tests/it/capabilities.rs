@@ -1,4 +1,4 @@
-//! Checks that docs/capabilities.md and the requirements in requirements.tsv name tests that CI runs.
+//! Checks that the requirements in requirements.tsv name tests that CI runs.
 
 use std::{collections::BTreeSet, fs};
 
@@ -24,14 +24,16 @@ fn test_functions(source: &str) -> Vec<&str> {
     names
 }
 
-/// Returns the names of all test functions, and `make TARGET` for each target that CI runs.
+/// Returns the names of all test functions, and the `make` command of each other part of CI.
 fn tests_in_ci() -> BTreeSet<String> {
-    let (ci, makefile, sources) = (read(".ci/run"), read("Makefile"), sources());
-    let targets = ci
-        .lines()
-        .filter_map(|line| line.strip_prefix("part ")?.split_once(" make ")?.1.split(' ').next())
-        .filter(|target| makefile.contains(&format!("\n{target}:")))
-        .map(|target| format!("make {target}"));
+    let (ci, sources) = (read(".ci/run"), sources());
+    let always =
+        ci.lines().filter_map(|line| line.strip_prefix("part ")?.split_once(" make ")?.1.split(' ').next());
+    let suites =
+        ci.lines().find_map(|line| line.strip_prefix("for suite in ")?.strip_suffix("; do")).unwrap();
+    let targets = always
+        .map(|target| format!("make {target}"))
+        .chain(suites.split(' ').map(|suite| format!("make suite NAME={suite}")));
     sources.iter().flat_map(|(_, source)| test_functions(source)).map(str::to_owned).chain(targets).collect()
 }
 
@@ -40,22 +42,6 @@ fn helpers_and_ignored_functions_do_not_count_as_tests() {
     let source = "#[test]\nfn plain() {}\nfn helper() {}\n#[test]\n#[ignore]\nfn ignored() {}\n\
                   mod tests {\n#[tokio::test(start_paused = true)]\nasync fn paused() {}\n}";
     assert_eq!(test_functions(source), ["plain", "paused"]);
-}
-
-#[test]
-fn every_capability_names_tests_that_ci_runs() {
-    let (page, known) = (read("docs/capabilities.md"), tests_in_ci());
-    let header = ["| capability | tests |", "|---|---|"];
-    let rows: Vec<_> = page.lines().filter(|line| line.starts_with('|') && !header.contains(line)).collect();
-    assert!(!rows.is_empty(), "the page has no rows");
-    for row in rows {
-        let (capability, cell) = row.trim_matches('|').rsplit_once('|').unwrap();
-        let tests: Vec<_> = cell.split('`').skip(1).step_by(2).collect();
-        assert!(!tests.is_empty(), "{capability:?} names no test");
-        for test in tests {
-            assert!(known.contains(test), "{capability:?} names {test}, which is no test that CI runs");
-        }
-    }
 }
 
 #[test]

@@ -1,0 +1,86 @@
+#!/usr/bin/env bash
+# `make chaos NAME=…`: the long runs of fault injection. SEED is the seed, or the first of several.
+set -euo pipefail
+# shellcheck source=deploy/dev/menu.sh
+. "$(dirname "$0")/../deploy/dev/menu.sh"
+seed=${SEED:-1} seconds=${RUN_SECONDS:-120} out=$target/chaos
+chaos() { "$target/debug/chaos" "$@"; }
+seeds() { echo "$seed..$((seed + $1 - 1))"; }
+clusters() { for nodes in 3 5; do chaos cluster --seed "$1" --nodes $nodes --faults 18; done; }
+
+case ${1:-} in
+  crash) ## Kills a node with kill -9 at random moments under load: KILLS=n.
+    build
+    chaos crash --seed "$seed" --kills "${KILLS:-200}"
+    ;;
+  key-rotation) ## Kills an encrypted node with kill -9 at 100 moments of each rotation, of its data key and its master key.
+    build
+    ROTATION_KILLS=100 ROTATION_SEED=$seed cargo test --locked --workspace --test it kill_9_during_either_rotation
+    ;;
+  cluster) ## Kills, pauses, drains and replaces nodes in clusters of three and five, under load.
+    build
+    clusters "$seed"
+    ;;
+  soak) ## 20 seeds of `cluster`, an hour of full load on one node and on three, a join with 1 GiB, a backup of a million sessions.
+    build
+    for next in $(seq "$seed" $((seed + 19))); do clusters "$next"; done
+    build_optimized
+    for nodes in 1 3; do "$target/release/loadtest" soak --nodes $nodes --directory "$target"; done
+    for test in intake backup; do "$target/release/loadtest" $test --directory "$target"; done
+    ;;
+  suite) ## Injects every fault of nodes, network, disks and clocks into 3 and 5 nodes, with 20 seeds: SECONDS=n for each.
+    build
+    deploy/dev/setup.sh testing
+    deploy/dev/redis.sh || echo "NOT RUN: faults of vectors in Redis"
+    chaos suite --seeds "$(seeds 20)" --nodes 3,5 --seconds "$seconds" --out "$out" --resume
+    ;;
+  redis) ## Injects every fault of Redis, with one server, a Sentinel and a cluster, 5 seeds each.
+    build
+    deploy/dev/setup.sh testing
+    deploy/dev/redis.sh
+    for scenario in redis redis-sentinel redis-cluster; do
+      chaos suite $scenario --seeds "$(seeds 5)" --nodes 3 --seconds 0 --out "$out/$scenario" --resume
+    done
+    ;;
+  regions) ## 10 seeds of `chaos world`, and 20 of every fault between regions: SECONDS=n OTHER=program of another release.
+    build
+    chaos world --seeds "$(seeds 9)" --nodes 1 --out "$out/world"
+    chaos world --seed $((seed + 9)) --nodes 3 --out "$out/world-3-nodes"
+    for scenario in regions geo; do
+      chaos suite $scenario --seeds "$(seeds 20)" --nodes 3 --seconds "$seconds" --out "$out/$scenario" --resume \
+        ${OTHER:+--other-release "$OTHER"}
+    done
+    ;;
+  takeovers) ## Simulates takeovers between regions in virtual time, with 10,000 seeds.
+    SEEDS=10000 cargo test --locked -p geo --test it -- --nocapture
+    ;;
+  majority) ## Destroys the majority of a cluster under load and recovers the rest, with 20 seeds.
+    build
+    chaos majority --seeds "$(seeds 20)" --nodes 3,5
+    ;;
+  drill) ## Destroys a cluster between two backups, restores it with another size, and measures RTO and RPO.
+    build
+    chaos drill --seed "$seed"
+    ;;
+  sizes) ## Takes a PDF of 20 MiB and 500 turns through leader kills, a takeover, a backup, an export and their removal.
+    build
+    chaos sizes --seed "$seed"
+    ;;
+  long-history) ## Exports a session of a million events, and compares its import with it.
+    build
+    chaos events
+    ;;
+  mutants) ## Checks that the tests catch builds with a deliberate bug.
+    deploy/dev/setup.sh
+    cargo build --locked --workspace --bin orchestra --features cli/mutants
+    mv "$target/debug/orchestra" "$target/debug/orchestra-mutants"
+    build
+    chaos mutants --seed "$seed"
+    chaos/mutants/check.sh
+    ;;
+  vendors) ## Runs a map of 100 items against vendors that refuse, hang and break off.
+    build
+    chaos vendor --seed "$seed"
+    ;;
+  *) list_names "${1:-}" ;;
+esac

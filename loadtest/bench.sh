@@ -1,0 +1,66 @@
+#!/usr/bin/env bash
+# `make bench NAME=…`: the benchmarks, on a plain release build.
+set -euo pipefail
+# shellcheck source=deploy/dev/menu.sh
+. "$(dirname "$0")/../deploy/dev/menu.sh"
+programs=$target/release
+loadtest() { "$programs/loadtest" "$@" --directory "$target"; }
+
+case ${1:-} in
+  node) ## Measures one cluster against the targets of docs/benchmarks.md: ONLY=part-of-a-name.
+    build_optimized
+    loadtest bench --only "${ONLY:-}"
+    ;;
+  regions) ## Measures replication and takeovers over emulated links. Needs root.
+    build_optimized
+    "$programs/chaos" link --steps 3000 --seconds 30
+    "$programs/chaos" link --backlog 100 --loss 0 --mbit 100 --queue 50
+    "$programs/chaos" link --backlog 100 --loss 0 --mbit 40 --queue 320
+    "$programs/chaos" moves
+    "$programs/chaos" takeover
+    ;;
+  previous) ## Compares the throughput with that of the previous release, in alternation.
+    deploy/dev/setup.sh
+    previous=$(deploy/dev/previous.sh --release)
+    build_optimized
+    loadtest versus "$previous"
+    ;;
+  encryption) ## Compares the throughput of encrypted clusters with that of plain ones, in alternation. The target is 90 %.
+    build_optimized
+    loadtest versus --encryption
+    ;;
+  load) ## Runs a load test on a new cluster of three nodes, with a verdict: SCENARIO=name-or-file.
+    build_optimized
+    loadtest run "${SCENARIO:-mixed}" --nodes 3 --out "$target/load"
+    ;;
+  peers) ## Runs the same agent on Orchestra and Restate, and updates the comparison in docs/benchmarks.md.
+    build_optimized
+    server=$(deploy/dev/peers.sh "$target")
+    loadtest/isolated.sh "$programs/loadtest" peers --restate "$server" --directory "$target" --write docs/benchmarks.md
+    ;;
+  scale) ## Measures what a step of that agent costs, by shards and by nodes.
+    build_optimized
+    loadtest/isolated.sh "$programs/loadtest" scale --directory "$target"
+    ;;
+  sdks) ## Compares the Python and TypeScript SDKs with Restate's: BINARY_UNDER_TEST=a finished program, QUICK=1.
+    [ -n "${BINARY_UNDER_TEST:-}" ] || make --no-print-directory release
+    loadtest/sdks/run.sh "${BINARY_UNDER_TEST:-$target/dist/orchestra}" ${QUICK:+--quick}
+    ;;
+  adapters) ## Measures what each adapter for an agent framework adds to a call of a model, against the target of 3 ms.
+    deploy/dev/setup.sh testing
+    build_optimized
+    status=0
+    crates/sdk/python/adapter-tests/run.sh "$programs/orchestra" bench || status=1
+    crates/sdk/typescript/bench.sh "$programs/orchestra" || status=1
+    exit $status
+    ;;
+  chat) ## Compares chat calls through Orchestra and LiteLLM's proxy with those to the vendor itself: QUICK=1.
+    build_optimized
+    loadtest/chat/run.sh "$programs/orchestra" ${QUICK:+--quick}
+    ;;
+  jwt) ## Measures what a JWT costs a node, at its first use and once it is known, against the target of 5 µs.
+    deploy/dev/setup.sh
+    cargo run --locked --release -p auth --example jwt_cost
+    ;;
+  *) list_names "${1:-}" ;;
+esac
