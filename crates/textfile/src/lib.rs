@@ -5,13 +5,26 @@
 
 use std::{fs, io, path::Path};
 
+use encoding_rs::{Encoding, UTF_8};
+
 /// The text of a file, without its byte order mark.
 ///
 /// # Errors
 ///
 /// The file cannot be read, or is neither UTF-8 nor UTF-16 with a byte order mark.
 pub fn read_to_string(path: impl AsRef<Path>) -> io::Result<String> {
-    String::from_utf8(read(path)?).map_err(|error| {
+    into_string(read(path)?)
+}
+
+fn into_string(bytes: Vec<u8>) -> io::Result<String> {
+    // UTF-16 of ASCII characters is valid UTF-8.
+    if let Some(offset) = bytes.iter().position(|byte| *byte == 0) {
+        let byte = offset + 1;
+        return Err(invalid(format!(
+            "byte {byte} is NUL, as in UTF-16 without a byte order mark: save the file as UTF-8"
+        )));
+    }
+    String::from_utf8(bytes).map_err(|error| {
         let byte = error.utf8_error().valid_up_to() + 1;
         invalid(format!("byte {byte} is not UTF-8: save the file as UTF-8"))
     })
@@ -34,22 +47,19 @@ pub fn read(path: impl AsRef<Path>) -> io::Result<Vec<u8>> {
 ///
 /// The mark is that of UTF-16, but the text is not.
 pub fn normalize(bytes: &mut Vec<u8>) -> io::Result<()> {
-    match bytes.as_slice() {
-        [0xef, 0xbb, 0xbf, ..] => drop(bytes.drain(..3)),
-        [0xff, 0xfe, rest @ ..] => *bytes = from_utf16(rest, u16::from_le_bytes)?,
-        [0xfe, 0xff, rest @ ..] => *bytes = from_utf16(rest, u16::from_be_bytes)?,
-        _ => {}
+    let Some((encoding, mark_len)) = Encoding::for_bom(bytes) else { return Ok(()) };
+    if encoding == UTF_8 {
+        bytes.drain(..mark_len);
+        return Ok(());
     }
+    // A replaced character would silently change a token.
+    let text = encoding.decode_without_bom_handling_and_without_replacement(&bytes[mark_len..]);
+    // UTF-32 begins with the same mark, and decodes to a text full of NUL.
+    let Some(text) = text.filter(|text| !text.contains('\0')) else {
+        return Err(invalid("the file begins like UTF-16, but is not: save it as UTF-8".to_owned()));
+    };
+    *bytes = text.into_owned().into_bytes();
     Ok(())
-}
-
-fn from_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> io::Result<Vec<u8>> {
-    let (pairs, odd) = bytes.as_chunks();
-    let text: Result<String, _> = char::decode_utf16(pairs.iter().copied().map(unit)).collect();
-    // UTF-32 begins with the same mark, and would decode to a text full of NUL.
-    let text = text.ok().filter(|text| odd.is_empty() && !text.contains('\0'));
-    text.map(String::into_bytes)
-        .ok_or_else(|| invalid("the file begins like UTF-16, but is not: save it as UTF-8".to_owned()))
 }
 
 fn invalid(message: String) -> io::Error {
@@ -80,5 +90,15 @@ mod tests {
             assert_eq!(normalized(bytes), None);
         }
         assert_eq!(normalized(b"Zo\xeb".to_vec()), Some(b"Zo\xeb".to_vec()));
+    }
+
+    #[test]
+    fn a_text_in_another_encoding_is_refused_at_its_first_wrong_byte() {
+        for (bytes, expected) in
+            [(&b"Zo\xeb"[..], "byte 3 is not UTF-8"), (b"Z\0o\0", "byte 2 is NUL, as in UTF-16")]
+        {
+            let error = into_string(bytes.to_vec()).unwrap_err().to_string();
+            assert!(error.starts_with(expected) && error.ends_with("save the file as UTF-8"), "{error}");
+        }
     }
 }
