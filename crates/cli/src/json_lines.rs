@@ -6,18 +6,18 @@
 
 use std::{
     fs::File,
-    io::{self, BufRead, BufReader, BufWriter, Read as _, Seek as _, Write as _},
+    io::{self, BufRead, BufReader, BufWriter, Seek as _, Write as _},
     path::Path,
 };
 
-use anyhow::{Context as _, anyhow, bail};
+use anyhow::{Context as _, anyhow};
 use serde_json::Value;
 use tempfile::SpooledTempFile;
 
+use crate::json_text::{for_each_line, location};
+
 /// Bytes of checked records that are kept in memory.
 const IN_MEMORY_BYTES: usize = 16 << 20;
-/// Bytes of a line that are read at a time.
-const PIECE_BYTES: u64 = 1 << 16;
 /// Maximum length of the part of a line that an error quotes, in characters.
 const QUOTED_CHARS_MAX: usize = 20;
 const CANNOT_KEEP: &str = "cannot keep the checked lines in a temporary file; TMPDIR names its directory";
@@ -32,7 +32,7 @@ pub(crate) struct Records {
 /// What a line has.
 pub(crate) struct Record {
     /// The file and the number of the line, for errors.
-    pub(crate) place: String,
+    pub(crate) location: String,
     pub(crate) value: Value,
 }
 
@@ -45,7 +45,7 @@ impl Records {
         Self::read_without(path, None, check)
     }
 
-    /// The same, but the list in the field `omitted` of each line is read as an empty one. So its size does not matter.
+    /// Reads a file with the list in the field `omitted` of each line emptied, so that its size does not matter.
     pub(crate) fn read_without(
         path: &Path,
         omitted: Option<&'static str>,
@@ -61,32 +61,23 @@ impl Records {
 
     pub(crate) fn from_reader(
         name: String,
-        mut input: impl BufRead,
+        input: impl BufRead,
         omitted: Option<&'static str>,
         mut check: impl FnMut(Value) -> anyhow::Result<Value>,
     ) -> anyhow::Result<Self> {
-        let mut start = Vec::new();
-        input.by_ref().take(4).read_to_end(&mut start).with_context(|| name.clone())?;
-        let encoding = Encoding::detect(&start).with_context(|| name.clone())?;
-        let mut input = start.as_slice().chain(input);
         let mut kept = BufWriter::new(SpooledTempFile::new(IN_MEMORY_BYTES));
-        let (mut number, mut total) = (0, 0);
-        while let Some(text) =
-            encoding.read_line(&mut input, omitted).with_context(|| place(&name, number + 1))?
-        {
-            // A carriage return alone ends a line too.
-            for line in text.trim_end_matches(['\r', '\n']).split('\r') {
-                number += 1;
-                // Files that were joined have a byte order mark each, and `copy` of Windows appends Ctrl-Z.
-                let line = line.trim_matches(['\u{feff}', '\u{1a}']);
-                if line.trim().is_empty() {
-                    continue;
-                }
-                let value = parse(line).and_then(&mut check).with_context(|| place(&name, number))?;
+        let (mut filter, mut total) = (omitted.map(ListFilter::new), 0);
+        let keeps = |character| filter.as_mut().is_none_or(|filter| filter.keeps(character));
+        for_each_line(&name, input, keeps, |number, line| {
+            // Files that were joined have a byte order mark each, and `copy` of Windows appends Ctrl-Z.
+            let line = line.trim_matches(['\u{feff}', '\u{1a}']);
+            if !line.trim().is_empty() {
+                let value = check(parse(line)?)?;
                 writeln!(kept, "{number} {value}").context(CANNOT_KEEP)?;
                 total += 1;
             }
-        }
+            Ok(())
+        })?;
         if total == 0 {
             crate::output::warn(&format!("{name} is empty"));
         }
@@ -107,13 +98,9 @@ impl Iterator for Records {
     fn next(&mut self) -> Option<Self::Item> {
         Some(self.kept.next()?.context(CANNOT_KEEP).and_then(|line| {
             let (number, json) = line.split_once(' ').context(CANNOT_KEEP)?;
-            Ok(Record { place: place(&self.name, number.parse()?), value: serde_json::from_str(json)? })
+            Ok(Record { location: location(&self.name, number.parse()?), value: serde_json::from_str(json)? })
         }))
     }
-}
-
-fn place(name: &str, number: u64) -> String {
-    format!("{name}: line {number}")
 }
 
 fn parse(line: &str) -> anyhow::Result<Value> {
@@ -153,10 +140,10 @@ impl ListFilter {
         Self { field, ..Self::default() }
     }
 
-    /// Whether to keep the next code unit.
-    fn keeps(&mut self, unit: u16) -> bool {
+    /// Whether to keep the next character.
+    fn keeps(&mut self, character: char) -> bool {
         let was_dropping = self.is_dropping;
-        match u8::try_from(unit).unwrap_or(u8::MAX) {
+        match u8::try_from(character).unwrap_or(u8::MAX) {
             b'\n' | b'\r' => {
                 *self = Self::new(self.field);
                 return true;
@@ -188,85 +175,6 @@ impl ListFilter {
     }
 }
 
-/// Decodes a whole file of JSON, which may have the same encodings, and drops its byte order mark.
-pub(crate) fn decode(bytes: Vec<u8>) -> anyhow::Result<String> {
-    let mut text = match Encoding::detect(&bytes[..bytes.len().min(4)])? {
-        Encoding::Utf8 => from_utf8(bytes)?,
-        encoding @ Encoding::Utf16(_) => {
-            let (mut rest, mut text) = (bytes.as_slice(), String::new());
-            while let Some(line) = encoding.read_line(&mut rest, None)? {
-                text.push_str(&line);
-            }
-            text
-        }
-    };
-    if text.starts_with('\u{feff}') {
-        text.remove(0);
-    }
-    Ok(text)
-}
-
-fn from_utf8(bytes: Vec<u8>) -> anyhow::Result<String> {
-    String::from_utf8(bytes).map_err(|error| {
-        let byte = error.utf8_error().valid_up_to() + 1;
-        anyhow!("byte {byte} is not UTF-8: save the file as UTF-8")
-    })
-}
-
-#[derive(Debug, Clone, Copy)]
-enum Encoding {
-    Utf8,
-    /// With the function that reads a code unit in the file's byte order.
-    Utf16(fn([u8; 2]) -> u16),
-}
-
-impl Encoding {
-    /// Tells the encoding by the first four bytes. Without a byte order mark, the first character is ASCII.
-    fn detect(start: &[u8]) -> anyhow::Result<Self> {
-        Ok(match start {
-            [0xff, 0xfe, 0, 0] | [0, 0, ..] | [_, 0, 0, 0] => {
-                bail!("not UTF-8 or UTF-16: save the file as UTF-8")
-            }
-            [0xff, 0xfe, ..] | [_, 0, ..] => Self::Utf16(u16::from_le_bytes),
-            [0xfe, 0xff, ..] | [0, _, ..] => Self::Utf16(u16::from_be_bytes),
-            _ => Self::Utf8,
-        })
-    }
-
-    /// Reads up to and including a line feed; `None` at the end. Nothing is replaced, as it would be lost.
-    fn read_line(
-        self,
-        input: &mut impl BufRead,
-        omitted: Option<&'static str>,
-    ) -> anyhow::Result<Option<String>> {
-        let mut filter = omitted.map(ListFilter::new);
-        let mut keeps = |unit: u16| filter.as_mut().is_none_or(|filter| filter.keeps(unit));
-        let line = match self {
-            Self::Utf8 => {
-                let mut bytes = Vec::new();
-                while bytes.last() != Some(&b'\n') {
-                    let mut piece = Vec::new();
-                    if input.by_ref().take(PIECE_BYTES).read_until(b'\n', &mut piece)? == 0 {
-                        break;
-                    }
-                    bytes.extend(piece.into_iter().filter(|byte| keeps(u16::from(*byte))));
-                }
-                from_utf8(bytes)?
-            }
-            Self::Utf16(unit) => {
-                const INVALID: &str = "not UTF-16 like the start of the file: save the file as UTF-8";
-                let (mut units, mut bytes) = (Vec::new(), [0; 2]);
-                while units.last() != Some(&u16::from(b'\n')) && !input.fill_buf()?.is_empty() {
-                    input.read_exact(&mut bytes).context(INVALID)?;
-                    units.extend(Some(unit(bytes)).filter(|unit| keeps(*unit)));
-                }
-                String::from_utf16(&units).ok().context(INVALID)?
-            }
-        };
-        Ok(Some(line).filter(|line| !line.is_empty()))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use serde_json::json;
@@ -276,7 +184,7 @@ mod tests {
     fn read(bytes: &[u8]) -> Result<Vec<(String, Value)>, String> {
         let records =
             Records::from_reader("f".into(), bytes, None, Ok).map_err(|error| format!("{error:#}"))?;
-        Ok(records.map(|record| record.map(|record| (record.place, record.value)).unwrap()).collect())
+        Ok(records.map(|record| record.map(|record| (record.location, record.value)).unwrap()).collect())
     }
 
     #[test]
@@ -300,6 +208,19 @@ mod tests {
     }
 
     #[test]
+    fn characters_and_line_ends_survive_any_split_of_the_input() {
+        let text = "\u{feff}\"é😀\"\r\n\r\n2";
+        let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_be_bytes).collect();
+        for bytes in [text.as_bytes(), &utf16[..]] {
+            let records =
+                Records::from_reader("f".into(), BufReader::with_capacity(1, bytes), None, Ok).unwrap();
+            let records: Vec<_> =
+                records.map(Result::unwrap).map(|record| (record.location, record.value)).collect();
+            assert_eq!(records, [("f: line 1".to_owned(), json!("é😀")), ("f: line 3".to_owned(), json!(2))]);
+        }
+    }
+
+    #[test]
     fn only_the_omitted_list_is_emptied() {
         let line =
             |events: Value| json!({"a": "events", "b": {"events": [1]}, "events": events, "events2": ["é"]});
@@ -314,12 +235,14 @@ mod tests {
 
     #[test]
     fn a_bad_line_names_itself() {
-        let cases: [(&[u8], &str); 6] = [
+        let cases: [(&[u8], &str); 8] = [
             (b"1\n\n# list\n", "f: line 3: not JSON: expected value at column 1; found `# list`"),
             (b"1\n{\n\"a\": 1}\n", "f: line 2: EOF while parsing an object at column 1; expected one whole"),
             (b"1\n\"caf\xe9\"\n", "f: line 2: byte 5 is not UTF-8"),
             (b"18446744073709551616\n", "f: line 1: integer 18446744073709551616 does not fit"),
             (b"\xff\xfe1\0\n\0\x00\xd8", "f: line 2: not UTF-16"),
+            (b"\xff\xfe1\0\n\x002", "f: line 2: not UTF-16"),
+            (b"1\r\"\xe2\x82", "f: line 2: byte 2 is not UTF-8"),
             (b"\xff\xfe\0\0", "f: not UTF-8 or UTF-16"),
         ];
         for (bytes, expected) in cases {

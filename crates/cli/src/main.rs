@@ -1,10 +1,15 @@
 //! `orchestra`: every role and every tool of the system in one binary.
 //!
+//! `commands` has a module for each group of commands, and `client` calls the endpoints of `api`. All text leaves
+//! through `output`, which escapes control characters and markup. `workdir` selects a project's files and excludes
+//! secrets; `process` runs a worker's command and terminates its whole process tree.
+//!
 //! Exit codes: 0 success; 1 error; 2 invalid usage; 3 the session did not succeed; 4 a check found a problem.
 
 mod client;
 mod commands;
 mod json_lines;
+mod json_text;
 mod limits;
 mod log;
 mod output;
@@ -13,6 +18,7 @@ mod process;
 mod progress;
 #[cfg(test)]
 mod reference;
+mod remote;
 mod systemd;
 mod utf8;
 mod values;
@@ -20,9 +26,9 @@ mod workdir;
 
 use std::process::ExitCode;
 
-use clap::{Args, CommandFactory as _, Parser, Subcommand};
+use clap::{CommandFactory as _, Parser, Subcommand};
 
-use crate::{client::Client, output::Format};
+use crate::remote::Remote;
 
 /// Memory is often freed on a different thread than the one that allocated it, which takes a lock in the
 /// system allocator. (RocksDB still uses the system allocator.)
@@ -180,47 +186,6 @@ enum Command {
         /// The shell.
         shell: clap_complete::Shell,
     },
-}
-
-/// Options for connecting to nodes and for the output.
-#[derive(Debug, Clone, Args)]
-struct Remote {
-    /// URL of a node, or several, comma-separated. If a node is unreachable, or belongs to a standby,
-    /// the next one is tried.
-    #[arg(long, env = "ORCHESTRA_URL", default_value = "http://127.0.0.1:7100", global = true)]
-    url: String,
-    /// CA certificate for https URLs (PEM file); by default the system's CAs are trusted.
-    #[arg(long, env = "ORCHESTRA_CA", global = true)]
-    ca: Option<std::path::PathBuf>,
-    /// Bearer token.
-    #[arg(long, env = "ORCHESTRA_TOKEN", hide_env_values = true, global = true)]
-    token: Option<String>,
-    #[command(flatten)]
-    certificate: client::CertificateFiles,
-    /// Name of the region that the command concerns, if --url is that of a router. Not needed for existing sessions:
-    /// their ids contain the region.
-    #[arg(long, env = "ORCHESTRA_REGION", global = true)]
-    region: Option<String>,
-    /// Output format.
-    #[arg(long, value_enum, default_value_t = Format::Table, global = true)]
-    output: Format,
-    /// Show all columns and full timestamps in tables, even if they do not fit the terminal.
-    #[arg(long, global = true)]
-    wide: bool,
-}
-
-impl Remote {
-    fn client(&self) -> anyhow::Result<Client> {
-        output::set_format(self.output, self.wide);
-        let certificate = self.certificate.read()?;
-        Client::with_certificate(
-            &self.url,
-            self.token.clone(),
-            certificate.as_ref(),
-            self.ca.as_deref(),
-            self.region.as_deref(),
-        )
-    }
 }
 
 fn main() -> ExitCode {

@@ -15,6 +15,8 @@ use ids::Timestamp;
 use serde::Serialize;
 use serde_json::Value;
 
+use crate::utf8;
+
 /// Output format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Format {
@@ -57,7 +59,7 @@ pub(crate) fn content(text: &str) {
     if std::io::stdout().is_terminal() { line(text) } else { write_line(text) }
 }
 
-/// The same for the content of a file, to which no line end is added.
+/// Prints the content of a file as it is, without a line end; only a terminal gets escapes.
 pub(crate) fn file_content(bytes: &[u8]) {
     let mut stdout = std::io::stdout();
     if stdout.is_terminal() {
@@ -69,22 +71,11 @@ pub(crate) fn file_content(bytes: &[u8]) {
 
 /// Prints text that arrives in pieces, which may end within a line or a character.
 #[derive(Default)]
-pub(crate) struct Pieces {
-    /// The first bytes of a character.
-    rest: Vec<u8>,
-}
+pub(crate) struct Pieces(utf8::Decoder);
 
 impl Pieces {
     pub(crate) fn print(&mut self, piece: &[u8]) {
-        self.rest.extend_from_slice(piece);
-        let incomplete = std::str::from_utf8(&self.rest).err().filter(|error| error.error_len().is_none());
-        let end = incomplete.map_or(self.rest.len(), |error| error.valid_up_to());
-        check_written(write!(
-            std::io::stdout(),
-            "{}",
-            escape::controls(&String::from_utf8_lossy(&self.rest[..end]))
-        ));
-        self.rest.drain(..end);
+        check_written(write!(std::io::stdout(), "{}", escape::controls(&self.0.decode(piece))));
     }
 }
 

@@ -1,18 +1,20 @@
 //! Decodes text that arrives in chunks, which may end within a character.
 
 /// Keeps the beginning of a character until its end has arrived.
-#[derive(Debug, Default)]
-pub(crate) struct Decoder(Vec<u8>);
+pub(crate) struct Decoder(encoding_rs::Decoder);
+
+impl Default for Decoder {
+    fn default() -> Self {
+        Self(encoding_rs::UTF_8.new_decoder_without_bom_handling())
+    }
+}
 
 impl Decoder {
     /// The characters that are complete after this chunk. Invalid bytes become U+FFFD.
     pub(crate) fn decode(&mut self, chunk: &[u8]) -> String {
-        self.0.extend_from_slice(chunk);
-        let last = self.0.utf8_chunks().last().map(|chunk| chunk.invalid()).unwrap_or_default();
-        let is_unfinished = std::str::from_utf8(last).is_err_and(|error| error.error_len().is_none());
-        let end = self.0.len() - if is_unfinished { last.len() } else { 0 };
-        let text = String::from_utf8_lossy(&self.0[..end]).into_owned();
-        self.0.drain(..end);
+        let mut text = String::with_capacity(self.0.max_utf8_buffer_length(chunk.len()).unwrap_or_default());
+        // With that capacity, it reads the whole chunk.
+        let _ = self.0.decode_to_string(chunk, &mut text, false);
         text
     }
 }

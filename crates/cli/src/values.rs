@@ -14,7 +14,7 @@ use base64::{
 use machine::limits::LARGE_VALUE_BYTES_MAX;
 use serde_json::{Value, json};
 
-use crate::json_lines;
+use crate::json_text;
 
 /// Media types by the bytes that their files begin with.
 const SIGNATURES: [(&[u8], &str); 7] = [
@@ -70,7 +70,8 @@ pub(crate) fn read(what: &str, argument: &str) -> anyhow::Result<Value> {
         Some(path) => read_file(Path::new(path), LARGE_VALUE_BYTES_MAX),
         None => Ok(argument.as_bytes().to_vec()),
     };
-    let text = text.and_then(json_lines::decode).with_context(|| format!("{what} {argument}"))?;
+    let text =
+        text.and_then(|bytes| json_text::decode(&bytes)).with_context(|| format!("{what} {argument}"))?;
     ensure!(!text.trim().is_empty(), "{what}: expected JSON, but it is empty");
     workflow::json::parse(text.as_bytes()).with_context(|| {
         if Path::new(argument).is_file() {

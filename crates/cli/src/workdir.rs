@@ -14,19 +14,10 @@ use serde_json::{Value, json};
 
 use crate::overwrite;
 
-/// How much of a directory is sent.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Limits {
-    /// Maximum size of a file.
-    file_bytes: u64,
-    /// Maximum size of all files together.
-    total_bytes: usize,
-}
-
-/// The limits for a cluster with large values.
-pub(crate) const LIMITS: Limits = Limits { file_bytes: 1 << 20, total_bytes: 16 << 20 };
-/// The limits below that feature level.
-pub(crate) const OLD_LIMITS: Limits = Limits { file_bytes: 64 << 10, total_bytes: 160 << 10 };
+/// Maximum size of a file.
+const FILE_BYTES_MAX: u64 = 1 << 20;
+/// Maximum size of all files together.
+const TOTAL_BYTES_MAX: usize = 16 << 20;
 /// Patterns that are never sent, in `.gitignore` syntax, whatever the project's own ignore files say: generated or
 /// downloaded files, version control, and secrets.
 const NEVER: [(&str, &str); 3] = [
@@ -55,7 +46,7 @@ pub(crate) struct Files {
 }
 
 /// Reads the text files of a directory, sorted by path.
-pub(crate) fn read(root: &Path, Limits { file_bytes, total_bytes }: Limits) -> anyhow::Result<Files> {
+pub(crate) fn read(root: &Path) -> anyhow::Result<Files> {
     if !root.is_dir() {
         bail!("--workdir {}: not a directory", root.display());
     }
@@ -78,8 +69,8 @@ pub(crate) fn read(root: &Path, Limits { file_bytes, total_bytes }: Limits) -> a
         let full = root.join(&path);
         let name = path.to_string_lossy().into_owned();
         let len = fs::metadata(&full).with_context(|| full.display().to_string())?.len();
-        if len > file_bytes {
-            skipped.push(format!("{name}: larger than {file_bytes} bytes"));
+        if len > FILE_BYTES_MAX {
+            skipped.push(format!("{name}: larger than {FILE_BYTES_MAX} bytes"));
             continue;
         }
         let Ok(content) = fs::read_to_string(&full) else {
@@ -93,8 +84,8 @@ pub(crate) fn read(root: &Path, Limits { file_bytes, total_bytes }: Limits) -> a
         // The limit counts JSON text with its escapes, as in the session's input.
         let file = json!({"path": name, "content": content});
         let bytes = file.to_string().len();
-        if total + bytes > total_bytes {
-            skipped.push(format!("{name}: beyond the limit of {total_bytes} bytes per session"));
+        if total + bytes > TOTAL_BYTES_MAX {
+            skipped.push(format!("{name}: beyond the limit of {TOTAL_BYTES_MAX} bytes per session"));
             continue;
         }
         total += bytes;
@@ -269,8 +260,8 @@ mod tests {
             fs::write(project.join(path), content).unwrap();
         }
         fs::write(project.join("binary"), [0xff, 0xfe]).unwrap();
-        fs::write(project.join("big"), vec![b'x'; 70_000]).unwrap();
-        let files = read(&project, OLD_LIMITS).unwrap();
+        fs::write(project.join("big"), vec![b'x'; (1 << 20) + 1]).unwrap();
+        let files = read(&project).unwrap();
         let names: Vec<_> = files.files.iter().map(|file| file["path"].as_str().unwrap()).collect();
         assert_eq!(names, [".gitignore", ".orchestraignore", "a.txt", "src/b.py", "src/generated/kept.py"]);
         let skipped = |name: &str, reason: &str| {

@@ -9,11 +9,12 @@ use reqwest::StatusCode;
 use serde::Deserialize as _;
 use serde_json::Value;
 
-use super::{Client, Problem, RECONNECT_DELAY, RECONNECT_TIMEOUT};
+use super::{
+    Client, Problem, RECONNECT_DELAY, RECONNECT_TIMEOUT,
+    server_events::{SILENCE_MAX, server_events},
+};
 use crate::output::warn;
 
-/// A node sends a comment every 15 seconds, and a router answers within 20. One that is silent for longer is frozen.
-pub(super) const SILENCE_MAX: Duration = Duration::from_secs(25);
 const CONNECTED_AFTER: Duration = Duration::from_secs(1);
 
 /// An item in a stream of events.
@@ -82,45 +83,34 @@ impl Client {
         if response.status() == StatusCode::NO_CONTENT {
             return Ok(true);
         }
-        let (mut stream, mut buffer, mut received) = (response.bytes_stream(), Vec::<u8>::new(), false);
+        let (mut messages, mut received) = (server_events(response), false);
         // A session that was retried goes on after its failure. The node closes the stream after the last event.
         let mut has_ended = false;
-        loop {
-            let piece = match tokio::time::timeout(SILENCE_MAX, stream.next()).await {
-                Ok(Some(Ok(piece))) => piece,
-                Ok(_) => break,
-                Err(_) => {
-                    // A frozen node still accepts connections.
-                    self.current.fetch_add(1, Ordering::Relaxed);
-                    return Ok(false);
-                }
-            };
-            // An event may have megabytes, so what has been searched is not searched again.
-            let mut searched = buffer.len().saturating_sub(1);
-            buffer.extend_from_slice(&piece);
-            while let Some(end) = buffer[searched..].windows(2).position(|pair| pair == b"\n\n") {
-                let block: Vec<u8> = buffer.drain(..std::mem::take(&mut searched) + end + 2).collect();
-                let block = String::from_utf8_lossy(&block);
-                let Some(data) = block.lines().find_map(|line| line.strip_prefix("data:")) else { continue };
-                let value: Value = serde_json::from_str(data.trim()).context("cannot parse an event")?;
-                if value["type"] == "reset" {
-                    event(Streamed::Reset, &value);
-                    warn("another region has taken over without the last events: starting again");
-                    *cursor = Cursor { from: 0, last_id: None };
-                    continue;
-                }
-                let parsed = Event::deserialize(&value).context("cannot parse an event")?;
-                event(Streamed::Event(&parsed), &value);
-                received = true;
-                cursor.last_id =
-                    block.lines().find_map(|line| Some(line.strip_prefix("id:")?.trim().to_owned()));
-                let kind = &*parsed.kind;
-                has_ended = match kind {
-                    "session_completed" | "session_canceled" => return Ok(true),
-                    "session_retried" => false,
-                    _ => has_ended || kind == "session_failed",
-                };
+        while let Some(message) = messages.next().await {
+            if let Err(sse_stream::Error::Body(_)) = message {
+                // A frozen node still accepts connections.
+                self.current.fetch_add(1, Ordering::Relaxed);
+                return Ok(false);
             }
+            let message = message.context("cannot parse an event")?;
+            let Some(data) = message.data else { continue };
+            let value: Value = serde_json::from_str(&data).context("cannot parse an event")?;
+            if value["type"] == "reset" {
+                event(Streamed::Reset, &value);
+                warn("another region has taken over without the last events: starting again");
+                *cursor = Cursor { from: 0, last_id: None };
+                continue;
+            }
+            let parsed = Event::deserialize(&value).context("cannot parse an event")?;
+            event(Streamed::Event(&parsed), &value);
+            received = true;
+            cursor.last_id = message.id;
+            let kind = &*parsed.kind;
+            has_ended = match kind {
+                "session_completed" | "session_canceled" => return Ok(true),
+                "session_retried" => false,
+                _ => has_ended || kind == "session_failed",
+            };
         }
         // A stream that was open for a while had a working connection, however long ago its last event was.
         if received || began.elapsed() > CONNECTED_AFTER {

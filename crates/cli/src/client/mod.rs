@@ -3,6 +3,7 @@
 mod call;
 mod certificate;
 mod events;
+mod server_events;
 mod stream;
 
 use std::{
@@ -40,7 +41,7 @@ pub(crate) struct Client {
     token: Option<String>,
     /// For routers.
     region: Option<HeaderValue>,
-    /// The nearest region according to the first response; `None` if that came from no router of this release.
+    /// The nearest region according to the first response; `None` if that came from no router.
     nearest: OnceLock<Option<String>>,
 }
 

@@ -10,7 +10,7 @@ use backup::archive::{Archive, Entry, Reader};
 use clap::{Args, Subcommand};
 use ids::SessionId;
 use serde_json::json;
-use service::sessions::ExportCheck;
+use service::histories::ExportCheck;
 use tempfile::SpooledTempFile;
 
 use super::{

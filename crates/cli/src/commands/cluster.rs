@@ -171,8 +171,7 @@ async fn drain(remote: &Remote, given: Option<Duration>) -> anyhow::Result<ExitC
         );
         tokio::time::sleep(POLL).await;
         let status = client.call(&cluster::GET).send().await?.body;
-        // Nodes of release 0.2 do not name themselves in their response to a drain.
-        let node = drained.node.unwrap_or(status.node);
+        let node = drained.node;
         ensure!(
             status.node == node,
             "node {node} is draining, but node {} has responded since; pass the --url of node {node}, not that \
@@ -194,13 +193,7 @@ async fn drain(remote: &Remote, given: Option<Duration>) -> anyhow::Result<ExitC
 async fn status(remote: &Remote) -> anyhow::Result<ExitCode> {
     let client = remote.client()?;
     let Reply { body: status, mut json } = client.call(&cluster::GET).send().await?;
-    let replicas = match client.call(&cluster::REPLICAS).send().await {
-        // Nodes of release 0.1 do not have this endpoint.
-        Err(error) if error.downcast_ref().is_some_and(|problem: &Problem| problem.code == "not_found") => {
-            Reply { body: Replicas::default(), json: Value::Null }
-        }
-        result => result?,
-    };
+    let replicas = client.call(&cluster::REPLICAS).send().await?;
     if remote.output == Format::Json {
         json["replicas"] = replicas.json;
         print_json(&json);
@@ -252,13 +245,8 @@ fn names(status: &ClusterStatus, ids: &[u64]) -> String {
 }
 
 fn print_replicas(status: &ClusterStatus, replicas: &Replicas) {
-    for (nodes, what) in [
-        (&replicas.nodes_missing, "nodes that do not respond"),
-        (&replicas.nodes_older, "nodes of an older release, which do not report their replicas"),
-    ] {
-        if !nodes.is_empty() {
-            line(format!("{what}: {}", names(status, nodes)));
-        }
+    if !replicas.nodes_missing.is_empty() {
+        line(format!("nodes that do not respond: {}", names(status, &replicas.nodes_missing)));
     }
     let rows = replicas.shards.iter().flat_map(|shard| {
         shard.replicas.iter().map(move |replica| {

@@ -6,7 +6,7 @@ use api::conversations::{self, Conversation, ConversationsQuery, Exchange, Excha
 use clap::Subcommand;
 use serde_json::json;
 
-use super::{calls::show_each, raw_entries};
+use super::{calls::show_each, pages::raw_entries};
 use crate::{
     Remote,
     output::{Format, json, line, message, table, text},

@@ -106,7 +106,7 @@ async fn handle_waits(
                 if !announced.insert(wait) {
                     continue;
                 }
-                // A node of release 0.3 does not say what is to be approved. Nobody is asked about a value unseen.
+                // Nobody is asked about a value that could not be fetched.
                 let value = match &step.shown {
                     Some(shown) => whole_value(client, shown)
                         .await

@@ -6,7 +6,7 @@ use anyhow::Context as _;
 use api::history::{BEGIN_IMPORT, CONTINUE_IMPORT, FORMAT_IN_PARTS, IMPORT, ImportProgress, PART_KIND};
 use clap::Args;
 use serde_json::{Value, json};
-use service::sessions::ExportCheck;
+use service::histories::ExportCheck;
 
 use super::queued_import::{self, QueuedArgs};
 use crate::{
@@ -87,7 +87,7 @@ pub(super) async fn send(client: &Client, records: Records, format: Format) -> a
         };
         let problem = sent.as_ref().err().and_then(|error| error.downcast_ref::<Problem>());
         is_refused = problem.is_some_and(|problem| ["conflict", "locked"].contains(&problem.code.as_str()));
-        let session = match sent.context(record.place) {
+        let session = match sent.context(record.location) {
             Err(error) if is_refused => {
                 refused += 1;
                 bar.suspend(|| warn(&format!("{error:#}")));

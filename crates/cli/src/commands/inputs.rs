@@ -5,7 +5,7 @@ use std::{path::Path, process::ExitCode};
 use anyhow::{Context as _, ensure};
 use api::sessions::{START, StartRequest};
 use futures_util::{StreamExt as _, stream};
-use machine::limits::{LARGE_VALUE_BYTES_MAX, NAME_BYTES_MAX, VALUE_BYTES_MAX};
+use machine::limits::{LARGE_VALUE_BYTES_MAX, NAME_BYTES_MAX};
 use serde_json::Value;
 use workflow::Inputs;
 
@@ -19,14 +19,13 @@ use crate::{
 const AT_ONCE: usize = 64;
 
 /// Reads the inputs, and refuses the first one that a node would refuse.
-pub(super) async fn read(client: &Client, path: &Path, declared: &Inputs) -> anyhow::Result<Records> {
-    let (limit, advice) = match client.may_have(machine::Feature::LargeValues).await {
-        true => (LARGE_VALUE_BYTES_MAX, ""),
-        false => (VALUE_BYTES_MAX, "; `orchestra cluster finalize` raises the limit"),
-    };
+pub(super) fn read(path: &Path, declared: &Inputs) -> anyhow::Result<Records> {
     let check = |input: Value| {
         let bytes = declared.complete(input.clone())?.to_string().len();
-        ensure!(bytes <= limit, "input: expected at most {limit} bytes, found {bytes}{advice}");
+        ensure!(
+            bytes <= LARGE_VALUE_BYTES_MAX,
+            "input: expected at most {LARGE_VALUE_BYTES_MAX} bytes, found {bytes}"
+        );
         Ok(input)
     };
     Records::read(path, check).context("nothing was started")
@@ -50,7 +49,13 @@ pub(super) async fn start_all(
         let input = input?;
         let (mut body, key) = (body.clone(), format!("{key}/{}", index + 1));
         body.input = input.value;
-        client.call(&START).idempotency_key(&key).body(&body).send_when_allowed().await.context(input.place)
+        client
+            .call(&START)
+            .idempotency_key(&key)
+            .body(&body)
+            .send_when_allowed()
+            .await
+            .context(input.location)
     });
     let mut starts = std::pin::pin!(starts.buffered(AT_ONCE));
     while let Some(started) = starts.next().await {

@@ -22,7 +22,7 @@ use tokio::{
     time::Instant,
 };
 
-use super::memory::duration;
+use super::arguments::duration;
 use crate::{
     Remote,
     client::{Client, Problem},

@@ -11,7 +11,11 @@ use api::memory::{
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
-use super::{PAGE_SIZE, memory_import::import, raw_entries};
+use super::{
+    arguments::duration,
+    memory_import::import,
+    pages::{PAGE_SIZE, raw_entries},
+};
 use crate::{
     Remote,
     client::Client,
@@ -191,10 +195,6 @@ pub(crate) struct PutArgs {
     ttl: u64,
     #[command(flatten)]
     remote: Remote,
-}
-
-pub(super) fn duration(text: &str) -> Result<u64, String> {
-    workflow::duration_ms(text).ok_or_else(|| "expected a duration such as 30s, 5m, 2h or 7d".to_owned())
 }
 
 fn parse_json(text: &str) -> Result<Value, serde_json::Error> {
@@ -380,7 +380,7 @@ async fn verify(remote: &Remote, namespace: &str) -> anyhow::Result<ExitCode> {
         }
         (_, None) => {
             line(format!("{records} records, {in_redis} vectors in Redis, {wrong} missing or different"));
-            if let Some(left @ 1..) = compared.map(|compared| records.saturating_sub(compared)) {
+            if let left @ 1.. = records.saturating_sub(compared) {
                 warn(&format!("{left} records were not compared, as their vectors are not in Redis yet"));
             }
             wrong_keys.iter().for_each(|key| line(text(key)));

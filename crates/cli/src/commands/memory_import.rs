@@ -46,7 +46,7 @@ pub(super) async fn import(client: &Client, namespace: &str, file: &Path) -> any
     let has_expiry = client.may_have(Feature::MemoryExpiry).await;
     let (mut batch, mut bytes, mut written, mut expired) = (Vec::new(), 0, 0, 0);
     for record in records {
-        let Record { place: location, value } = record?;
+        let Record { location, value } = record?;
         let Checked { mut record, expires_ms } = serde_json::from_value(value)?;
         let ttl_ms = expires_ms.map(|expires_ms| expires_ms.saturating_sub(now().as_millis()));
         if ttl_ms == Some(0) {

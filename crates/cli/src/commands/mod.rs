@@ -2,6 +2,7 @@
 
 mod affected;
 pub(crate) mod archive;
+mod arguments;
 pub(crate) mod audit;
 mod audit_log;
 pub(crate) mod backup;
@@ -30,6 +31,7 @@ mod memory_import;
 mod merged;
 pub(crate) mod node;
 mod ollama;
+mod pages;
 mod profile;
 mod queued_import;
 pub(crate) mod recover;
@@ -55,15 +57,6 @@ pub(crate) mod up;
 mod vendors;
 pub(crate) mod workers;
 mod workflow_diff;
+mod workflow_files;
 mod workflow_import;
 pub(crate) mod workflows;
-
-use serde_json::Value;
-
-/// Number of entries to ask for when all pages of a list are read. A node may send fewer.
-const PAGE_SIZE: usize = 500;
-
-/// The entries of a list in a response as they came, for JSON output. They may have fields of a later release.
-fn raw_entries(mut response: Value, list: &str) -> Vec<Value> {
-    response.get_mut(list).and_then(Value::as_array_mut).map(std::mem::take).unwrap_or_default()
-}

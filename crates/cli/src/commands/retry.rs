@@ -3,15 +3,11 @@
 use std::process::ExitCode;
 
 use anyhow::Context as _;
-use api::sessions::{GET, RETRY, RetryRequest, SessionQuery};
+use api::sessions::{RETRY, RetryRequest};
 use clap::Args;
-use machine::Feature;
 
 use super::selection::Selection;
-use crate::{
-    Remote,
-    client::{Client, random_key},
-};
+use crate::{Remote, client::random_key};
 
 /// A selection, in which `--workflow` has a second meaning.
 #[derive(Debug, Args)]
@@ -44,27 +40,9 @@ pub(super) async fn retry(RetryArgs { ids, workflow, label, remote }: RetryArgs)
             workflow::compile(file, &request.workflow_source)?;
         }
     }
-    if corrected.is_some() {
-        check_corrections(&remote.client()?, &ids).await?;
-    }
     let selection = Selection { ids, workflow: name, label, remote };
     let retried = selection.each(&["failed"], "retried", |client| {
         client.call(&RETRY).body(&request).idempotency_key(&random_key())
     });
     retried.await
-}
-
-/// Refuses a correction that may reach a node of release 0.3, which would ignore it and run the old workflow again.
-async fn check_corrections(client: &Client, ids: &[String]) -> anyhow::Result<()> {
-    const NEEDED: &str =
-        "nothing was retried: a corrected workflow needs release 0.4, and `orchestra cluster finalize`";
-    anyhow::ensure!(client.may_have(Feature::Corrections).await, NEEDED);
-    // A router tells only the level of its nearest region. Release 0.3 does not know this parameter.
-    let query = SessionQuery { consistency: None, links: true };
-    for id in ids {
-        let read = client.call(&GET).path(id).query(&query).send_when_allowed().await;
-        let is_old = read.is_err_and(|error| error.to_string().contains("unknown field `links`"));
-        anyhow::ensure!(!is_old, "{id}: {NEEDED}");
-    }
-    Ok(())
 }

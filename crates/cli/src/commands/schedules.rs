@@ -7,7 +7,10 @@ use api::schedules::{self, LastSlot, ListQuery, ScheduleInfo, SetBody};
 use clap::{Args, Subcommand};
 use serde_json::json;
 
-use super::{PAGE_SIZE, raw_entries, start::label};
+use super::{
+    arguments::key_value,
+    pages::{PAGE_SIZE, raw_entries},
+};
 use crate::{
     Remote,
     client::{Client, Problem, Reply, random_key},
@@ -63,7 +66,7 @@ pub(crate) struct SetArgs {
     #[arg(long)]
     input: Option<String>,
     /// Label to find the sessions by, as key=value. May be repeated. They also have the labels `schedule` and `slot`.
-    #[arg(long = "label", value_name = "KEY=VALUE", value_parser = label)]
+    #[arg(long = "label", value_name = "KEY=VALUE", value_parser = key_value)]
     labels: Vec<(String, String)>,
     /// `geo` for sessions that survive the loss of a region. Default: what the workflow says.
     #[arg(long, value_parser = ["local", "geo"])]

@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use api::slos::{self, Alert, Outcome, ReportQuery, State};
+use api::sla::{self, Alert, Outcome, ReportQuery, State};
 use clap::Subcommand;
 
 use super::merged::{in_region, warn_of_missing};
@@ -51,12 +51,12 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Report { window, csv, remote } => (window, csv, remote),
         Command::Alerts { active, remote } => return alerts(active, &remote).await,
         Command::Rules { remote } => {
-            line(remote.client()?.call(&slos::RULES).text().await?.trim_end());
+            line(remote.client()?.call(&sla::RULES).text().await?.trim_end());
             return Ok(ExitCode::SUCCESS);
         }
     };
     let Reply { body: report, json } =
-        remote.client()?.call(&slos::REPORT).query(&ReportQuery { window, format: None }).send().await?;
+        remote.client()?.call(&sla::REPORT).query(&ReportQuery { window, format: None }).send().await?;
     if csv {
         file_content(&report.to_csv());
     } else if remote.output == Format::Json {
@@ -71,7 +71,7 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
             table(&REGION_TITLES, rows);
         }
         warn_of_missing(&report.missing_regions, "measurements");
-        for reason in report.health.iter().flat_map(|health| &health.reasons) {
+        for reason in &report.health.reasons {
             line(format!(
                 "{}: {}",
                 text(&reason.state),
@@ -94,7 +94,7 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
 }
 
 async fn alerts(active: bool, remote: &Remote) -> anyhow::Result<ExitCode> {
-    let mut reply = remote.client()?.call(&slos::ALERTS).send().await?;
+    let mut reply = remote.client()?.call(&sla::ALERTS).send().await?;
     let shown = reply.take_json_list("alerts").into_iter().zip(&reply.body.alerts);
     let shown = shown.filter(|(_, alert)| !active || alert.state != "inactive");
     if remote.output == Format::Json {

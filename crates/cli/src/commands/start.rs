@@ -9,23 +9,23 @@ use std::{
 use anyhow::{anyhow, bail};
 use api::{
     WholeNumber,
-    sessions::{self, Session, StartRequest, Started},
+    sessions::{self, Session, StartRequest},
     workflows,
 };
 use clap::{Args, error::ErrorKind};
-use machine::{Feature, SessionStatus};
+use machine::SessionStatus;
 use serde_json::{Value, json};
 
 use super::{
+    arguments::{duration, key_value},
     budget::BudgetArgs,
     follow::follow,
     inputs,
-    memory::duration,
-    workflows::{compile_file, select_profile},
+    workflow_files::{compile_file, print_warnings, select_profile},
 };
 use crate::{
     Remote,
-    client::{Client, Problem, Reply},
+    client::{Client, Reply},
     output::{Format, bounded, json as print_json, line, message, pretty, table, text, warn},
     values::{self, Attachment},
     workdir,
@@ -56,14 +56,14 @@ pub(crate) struct StartArgs {
     file: Option<PathBuf>,
     /// Queue whose workers do the session's only task, instead of a workflow. They get the input, and their result is
     /// the output.
-    #[arg(long, conflicts_with_all = ["workflow", "task", "workdir", "ask_approval", "approve"])]
+    #[arg(long, conflicts_with_all = ["workflow", "task", "workdir", "ask_approval"])]
     queue: Option<String>,
     /// Input, for workflows that take other inputs: JSON, @PATH for a file that has it, or `-` for standard input.
-    #[arg(long, conflicts_with_all = ["task", "workdir", "ask_approval", "approve"])]
+    #[arg(long, conflicts_with_all = ["task", "workdir", "ask_approval"])]
     input: Option<String>,
     /// Start a session for each line of this file, which has its input as JSON. `-` for standard input. Nothing is
     /// started if a line is wrong.
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["task", "workdir", "ask_approval", "approve", "input", "wait"])]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["task", "workdir", "ask_approval", "input", "wait"])]
     inputs: Option<PathBuf>,
     /// Project directory. Its text files are sent to the session, except files ignored by .gitignore or
     /// .orchestraignore, generated or downloaded files, and files that may contain secrets.
@@ -79,15 +79,12 @@ pub(crate) struct StartArgs {
     /// Ask for approval of the plan before files are written.
     #[arg(long)]
     ask_approval: bool,
-    /// Former name of --ask-approval.
-    #[arg(long, hide = true)]
-    approve: bool,
     /// Wait until the session ends, and show its progress, its tokens and its output.
     #[arg(long)]
     wait: bool,
     /// Label to find the session by, as key=value. May be repeated. The label `task` defaults to the first
     /// line of the task.
-    #[arg(long = "label", value_name = "KEY=VALUE", value_parser = label)]
+    #[arg(long = "label", value_name = "KEY=VALUE", value_parser = key_value)]
     labels: Vec<(String, String)>,
     /// `geo` for a session that survives the loss of a region, although each step takes longer. Default: what the
     /// workflow says.
@@ -135,9 +132,6 @@ pub(crate) struct StartArgs {
 pub(crate) async fn start(mut args: StartArgs) -> anyhow::Result<ExitCode> {
     let attachments = sort_files(&mut args);
     let client = args.remote.client()?;
-    if args.approve {
-        warn("--approve is deprecated: use --ask-approval");
-    }
     if let Some(task) = args.task.as_deref().filter(|task| args.file.is_none() && is_workflow_file(task)) {
         bail!("{task} is a workflow, not a task: use `orchestra start --file {task}`");
     }
@@ -153,7 +147,7 @@ pub(crate) async fn start(mut args: StartArgs) -> anyhow::Result<ExitCode> {
     };
     // Before the request is built, which applies the workflow of --file.
     let records = match &args.inputs {
-        Some(path) => Some(inputs::read(&client, path, &declared_inputs(&args, &client).await?).await?),
+        Some(path) => Some(inputs::read(path, &declared_inputs(&args, &client).await?)?),
         None => None,
     };
     let sent = args.out.as_ref().and_then(|_| input["files"].as_array().cloned()).unwrap_or_default();
@@ -161,7 +155,7 @@ pub(crate) async fn start(mut args: StartArgs) -> anyhow::Result<ExitCode> {
     if let Some(records) = records {
         return inputs::start_all(&client, (records, &key), &body, args.remote.output).await;
     }
-    let started = send(&args, &client, &key, body).await?;
+    let started = client.call(&sessions::START).idempotency_key(&key).body(&body).send_with_retries().await?;
     // Those of a file were printed when it was applied.
     if args.file.is_none() {
         started.body.warnings.iter().map(String::as_str).for_each(warn);
@@ -206,30 +200,6 @@ fn sort_files(args: &mut StartArgs) -> Vec<Attachment> {
     attachments
 }
 
-/// Starts the session, or finds the one that the same command has started.
-async fn send(
-    args: &StartArgs,
-    client: &Client,
-    key: &str,
-    mut body: StartRequest,
-) -> anyhow::Result<Reply<Started>> {
-    let post = async |body: &StartRequest| {
-        client.call(&sessions::START).idempotency_key(key).body(body).send_with_retries().await
-    };
-    let error = match post(&body).await {
-        Ok(started) => return Ok(started),
-        Err(error) => error,
-    };
-    // The command line of release 0.2 adds no label `task`, and labels are part of what a key stands for.
-    let is_reused =
-        error.downcast_ref().is_some_and(|problem: &Problem| problem.code == "idempotency_key_reused");
-    let is_given = args.labels.iter().any(|(name, _)| name == "task");
-    if is_reused && !is_given && body.labels.remove("task").is_some() {
-        return post(&body).await;
-    }
-    Err(error)
-}
-
 /// The source of the command's workflow.
 async fn source(args: &StartArgs, client: &Client) -> anyhow::Result<String> {
     let source = match (&args.file, &args.queue) {
@@ -267,7 +237,7 @@ async fn request(args: &StartArgs, client: &Client, input: Value) -> anyhow::Res
         (Some(file), _) => {
             let (source, name) = compile_file(file, None)?;
             let applied = client.call(&workflows::APPLY).bytes("application/yaml", source).send().await?;
-            super::workflows::print_warnings(&applied.body, file);
+            print_warnings(&applied.body, file);
             Some(name.into())
         }
         (None, Some(_)) => None,
@@ -295,13 +265,7 @@ async fn request(args: &StartArgs, client: &Client, input: Value) -> anyhow::Res
 
 fn is_workflow_file(task: &str) -> bool {
     let path = Path::new(task);
-    path.extension().is_some_and(|of| of == "yaml" || of == "yml") && path.is_file()
-}
-
-pub(super) fn label(text: &str) -> Result<(String, String), String> {
-    let parts = text.split_once('=').filter(|(key, _)| !key.is_empty());
-    let (key, value) = parts.ok_or_else(|| format!("expected key=value; found {text:?}"))?;
-    Ok((key.to_owned(), value.to_owned()))
+    path.extension().is_some_and(|extension| extension == "yaml" || extension == "yml") && path.is_file()
 }
 
 async fn input(args: &StartArgs, client: &Client, has_attachments: bool) -> anyhow::Result<Value> {
@@ -323,12 +287,7 @@ async fn input(args: &StartArgs, client: &Client, has_attachments: bool) -> anyh
     let files = match &args.workdir {
         None => Vec::new(),
         Some(root) => {
-            let limits = if client.may_have(Feature::LargeValues).await {
-                workdir::LIMITS
-            } else {
-                workdir::OLD_LIMITS
-            };
-            let read = workdir::read(root, limits)?;
+            let read = workdir::read(root)?;
             let listed = if args.dry_run { usize::MAX } else { LISTED_MAX };
             for skipped in read.skipped.iter().take(listed) {
                 warn(&format!("skipped {skipped}"));
@@ -339,7 +298,7 @@ async fn input(args: &StartArgs, client: &Client, has_attachments: bool) -> anyh
             read.files
         }
     };
-    Ok(json!({"task": task, "files": files, "approve": args.ask_approval || args.approve}))
+    Ok(json!({"task": task, "files": files, "approve": args.ask_approval}))
 }
 
 /// Prints the files that would be sent.

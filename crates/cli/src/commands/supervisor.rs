@@ -11,6 +11,7 @@ use std::{
 };
 
 use anyhow::{Context as _, bail};
+use backon::{BackoffBuilder as _, ExponentialBackoff, ExponentialBuilder};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::{
     process::{Child, Command},
@@ -28,8 +29,11 @@ use crate::{
 const READY_TIMEOUT: Duration = Duration::from_secs(120);
 /// Polling interval of the processes.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The pause before a restart. It doubles while the process keeps exiting sooner than the longest pause.
-const PAUSE_MIN: Duration = Duration::from_secs(1);
+/// The pauses before restarts. They begin anew once a process has run for as long as the longest one.
+const PAUSES: ExponentialBuilder = ExponentialBuilder::new()
+    .with_min_delay(Duration::from_secs(1))
+    .with_max_delay(PAUSE_MAX)
+    .without_max_times();
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 
 /// A supervised process.
@@ -47,7 +51,9 @@ pub(super) struct Process {
     child: Option<Child>,
     /// When it was last started or, while it is down, when it exited.
     since: Instant,
+    /// How long it stays down this time.
     pause: Duration,
+    pauses: ExponentialBackoff,
 }
 
 impl Process {
@@ -58,7 +64,17 @@ impl Process {
         log: Option<PathBuf>,
     ) -> Self {
         let (hidden_variables, since) = (Vec::new(), Instant::now());
-        Self { name, args, addresses, hidden_variables, log, child: None, since, pause: Duration::ZERO }
+        Self {
+            name,
+            args,
+            addresses,
+            hidden_variables,
+            log,
+            child: None,
+            since,
+            pause: Duration::ZERO,
+            pauses: PAUSES.build(),
+        }
     }
 
     /// Fails if something else listens on one of its addresses, or this machine does not have it.
@@ -114,8 +130,10 @@ impl Process {
         // `Child::wait` would close the standard input, which ends the process at once.
         let status = child.try_wait()?;
         if status.is_some() {
-            let has_lasted = self.since.elapsed() >= PAUSE_MAX;
-            self.pause = if has_lasted { PAUSE_MIN } else { (self.pause * 2).clamp(PAUSE_MIN, PAUSE_MAX) };
+            if self.since.elapsed() >= PAUSE_MAX {
+                self.pauses = PAUSES.build();
+            }
+            self.pause = self.pauses.next().unwrap_or(PAUSE_MAX);
             (self.child, self.since) = (None, Instant::now());
         }
         Ok(status)

@@ -67,7 +67,7 @@ pub(crate) struct CreateArgs {
 }
 
 fn expiry(given: &str) -> Result<Timestamp, String> {
-    let after = super::memory::duration(given).ok().map(|millis| output::now().plus_millis(millis));
+    let after = super::arguments::duration(given).ok().map(|millis| output::now().plus_millis(millis));
     after.or_else(|| <Timestamp as TextForm>::parse(given)).ok_or_else(|| {
         "expected a duration such as 90d, or a time in UTC such as 2030-01-31T12:00:00Z".to_owned()
     })

@@ -18,8 +18,8 @@ use serde_json::{Map, Value};
 use tokio::sync::watch;
 
 use super::{
+    arguments::duration,
     mcp_servers::McpServers,
-    memory::duration,
     merged::{in_region, warn_of_missing},
 };
 use crate::{
@@ -31,7 +31,7 @@ use crate::{
     utf8::Decoder,
 };
 
-/// Maximum bytes kept of a command's output. Below feature level 4, the node has a lower limit.
+/// Maximum bytes kept of a command's output.
 const OUTPUT_BYTES_MAX: usize = machine::limits::LARGE_VALUE_BYTES_MAX;
 /// Bytes kept from the end of a command's standard error.
 const STDERR_BYTES_MAX: usize = 4096;

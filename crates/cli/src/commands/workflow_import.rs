@@ -11,7 +11,7 @@ use anyhow::{Context as _, anyhow, ensure};
 use clap::{Args, ValueEnum};
 use import::{File, Kind, Note, Settings};
 
-use super::{start::label, workflows::read_file};
+use super::{arguments::key_value, workflow_files::read_file};
 use crate::output::{content, note as print_note, text};
 
 const SETTINGS_FILE: &str = "orchestra.toml";
@@ -40,7 +40,7 @@ pub(crate) struct ImportArgs {
     #[arg(long, requires = "out")]
     force: bool,
     /// Use another model for one that the files name. May be repeated.
-    #[arg(long = "map", value_name = "MODEL=PROVIDER/MODEL", value_parser = label)]
+    #[arg(long = "map", value_name = "MODEL=PROVIDER/MODEL", value_parser = key_value)]
     models: Vec<(String, String)>,
 }
 

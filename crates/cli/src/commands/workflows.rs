@@ -5,15 +5,18 @@ use std::{
     process::ExitCode,
 };
 
-use anyhow::Context as _;
-use api::workflows::{APPLY, AppliedWorkflow, DELETE, GET, LIST, WorkflowQuery};
+use api::workflows::{APPLY, DELETE, GET, LIST, WorkflowQuery};
 use clap::Subcommand;
 
-use super::{workflow_diff, workflow_import};
+use super::{
+    workflow_diff,
+    workflow_files::{compile_file, print_warnings, read_file},
+    workflow_import,
+};
 use crate::{
     Remote,
     client::Problem,
-    output::{Format, content, json, line, table, text, warn},
+    output::{Format, content, json, line, table, text},
 };
 
 #[derive(Debug, Subcommand)]
@@ -112,23 +115,6 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// The text of a file that a user has written.
-pub(super) fn read_file(file: &Path) -> anyhow::Result<String> {
-    textfile::read_to_string(file).with_context(|| file.display().to_string())
-}
-
-pub(super) fn select_profile(file: &str, source: String, profile: Option<&str>) -> anyhow::Result<String> {
-    Ok(if let Some(profile) = profile { workflow::with_profile(file, &source, profile)? } else { source })
-}
-
-/// The source of a valid workflow file with a profile selected, and the name of the workflow.
-pub(super) fn compile_file(file: &Path, profile: Option<&str>) -> anyhow::Result<(String, String)> {
-    let name = file.display().to_string();
-    let source = select_profile(&name, read_file(file)?, profile)?;
-    let definition = workflow::compile(&name, &source)?;
-    Ok((source, definition.name))
-}
-
 async fn diff(
     file: &Path,
     later: Option<PathBuf>,
@@ -139,7 +125,11 @@ async fn diff(
     let (before, after) = match later {
         Some(later) => (source, compile_file(&later, None)?.0),
         None => match remote.client()?.call(&GET).path(&name).send().await {
-            Err(error) if error.downcast_ref().is_some_and(|of: &Problem| of.code == "unknown_workflow") => {
+            Err(error)
+                if error
+                    .downcast_ref()
+                    .is_some_and(|problem: &Problem| problem.code == "unknown_workflow") =>
+            {
                 ("{}".to_owned(), source)
             }
             applied => (applied?.body.source, source),
@@ -189,14 +179,4 @@ pub(crate) fn validate(files: &[PathBuf]) -> anyhow::Result<ExitCode> {
         }
     }
     Ok(if invalid == 0 { ExitCode::SUCCESS } else { ExitCode::from(4) })
-}
-
-/// Prints the warnings in the node's response to a workflow from this file.
-pub(super) fn print_warnings(applied: &AppliedWorkflow, file: &Path) {
-    for warning in &applied.warnings {
-        // The node does not know the name of the file.
-        let warning = text(warning).replacen("warning: ", "", 1);
-        let position = warning.strip_prefix("workflow:").map(|rest| format!("{}:{rest}", file.display()));
-        warn(&position.unwrap_or(warning));
-    }
 }

@@ -6,6 +6,7 @@ use std::{
 };
 
 use anyhow::Context as _;
+use backon::{BackoffBuilder as _, ExponentialBuilder};
 use server::{Route, Secret, config::Log};
 use tracing::subscriber::NoSubscriber;
 
@@ -13,10 +14,9 @@ use tracing::subscriber::NoSubscriber;
 const REQUEST_BYTES: usize = 256 * 1024;
 /// Request timeout.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// Delay before the first retry of a batch; doubles each time.
-const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// Attempts per batch, after which its lines are dropped.
-const ATTEMPTS_MAX: u32 = 5;
+/// The delays between the five attempts of a batch, after which its lines are dropped.
+const RETRIES: ExponentialBuilder =
+    ExponentialBuilder::new().with_min_delay(Duration::from_secs(1)).with_max_times(4);
 
 /// Buffers lines, and sends them on flush or once there are enough. Writes block during a request, so a dedicated
 /// thread writes here, from a bounded queue.
@@ -68,9 +68,8 @@ impl Sink {
     }
 
     fn send(&mut self) {
-        let (mut delay, mut attempts) = (RETRY_DELAY, 0);
+        let mut delays = RETRIES.build();
         while !self.lines.is_empty() {
-            attempts += 1;
             match self.post() {
                 Ok(()) => {
                     self.lines.clear();
@@ -81,7 +80,7 @@ impl Sink {
                         // Not logged, because the log line would end up here again.
                         let _ = writeln!(io::stderr(), "log.url: cannot send log lines, retrying: {reason}");
                     }
-                    if attempts == ATTEMPTS_MAX {
+                    let Some(delay) = delays.next() else {
                         let _ = writeln!(
                             io::stderr(),
                             "log.url: dropped {} bytes of log lines",
@@ -89,9 +88,8 @@ impl Sink {
                         );
                         self.lines.clear();
                         return;
-                    }
+                    };
                     std::thread::park_timeout(delay);
-                    delay *= 2;
                 }
             }
         }

@@ -10,7 +10,6 @@ use super::{
     directory::Files,
     plan::{Plan, WORKERS, toml_file, url},
     settings::{self, CERTS, FILES},
-    yaml,
 };
 
 const PORTS: [u16; 3] = [7100, 7101, 7102];
@@ -42,7 +41,7 @@ pub(super) fn generate(plan: &Plan) -> anyhow::Result<(Files, Vec<String>)> {
         add_cluster(plan, &mut services);
     }
     let volumes: Map<String, Value> = plan.hosts.iter().map(|host| (host.clone(), json!({}))).collect();
-    let document = yaml::document(&json!({"services": services, "volumes": volumes}));
+    let document = workflow::yaml::write(&json!({"services": services, "volumes": volumes}));
     files.insert(
         "compose.yaml".into(),
         format!("# Written by `orchestra deploy generate`. See README.txt.\n{document}"),

@@ -8,7 +8,6 @@ use serde_json::{Map, Value, json};
 use super::{
     directory::Files,
     plan::{Plan, WORKERS, toml_file},
-    yaml,
 };
 
 /// The path and the text of every file in `deploy/helm/orchestra`, as the build script lists them.
@@ -63,7 +62,7 @@ pub(super) fn generate(plan: &Plan) -> anyhow::Result<(Files, Vec<String>)> {
     let settings = toml_file(&plan.settings)?;
     let mut add = |name: String, values: Value| {
         let head = "# Written by `orchestra deploy generate`. chart/values.yaml explains all values.";
-        files.insert(name, format!("{head}\n{}", yaml::document(&values)));
+        files.insert(name, format!("{head}\n{}", workflow::yaml::write(&values)));
     };
     if plan.world.is_some() {
         steps.push(format!(

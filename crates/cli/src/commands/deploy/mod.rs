@@ -10,7 +10,6 @@ mod plan;
 mod secrets;
 mod settings;
 mod systemd;
-mod yaml;
 
 use std::{path::PathBuf, process::ExitCode};
 

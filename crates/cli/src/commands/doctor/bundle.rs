@@ -33,8 +33,8 @@ pub(super) async fn write(
     }
     let cluster = client.call(&api::cluster::GET).timeout(REQUEST_TIMEOUT);
     let replicas = client.call(&api::cluster::REPLICAS).timeout(REQUEST_TIMEOUT);
-    let alerts = client.call(&api::slos::ALERTS).timeout(REQUEST_TIMEOUT);
-    let levels = client.call(&api::slos::REPORT).timeout(REQUEST_TIMEOUT);
+    let alerts = client.call(&api::sla::ALERTS).timeout(REQUEST_TIMEOUT);
+    let levels = client.call(&api::sla::REPORT).timeout(REQUEST_TIMEOUT);
     let caches = client.call(&api::cache::GET).timeout(REQUEST_TIMEOUT);
     let (cluster, replicas, alerts, levels, caches) =
         tokio::join!(cluster.send(), replicas.send(), alerts.send(), levels.send(), caches.send());

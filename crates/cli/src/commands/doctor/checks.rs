@@ -6,8 +6,8 @@ use api::{
     cache::CacheList,
     cluster::ClusterStatus,
     doctor::{DIAGNOSE, Diagnose, ExaminedNode, Finding, FindingStatus},
-    error::{FORBIDDEN, NOT_FOUND},
-    slos::AlertList,
+    error::FORBIDDEN,
+    sla::AlertList,
 };
 use serde::Serialize;
 use server::Config;
@@ -34,7 +34,7 @@ pub(super) async fn run(client: &Client, options: &Options) -> Report {
     let ready = client.call(&api::health::READY).timeout(REQUEST_TIMEOUT);
     let cluster = client.call(&api::cluster::GET).timeout(REQUEST_TIMEOUT);
     let caches = client.call(&api::cache::GET).timeout(REQUEST_TIMEOUT);
-    let alerts = client.call(&api::slos::ALERTS).timeout(REQUEST_TIMEOUT);
+    let alerts = client.call(&api::sla::ALERTS).timeout(REQUEST_TIMEOUT);
     let diagnosis = client.call(&DIAGNOSE).body(&Diagnose { probe: options.probe }).timeout(REQUEST_TIMEOUT);
     // The first request finds a node that responds, among several in --url.
     let ready = ready.send().await;
@@ -103,17 +103,12 @@ fn not_checked(check: &str, error: &anyhow::Error) -> Finding {
     Finding::failed(check, format!("not checked: {error:#}"), "check --url and --token")
 }
 
-/// A tenant's token and a node of release 0.3 leave the cluster unexamined, which is no fault of the cluster.
+/// A tenant's token leaves the cluster unexamined, which is no fault of the cluster.
 fn without_diagnosis(error: &anyhow::Error) -> Finding {
     match error.downcast_ref::<Problem>().map(|problem| problem.code.as_str()) {
         Some(code) if code == FORBIDDEN.name => {
             Finding::skipped("cluster", format!("{error:#}")).with_remedy("pass a token with `admin = true`")
         }
-        Some(code) if code == NOT_FOUND.name => Finding::skipped(
-            "cluster",
-            "the node runs a release before 0.4, which cannot examine its cluster",
-        )
-        .with_remedy("name a newer node in --url, if there is one"),
         _ => not_checked("cluster", error),
     }
 }

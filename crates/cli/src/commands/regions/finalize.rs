@@ -54,7 +54,7 @@ fn obstacle(probe: &Probe) -> Option<String> {
         Probe::Member(activity) if activity.feature_level_max >= Some(MACHINE_VERSION) => None,
         Probe::Member(activity) => Some(format!(
             "runs release {}, which lacks feature level {MACHINE_VERSION}",
-            text(activity.release.as_deref().unwrap_or("0.3 or older"))
+            text(&activity.release)
         )),
     }
 }

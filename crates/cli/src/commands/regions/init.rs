@@ -78,8 +78,7 @@ fn unsettled(probes: &[(&Node, Probe)]) -> Vec<String> {
                 match &activity.state {
                     Some(state) if *state == CopyState::FOLLOWING => continue,
                     Some(state) if is_owner && *state == CopyState::OWNER => continue,
-                    Some(state) => format!("is in the state {}", text(state)),
-                    None => "runs a release before 0.4".to_owned(),
+                    state => format!("is in the state {}", text(state)),
                 }
             }
         };

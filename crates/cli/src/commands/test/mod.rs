@@ -16,7 +16,7 @@ use engine::scripted;
 use tokio::time::Instant;
 
 use self::case::{Case, span};
-use super::workflows::{read_file, select_profile};
+use super::workflow_files::{read_file, select_profile};
 use crate::{
     output::{line, message, text},
     overwrite,
