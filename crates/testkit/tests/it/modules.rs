@@ -1,4 +1,4 @@
-//! Checks that the top-level modules of a crate do not import each other in a circle.
+//! Checks that the top-level modules of a crate, and the commands of `cli`, do not import each other in a circle.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -7,11 +7,13 @@ use std::{
 
 use crate::tidy::{root, sources};
 
-const WITHOUT_CIRCLES: [&str; 12] = [
+const WITHOUT_CIRCLES: [&str; 14] = [
     "api",
     "auth",
+    "cli",
     "dashboard",
     "edge",
+    "engine",
     "gateway",
     "regions",
     "router",
@@ -22,7 +24,7 @@ const WITHOUT_CIRCLES: [&str; 12] = [
     "workers",
 ];
 
-/// The modules that each module imports. `lib` stands for the items that the root defines itself.
+/// The modules that each module imports. `lib` stands for the items that the root file defines itself.
 type Imports = BTreeMap<String, BTreeSet<String>>;
 
 fn words(text: &str) -> impl Iterator<Item = &str> {
@@ -57,9 +59,17 @@ fn code(source: &str) -> String {
     before_tests.lines().filter(|line| !line.trim_start().starts_with("//")).collect::<Vec<_>>().join("\n")
 }
 
-/// Reads the imports of a crate from its files, which are named from `src`.
-fn imports(files: &[(&Path, &str)]) -> Imports {
-    let module = |file: &Path| words(file.to_str().unwrap()).next().unwrap().to_owned();
+/// The top-level module that a file belongs to.
+fn module(file: &Path) -> String {
+    match words(file.to_str().unwrap()).next().unwrap() {
+        "main" | "mod" => "lib".to_owned(),
+        name => name.to_owned(),
+    }
+}
+
+/// Reads the imports between the modules in a directory from its files, which are named from there. Paths reach these
+/// modules through `prefix`, such as `crate::`.
+fn imports(files: &[(&Path, &str)], prefix: &str) -> Imports {
     let mut imports: Imports = files.iter().map(|(file, _)| (module(file), BTreeSet::new())).collect();
     let mut homes: BTreeMap<String, String> =
         imports.keys().map(|name| (name.clone(), name.clone())).collect();
@@ -67,17 +77,18 @@ fn imports(files: &[(&Path, &str)]) -> Imports {
     let root = code(files.iter().find(|(file, _)| module(file) == "lib").unwrap().1);
     for statement in root.split("use ").skip(1) {
         for path in paths(
-            statement.split(';').next().unwrap().trim_start_matches("self::").trim_start_matches("crate::"),
+            statement.split(';').next().unwrap().trim_start_matches("self::").trim_start_matches(prefix),
         ) {
             for name in words(path).skip(1) {
                 homes.entry(name.to_owned()).or_insert_with(|| words(path).next().unwrap().to_owned());
             }
         }
     }
-    for (file, source) in files.iter().filter(|(file, _)| !file.ends_with("tests.rs")) {
+    let is_test = |file: &Path, source: &str| file.ends_with("tests.rs") || source.contains("\n#[test]");
+    for (file, source) in files.iter().filter(|(file, source)| !is_test(file, source)) {
         let depth = file.components().count() - usize::from(file.ends_with("mod.rs"));
-        let code = code(source).replace(&"super::".repeat(depth), "crate::");
-        let names = code.split("crate::").skip(1).flat_map(paths).filter_map(|path| words(path).next());
+        let code = code(source).replace(&"super::".repeat(depth.max(1)), prefix);
+        let names = code.split(prefix).skip(1).flat_map(paths).filter_map(|path| words(path).next());
         let used = names.map(|name| homes.get(name).map_or("lib", String::as_str).to_owned());
         imports.get_mut(&module(file)).unwrap().extend(used.filter(|used| *used != module(file)));
     }
@@ -96,17 +107,28 @@ fn find_circle(imports: &Imports) -> Option<String> {
 }
 
 fn crate_imports(name: &str) -> Imports {
-    let (directory, sources) = (root().join("crates").join(name).join("src"), sources());
+    directory_imports(&format!("crates/{name}/src"), "crate::")
+}
+
+fn directory_imports(directory: &str, prefix: &str) -> Imports {
+    let (directory, sources) = (root().join(directory), sources());
     let files = sources
         .iter()
         .filter_map(|(path, source)| Some((path.strip_prefix(&directory).ok()?, source.as_str())));
-    imports(&files.collect::<Vec<_>>())
+    imports(&files.collect::<Vec<_>>(), prefix)
 }
 
 #[test]
 fn modules_form_no_circle() {
     let circles = WITHOUT_CIRCLES.iter().filter_map(|name| Some((name, find_circle(&crate_imports(name))?)));
     assert_eq!(circles.collect::<Vec<_>>(), []);
+}
+
+#[test]
+fn commands_form_no_circle() {
+    let imports = directory_imports("crates/cli/src/commands", "commands::");
+    assert!(imports["start"].contains("workflow_files"));
+    assert_eq!(find_circle(&imports), None);
 }
 
 #[test]
@@ -125,11 +147,23 @@ fn a_circle_is_found_however_the_import_is_written() {
     let circle = |source: &str| {
         let root = "mod a; mod b; pub use a::{First, Second}; use other::Result; struct Shared;";
         let files = [("lib.rs", root), ("a.rs", "use super::b;"), ("b/inner.rs", source)];
-        find_circle(&imports(&files.map(|(file, source)| (Path::new(file), source))))
+        find_circle(&imports(&files.map(|(file, source)| (Path::new(file), source)), "crate::"))
     };
     for source in ["use crate::{b::{x, y}, a};", "use crate::Second;", "fn f() { super::super::a::f() }"] {
         assert_eq!(circle(source).as_deref(), Some("a -> b -> a"), "{source}");
     }
     assert_eq!(circle("use crate::Shared;").as_deref(), Some("lib -> a -> b -> lib"));
     assert_eq!(circle("// See crate::a.\nuse crate::{Result, b::{a}};\nuse super::a;"), None);
+}
+
+#[test]
+fn a_circle_is_found_below_any_root_but_not_through_a_file_of_tests() {
+    let circle = |root: &str, prefix: &str, source: &str| {
+        let files = [(root, "mod a; mod b; struct Shared;"), ("a.rs", "use super::b;"), ("b.rs", source)];
+        find_circle(&imports(&files.map(|(file, source)| (Path::new(file), source)), prefix))
+    };
+    assert_eq!(circle("main.rs", "crate::", "use crate::Shared;").as_deref(), Some("lib -> a -> b -> lib"));
+    assert_eq!(circle("main.rs", "crate::", "use crate::Shared;\n#[test]\nfn test() {}"), None);
+    assert_eq!(circle("mod.rs", "commands::", "use crate::{commands::a};").as_deref(), Some("a -> b -> a"));
+    assert_eq!(circle("mod.rs", "commands::", "use crate::a;"), None);
 }
