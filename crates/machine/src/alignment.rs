@@ -121,7 +121,12 @@ fn named_blocks(kind: &mut NodeKind) -> Vec<(String, &mut u16)> {
             named.iter_mut().map(|(name, block)| (name.clone(), block)).collect()
         }
         NodeKind::Map { block, .. } | NodeKind::Loop { block, .. } => alloc::vec![(String::new(), block)],
-        _ => Vec::new(),
+        NodeKind::Work
+        | NodeKind::Task { .. }
+        | NodeKind::Wait(_)
+        | NodeKind::Memory
+        | NodeKind::Child
+        | NodeKind::Call => Vec::new(),
     }
 }
 

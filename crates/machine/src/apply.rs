@@ -7,9 +7,9 @@ use alloc::{boxed::Box, string::String, vec::Vec};
 use ids::{SessionId, StepId, Timestamp};
 
 use crate::{
-    Command, Effect, Feature, Input, Key, Outcome, Output, PendingRow, Read, Refusal, Row, ShardRow, Tables,
-    Value, Work, alert, cache, catalog, chunk, conversation, inbox, is_chunked, limits, memory, origin,
-    queue, schedule,
+    Command, Effect, Input, Key, Outcome, Output, PendingRow, Read, Refusal, Row, ShardRow, Tables, Value,
+    Work, alert, cache, catalog, chunk, conversation, inbox, is_chunked, limits, memory, origin, queue,
+    schedule,
     session::{
         approve, budget, cancel, expiry, import, once, redispatch, resolve, retry, signal, stages, start,
         start_keys, suspect, timers, tree,
@@ -127,12 +127,12 @@ pub(crate) fn apply_one<T: Tables>(
 /// Raises the feature level in effect.
 fn finalize(tables: &mut impl Tables, now: Timestamp, machine_version: u32) -> Result {
     let row = tables.shard();
-    let had_inbox = row.has(Feature::Inbox);
+    let had_inbox = row.has_level_4();
     if machine_version > row.machine_version {
         let raised = origin::raised(tables, now, machine_version);
         tables.put(Key::Shard, Row::Shard(Box::new(raised)));
     }
-    if Feature::Inbox.is_in(machine_version) {
+    if machine_version >= 4 {
         inbox::fill(tables, !had_inbox);
     }
     Ok(Outcome::Done)

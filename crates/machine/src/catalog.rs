@@ -5,7 +5,7 @@ use alloc::{boxed::Box, collections::BTreeSet, sync::Arc, vec::Vec};
 use ids::{Digest, Position, ScopeId, SessionId, Timestamp};
 
 use crate::{
-    Definition, Feature, Key, Outcome, Read, Refusal, Revision, Row, Tables, UnreferencedRow, WorkflowRow,
+    Definition, Key, Outcome, Read, Refusal, Revision, Row, Tables, UnreferencedRow, WorkflowRow,
     apply::{Result, check_len},
     limits,
 };
@@ -33,14 +33,14 @@ pub(crate) fn apply_workflow<T: Tables>(
     revision: Option<Revision>,
 ) -> Result {
     check_len("workflow name", name.len(), limits::NAME_BYTES_MAX)?;
-    let deletes = definition == WorkflowRow::DELETED && tables.shard().has(Feature::WorkflowDeletion);
+    let deletes = definition == WorkflowRow::DELETED && tables.shard().has_level_4();
     if !deletes && reference_definition(tables, definition).is_none() {
         return Err(Refusal::UnknownDefinition(definition));
     }
     let key = Key::Workflow(tenant.into(), name.into());
     let before = if let Some(Row::Workflow(row)) = tables.get(&key) { Some(*row) } else { None };
     let stored = before.as_ref().map(|row| row.revision);
-    let revision = match revision.filter(|_| tables.shard().has(Feature::WorkflowRevisions)) {
+    let revision = match revision.filter(|_| tables.shard().has_level_4()) {
         None => stored.unwrap_or(0),
         Some(Revision::New(revision)) => revision.max(stored.unwrap_or(0).saturating_add(1)),
         Some(Revision::Copy(revision)) if stored < Some(revision) => revision,
@@ -59,7 +59,7 @@ pub(crate) fn apply_workflow<T: Tables>(
         Some(row) if row.definition == definition => WorkflowRow { revision, ..row },
         Some(row) => {
             let earlier = row.versions().take(limits::WORKFLOW_VERSIONS_MAX - 1);
-            let earlier = tables.shard().has(Feature::WorkflowVersions).then(|| earlier.collect());
+            let earlier = tables.shard().has_level_4().then(|| earlier.collect());
             WorkflowRow { definition, version: row.version + 1, applied_at: now, revision, earlier }
         }
         None => WorkflowRow { definition, version: 1, applied_at: now, revision, earlier: None },

@@ -11,7 +11,7 @@ use alloc::{boxed::Box, collections::BTreeSet, format, string::String, vec::Vec}
 use ids::{Digest, SessionId, Timestamp};
 
 use crate::{
-    Durability, Effect, Feature, Key, Outcome, Read, Refusal, Row, SessionRow, Tables, Value,
+    Durability, Effect, Key, Outcome, Read, Refusal, Row, SessionRow, Tables, Value,
     apply::{Result, check_value},
     chunk::lifetime::{add_holder, remove_holder},
     chunk_digests, limits,
@@ -135,7 +135,7 @@ fn timer(at: Timestamp, id: u64, (tenant, name): (&str, &str)) -> Key {
 impl<T: Tables> Update<'_, T> {
     /// Checks that the session can add to a conversation.
     pub(crate) fn check_reply(&self, reply: &Reply) -> core::result::Result<(), Refusal> {
-        if self.row.conversation().is_none() || !self.tables.shard().has(Feature::Conversations) {
+        if self.row.conversation().is_none() || !self.tables.shard().has_level_4() {
             return Err(Refusal::WrongResolution);
         }
         check_value("message", &reply.exchange.question)?;
@@ -185,7 +185,7 @@ pub(crate) fn delete(
     (tenant, name, id): (&str, &str, u64),
     effects: &mut Vec<Effect>,
 ) -> Result {
-    if !tables.shard().has(Feature::Conversations) {
+    if !tables.shard().has_level_4() {
         return Err(Refusal::WrongResolution);
     }
     if let Some(row) = read_conversation(&*tables, tenant, name).filter(|row| row.id == id) {

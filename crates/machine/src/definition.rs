@@ -7,7 +7,7 @@ use alloc::{boxed::Box, string::String, vec, vec::Vec};
 
 use ids::Digest;
 
-use crate::{ApprovalRule, Feature, OnExceeded, limits};
+use crate::{ApprovalRule, OnExceeded, limits};
 
 /// A compiled workflow, addressed by the digest of its source.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -121,6 +121,41 @@ pub enum NodeKind {
     Child,
     /// Work of the leader that has effects outside the cluster and yields a value. Since feature level 4.
     Call,
+}
+
+impl NodeKind {
+    /// Whether it may use agent memory, which only the home region has. What a child uses is known only when it starts,
+    /// and then it cannot go to another region.
+    #[must_use]
+    pub const fn needs_home_region(&self) -> bool {
+        match self {
+            Self::Memory | Self::Child => true,
+            Self::Work
+            | Self::Task { .. }
+            | Self::Branch { .. }
+            | Self::Fork { .. }
+            | Self::Map { .. }
+            | Self::Loop { .. }
+            | Self::Wait(_)
+            | Self::Agent { .. }
+            | Self::Call => false,
+        }
+    }
+
+    /// Whether it may change another system, so that a retry must not run it again once it has completed.
+    pub(crate) const fn changes_other_systems(&self) -> bool {
+        match self {
+            Self::Task { .. } | Self::Call | Self::Child => true,
+            Self::Work
+            | Self::Branch { .. }
+            | Self::Fork { .. }
+            | Self::Map { .. }
+            | Self::Loop { .. }
+            | Self::Wait(_)
+            | Self::Agent { .. }
+            | Self::Memory => false,
+        }
+    }
 }
 
 /// A case of a branch. Its condition is in the node's `spec`.
@@ -260,18 +295,11 @@ pub enum Invalid {
 }
 
 impl Definition {
-    /// Feature level that must be in effect before a shard stores this definition.
+    /// Whether its source has anything that came with level 4 or later. Only then do its texts get what that level has
+    /// added to them, such as the variable `error`: in an older workflow, the same text means something else.
     #[must_use]
-    pub fn machine_version(&self) -> u32 {
-        let level = |node: &Node| match node.kind {
-            NodeKind::Agent { .. } => Some(Feature::Tools.level()),
-            NodeKind::Memory => Some(Feature::Memory.level()),
-            NodeKind::Child => Some(Feature::Children.level()),
-            NodeKind::Call => Some(Feature::Calls.level()),
-            NodeKind::Wait(Wait::Approval { by: Some(_), .. }) => Some(Feature::Approvers.level()),
-            _ => None,
-        };
-        self.nodes.iter().filter_map(level).fold(crate::MACHINE_VERSION_FIRST.max(self.level_min), u32::max)
+    pub const fn uses_level_4(&self) -> bool {
+        self.level_min >= 4
     }
 
     /// Blocks that a node runs, including its recovery block.

@@ -4,10 +4,7 @@ use alloc::{collections::BTreeMap, string::String, vec::Vec};
 
 use ids::{Digest, Seq, SessionId, StepId, Timestamp};
 
-use crate::{
-    Durability, Event, EventData, Feature, Lock, SavedResult, SessionLimits, Value, event_digest, is_chunked,
-    limits,
-};
+use crate::{Durability, Event, EventData, Lock, SavedResult, SessionLimits, Value, event_digest, limits};
 
 /// Exported history of a session, from which it can be recreated.
 #[derive(Debug, Clone, PartialEq)]
@@ -27,7 +24,7 @@ pub struct History {
 }
 
 impl EventData {
-    /// Whether it has fields that replicas before [`Feature::LastingEffects`] would drop, which breaks its digest.
+    /// Whether it has fields that replicas before feature level 5 would drop, which breaks its digest.
     #[must_use]
     pub fn has_effect_keys(&self) -> bool {
         matches!(
@@ -38,42 +35,10 @@ impl EventData {
 }
 
 impl History {
-    /// Feature level that a shard needs to import this history. Replicas of an older release could not read it.
+    /// Whether only a shard with [`crate::Feature::LastingEffects`] can import it.
     #[must_use]
-    pub fn machine_version(&self) -> u32 {
-        let feature = |event: &Event| match &event.data {
-            data if data.has_effect_keys() => Some(Feature::LastingEffects),
-            EventData::StepCompleted { report: Some(report), .. }
-            | EventData::StepFailed { report: Some(report), .. } => report.feature(),
-            EventData::ToolsCalled { answer, .. } if answer.len() > limits::VALUE_BYTES_MAX => {
-                Some(Feature::LongTurns)
-            }
-            EventData::ToolsCalled { report, .. } => {
-                report.as_ref().and_then(|report| report.feature()).or(Some(Feature::Tools))
-            }
-            EventData::SessionCorrected { .. } => Some(Feature::Corrections),
-            EventData::ApprovalGiven { .. } | EventData::ApprovalDecided { approver: Some(_), .. } => {
-                Some(Feature::Approvers)
-            }
-            EventData::StepSuspected { .. } => Some(Feature::Suspects),
-            EventData::SessionQueued { .. } | EventData::SessionAdmitted => Some(Feature::Admission),
-            EventData::ResultSaved { saved: SavedResult { part: Some(_), .. }, .. }
-            | EventData::WaitOpened(_)
-            | EventData::TaskWaiting { .. }
-            | EventData::TaskWoken => Some(Feature::TaskWaits),
-            EventData::ResultSaved { .. }
-            | EventData::TaskSuspended { .. }
-            | EventData::TaskRenewed { .. }
-            | EventData::TaskResumed { .. } => Some(Feature::SavedParts),
-            EventData::ChildStarted { .. } => Some(Feature::Children),
-            EventData::SessionPaused { .. } | EventData::SessionResumed { .. } => Some(Feature::Pauses),
-            _ => None,
-        };
-        let has_sizes = self.limits.bytes > 0 || self.values().any(is_chunked);
-        let features =
-            self.events.iter().filter_map(feature).chain(has_sizes.then_some(Feature::LargeValues));
-        let least = if self.limits.has_policy() { Feature::Pauses } else { Feature::Import };
-        features.map(Feature::level).fold(least.level(), u32::max)
+    pub fn needs_lasting_effects(&self) -> bool {
+        self.events.iter().any(|event| event.data.has_effect_keys())
     }
 
     /// The values of its events, and its items.

@@ -1,13 +1,13 @@
 //! The inbox: an index of the steps that wait for a person, by tenant and oldest first.
 //!
-//! The index exists since [`Feature::Inbox`]. Steps that waited before are added a bounded number at a time, by the
+//! The index exists since feature level 4. Steps that waited before are added a bounded number at a time, by the
 //! `Finalize` that enables it and by its repetitions. Until they are in it, readers find them among the pending steps.
 
 use alloc::{collections::BTreeSet, format, string::String, vec::Vec};
 
 use ids::{ScopeId, SessionId, StepId, Timestamp};
 
-use crate::{Feature, Key, NodeKind, PendingRow, Read, Row, StepStatus, Tables, Wait};
+use crate::{Key, NodeKind, PendingRow, Read, Row, StepStatus, Tables, Wait};
 
 /// Number of pending steps that one command examines.
 const STEPS_PER_COMMAND: usize = 1_024;
@@ -44,7 +44,7 @@ pub fn inbox(tables: &impl Read, tenant: &str, after: Option<InboxEntry>, limit:
         _ => None,
     });
     let mut entries: BTreeSet<InboxEntry> = indexed.collect();
-    let mut next = if tables.shard().has(Feature::Inbox) { cursor(tables) } else { Some(Cursor::default()) };
+    let mut next = if tables.shard().has_level_4() { cursor(tables) } else { Some(Cursor::default()) };
     while let Some(from) = next {
         let found;
         (found, next) = approvals(tables, from);

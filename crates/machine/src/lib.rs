@@ -7,12 +7,18 @@
 //!
 //! - A **command** is a request in the log, an **event** a stored fact about one session, an **effect** work for
 //!   the outside world, an **outcome** the reply.
+//! - **Invariant:** a refused command changes nothing.
+//! - **Invariant:** a session follows from its own events, whatever its parent and its children did.
 //! - **Invariant:** after every command, the effects emitted minus those resolved equal [`pending_effects`], so a
 //!   new leader finds all its work in the tables.
 //! - **Invariant:** completing a step touches `O(1 + successors made ready)` rows, whatever the size of its
 //!   session. Failures, approvals and cancellations also scan its pending steps; `Retry`, `Correct` and
 //!   `ImportSession` visit all of it.
 //! - **Not here:** I/O, clocks, randomness, serialization formats, hash maps, threads.
+//!
+//! `apply.rs` passes each command to its file: those about a session are in `session/`, and the kinds of step in
+//! `steps/`. `row/` and `tables.rs` define all that is stored. The golden scripts in `testdata/` and the random
+//! commands of `tests/it/properties.rs` check the invariants.
 
 #![cfg_attr(not(test), no_std)]
 
@@ -82,7 +88,7 @@ pub use definition::{
     Backoff, Block, Case, Definition, Invalid, Node, NodeKind, OnFailure, Recover, Retry, SessionLimits, Wait,
 };
 pub use event::{Event, EventData, Failure, FailureClass};
-pub use feature::{Feature, MACHINE_VERSION, MACHINE_VERSION_FIRST, MACHINE_VERSION_OLDEST};
+pub use feature::{Feature, MACHINE_VERSION, MACHINE_VERSION_FIRST, MACHINE_VERSION_MIN};
 pub use hash::hash;
 pub use history::{History, HistoryHead, HistoryPart, ImportRow, ImportStage};
 pub use inbox::{InboxEntry, inbox, is_inbox_incomplete};

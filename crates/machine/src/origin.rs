@@ -7,12 +7,12 @@ use alloc::boxed::Box;
 
 use ids::{SessionId, Timestamp};
 
-use crate::{Feature, Key, MACHINE_VERSION_FIRST, Read, Row, ShardRow, Tables};
+use crate::{Key, MACHINE_VERSION_FIRST, Read, Row, ShardRow, Tables};
 
 impl ShardRow {
     /// The row once a cluster has become the owner. A new or restored shard begins a history of its own with that.
     pub(crate) fn owned_by(self, owner: u128) -> Self {
-        let origin = if self.owner == 0 && self.has(Feature::Origins) { owner } else { self.origin };
+        let origin = if self.owner == 0 && self.has_level_4() { owner } else { self.origin };
         Self { owner, origin, degraded: false, ..self }
     }
 }
@@ -21,7 +21,7 @@ impl ShardRow {
 pub(crate) fn raised(tables: &impl Read, now: Timestamp, machine_version: u32) -> ShardRow {
     let before = tables.shard();
     let mut row = ShardRow { machine_version, ..before.clone() };
-    if row.has(Feature::Origins) && !before.has(Feature::Origins) {
+    if row.has_level_4() && !before.has_level_4() {
         // All copies apply this entry, so they agree on the origin of a history that began without one.
         row.origin = row.owner;
         if before.machine_version <= MACHINE_VERSION_FIRST && !has_sessions(tables) {

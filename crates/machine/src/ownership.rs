@@ -4,7 +4,7 @@ use alloc::{boxed::Box, string::String, vec::Vec};
 
 use ids::{Epoch, Timestamp};
 
-use crate::{Feature, Key, Lineage, Link, Read, Row, ShardRow, Tables};
+use crate::{Key, Lineage, Link, Read, Row, ShardRow, Tables};
 
 /// Number of owners that a shard remembers.
 const TENURES_MAX: usize = 51;
@@ -104,7 +104,7 @@ impl ShardRow {
     #[must_use]
     pub fn advanced(&self, link: &Link, now: Timestamp, chain: impl FnOnce() -> u128) -> Option<Self> {
         let mut lineage = self.lineage();
-        if self.has(Feature::Standbys) {
+        if self.has_level_3() {
             lineage.check(link).ok()?;
             lineage.push(link, chain());
         } else if link.position.0 == self.position.0 + 1 {

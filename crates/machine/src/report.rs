@@ -2,7 +2,7 @@
 
 use alloc::{format, string::String, vec::Vec};
 
-use crate::{Failure, Feature, ShardRow, Value};
+use crate::{Failure, Value};
 
 /// Model calls and usage of an agent step.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -23,41 +23,11 @@ pub struct Report {
     /// feature level 3.
     pub cached: Option<CachedAnswer>,
     /// What the model was asked and how it reasoned, as a JSON object that only the leader and clients read. It may be
-    /// large. Needs [`Feature::Transcripts`].
+    /// large.
     pub transcript: Option<Value>,
 }
 
 impl Report {
-    /// The newest feature that a shard needs to store this report.
-    pub(crate) fn feature(&self) -> Option<Feature> {
-        if self.transcript.is_some() {
-            return Some(Feature::Transcripts);
-        }
-        if self.calls.iter().any(Call::has_details) {
-            return Some(Feature::CallDetails);
-        }
-        if self.cached.is_some() {
-            return Some(Feature::AnswerCache);
-        }
-        (self.token_details != TokenDetails::default()).then_some(Feature::TokenDetails)
-    }
-
-    /// Removes what a shard cannot store at its feature level.
-    pub fn restrict_to(&mut self, shard: &ShardRow) {
-        if !shard.has(Feature::TokenDetails) {
-            self.token_details = TokenDetails::default();
-        }
-        if !shard.has(Feature::Transcripts) {
-            self.transcript = None;
-        }
-        if !shard.has(Feature::CallDetails) {
-            for call in &mut self.calls {
-                call.answer = None;
-                call.adjustments.clear();
-            }
-        }
-    }
-
     /// The last answer that could not be used.
     #[must_use]
     pub fn unusable_answer(&self) -> Option<&str> {
@@ -134,14 +104,14 @@ pub struct Call {
     pub latency_ms: u64,
     /// Why its result was not used; `None` for the call that was.
     pub failure: Option<Failure>,
-    /// What the model wrote, if the call or the step failed with it. Needs [`Feature::CallDetails`].
+    /// What the model wrote, if the call or the step failed with it.
     pub answer: Option<String>,
-    /// What was left out or moved into the prompt, each in a sentence. Needs [`Feature::CallDetails`].
+    /// What was left out or moved into the prompt, each in a sentence.
     pub adjustments: Vec<String>,
 }
 
 impl Call {
-    /// Whether it has anything that needs [`Feature::CallDetails`].
+    /// Whether it has an answer or adjustments.
     #[must_use]
     pub fn has_details(&self) -> bool {
         self.answer.is_some() || !self.adjustments.is_empty()
@@ -170,17 +140,6 @@ mod tests {
         let adjustments = adjustments.iter().map(|text| (*text).into()).collect();
         let call = Call { answer: answer.map(String::from), adjustments, ..Call::default() };
         Report { calls: vec![call], ..Report::default() }
-    }
-
-    #[test]
-    fn the_details_of_calls_wait_for_their_feature_level() {
-        let detailed = Report { transcript: Some("{}".into()), ..report(Some("no JSON"), &["temperature"]) };
-        assert_eq!(detailed.feature().map(Feature::level), Some(4));
-        for (machine_version, expected) in [(3, report(None, &[])), (4, detailed.clone())] {
-            let mut stored = detailed.clone();
-            stored.restrict_to(&ShardRow { machine_version, ..ShardRow::default() });
-            assert_eq!(stored, expected);
-        }
     }
 
     #[test]

@@ -8,7 +8,7 @@
 
 use ids::SessionId;
 
-use crate::{Durability, Feature, Key, Read, Row, SessionRow, SessionStatus, Tables};
+use crate::{Durability, Key, Read, Row, SessionRow, SessionStatus, Tables};
 
 /// Number of bits that a term sets. With five labels, about one session in a thousand is read in vain.
 const BITS_PER_TERM: usize = 4;
@@ -82,7 +82,7 @@ pub(crate) fn index_key(id: SessionId, row: &SessionRow) -> Key {
 
 /// The row of a new session in the index.
 pub(crate) fn index_row(tables: &impl Read, row: &SessionRow) -> Row {
-    if !tables.shard().has(Feature::Sketches) {
+    if !tables.shard().has_level_4() {
         return Row::Present;
     }
     let labels = row.labels.iter().map(|(key, value)| Term::Label(key, value));

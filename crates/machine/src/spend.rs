@@ -12,8 +12,8 @@ use core::fmt;
 use ids::{Date, SessionId, Timestamp};
 
 use crate::{
-    Command, Effect, Feature, Key, OnExceeded, Outcome, PauseReason, Read, Refusal, Resolution, Row,
-    SessionLimits, Tables, Usage,
+    Command, Effect, Key, OnExceeded, Outcome, PauseReason, Read, Refusal, Resolution, Row, SessionLimits,
+    Tables, Usage,
     apply::{Result, check_len},
     limits,
     session::update::Update,
@@ -149,7 +149,7 @@ pub(crate) fn reported(tables: &impl Read, command: &Command) -> Option<(Session
 
 /// Counts what a command has reported that has been accepted.
 pub(crate) fn count(tables: &mut impl Tables, now: Timestamp, (session, mut spent): (SessionId, Usage)) {
-    if !tables.shard().has(Feature::TenantBudgets) {
+    if !tables.shard().has_level_4() {
         return;
     }
     let Some(session) = tables.session(session) else { return };

@@ -8,6 +8,9 @@
 //! - **Invariant:** a log callback reports success only after its bytes are synced. Callbacks run in queue order.
 //! - **Invariant:** rows and the applied position are written in one batch to one column family, so a crash
 //!   preserves a prefix of the applied entries.
+//! - **Invariant:** if the disk refuses a write of the log, the writer reopens the database and tries again. Callers
+//!   wait, and are never told of a failure.
+//! - **Invariant:** no process opens a directory that has the file `condemned`.
 //! - **Not here:** Raft, tokio, the semantics of rows.
 
 mod batch;

@@ -1,5 +1,7 @@
 //! Encryption of rows and log entries, just above the databases: digests, snapshots and Raft see plaintext.
 //!
+//! The C interface of `RocksDB` cannot encrypt files. This way, replicas may also have different keys.
+//!
 //! A value is bound to its key in the database, which for a row includes shard and incarnation. Keys, applied
 //! positions, digests, votes and node metadata are not encrypted.
 

@@ -12,7 +12,7 @@ use super::{
     manifest::extents,
 };
 use crate::{
-    Effect, Feature, Key, Read, Refusal, Row, SessionLimits, SessionUsage, Tables, Value, is_chunked, limits,
+    Effect, Key, Read, Refusal, Row, SessionLimits, SessionUsage, Tables, Value, is_chunked, limits,
     session::update::Update,
 };
 
@@ -52,7 +52,7 @@ pub(crate) fn check_held<'a>(
 /// Not in a replay, which may count more than the original did: that has not counted what it stored below feature level
 /// 4, and a map that has started over has only its last list.
 fn is_limited(tables: &impl Tables) -> bool {
-    !tables.is_replay() && tables.shard().has(Feature::LargeValues)
+    !tables.is_replay() && tables.shard().has_level_4()
 }
 
 /// Checks that a session that stores `used` bytes has room for these values.
@@ -99,7 +99,7 @@ impl<T: Tables> Update<'_, T> {
     /// Counts bytes that the session stores in its own rows.
     pub(crate) fn count_bytes(&mut self, bytes: usize) {
         // Most sessions have counted their input, which saves reading the feature level.
-        if self.row.usage.bytes > 0 || self.tables.shard().has(Feature::LargeValues) {
+        if self.row.usage.bytes > 0 || self.tables.shard().has_level_4() {
             self.row.usage.bytes += bytes as u64;
         }
     }

@@ -6,7 +6,7 @@ use ids::{Digest, Timestamp};
 
 use super::manifest::extents;
 use crate::{
-    Chunk, ChunkHoldersRow, Command, Feature, Key, Outcome, Read, Refusal, Row, Tables, Value,
+    Chunk, ChunkHoldersRow, Command, Key, Outcome, Read, Refusal, Row, Tables, Value,
     apply::{Result, check_len},
     chunk_digest, is_chunked, limits,
 };
@@ -41,7 +41,7 @@ fn too_large() -> Refusal {
 /// `PutChunk`. The command names no digest, so it cannot name a wrong one.
 pub(crate) fn put(tables: &mut impl Tables, now: Timestamp, chunk: &Chunk) -> Result {
     let mut shard = tables.shard();
-    if !shard.has(Feature::LargeValues) {
+    if !shard.has_level_4() {
         return Err(too_large());
     }
     check_len("chunk", chunk.text_len() as usize, limits::CHUNK_BYTES_MAX)?;
@@ -73,7 +73,7 @@ pub(crate) fn check_command(tables: &impl Read, command: &Command) -> core::resu
 
 /// Checks that the shard has all that a manifest refers to.
 pub(crate) fn check_stored(tables: &impl Read, value: &Value) -> core::result::Result<(), Refusal> {
-    if is_chunked(value) && !tables.shard().has(Feature::LargeValues) {
+    if is_chunked(value) && !tables.shard().has_level_4() {
         return Err(too_large());
     }
     let missing = extents(value)

@@ -2,6 +2,8 @@
 //!
 //! A chunk is stored before anything refers to it. It stays while a session holds it or its grace period lasts.
 //!
+//! Chunks are rows and `PutChunk` is a command, so snapshots, backups, digests and standbys carry them like any other.
+//!
 //! - **Invariant:** a session holds every chunk that its events and items refer to.
 //! - **Invariant:** a chunk without holders has a timer.
 

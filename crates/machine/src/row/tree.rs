@@ -166,7 +166,7 @@ impl SessionUsage {
 }
 
 impl SessionLimits {
-    /// Whether they say what happens at a limit, which needs [`crate::Feature::Pauses`].
+    /// Whether they say what happens at a limit.
     #[must_use]
     pub fn has_policy(&self) -> bool {
         self.on_exceeded.is_some() || self.decide_within_ms > 0

@@ -8,7 +8,7 @@ use alloc::{boxed::Box, vec::Vec};
 use ids::{ScopeId, Seq, SessionId, Timestamp};
 
 use crate::{
-    Effect, Feature, Key, Outcome, Read, Refusal, Row, SessionRow, ShardRow, Tables, TimerKind,
+    Effect, Key, Outcome, Read, Refusal, Row, SessionRow, ShardRow, Tables, TimerKind,
     apply::{Result, check_len},
     limits,
     session::{
@@ -36,7 +36,7 @@ impl Expiry {
     ) -> Option<Self> {
         let ended_at = row.ended_at?;
         // Only an import changes a session after its end, and that may have restarted the retention.
-        let is_restarted = row.updated_at != ended_at && tables.shard().has(Feature::Archive);
+        let is_restarted = row.updated_at != ended_at && tables.shard().has_level_4();
         let starts = core::iter::once(ended_at).chain(is_restarted.then_some(row.updated_at));
         let kept_until = row.tree.as_ref().and_then(|tree| tree.kept_until);
         starts.map(|from| from.plus_millis(retention_ms)).chain(kept_until).find_map(|at| {

@@ -5,8 +5,8 @@ use alloc::boxed::Box;
 use ids::{Attempt, Dispatch, Seq, StepId, Timestamp};
 
 use crate::{
-    EventData, Failure, FailureClass, Feature, Key, NodeKind, OnFailure, Pause, PendingRow, Report, Row,
-    ScopeKind, StepDetail, StepRow, StepStatus, Tables, TimerKind, limits, session::update::Update,
+    EventData, Failure, FailureClass, Key, NodeKind, OnFailure, Pause, PendingRow, Report, Row, ScopeKind,
+    StepDetail, StepRow, StepStatus, Tables, TimerKind, limits, session::update::Update,
 };
 
 impl<T: Tables> Update<'_, T> {
@@ -90,7 +90,7 @@ impl<T: Tables> Update<'_, T> {
                 };
                 if recoveries < recover.attempts_max {
                     // The duration of a recovery counts from this event, which may be about a child.
-                    if recoveries == 0 && self.tables.shard().has(Feature::RecoveryCauses) {
+                    if recoveries == 0 && self.tables.shard().has_level_3() {
                         row.failed = Some(seq);
                     }
                     self.recover(current, row, recover.block, recoveries + 1);

@@ -168,7 +168,7 @@ pub(super) fn publish<T: Tables>(
         (Key::Holding(_, digest), _) => add_holder(tables, *digest),
         (Key::Timer(at, _, kind), _) => {
             // Otherwise a session from the archive would be removed as soon as it is back.
-            if *kind == TimerKind::Retention && tables.shard().has(Feature::Archive) {
+            if *kind == TimerKind::Retention && tables.shard().has_level_4() {
                 *at = retained_until;
             }
             effects.push(Effect::Timer { at: *at });

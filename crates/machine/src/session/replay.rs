@@ -9,10 +9,10 @@ use alloc::{boxed::Box, collections::BTreeMap, string::String, sync::Arc, vec, v
 use ids::{Seq, SessionId, StepId, Timestamp};
 
 use crate::{
-    Admission, Approval, Command, Decision, Definition, Event, EventData, Failure, Feature, HistoryPart,
-    IfLocked, Key, Lock, MemoryTables, NodeKind, Opening, Pause, Read as _, Refusal, Resolution, ResolveStep,
-    Row, SessionLimits, SessionRow, ShardRow, StartSession, StepDetail, StepRow, StepStatus, Tables,
-    TaskWait, TimerKind, Value, Wait,
+    Admission, Approval, Command, Decision, Definition, Event, EventData, Failure, HistoryPart, IfLocked,
+    Key, Lock, MemoryTables, NodeKind, Opening, Pause, Read as _, Refusal, Resolution, ResolveStep, Row,
+    SessionLimits, SessionRow, ShardRow, StartSession, StepDetail, StepRow, StepStatus, Tables, TaskWait,
+    TimerKind, Value, Wait,
     apply::{apply_one, check_len},
     limits::IMPORT_ROWS_MAX,
     session::{
@@ -54,7 +54,7 @@ pub fn replay(
     while replayed < events.len() {
         let event = &events[replayed];
         replay.apply_cause(event, &events[replayed + 1..]).ok_or(Refusal::NotReplayable(event.seq))?;
-        if Feature::ReplayLimit.is_in(machine_version) {
+        if replay.tables.shard().has_level_3() {
             check_len("number of rows", replay.tables.iter().len(), IMPORT_ROWS_MAX)?;
         }
         let count = replay.compare(events, replayed)?;
@@ -306,7 +306,16 @@ impl<T: Tables> Replay<'_, T> {
                 NodeKind::Loop { .. } => Resolution::Again(false),
                 // The signal had arrived before the step began to wait.
                 NodeKind::Wait(Wait::Signal { .. }) => Resolution::Entered,
-                _ => return None,
+                NodeKind::Wait(Wait::Timer { .. } | Wait::Approval { .. })
+                | NodeKind::Work
+                | NodeKind::Task { .. }
+                | NodeKind::Branch { .. }
+                | NodeKind::Fork { .. }
+                | NodeKind::Map { .. }
+                | NodeKind::Agent { .. }
+                | NodeKind::Memory
+                | NodeKind::Child
+                | NodeKind::Call => return None,
             },
             EventData::StepFailed { failure, retry_at, .. } => {
                 self.failed_attempt(event, row, failure, *retry_at, false)?
@@ -344,7 +353,7 @@ impl<T: Tables> Replay<'_, T> {
             EventData::MapExpanded { count } => {
                 let mut items = self.items.get(&event.step?).cloned().unwrap_or_default();
                 // A map that has started over has written its new list over the old one, and kept the rest of that.
-                if self.tables.shard().has(Feature::Corrections) {
+                if self.tables.shard().has_level_4() {
                     items.truncate(*count as usize);
                 }
                 Resolution::Items(items)

@@ -5,9 +5,9 @@ use alloc::vec::Vec;
 use ids::{Attempt, Digest, Dispatch, ScopeId, SessionId, StepId, Timestamp};
 
 use crate::{
-    Definition, Effect, Event, EventData, FailureClass, Feature, Key, NodeKind, Outcome, PauseReason, Read,
-    Refusal, Resume, Row, ScopeKind, SessionLimits, SessionRow, SessionStatus, StepDetail, StepRow,
-    StepStatus, Tables, TimerKind,
+    Definition, Effect, Event, EventData, FailureClass, Feature, Key, Outcome, PauseReason, Read, Refusal,
+    Resume, Row, ScopeKind, SessionLimits, SessionRow, SessionStatus, StepDetail, StepRow, StepStatus,
+    Tables, TimerKind,
     apply::Result,
     session::{
         admission::held_by, correct::has_open_scopes, expiry::Expiry, tree::needed_by, update::Update,
@@ -75,7 +75,7 @@ pub(crate) enum Change<'a> {
 /// Lets a failed session, or a child that was canceled, go on. Visits every step of the session once.
 pub(crate) fn restart<T: Tables>(mut update: Update<'_, T>, change: Change<'_>) -> Result {
     let (now, session) = (update.now, update.id);
-    let is_newer = update.tables.shard().has(Feature::RetryAfterRecovery);
+    let is_newer = update.tables.shard().has_level_3();
     let uncounted_steps = update.row.uncounted_steps();
     // If the root scope is gone, retention has begun to remove the session.
     if is_newer && update.tables.scope(session, ScopeId(0)).is_none() {
@@ -246,7 +246,7 @@ pub fn repeated_by_retry(tables: &impl Read, session: SessionId, definition: &De
     tables.scan(&from, &to, usize::MAX).into_iter().find_map(|entry| {
         let (Key::Step(_, step), Row::Step(row)) = entry else { return None };
         let kind = &definition.nodes.get(usize::from(step.node))?.kind;
-        let has_effect = matches!(kind, NodeKind::Task { .. } | NodeKind::Call | NodeKind::Child);
+        let has_effect = kind.changes_other_systems();
         let first = around(&step).filter(|_| has_effect && row.status == StepStatus::Completed);
         core::iter::successors(first, around).find(starts_over)
     })

@@ -168,7 +168,7 @@ pub(crate) fn keep_for_parent<T: Tables>(
 /// For replay: applies an event that a relative, a budget or a decision about it has caused. Returns false if the event
 /// is left to a command.
 pub(crate) fn replay_event<T: Tables>(tables: &mut T, id: SessionId, event: &Event) -> bool {
-    if !tables.shard().has(Feature::Children) {
+    if !tables.shard().has_level_4() {
         return false;
     }
     let effects = &mut Vec::new();

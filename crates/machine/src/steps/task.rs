@@ -8,8 +8,7 @@ use alloc::string::String;
 use ids::{Dispatch, Seq, StepId};
 
 use crate::{
-    EventData, Feature, OpenWait, Read, Refusal, SavedResult, StepDetail, StepRow, Tables, TaskWait, Usage,
-    Value,
+    EventData, OpenWait, Read, Refusal, SavedResult, StepDetail, StepRow, Tables, TaskWait, Usage, Value,
     apply::{check_len, check_value},
     limits, part,
     session::update::Update,
@@ -69,7 +68,7 @@ pub(crate) fn check_results(
         }
     }
     // The limit of the session applies instead.
-    if tables.shard().has(Feature::LargeValues) {
+    if tables.shard().has_level_4() {
         return Ok(());
     }
     let bytes = saved(row).1 as usize + results.iter().map(size).sum::<usize>();

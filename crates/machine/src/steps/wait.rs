@@ -65,7 +65,7 @@ impl<T: Tables> Update<'_, T> {
         let is_approval =
             matches!(self.definition.node(step.node).kind, NodeKind::Wait(Wait::Approval { .. }));
         let entry = InboxEntry { since: row.ready_at, session: self.id, step };
-        (is_approval && self.tables.shard().has(Feature::Inbox)).then(|| entry.key(self.row.tenant.clone()))
+        (is_approval && self.tables.shard().has_level_4()).then(|| entry.key(self.row.tenant.clone()))
     }
 
     /// Handles the end of the time that a step waits at most.
@@ -79,7 +79,14 @@ impl<T: Tables> Update<'_, T> {
             }
             NodeKind::Task { .. } => self.resume(step, row, None),
             NodeKind::Child => self.child_timed_out(step, row),
-            _ => {}
+            NodeKind::Work
+            | NodeKind::Branch { .. }
+            | NodeKind::Fork { .. }
+            | NodeKind::Map { .. }
+            | NodeKind::Loop { .. }
+            | NodeKind::Agent { .. }
+            | NodeKind::Memory
+            | NodeKind::Call => {}
         }
     }
 

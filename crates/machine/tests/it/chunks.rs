@@ -290,7 +290,7 @@ fn level_3_has_no_chunks_and_counts_no_bytes() {
     assert!(shard.run(Command::PutChunk(Chunk::new(chunks[0].clone()))).is_err());
     assert!(matches!(shard.start(1, manifest), Err(Refusal::TooLarge { .. })));
     shard.start(1, text(11, 100)).unwrap();
-    assert_eq!((shard.bytes(1), shard.tables.shard().value_bytes_max()), (0, limits::VALUE_BYTES_MAX));
+    assert_eq!(shard.bytes(1), 0);
 }
 
 #[test]
@@ -307,16 +307,6 @@ fn a_session_that_outgrew_its_limit_before_level_4_can_be_copied() {
     shard.import("t", original).unwrap();
     let more = Command::Signal { session: session(9), name: "s".into(), payload: "1".into(), id: 2 };
     assert!(matches!(shard.run(more), Err(Refusal::TooLarge { .. })), "the copy is limited");
-}
-
-#[test]
-fn a_history_with_a_limit_of_size_needs_level_4() {
-    let mut shard = Shard::new(3, TASK);
-    shard.start(1, "1".into()).unwrap();
-    let mut exported = history(&shard.tables, session(1));
-    assert_eq!(exported.machine_version(), 2);
-    exported.limits.bytes = 1 << 20;
-    assert_eq!(exported.machine_version(), 4);
 }
 
 #[test]

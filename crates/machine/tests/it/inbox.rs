@@ -4,8 +4,7 @@ use std::{cell::Cell, collections::BTreeSet};
 
 use ids::Timestamp;
 use machine::{
-    Feature, InboxEntry, Input, Key, MemoryTables, NodeKind, Read, Row, StepStatus, Wait, inbox,
-    is_inbox_incomplete,
+    InboxEntry, Input, Key, MemoryTables, NodeKind, Read, Row, StepStatus, Wait, inbox, is_inbox_incomplete,
 };
 
 use crate::script::Script;
@@ -37,7 +36,7 @@ pub(crate) fn check_index(tables: &MemoryTables) {
         let session = tables.session(id).filter(|_| row.status == StepStatus::Waiting)?;
         let kind = tables.definition(session.definition)?.nodes[usize::from(step.node)].kind.clone();
         let is_indexed =
-            matches!(kind, NodeKind::Wait(Wait::Approval { .. })) && tables.shard().has(Feature::Inbox);
+            matches!(kind, NodeKind::Wait(Wait::Approval { .. })) && tables.shard().has_level_4();
         is_indexed.then(|| Key::Inbox(session.tenant.clone(), row.ready_at, id, step))
     });
     let indexed = tables.iter().map(|(key, _)| key.clone()).filter(|key| matches!(key, Key::Inbox(..)));

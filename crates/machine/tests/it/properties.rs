@@ -9,10 +9,10 @@ use std::{collections::BTreeMap, sync::Arc};
 use ids::{Digest, NodeId, Position, SessionId, StartNumber, StepId, Timestamp};
 use machine::{
     Admission, AlertChange, AlertState, Approval, Command, ConversationRow, Decision, Definition,
-    DefinitionSearch, Durability, Effect, Failure, FailureClass, Feature, Idempotency, Input, Key,
-    MemoryTables, NodeKind, Outcome, Pause, Read as _, Report, Resolution, ResolveStep, Row, SavedResult,
-    Schedule, ScheduleUpdate, SessionLimits, ShardRow, SlotAction, StartSession, Tables as _, TaskWait,
-    UncleanEnd, Usage, Value, Work, apply, pending_effects, read_conversation,
+    DefinitionSearch, Durability, Effect, Failure, FailureClass, Idempotency, Input, Key, MemoryTables,
+    NodeKind, Outcome, Pause, Read as _, Report, Resolution, ResolveStep, Row, SavedResult, Schedule,
+    ScheduleUpdate, SessionLimits, ShardRow, SlotAction, StartSession, Tables as _, TaskWait, UncleanEnd,
+    Usage, Value, Work, apply, pending_effects, read_conversation,
 };
 use proptest::{prelude::*, test_runner::TestRunner};
 
@@ -285,8 +285,7 @@ impl World {
             report: (reports && how.is_multiple_of(4)).then(|| {
                 Box::new(Report {
                     usage: Usage { tokens_in: 5, tokens_out: 1, cost_microusd: 2 },
-                    transcript: (how > 180 && self.tables.shard().has(Feature::Transcripts))
-                        .then(|| chunked(how / 8)),
+                    transcript: (how > 180 && self.tables.shard().has_level_4()).then(|| chunked(how / 8)),
                     ..Report::default()
                 })
             }),

@@ -2,7 +2,7 @@
 
 use hashbrown::HashMap;
 use ids::{ScopeId, Seq, SessionId};
-use machine::{Feature, Key, Row, SessionRow, limits};
+use machine::{Key, Row, SessionRow, limits};
 use rocksdb::{ReadOptions, WriteBatch};
 
 use super::{Pack, Summary, Table, packed_with, read::open_pack};
@@ -94,7 +94,7 @@ impl<'a> Packing<'a> {
                 .transpose()
         };
         let row = memory.get(&Key::Shard).map_or_else(stored, Ok)?;
-        Ok(matches!(row, Some(Row::Shard(row)) if row.has(Feature::Packs)))
+        Ok(matches!(row, Some(Row::Shard(row)) if row.has_level_4()))
     }
 
     /// Moves the rows of a pack back to their keys. No reader sees a difference, so this is a write of its own.

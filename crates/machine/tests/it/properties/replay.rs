@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use ids::{Seq, SessionId, StepId};
 use machine::{
-    Admission, Command, Durability, Event, EventData, Feature, History, Key, MemoryTables, Read as _, Row,
+    Admission, Command, Durability, Event, EventData, History, Key, MemoryTables, Read as _, Row,
     SessionLimits, SessionStatus, StartSession, StepStatus, TimerKind, Value, limits_at_start, replay,
 };
 
@@ -114,7 +114,7 @@ impl World {
         let labels = self.tables.session(origin).unwrap().labels.clone();
         let history =
             History { lock: None, origin, labels, limits, events: events.to_vec(), items: items.clone() };
-        if self.tables.shard().has(Feature::StagedImports) {
+        if self.tables.shard().has_level_4() {
             crate::stages::check_stages_equal_one_command(&self.tables, self.now, &history);
         }
         let history = Arc::new(history);
