@@ -73,6 +73,24 @@ pub enum Task {
     Nothing,
 }
 
+impl Task {
+    /// Whether it acts outside its session. A step of a `geo` session then waits until another region has its history.
+    #[must_use]
+    pub const fn has_side_effects(&self) -> bool {
+        match self {
+            Self::Agent(_) | Self::External(_) | Self::Memory(_) | Self::Http(_) | Self::Mcp(_) => true,
+            Self::Value(_)
+            | Self::Template(_)
+            | Self::Branch(_)
+            | Self::Map(_)
+            | Self::Batches { .. }
+            | Self::Loop(_)
+            | Self::Child { .. }
+            | Self::Nothing => false,
+        }
+    }
+}
+
 /// The texts in the value of a [`Task::Template`], to be replaced by what they render to.
 #[must_use]
 pub fn texts_of(value: &mut serde_json::Value) -> Vec<&mut String> {

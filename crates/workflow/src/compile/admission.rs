@@ -1,6 +1,6 @@
 //! Checks the keys of a workflow's lock and fairness, which are rendered before a session exists.
 
-use machine::{Feature, limits};
+use machine::limits;
 
 use super::{Compiler, scope::Scope};
 use crate::{admission::Admission, template};
@@ -11,7 +11,7 @@ impl Compiler<'_> {
             self.diagnostics.add(key.at, "a conversation has a lock of its own: remove `lock`");
         }
         if !admission.is_empty() {
-            self.requires(Feature::DeclaredAdmission);
+            self.requires_level(4);
         }
         for (field, key) in admission.keys() {
             let found = template::references(&key.value);

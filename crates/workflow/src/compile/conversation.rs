@@ -1,7 +1,5 @@
 //! Checks a workflow's `conversation`, and gives its settings to the agents that take part.
 
-use machine::Feature;
-
 use super::Compiler;
 use crate::{
     conversation::{Conversation, ConversationSettings},
@@ -16,7 +14,7 @@ const BYTES_DEFAULT: u64 = 1 << 30;
 impl Compiler<'_> {
     /// Call it before the steps are compiled.
     pub(super) fn begin_conversation(&mut self, conversation: &Conversation) {
-        self.requires(Feature::Conversations);
+        self.requires_level(4);
         let retention_ms = self.duration_or(conversation.retention.as_ref(), RETENTION_MS_DEFAULT);
         if let Some(retention) = conversation.retention.as_ref().filter(|_| retention_ms == 0) {
             self.diagnostics.add(retention.at, "the retention of a conversation must be above 0");
@@ -70,7 +68,7 @@ mod tests {
         let (on_overflow, bytes_max) = (OnOverflow::Fail, 1 << 20);
         let expected =
             ConversationSettings { context_tokens: 9, on_overflow, retention_ms: 2_000, bytes_max };
-        assert_eq!((agent.conversation, definition.machine_version()), (Some(expected), 4));
+        assert_eq!((agent.conversation, definition.level_min), (Some(expected), 4));
         let admission = crate::declared(&definition.source).admission;
         assert_eq!((admission.is_conversation, admission.lock.unwrap().key.as_str()), (true, "all"));
     }

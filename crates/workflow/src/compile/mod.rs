@@ -13,7 +13,7 @@ use std::{
 };
 
 use ids::Digest;
-use machine::{Backoff, Block, Definition, Node, NodeKind, Recover, Retry, SessionLimits, limits};
+use machine::{Backoff, Block, Definition, Feature, Node, NodeKind, Recover, Retry, SessionLimits, limits};
 use scope::{Order, Scope, When};
 use sha2::Digest as _;
 pub use uses::Uses;
@@ -22,6 +22,7 @@ use crate::{
     Spec, Task,
     diagnostics::{Diagnostics, Error, Errors, Position},
     document::{self, Document, Step},
+    duration,
     edits::Edits,
     expression::Expression,
     references::{References, steps_used},
@@ -115,7 +116,7 @@ fn compile_with(
             blocks: Vec::new(),
             nodes: Vec::new(),
             positions: Vec::new(),
-            level_min: 0,
+            level_min: Cell::new(0),
             reads_error: Cell::new(false),
             extends_templates: Cell::new(false),
             conversation: None,
@@ -139,10 +140,10 @@ pub(crate) struct Compiler<'a> {
     nodes: Vec<Node>,
     /// Where the id of each node is.
     positions: Vec<Position>,
-    level_min: u32,
+    level_min: Cell<u32>,
     /// Whether a text uses the variable `error`.
     reads_error: Cell<bool>,
-    /// Whether a text needs [`machine::Feature::Templates`].
+    /// Whether a text uses what templates have beyond their library.
     pub(crate) extends_templates: Cell<bool>,
     conversation: Option<crate::ConversationSettings>,
     /// Whether an agent takes part in the conversation.
@@ -152,9 +153,18 @@ pub(crate) struct Compiler<'a> {
 }
 
 impl Compiler<'_> {
-    /// Notes that the workflow uses a key that an older release does not know.
-    pub(crate) fn requires(&mut self, feature: machine::Feature) {
-        self.level_min = self.level_min.max(feature.level());
+    /// Notes that the workflow uses something that came with a feature level. See [`Definition::level_min`].
+    pub(crate) fn requires_level(&self, level: u32) {
+        self.level_min.set(self.level_min.get().max(level));
+    }
+
+    /// Parses a duration of the workflow to milliseconds.
+    pub(crate) fn duration_ms(&self, text: &str) -> Option<u64> {
+        let ms = duration::duration_ms(text)?;
+        if !duration::is_whole(text) {
+            self.requires_level(Feature::FractionalDurations.level());
+        }
+        Some(ms)
     }
 
     fn document(mut self, source: &str, document: &Document) -> Definition {
@@ -180,17 +190,11 @@ impl Compiler<'_> {
         }
         self.block(&document.steps, &Scope::default(), 1);
         self.admission(&document.admission);
-        if self.reads_error.get() {
-            self.requires(machine::Feature::RecoveryErrors);
-        }
-        if self.extends_templates.get() {
-            self.requires(machine::Feature::Templates);
-        }
-        if document.has_profiles {
-            self.requires(machine::Feature::Profiles);
+        if self.reads_error.get() || self.extends_templates.get() || document.has_profiles {
+            self.requires_level(4);
         }
         if document.is_exposed {
-            self.requires(machine::Feature::Endpoints);
+            self.requires_level(4);
             if document.name.value.starts_with("orchestra_") {
                 let message = "names that begin with `orchestra_` are those of the MCP server's own tools";
                 self.diagnostics.add(document.name.at, message);
@@ -198,7 +202,7 @@ impl Compiler<'_> {
         }
         let limits = &document.limits;
         if limits.on_exceeded.is_some() {
-            self.requires(machine::Feature::Pauses);
+            self.requires_level(4);
         }
         #[expect(
             clippy::cast_possible_truncation,
@@ -222,7 +226,7 @@ impl Compiler<'_> {
                 decide_within_ms: self.duration_or(limits.decide_within.as_ref(), 0),
             },
             retention_ms: self.retention_ms(document.retention.as_ref()),
-            level_min: self.level_min,
+            level_min: self.level_min.get(),
             blocks: self.blocks,
             nodes: self.nodes,
         };
@@ -356,24 +360,15 @@ impl Compiler<'_> {
             block: self.block(&recover.steps, &scope.of_recovery(), depth + 1),
             attempts_max: recover.max_attempts,
         });
-        let default_timeout = match task {
-            Task::Agent(_) => AGENT_TIMEOUT_MS,
-            Task::Http(_) | Task::Mcp(_) => CALL_TIMEOUT_MS,
-            _ => 0,
-        };
-        let timeout_ms = self.duration_or(step.timeout.as_deref(), default_timeout);
-        if let Some(timeout) = step.timeout.as_ref().filter(|_| {
-            !matches!(
-                task,
-                Task::Agent(_) | Task::External(_) | Task::Child { .. } | Task::Http(_) | Task::Mcp(_)
-            )
-        }) {
+        let default_timeout = default_timeout_ms(&task);
+        let timeout_ms = self.duration_or(step.timeout.as_deref(), default_timeout.unwrap_or(0));
+        if let Some(timeout) = step.timeout.as_ref().filter(|_| default_timeout.is_none()) {
             let message = "only agent, task, child, http and mcp steps have a `timeout`; for a wait, set it inside `wait`";
             self.diagnostics.add(timeout.at, message);
         }
         let resources = if let Action::Task(task) = action { task.resources } else { None };
         if resources.is_some() {
-            self.requires(machine::Feature::Calls);
+            self.requires_level(4);
         }
         let spec = Spec { when: step.when.as_ref().map(|when| when.value.clone()), task, resources };
         let node = &mut self.nodes[number];
@@ -428,12 +423,29 @@ impl Compiler<'_> {
 
     pub(crate) fn duration_or(&self, text: Option<&Text>, default: u64) -> u64 {
         let Some(text) = text else { return default };
-        duration_ms(&text.value).unwrap_or_else(|| {
+        self.duration_ms(&text.value).unwrap_or_else(|| {
             let message =
                 format!("expected a duration such as 500ms, 30s, 5m, 2h or 7d; found {:?}", text.value);
             self.diagnostics.add(text.at, message);
             default
         })
+    }
+}
+
+/// The timeout of a step that sets none; 0 for no limit. `None` if it may not set one.
+const fn default_timeout_ms(task: &Task) -> Option<u64> {
+    match task {
+        Task::Agent(_) => Some(AGENT_TIMEOUT_MS),
+        Task::Http(_) | Task::Mcp(_) => Some(CALL_TIMEOUT_MS),
+        Task::External(_) | Task::Child { .. } => Some(0),
+        Task::Value(_)
+        | Task::Template(_)
+        | Task::Branch(_)
+        | Task::Map(_)
+        | Task::Batches { .. }
+        | Task::Loop(_)
+        | Task::Memory(_)
+        | Task::Nothing => None,
     }
 }
 
@@ -462,25 +474,4 @@ fn placeholder(name: &str, block: u16) -> Node {
 /// each.
 fn to_u16(number: usize) -> u16 {
     u16::try_from(number).unwrap_or(u16::MAX)
-}
-
-/// Parses a duration of at most about 100 years: an integer with a unit.
-///
-/// ```
-/// assert_eq!(workflow::duration_ms("90s"), Some(90_000));
-/// assert_eq!(workflow::duration_ms("1.5m"), None);
-/// ```
-#[must_use]
-pub fn duration_ms(text: &str) -> Option<u64> {
-    let split = text.find(|char: char| !char.is_ascii_digit())?;
-    let (number, unit) = text.split_at(split);
-    let unit_ms = match unit {
-        "ms" => 1,
-        "s" => 1_000,
-        "m" => 60_000,
-        "h" => 3_600_000,
-        "d" => 86_400_000,
-        _ => return None,
-    };
-    number.parse::<u64>().ok()?.checked_mul(unit_ms).filter(|&ms| ms <= 100 * 366 * 86_400_000)
 }

@@ -1,6 +1,6 @@
 //! `limits.size`: how much a session may store.
 
-use machine::{Feature, limits::VALUE_BYTES_MAX};
+use machine::limits::VALUE_BYTES_MAX;
 
 use super::Compiler;
 use crate::tree::Text;
@@ -10,7 +10,7 @@ const UNITS: [(&str, u64); 4] = [("KiB", 1 << 10), ("MiB", 1 << 20), ("GiB", 1 <
 impl Compiler<'_> {
     /// The limit in bytes.
     pub(super) fn session_size(&mut self, text: &Text) -> u64 {
-        self.requires(Feature::LargeValues);
+        self.requires_level(4);
         // The machine relies on every input without chunks to fit.
         size_bytes(&text.value).filter(|bytes| *bytes >= VALUE_BYTES_MAX as u64).unwrap_or_else(|| {
             let message =
@@ -31,12 +31,12 @@ mod tests {
     fn compile(limits: &str) -> Result<(u64, u32), String> {
         let source = format!("name: w\nlimits: {{{limits}}}\nsteps: [{{id: a, value: '1'}}]\n");
         let definition = crate::compile("w", &source).map_err(|errors| errors.to_string())?;
-        Ok((definition.limits.bytes, definition.machine_version()))
+        Ok((definition.limits.bytes, definition.level_min))
     }
 
     #[test]
     fn a_size_needs_the_level_of_large_values() {
-        assert_eq!(compile("steps: 3"), Ok((0, 1)));
+        assert_eq!(compile("steps: 3"), Ok((0, 0)));
         assert_eq!(compile("size: 4GiB"), Ok((4 << 30, 4)));
         assert_eq!(compile("size: 256 KiB"), Ok((256 << 10, 4)));
     }

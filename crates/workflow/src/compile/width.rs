@@ -35,7 +35,13 @@ fn of_step(definition: &Definition, number: u16) -> u64 {
         NodeKind::Map { parallel, .. } | NodeKind::Agent { parallel, .. } => {
             widths.max().unwrap_or(0).saturating_mul(parallel.into())
         }
-        _ => widths.max().unwrap_or(0),
+        NodeKind::Branch { .. } | NodeKind::Loop { .. } => widths.max().unwrap_or(0),
+        NodeKind::Work
+        | NodeKind::Task { .. }
+        | NodeKind::Wait(_)
+        | NodeKind::Memory
+        | NodeKind::Child
+        | NodeKind::Call => 0,
     };
     // A recovery runs instead of the other blocks.
     inner.max(recovery.map_or(0, |block| of_block(definition, block))).saturating_add(1)

@@ -3,7 +3,7 @@
 
 use std::collections::HashSet;
 
-use machine::{Feature, NodeKind};
+use machine::NodeKind;
 use serde_json::{Value, json};
 
 use super::{
@@ -11,7 +11,7 @@ use super::{
     toolset::{KINDS, McpTool, ONE_KIND, Toolset},
 };
 use crate::{
-    compile::{Compiler, duration_ms, scope::Scope},
+    compile::{Compiler, scope::Scope},
     diagnostics::Position,
     document::Steps,
     evaluate,
@@ -117,14 +117,9 @@ impl Agent {
         scope: &Scope<'_>,
         depth: usize,
     ) -> (NodeKind, spec::Task) {
-        if self.messages.is_some() || self.files.is_some() || self.effort.is_some() {
-            compiler.requires(Feature::AgentMessages);
-        }
-        if self.turns > machine::limits::TURNS_MAX_LEVEL_3 {
-            compiler.requires(Feature::ManyTurns);
-        }
-        if !self.transcript {
-            compiler.requires(Feature::Transcripts);
+        let has_content = self.messages.is_some() || self.files.is_some() || self.effort.is_some();
+        if has_content || self.turns > machine::limits::TURNS_MAX_LEVEL_3 || !self.transcript {
+            compiler.requires_level(4);
         }
         (self.kind(compiler, scope, depth), self.task(compiler, scope))
     }
@@ -200,7 +195,7 @@ pub(super) fn cache_use(compiler: &Compiler<'_>, text: &Text) -> Option<CacheUse
     let found = match text.value.as_str() {
         "true" => Some(CacheUse::Allowed),
         "false" => Some(CacheUse::Never),
-        text => duration_ms(text).map(CacheUse::UpToMs),
+        text => compiler.duration_ms(text).map(CacheUse::UpToMs),
     };
     if found.is_none() {
         let message = format!("cache must be true, false or a duration such as 4h; found {:?}", text.value);

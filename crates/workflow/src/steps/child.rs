@@ -43,13 +43,13 @@ mod tests {
     use crate::{Spec, Task, compile, declared};
 
     #[test]
-    fn a_child_needs_level_4_and_is_retried_only_on_request() {
+    fn a_child_is_retried_only_on_request() {
         let source = "name: w\nretry: {max_attempts: 5}\nsteps:\n  - {id: a, child: {workflow: x}}\n  \
                       - {id: b, child: {workflow: x}, retry: {max_attempts: 2}, timeout: 1s}\n";
         let definition = compile("w", source).unwrap();
         let found: Vec<_> =
             definition.nodes.iter().map(|node| (node.retry.attempts_max, node.timeout_ms)).collect();
-        assert_eq!((definition.machine_version(), found), (4, vec![(1, 0), (2, 1_000)]));
+        assert_eq!(found, [(1, 0), (2, 1_000)]);
     }
 
     #[test]
@@ -74,11 +74,9 @@ mod tests {
     fn a_policy_for_limits_needs_level_4() {
         let level = |limits: &str| {
             let source = format!("name: w\nlimits: {{tokens: 5, {limits}}}\nsteps: [{{id: a, value: '1'}}]");
-            compile("w", &source)
-                .map(|definition| definition.machine_version())
-                .map_err(|error| error.to_string())
+            compile("w", &source).map(|definition| definition.level_min).map_err(|error| error.to_string())
         };
-        assert_eq!([level("steps: 1"), level("on_exceeded: stop")], [Ok(1), Ok(4)]);
+        assert_eq!([level("steps: 1"), level("on_exceeded: stop")], [Ok(0), Ok(4)]);
         assert!(level("decide_within: 1h").unwrap_err().contains("requires `on_exceeded: pause`"));
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use machine::{Feature, NodeKind};
+use machine::NodeKind;
 
 use crate::{
     call::{HttpCall, UrlTemplate, Use},
@@ -79,7 +79,7 @@ impl Read for Http {
 
 impl Http {
     pub(super) fn compile(&self, compiler: &mut Compiler<'_>, scope: &Scope<'_>) -> (NodeKind, spec::Task) {
-        compiler.requires(Feature::Calls);
+        compiler.requires_level(4);
         let call = if self.arguments.is_some() {
             compiler.with_edited_arguments(|compiler| self.call(compiler, scope))
         } else {

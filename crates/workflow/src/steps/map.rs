@@ -46,7 +46,7 @@ impl Map {
         let kind = NodeKind::Map { block, parallel: self.parallel, on_failure: self.on_failure };
         let items = self.items.value.clone();
         let Some(size) = self.batch else { return (kind, spec::Task::Map(items)) };
-        compiler.requires(machine::Feature::MapBatches);
+        compiler.requires_level(4);
         (kind, spec::Task::Batches { items, size })
     }
 }

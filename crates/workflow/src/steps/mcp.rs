@@ -1,6 +1,6 @@
 //! MCP: calls a tool of a server, which either the leader reaches over HTTP, or a worker runs.
 
-use machine::{Feature, NodeKind, limits};
+use machine::{NodeKind, limits};
 
 use super::Task;
 use crate::{
@@ -51,7 +51,7 @@ impl Read for Mcp {
 
 impl Mcp {
     pub(super) fn compile(&self, compiler: &mut Compiler<'_>, scope: &Scope<'_>) -> (NodeKind, spec::Task) {
-        compiler.requires(Feature::Calls);
+        compiler.requires_level(4);
         let tool = self.tool.value.clone();
         let is_valid = tool.chars().all(|char| char.is_ascii_alphanumeric() || "_-./".contains(char));
         if !is_valid || !(1..=limits::NAME_BYTES_MAX).contains(&tool.len()) {

@@ -1,7 +1,7 @@
 //! An agent that passes on a client's own request, in OpenAI's format: `request` for a chat completion, and `embed` for
 //! embeddings.
 
-use machine::{Feature, NodeKind};
+use machine::NodeKind;
 
 use super::{Action, agent::cache_use};
 use crate::{
@@ -40,7 +40,7 @@ impl Read for AgentAction {
 
 impl Relay {
     pub(super) fn compile(&self, compiler: &mut Compiler<'_>, scope: &Scope<'_>) -> (NodeKind, spec::Task) {
-        compiler.requires(Feature::Endpoints);
+        compiler.requires_level(4);
         compiler.expression(&self.request, scope);
         let (role, max) = (&self.role.value, machine::limits::NAME_BYTES_MAX);
         if !(1..=max).contains(&role.len()) || role.contains(char::is_control) {

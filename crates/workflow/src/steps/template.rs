@@ -1,6 +1,6 @@
 //! Template: renders a text, or every text in a mapping or a list.
 
-use machine::{Feature, NodeKind};
+use machine::NodeKind;
 use serde_json::Value;
 
 use crate::{
@@ -32,7 +32,7 @@ impl Read for Template {
 
 impl Template {
     pub(super) fn compile(&self, compiler: &mut Compiler<'_>, scope: &Scope<'_>) -> (NodeKind, spec::Task) {
-        compiler.requires(Feature::Templates);
+        compiler.requires_level(4);
         for text in &self.texts {
             compiler.references(text, "template", template::references(&text.value), scope);
         }

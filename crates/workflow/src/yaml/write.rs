@@ -68,7 +68,8 @@ fn flow(value: &Value) -> String {
 }
 
 fn scalar(text: &str, is_in_flow: bool) -> String {
-    let is_duration = crate::duration_ms(text).is_some();
+    let is_duration =
+        text.starts_with(|first: char| first.is_ascii_digit()) && crate::duration(text).is_some();
     let is_plain = (text.starts_with(|first: char| first.is_ascii_alphabetic() || first == '_')
         || is_duration)
         && text.chars().all(is_printable)

@@ -21,7 +21,7 @@ steps:
 #[test]
 fn calls_compile_to_steps_that_wait_for_feature_level_4() {
     let definition = workflow::compile("w", SOURCE).unwrap();
-    assert_eq!((definition.machine_version(), workflow::warnings("w", SOURCE)), (4, Vec::new()));
+    assert_eq!((definition.level_min, workflow::warnings("w", SOURCE)), (4, Vec::new()));
     let [first, second, _, list, agent] = &definition.nodes[..5] else { panic!("five steps") };
     assert_eq!((first.timeout_ms, second.timeout_ms), (60_000, 5_000));
     assert_eq!((list.name.as_str(), &list.after[..], &agent.after[..]), ("desk_tools_1", &[0][..], &[3][..]));

@@ -3,6 +3,7 @@
 mod calls;
 mod fuzz;
 mod profiles;
+mod reference;
 mod schema;
 
 use workflow::{BUILTIN, compile};
@@ -118,7 +119,6 @@ fn approvals_say_who_may_decide() {
     let rule = machine::ApprovalRule { role: Some("finance".into()), excludes_starter: true, count: 2 };
     let definition = wait("approval: a, by: {role: finance, not: starter, count: 2}").unwrap();
     assert_eq!(definition.approval_rules().collect::<Vec<_>>(), [&rule]);
-    assert_eq!(definition.machine_version(), 4);
     for (text, expected) in [
         ("approval: a, by: {count: 0}", "count: expected 1 to 10"),
         ("approval: a, by: {count: 11}", "count: expected 1 to 10"),
@@ -185,14 +185,22 @@ steps:
     assert!(error.contains("parallel requires `tools`"), "{error}");
 }
 
+/// A node of release 0.4 reads `hold` from the stored source, and would take this for no time at all.
+#[test]
+fn a_duration_with_a_fraction_needs_feature_level_5() {
+    let source = |hold: &str| format!("lock: {{key: k, hold: {hold}}}\n{HEAD}  - {{id: a, value: '1'}}\n");
+    assert_eq!(["90s", "1.5m"].map(|hold| compile("w", &source(hold)).unwrap().level_min), [4, 5]);
+    assert_eq!(workflow::declared(&source("1.5m")).admission.lock.unwrap().hold_ms, 90_000);
+}
+
 #[test]
 fn more_than_500_turns_need_feature_level_4() {
     let level = |turns: u16| {
         let tools = "[{name: t, description: A tool., task: {queue: q}}]";
         let agent = format!("{{role: r, prompt: p, turns: {turns}, tools: {tools}}}");
-        compile("w", &format!("name: w\nsteps: [{{id: a, agent: {agent}}}]")).unwrap().machine_version()
+        compile("w", &format!("name: w\nsteps: [{{id: a, agent: {agent}}}]")).unwrap().level_min
     };
-    assert_eq!([500, 501, 1_000].map(level), [3, 4, 4]);
+    assert_eq!([500, 501, 1_000].map(level), [0, 4, 4]);
 }
 
 #[test]
@@ -264,8 +272,15 @@ fn the_length_of_branch_names_is_limited() {
 
 #[test]
 fn invalid_yaml_is_rejected() {
-    for source in ["", "name: [", "- 1\n- 2", "\u{0}", "name: w\nname: w\nsteps: []"] {
-        errors_of(source);
+    for (source, expected) in [
+        ("", "w.yaml:1:1: expected a workflow: a mapping; found nothing"),
+        ("name: [", "w.yaml:1:7: unclosed bracket"),
+        ("- 1\n- 2", "w.yaml:1:1: expected a workflow: a mapping; found a list"),
+        ("\u{0}", "w.yaml:1:1: unexpected character"),
+        ("name: w\nname: w\nsteps: []", "w.yaml:2:1: duplicate mapping key: name"),
+    ] {
+        let errors = errors_of(source);
+        assert!(errors.starts_with(expected), "{errors}");
     }
 }
 
@@ -286,7 +301,7 @@ fn locks_priorities_and_error_need_feature_level_4_and_are_checked() {
     let source = with(
         "lock: {key: '{{ input.id }}', limit: 2, hold: 1s}\npriority: high\nfairness: {key: f, weight: 3}",
     );
-    assert_eq!(compile("w", &source).unwrap().machine_version(), 4);
+    assert_eq!(compile("w", &source).unwrap().level_min, 4);
     let declared = workflow::declared(&source).admission;
     assert_eq!(declared.lock.map(|lock| (lock.limit, lock.hold_ms)), Some((2, 1_000)));
     assert_eq!(
@@ -309,11 +324,11 @@ fn locks_priorities_and_error_need_feature_level_4_and_are_checked() {
         let source = format!(
             "{HEAD}  - {{id: a, value: '1', recover: {{steps: [{{id: error, value: '{text}'}}]}}}}\n"
         );
-        compile("w", &source).unwrap().machine_version()
+        compile("w", &source).unwrap().level_min
     };
-    assert_eq!((level("error.code"), level("[1].map(error, error)")), (4, 1));
+    assert_eq!((level("error.code"), level("[1].map(error, error)")), (4, 0));
     assert!(
         errors_of(&format!("{HEAD}  - {{id: a, value: error}}\n")).contains("only available in the steps of")
     );
-    assert!(BUILTIN.iter().all(|(name, source)| compile(name, source).unwrap().machine_version() < 4));
+    assert!(BUILTIN.iter().all(|(name, source)| compile(name, source).unwrap().level_min < 4));
 }
