@@ -1,6 +1,7 @@
 //! `dev`: runs a local cluster for development.
 
 mod regions;
+mod world;
 
 use std::{
     ffi::OsString,
@@ -76,7 +77,7 @@ fn node_directory(data_dir: &Path, number: u16) -> PathBuf {
 
 pub(crate) async fn dev(args: DevArgs) -> anyhow::Result<ExitCode> {
     match args.regions {
-        Some(count) => regions::run(&args, count.into()).await,
+        Some(count) => regions::run(&args, count).await,
         None if args.nodes == 1 => run_one(args).await,
         None => run_several(&args).await,
     }

@@ -1,136 +1,75 @@
-//! `dev --regions`: several regions, each with sessions of its own and a copy of the others'.
+//! `dev --regions`: writes a world file, and runs all its machines under one supervisor.
 
-use std::{net::SocketAddr, path::Path, process::ExitCode, time::Duration};
+use std::{path::Path, process::ExitCode, time::Duration};
 
 use anyhow::{Context as _, bail, ensure};
-use server::{Config, config::Partner};
-use tls::DevCertificates;
+use server::Config;
 
-use super::{DevArgs, HTTP, PORTS_PER_NODE, Transport, load_for_dev, note_simulation, run_until_interrupted};
-use crate::{commands::supervisor::Process, output::line};
+use super::{
+    DevArgs, Transport, load_for_dev, note_simulation, run_until_interrupted,
+    world::{LocalWorld, NAMES},
+};
+use crate::{
+    commands::{supervisor::Process, up},
+    output::line,
+    overwrite,
+};
 
-/// Names of the regions.
-const NAMES: [&str; 3] = ["eu", "us", "ap"];
-/// Ports of the routers: 7000, 7010 and 7020.
-const ROUTER: u16 = 7000;
-const PORTS_PER_ROUTER: u16 = 10;
-const WITNESS: u16 = 7050;
-/// Distance between the ports of the nodes of a cluster.
-const PORTS_PER_MEMBER: u16 = 10;
+/// Begins the world file and every configuration.
+const HEADER: &str = "# Written by `orchestra dev`, which overwrites this file.";
+const WORLD_FILE: &str = "world.toml";
 /// Validity of the certificates for QUIC, which every start replaces.
 const CERTIFICATES_VALID: Duration = Duration::from_secs(365 * 86_400);
 
-/// Number of regions, and of nodes in each cluster.
-#[derive(Clone, Copy)]
-struct Size {
-    count: usize,
-    nodes: u16,
-}
-
-/// HTTP, gRPC and peer addresses of the nodes that hold the sessions of region `home` in region `place`.
-fn addresses(size: Size, home: usize, place: usize) -> anyhow::Result<Vec<[SocketAddr; 3]>> {
-    let first = HTTP + u16::try_from(place * size.count + home)? * PORTS_PER_NODE;
-    Ok((0..size.nodes).map(|number| from(first + number * PORTS_PER_MEMBER)).collect())
-}
-
-fn from(port: u16) -> [SocketAddr; 3] {
-    [0, 1, 2].map(|offset| SocketAddr::from(([127, 0, 0, 1], port + offset)))
-}
-
-/// The UDP address of the node with these HTTP, gRPC and peer addresses.
-fn quic_address([.., peer]: &[SocketAddr; 3]) -> SocketAddr {
-    SocketAddr::new(peer.ip(), peer.port() + 1)
-}
-
-/// A node with a configuration of its own, in the directory of its region.
-fn node(directory: &Path, name: &str, config: &Config) -> anyhow::Result<Process> {
-    let file = directory.with_extension("toml");
-    let parent = directory.parent().unwrap_or(directory);
-    std::fs::create_dir_all(parent).with_context(|| parent.display().to_string())?;
-    std::fs::write(&file, toml::to_string(config)?).with_context(|| file.display().to_string())?;
-    let args = vec!["node".into(), "--ignore-outages".into(), "--config".into(), file.into()];
-    let addresses = vec![config.node.http, config.node.grpc, config.node.peer];
-    Ok(Process::new(name.to_owned(), args, addresses, Some(directory.with_extension("log"))))
-}
-
-fn with_addresses(config: &Config, directory: &Path, [http, grpc, peer]: [SocketAddr; 3]) -> Config {
-    let mut config = config.clone();
-    (config.node.http, config.node.grpc, config.node.peer) = (http, grpc, peer);
-    config.node.data_dir = directory.to_owned();
-    config
-}
-
-/// The cluster that holds the sessions of region `home` in region `place`. It owns them if that is the same.
-/// With certificates, it uses QUIC.
-fn holder(
-    base: &Config,
-    data: &Path,
-    size: Size,
-    (home, place): (usize, usize),
-    certificates: Option<&DevCertificates>,
-) -> anyhow::Result<Vec<Process>> {
-    let (at, of) = (NAMES[place], NAMES[home]);
-    let mut urls = Vec::new();
-    for other in (0..size.count).filter(|other| *other != place) {
-        urls.extend(addresses(size, home, other)?.iter().map(|node| match certificates {
-            Some(_) => format!("quic://{}", quic_address(node)),
-            None => format!("http://{}", node[1]),
-        }));
+pub(super) async fn run(args: &DevArgs, regions: u16) -> anyhow::Result<ExitCode> {
+    let settings = shareable(load_for_dev(args)?);
+    if args.common.sets_an_address() || settings.partner.is_some() {
+        bail!("--regions does not work with --http, --grpc, --peer or [partner]");
     }
-    let partner = Partner {
-        clusters: size.count,
-        location: Some(at.to_owned()),
-        witness: vec![format!("http://{}", from(WITNESS)[1])],
-        name: of.to_owned(),
-        cert: certificates.map(|files| files.cert.clone()),
-        key: certificates.map(|files| files.key.clone()),
-        ca: certificates.map(|files| files.ca.clone()),
-        ..Partner::new(urls)
-    };
-    let all = addresses(size, home, place)?;
-    let member = |(number, own): (usize, &[SocketAddr; 3])| {
-        let suffix = if number == 0 { String::new() } else { format!("-{number}") };
-        let name = format!("{at}/sessions-{of}{suffix}");
-        let directory = data.join(&name);
-        let mut config = with_addresses(base, &directory, *own);
-        config.node.region = u16::try_from(home + 1)?;
-        if number == 0 {
-            (config.node.found, config.node.standby) = (home == place, home != place);
+    let data_dir = std::path::absolute(&args.data_dir)?;
+    check_directory(&data_dir)?;
+    let world = LocalWorld::new(settings.clone(), &data_dir, regions, args.nodes)?;
+    let witness = world.witness()?;
+    // Another `dev` may be running, whose files must stay.
+    witness.process.check_addresses()?;
+    witness.write(HEADER)?;
+    let file = data_dir.join(WORLD_FILE);
+    std::fs::write(&file, format!("{HEADER}\n{}", world.text)).with_context(|| file.display().to_string())?;
+    let certificates = match args.transport.unwrap_or(Transport::Quic) {
+        Transport::Quic => {
+            let directory = data_dir.join("certs");
+            let made = tls::dev_certificates(&directory, &world.hosts(), CERTIFICATES_VALID);
+            Some(made.with_context(|| directory.display().to_string())?)
         }
-        config.node.join =
-            all.iter().filter(|other| *other != own).map(|[.., peer]| peer.to_string()).collect();
-        config.partner = Some(Partner { listen: certificates.map(|_| quic_address(own)), ..partner.clone() });
-        node(&directory, &name, &config)
+        Transport::Tcp => None,
     };
-    all.iter().enumerate().map(member).collect()
-}
-
-fn router(data: &Path, size: Size, place: usize) -> anyhow::Result<Process> {
-    let name = NAMES[place];
-    let address = SocketAddr::from(([127, 0, 0, 1], ROUTER + u16::try_from(place)? * PORTS_PER_ROUTER));
-    let mut text = format!("region = \"{name}\"\nlisten = \"{address}\"\n");
-    text += &format!("home = \"{}\"\nwitness = [\"http://{}\"]\n", NAMES[0], from(WITNESS)[0]);
-    for (home, of) in NAMES[..size.count].iter().enumerate() {
-        let mut urls = Vec::new();
-        for place in 0..size.count {
-            urls.extend(addresses(size, home, place)?.iter().map(|[http, ..]| format!("http://{http}")));
+    let mut processes = vec![witness.process];
+    for location in 0..regions {
+        for planned in world.region(location, certificates.as_ref())? {
+            planned.write(HEADER)?;
+            processes.push(planned.process);
         }
-        text += &format!("\n[regions.{of}]\nnumber = {}\nurls = {urls:?}\n", home + 1);
     }
-    let file = data.join(name).join("router.toml");
-    std::fs::write(&file, text).with_context(|| file.display().to_string())?;
-    let log = file.with_extension("log");
-    let args = vec!["router".into(), "--config".into(), file.into()];
-    Ok(Process::new(format!("{name}/router"), args, vec![address], Some(log)))
+    // A new standby waits for its owner, but a router would take a region that is still starting for a lost one.
+    let (routers, nodes) = processes.iter_mut().partition(|process| process.name.ends_with("/router"));
+    start(nodes).await?;
+    start(routers).await?;
+    report(&processes, &NAMES[..usize::from(regions)]);
+    note_simulation(&settings).await;
+    run_until_interrupted(&mut processes, args).await
 }
 
-/// Takes out the settings from variables that do not belong into the file of every node.
+/// Starts processes all at once, and waits until they are ready.
+async fn start(mut processes: Vec<&mut Process>) -> anyhow::Result<()> {
+    processes.iter_mut().try_for_each(|process| process.start())?;
+    for process in processes {
+        process.until("/health/ready").await?;
+    }
+    Ok(())
+}
+
+/// Takes out a URL of Redis that comes from variables. It may contain a password, and the nodes inherit the variables.
 fn shareable(mut config: Config) -> Config {
-    // A cluster refuses a second member of the same name.
-    if config.origins.is_filled_in("node.name") {
-        config.node.name.clear();
-    }
-    // The URL may contain a password, and the nodes inherit the variables that it is made of.
     if config.origins.is_filled_in("redis.url")
         && let Some(redis) = &mut config.redis
     {
@@ -140,85 +79,41 @@ fn shareable(mut config: Config) -> Config {
 }
 
 /// Refuses a directory in which a start would replace files that no earlier start has written.
-fn check_directory(data: &Path) -> anyhow::Result<()> {
-    // Every start writes this file first.
-    let witness = std::fs::read_to_string(data.join("witness.toml")).unwrap_or_default();
-    let witness: toml::Table = toml::from_str(&witness).unwrap_or_default();
-    let directory = witness.get("node").and_then(|node| node.get("data_dir")?.as_str());
-    if directory.is_some_and(|directory| directory.ends_with("/witness")) {
+fn check_directory(data_dir: &Path) -> anyhow::Result<()> {
+    let refusal = |path: &Path| {
+        let path = path.display();
+        format!("{path} is not from `orchestra dev`, so nothing was written; choose another --data-dir")
+    };
+    let world = data_dir.join(WORLD_FILE);
+    ensure!(overwrite::is_safe(&world, |found| found.starts_with(HEADER.as_bytes()))?, refusal(&world));
+    if has_started_before(data_dir) {
         return Ok(());
     }
-    for path in ["witness.toml", "certs"].into_iter().chain(NAMES).map(|name| data.join(name)) {
-        ensure!(
-            path.symlink_metadata().is_err(),
-            "{} is not from `orchestra dev`, so nothing was written; choose another --data-dir",
-            path.display()
-        );
+    for path in ["witness.toml", "certs"].into_iter().chain(NAMES).map(|name| data_dir.join(name)) {
+        ensure!(path.symlink_metadata().is_err(), refusal(&path));
     }
     Ok(())
 }
 
-pub(super) async fn run(args: &DevArgs, count: usize) -> anyhow::Result<ExitCode> {
-    let base = shareable(load_for_dev(args)?);
-    if args.common.sets_an_address() || base.partner.is_some() {
-        bail!("--regions does not work with --http, --grpc, --peer or [partner]");
-    }
-    let size = Size { count, nodes: args.nodes };
-    let data = std::path::absolute(&args.data_dir)?;
-    check_directory(&data)?;
-    let directory = data.join("witness");
-    let mut config = with_addresses(&base, &directory, from(WITNESS));
-    (config.node.found, config.node.shards) = (true, 1);
-    let mut processes = vec![node(&directory, "witness", &config)?];
-    // Another `dev` may be running, whose certificates must stay.
-    processes[0].check_addresses()?;
-    let certificates = match args.transport.unwrap_or(Transport::Quic) {
-        Transport::Quic => {
-            let directory = data.join("certs");
-            let made = tls::dev_certificates(&directory, &["127.0.0.1".to_owned()], CERTIFICATES_VALID);
-            Some(made.with_context(|| directory.display().to_string())?)
-        }
-        Transport::Tcp => None,
-    };
-    // The owners first, because the others copy them.
-    let pairs = (0..count).flat_map(|home| (0..count).map(move |place| (home, place)));
-    let (owners, standbys): (Vec<_>, Vec<_>) = pairs.partition(|(home, place)| home == place);
-    for pair in owners.into_iter().chain(standbys) {
-        processes.extend(holder(&base, &data, size, pair, certificates.as_ref())?);
-    }
-    for place in 0..count {
-        processes.push(router(&data, size, place)?);
-    }
-    let (owners, rest) = processes.split_at_mut(1 + count * usize::from(size.nodes));
-    for process in owners.iter_mut() {
-        process.start()?;
-    }
-    // After a restart another region may be the owner, and this one waits for it.
-    let is_new = !data.join(NAMES[0]).join(format!("sessions-{}", NAMES[1])).exists();
-    for process in owners.iter_mut().filter(|_| is_new) {
-        process.until("/health/active").await?;
-    }
-    for process in rest.iter_mut() {
-        process.start()?;
-    }
-    for process in &mut processes {
-        process.until("/health/ready").await?;
-    }
-    report(&processes, count);
-    note_simulation(&base).await;
-    run_until_interrupted(&mut processes, args).await
+/// Looks for the configuration of the witness, which every start writes first. That of release 0.4 has no header.
+fn has_started_before(data_dir: &Path) -> bool {
+    let text = std::fs::read_to_string(data_dir.join("witness.toml")).unwrap_or_default();
+    let witness: toml::Table = toml::from_str(&text).unwrap_or_default();
+    let directory = witness.get("node").and_then(|node| node.get("data_dir")?.as_str());
+    !text.starts_with(up::HEADER) && directory.is_some_and(|directory| directory.ends_with("/witness"))
 }
 
-fn report(processes: &[Process], count: usize) {
-    line(format!("orchestra dev is ready: {count} regions\n"));
-    for name in &NAMES[..count] {
-        let of_region: Vec<&Process> =
+fn report(processes: &[Process], regions: &[&str]) {
+    line(format!("orchestra dev is ready: {} regions\n", regions.len()));
+    let mut routers = Vec::new();
+    for name in regions {
+        let in_region: Vec<&Process> =
             processes.iter().filter(|process| process.name.starts_with(&format!("{name}/"))).collect();
-        let pids: Vec<String> = of_region.iter().map(|process| process.pid().to_string()).collect();
-        let router = of_region.last().map(|router| router.url()).unwrap_or_default();
+        let pids: Vec<String> = in_region.iter().map(|process| process.pid().to_string()).collect();
+        let router = in_region.last().map(|router| router.url()).unwrap_or_default();
         line(format!("  {name}  router {router}  to lose the region: kill -9 {}", pids.join(" ")));
+        routers.push(router);
     }
-    let routers: Vec<String> = processes[processes.len() - count..].iter().map(Process::url).collect();
     line(format!(
         "\nTry:\n  export ORCHESTRA_URL={}\n  orchestra regions status\n  \
          orchestra start \"Add a health endpoint\" --workdir . --out ./out --wait",

@@ -1,8 +1,9 @@
 //! `up`: runs what a world file assigns to this machine.
 
+mod planned;
+
 use std::{
     collections::BTreeMap,
-    net::SocketAddr,
     path::{Path, PathBuf},
     process::ExitCode,
     time::Duration,
@@ -10,12 +11,12 @@ use std::{
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use clap::Args;
-use serde::Serialize;
 use server::{
     Config, Secret,
     config::{Machine, World},
 };
 
+pub(super) use self::planned::Planned;
 use super::{
     node::stop_signal,
     supervisor::{Process, stop_all, supervise},
@@ -25,19 +26,8 @@ use crate::{
     overwrite,
 };
 
-/// Variables that would override what was derived for a node. The image sets the first one, for example.
-const OVERRIDES: [&str; 8] = [
-    "ORCHESTRA_DATA_DIR",
-    "ORCHESTRA_HTTP",
-    "ORCHESTRA_GRPC",
-    "ORCHESTRA_PEER",
-    "ORCHESTRA_ADVERTISE",
-    "ORCHESTRA_NAME",
-    "ORCHESTRA_JOIN",
-    "ORCHESTRA_FOUND",
-];
 /// Begins every derived configuration, and tells it from the files of users.
-const HEADER: &str = "# Derived by `orchestra up`, which overwrites this file.";
+pub(super) const HEADER: &str = "# Derived by `orchestra up`, which overwrites this file.";
 /// How long the processes get to stop beyond the times in `[node]`. A router takes up to 30 seconds.
 const STOP_MARGIN: Duration = Duration::from_secs(35);
 
@@ -57,13 +47,6 @@ pub(crate) struct UpArgs {
     print: Option<Option<PathBuf>>,
 }
 
-/// A process, and the configuration file that it needs.
-struct Planned {
-    process: Process,
-    file: PathBuf,
-    text: String,
-}
-
 pub(crate) async fn up(args: UpArgs) -> anyhow::Result<ExitCode> {
     let world = World::load(&args.file)?;
     let data_dir = std::path::absolute(&args.data_dir).context("--data-dir")?;
@@ -77,7 +60,7 @@ pub(crate) async fn up(args: UpArgs) -> anyhow::Result<ExitCode> {
     if let Some(directory) = &args.print {
         let directory = std::path::absolute(directory.as_ref().unwrap_or(&data_dir)).context("--print")?;
         let planned = plan(&world, &machine, &directory)?;
-        write(&planned, &directory)?;
+        write(&planned)?;
         planned.iter().for_each(|planned| line(command_line(&planned.process)));
         return Ok(ExitCode::SUCCESS);
     }
@@ -85,7 +68,7 @@ pub(crate) async fn up(args: UpArgs) -> anyhow::Result<ExitCode> {
     let planned = plan(&world, &machine, &data_dir)?;
     // Before the files are written, because another `up` may be using them.
     planned.iter().try_for_each(|planned| planned.process.check_addresses())?;
-    write(&planned, &data_dir)?;
+    write(&planned)?;
     let mut processes: Vec<Process> = planned.into_iter().map(|planned| planned.process).collect();
     let stop = stop_signal()?;
     for process in &mut processes {
@@ -106,48 +89,28 @@ pub(crate) async fn up(args: UpArgs) -> anyhow::Result<ExitCode> {
 
 /// The processes of a machine, with their configurations in `directory`.
 fn plan(world: &World, machine: &Machine, directory: &Path) -> anyhow::Result<Vec<Planned>> {
-    let node = |name: &str, config: &Config, secrets: &[String]| {
-        let addresses = vec![config.node.http, config.node.grpc, config.node.peer];
-        planned(directory, name, "node", config, addresses, secrets)
-    };
+    let file = |name: &str| directory.join(format!("{name}.toml"));
+    let node = |name: &str, config: &Config| Planned::node(name, config, file(name), None);
     let mut secrets = world.session_secrets();
     let mut all = Vec::new();
     if let Some(config) = &machine.witness {
-        all.push(node("witness", config, &secrets)?);
+        all.push(node("witness", config)?.without_secrets(&secrets));
     }
     for (name, config) in &machine.nodes {
-        all.push(node(name, config, &[])?);
+        all.push(node(name, config)?);
     }
     if let Some(config) = &machine.router {
         // A router passes on the tokens of its clients, and has none of its own.
         secrets.extend(world.witness_token_variable().map(str::to_owned));
         let own = config.secret_env.as_deref().map(server::variables_of_secret).unwrap_or_default();
         secrets.retain(|variable| !own.contains(variable));
-        all.push(planned(directory, "router", "router", config, vec![config.listen], &secrets)?);
+        all.push(Planned::router("router", config, file("router"), None)?.without_secrets(&secrets));
     }
     Ok(all)
 }
 
-/// A process that runs `command`, and does not inherit the variables in `secrets`.
-fn planned(
-    directory: &Path,
-    name: &str,
-    command: &str,
-    config: &impl Serialize,
-    addresses: Vec<SocketAddr>,
-    secrets: &[String],
-) -> anyhow::Result<Planned> {
-    let file = directory.join(format!("{name}.toml"));
-    let settings = toml::to_string(config).with_context(|| file.display().to_string())?;
-    let text = format!("{HEADER}\n{settings}");
-    let args = vec![command.into(), "--config".into(), file.clone().into()];
-    let mut process = Process::new(name.to_owned(), args, addresses, None);
-    let secrets = secrets.iter().flat_map(|variable| [variable.clone(), format!("{variable}_FILE")]);
-    process.hidden_variables = secrets.chain(OVERRIDES.map(str::to_owned)).collect();
-    Ok(Planned { process, file, text })
-}
-
-fn write(planned: &[Planned], directory: &Path) -> anyhow::Result<()> {
+/// Writes all configurations, or none if one would replace a file of the user.
+fn write(planned: &[Planned]) -> anyhow::Result<()> {
     for Planned { file, .. } in planned {
         ensure!(
             overwrite::is_safe(file, |found| found.starts_with(HEADER.as_bytes()))?,
@@ -155,11 +118,7 @@ fn write(planned: &[Planned], directory: &Path) -> anyhow::Result<()> {
             file.display()
         );
     }
-    std::fs::create_dir_all(directory).with_context(|| directory.display().to_string())?;
-    for Planned { file, text, .. } in planned {
-        std::fs::write(file, text).with_context(|| file.display().to_string())?;
-    }
-    Ok(())
+    planned.iter().try_for_each(|planned| planned.write(HEADER))
 }
 
 /// The command of a process, as a shell reads it.
