@@ -25,7 +25,7 @@ pub fn expect_file(path: &str, text: &str) {
     let [stored, generated] =
         [stored.as_str(), text].map(|text| text.lines().nth(equal).unwrap_or("(the end)"));
     panic!(
-        "{path}:{} is out of date; run `make reference`\n   stored: {stored}\ngenerated: {generated}",
+        "{path}:{} is out of date; run `make generate`\n   stored: {stored}\ngenerated: {generated}",
         equal + 1
     );
 }
