@@ -56,8 +56,8 @@ impl Api {
     ///
     /// The node rejects the request or does not respond.
     pub async fn apply(&self, source: &str) -> anyhow::Result<()> {
-        let response =
-            self.http.post(format!("{}/v1/workflows", self.url)).body(source.to_owned()).send().await?;
+        let request = self.http.post(format!("{}/v1/workflows", self.url)).body(source.to_owned());
+        let response = request.header("content-type", "application/yaml").send().await?;
         if !response.status().is_success() {
             bail!("apply: {}", response.text().await?);
         }

@@ -51,7 +51,7 @@ pub struct Options {
 #[must_use]
 pub fn node_config(vendors: &[String], first_token_timeout_ms: u64) -> String {
     let mut config = String::from(
-        "[log]\nlevel = \"warn,consensus::net::service=info,tls=info\"\n[node]\nshards = 4\ndisk_free_min_mib = 1\nflush_seconds = 1\nlog_entries_kept = 20\n",
+        "[log]\nlevel = \"warn,consensus::net::snapshots=info,tls=info\"\n[node]\nshards = 4\ndisk_free_min_mib = 1\nflush_seconds = 1\nlog_entries_kept = 20\n",
     );
     let links: Vec<String> = (0..vendors.len()).map(|vendor| format!("\"v{vendor}/m\"")).collect();
     config.push_str(&format!("[roles]\ndefault = [{}]\n", links.join(", ")));
@@ -251,7 +251,7 @@ async fn judge(
         format!("lost {lost}"),
         format!("duplicate outcomes {duplicates}"),
         format!("vendor calls {vendor_calls} <= {calls} committed + {redispatched} in flight at kills"),
-        format!("repeat with: make crash SEED={} KILLS={}", options.seed, options.kills),
+        format!("repeat with: make chaos NAME=crash SEED={} KILLS={}", options.seed, options.kills),
     ];
     Ok(Verdict { lines, violations, kept: None })
 }

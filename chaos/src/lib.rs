@@ -1,5 +1,18 @@
 //! Fault injection into real node processes, with a simulated model vendor. Runs stay on this machine, are
 //! bounded in size and duration, and end with a verdict.
+//!
+//! | where | what |
+//! |---|---|
+//! | `cluster/` | faults of nodes and of whole regions under load, and the checks of the recorded history |
+//! | `world/` | regions as one system, seen through their routers |
+//! | `sizes/` | one large session |
+//! | `launcher/` | starts the processes of several regions |
+//! | `net/` | a switch in user space between TUN devices |
+//! | `disk/` | a file system in memory that can lose power |
+//! | `../scenarios/` | which faults a run injects |
+//! | `../mutants/` | deliberate bugs, each with the test that has to notice it |
+//!
+//! - **Invariant:** a run whose faults had no effect fails.
 
 mod acknowledged;
 pub mod api;
@@ -9,6 +22,7 @@ pub mod cluster;
 pub mod crash;
 mod disk;
 pub mod drill;
+mod launcher;
 pub mod link;
 pub mod majority;
 pub mod moves;

@@ -80,7 +80,7 @@ pub async fn run(
     let chosen: Vec<_> = MUTANTS.into_iter().filter(|(name, ..)| name.contains(only)).collect();
     let names = MUTANTS.map(|(name, ..)| name).join(", ");
     anyhow::ensure!(!chosen.is_empty(), "--only: `{only}` matches no mutant; choose from {names}");
-    anyhow::ensure!(program.is_file(), "{} does not exist: run `make mutants`", program.display());
+    anyhow::ensure!(program.is_file(), "{} does not exist: run `make chaos NAME=mutants`", program.display());
     let mut results = Vec::new();
     for (name, symptoms, faults) in chosen {
         let mut result = MutantResult { mutant: name.to_owned(), misses: Vec::new(), catch: None };

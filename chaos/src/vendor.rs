@@ -93,6 +93,6 @@ pub async fn run(seed: u64) -> anyhow::Result<Verdict> {
         }
     }
     lines.push(format!("vendor calls {}", a.calls + b.calls));
-    lines.push(format!("repeat with: make vendor-chaos SEED={seed}"));
+    lines.push(format!("repeat with: make chaos NAME=vendors SEED={seed}"));
     Ok(keep_if_failed(Verdict { lines, violations, kept: None }, temp))
 }

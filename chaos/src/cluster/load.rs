@@ -128,7 +128,10 @@ impl Load {
             load.add_stream(url, grpc_url);
         }
         for workflow in workflows {
-            load.set_up("/v1/workflows", |request| request.body(workflow.clone())).await?;
+            load.set_up("/v1/workflows", |request| {
+                request.header("content-type", "application/yaml").body(workflow.clone())
+            })
+            .await?;
         }
         for register in 0..REGISTERS {
             let key = format!("register-{register}-{}", load.unique);

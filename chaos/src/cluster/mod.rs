@@ -293,8 +293,7 @@ pub(crate) fn program_digest(options: &Options) -> anyhow::Result<String> {
         Some(mutant) => mutant.program.clone(),
         None => testkit::binary()?,
     };
-    let digest = sha2::Sha256::digest(std::fs::read(program)?);
-    Ok(digest.iter().map(|byte| format!("{byte:02x}")).collect())
+    Ok(hex::encode(sha2::Sha256::digest(std::fs::read(program)?)))
 }
 
 /// Options of a check of an existing cluster.

@@ -99,7 +99,10 @@ pub(super) async fn kill_only_endpoint(
     lost: usize,
     load: &Load,
 ) -> anyhow::Result<()> {
-    load.set_up("/v1/workflows", |request| request.body(SINGLE_TASK)).await?;
+    load.set_up("/v1/workflows", |request| {
+        request.header("content-type", "application/yaml").body(SINGLE_TASK)
+    })
+    .await?;
     let options = load.worker_options("single-endpoint".to_owned(), "alone", vec![cluster.grpc_url(lost)]);
     let mut workers = JoinSet::new();
     workers.spawn(sdk::worker::run(options, async |task| Ok(json!(task.id)), std::future::pending()));

@@ -2,41 +2,16 @@
 
 use std::{path::Path, time::Duration};
 
-use anyhow::Context as _;
 use serde_json::json;
-use testkit::{Cluster, HostSpec, Hosts, Loopback, WithLogs as _, positions, wait_until};
+use testkit::{Cluster, WithLogs as _, positions, wait_until};
 
-use crate::api::Api;
+use crate::{api::Api, launcher::KnownHosts};
 
 /// Timeout of a takeover, and for a standby to catch up.
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// The table `[node]` of all nodes that hold the session. Space is freed after a flush.
 pub(super) const NODE_CONFIG: &str =
     "[node]\nshards = 2\nflush_seconds = 1\nworker_lease_ms = 4000\nworker_reconnect_ms = 1000\n";
-
-/// Addresses that are known before their nodes start.
-struct Planned(Vec<HostSpec>);
-
-impl Planned {
-    fn new(directory: &Path, nodes: usize) -> anyhow::Result<Self> {
-        (0..nodes).map(|node| Loopback.place(node, directory)).collect::<anyhow::Result<_>>().map(Self)
-    }
-
-    fn grpc_urls(&self) -> Vec<String> {
-        self.0.iter().map(|host| format!("http://{}", host.grpc)).collect()
-    }
-
-    async fn start(self, directory: &Path, config: &str) -> anyhow::Result<Cluster> {
-        let nodes = self.0.len();
-        Box::pin(Cluster::start_on(Box::new(self), directory, nodes, config)).await
-    }
-}
-
-impl Hosts for Planned {
-    fn place(&mut self, number: usize, _: &Path) -> anyhow::Result<HostSpec> {
-        self.0.get(number).cloned().context("the node has no addresses")
-    }
-}
 
 pub(super) struct Regions {
     pub(super) first: Cluster,
@@ -49,13 +24,13 @@ impl Regions {
     pub(super) async fn start(directory: &Path, by_hand: bool, more: &str) -> anyhow::Result<Self> {
         let (mut witness, mut named) = (None, String::new());
         if !by_hand {
-            let hosts = Planned::new(directory, 1)?;
+            let hosts = KnownHosts::on_loopback(directory, 1)?;
             named = format!("witness = {:?}\n", hosts.grpc_urls());
             witness = Some(hosts.start(&directory.join("witness"), "[node]\nshards = 1\n").await?);
         }
-        let here = Planned::new(directory, 3)?;
-        let there = Planned::new(directory, if by_hand { 1 } else { 3 })?;
-        let config = |partner: &Planned, standby: bool| {
+        let here = KnownHosts::on_loopback(directory, 3)?;
+        let there = KnownHosts::on_loopback(directory, if by_hand { 1 } else { 3 })?;
+        let config = |partner: &KnownHosts, standby: bool| {
             let urls = partner.grpc_urls();
             format!("[partner]\nurls = {urls:?}\n{named}{NODE_CONFIG}standby = {standby}\n{more}")
         };

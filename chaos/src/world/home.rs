@@ -8,7 +8,8 @@ use ids::Timestamp;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use super::{load::Load, regions::NAMES, starts, wait::until};
+use super::{load::Load, starts, wait::until};
+use crate::launcher::NAMES;
 
 /// What the clients count.
 pub(super) const KINDS: [&str; 2] = ["locked sessions", "records recalled"];

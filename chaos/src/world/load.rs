@@ -15,7 +15,8 @@ use testkit::{
     history::{Action, History, Outcome},
 };
 
-use super::{regions::NAMES, wait::until};
+use super::wait::until;
+use crate::launcher::NAMES;
 
 /// Timeout of one attempt of a call.
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(8);

@@ -27,15 +27,11 @@ use std::path::Path;
 use futures_util::{FutureExt as _, future::try_join_all};
 
 pub use self::suite::Suite;
-use self::{
-    load::Load,
-    regions::{NAMES, Regions},
-    story::Story,
-    workers::Workers,
-};
+use self::{load::Load, regions::Regions, story::Story, workers::Workers};
 use crate::{
     Verdict,
     cluster::Run,
+    launcher::NAMES,
     report::{self, Injected, Report},
     scratch,
 };

@@ -13,9 +13,9 @@ use tonic::transport::Endpoint;
 
 use super::{
     load::{CALL_TIMEOUT, Load},
-    regions::NAMES,
     wait::until,
 };
+use crate::launcher::NAMES;
 
 /// The workflow with one task, whose output is its version.
 pub(super) const WORKFLOW: &str = "work";

@@ -3,7 +3,8 @@
 use anyhow::Context as _;
 use serde::Deserialize;
 
-use super::{load::Load, regions::NAMES, wait::until};
+use super::{load::Load, wait::until};
+use crate::launcher::NAMES;
 
 /// The response to `GET /v1/regions`.
 #[derive(Debug, Deserialize)]

@@ -10,12 +10,12 @@ use serde_json::{Value, json};
 use super::{
     Options, home,
     load::Load,
-    regions::{Loss, NAMES, Regions},
+    regions::{Loss, Regions},
     starts,
     status::{self, Owner},
     wait::until,
 };
-use crate::report::Injected;
+use crate::{launcher::NAMES, report::Injected};
 
 /// The regions, and what the faults so far should have made of them.
 pub(super) struct Story<'a> {

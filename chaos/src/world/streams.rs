@@ -2,10 +2,10 @@
 //!
 //! The client has no timeout for a silent stream: ending one whose node is lost is up to the router.
 
-use anyhow::Context as _;
 use futures_util::future::try_join;
 use sdk::api::{StreamEventsRequest, session_service_client::SessionServiceClient};
 use serde_json::{Value, json};
+use testkit::ServerEvents;
 use tokio::time::sleep;
 use tonic::transport::Endpoint;
 
@@ -106,29 +106,16 @@ fn kind_and_hash(event: &Value) -> (String, String) {
 struct Stream {
     /// The type and the hash of each event. That includes a `reset`, which no history contains.
     events: Vec<(String, String)>,
-    last_id: Option<String>,
+    last_id: String,
 }
 
 impl Stream {
     async fn read_sse(&mut self, http: &reqwest::Client, url: &str, id: &str) -> anyhow::Result<()> {
-        let mut request =
-            http.get(format!("{url}/v1/sessions/{id}/events")).header("accept", "text/event-stream");
-        if let Some(last) = &self.last_id {
-            request = request.header("last-event-id", last);
-        }
-        let (mut response, mut text) = (request.send().await?.error_for_status()?, String::new());
-        while let Some(chunk) = response.chunk().await? {
-            text.push_str(&String::from_utf8_lossy(&chunk));
-            while let Some(end) = text.find("\n\n") {
-                let message: String = text.drain(..end + 2).collect();
-                let field =
-                    |name: &str| message.lines().find_map(|line| line.strip_prefix(name)).map(str::trim);
-                if let Some(data) = field("data:") {
-                    let event: Value = serde_json::from_str(data).context("an event is not JSON")?;
-                    self.events.push(kind_and_hash(&event));
-                    self.last_id = field("id:").map(str::to_owned);
-                }
-            }
+        let request = http.get(format!("{url}/v1/sessions/{id}/events"));
+        let mut events = ServerEvents::resume(request, &self.last_id).await?;
+        while let Some((event_id, event)) = events.read().await? {
+            self.events.push(kind_and_hash(&event));
+            self.last_id = event_id;
         }
         Ok(())
     }

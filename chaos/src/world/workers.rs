@@ -13,7 +13,8 @@ use sdk::worker::{self, Task};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use super::{load::Load, regions::NAMES, starts, wait::until};
+use super::{load::Load, starts, wait::until};
+use crate::launcher::NAMES;
 
 const CAPACITY: u32 = 2;
 /// Half of the time that a task takes.

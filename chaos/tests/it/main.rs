@@ -21,7 +21,8 @@ async fn twenty_kills_lose_no_session_and_duplicate_no_outcome() {
     assert!(verdict.passed(), "{verdict}");
 }
 
-/// One at a time: two clusters at once are slower than two in a row.
+/// Keeps `cargo test` to one test at a time, because two clusters at once are slower than two in a row. nextest runs
+/// each test in a process of its own, and has a test group instead.
 static SERIAL: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
 #[tokio::test(flavor = "multi_thread")]
@@ -169,7 +170,7 @@ async fn check_runs_against_an_existing_cluster() {
     assert!(page.contains("| [check](check-3-nodes-seed-1.svg) | 3 | 1 |"), "{page}");
 }
 
-/// CI does not run `make mutants`, which starts its clusters like this.
+/// CI does not run `make chaos NAME=mutants`, which starts its clusters like this.
 #[tokio::test(flavor = "multi_thread")]
 async fn another_build_of_this_release_founds_a_cluster() {
     struct OtherBuild;

@@ -109,7 +109,9 @@ impl Client {
     }
 
     pub(in crate::cluster) async fn apply(&self, source: String) -> anyhow::Result<()> {
-        self.call(Method::POST, "/v1/workflows", |request| request.body(source.clone())).await.map(drop)
+        let complete =
+            |request: RequestBuilder| request.header("content-type", "application/yaml").body(source.clone());
+        self.call(Method::POST, "/v1/workflows", complete).await.map(drop)
     }
 
     /// Starts a session under a key, and returns its id.

@@ -1,4 +1,4 @@
-//! The load that needs feature level 4: sessions with a large value, an answer that is streamed, and children.
+//! A load of sessions with a large value, an answer that is streamed, and children.
 //!
 //! One client runs one such session after another, because the disks of the nodes are in memory.
 //!

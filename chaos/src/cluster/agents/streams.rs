@@ -32,11 +32,8 @@ impl Transcript {
 
     /// Reads from one connection. Returns whether the client has ended it.
     async fn read(&mut self, client: &Client, id: &str) -> anyhow::Result<bool> {
-        let mut request = client.request(Method::GET, &format!("/v1/sessions/{id}/stream"))?;
-        if !self.last_id.is_empty() {
-            request = request.header("last-event-id", self.last_id.as_str());
-        }
-        let mut events = ServerEvents::open(request).await?;
+        let request = client.request(Method::GET, &format!("/v1/sessions/{id}/stream"))?;
+        let mut events = ServerEvents::resume(request, &self.last_id).await?;
         for _ in 0..ITEMS_PER_CONNECTION {
             let Some((id, item)) = events.read().await? else { return Ok(false) };
             self.last_id = id;

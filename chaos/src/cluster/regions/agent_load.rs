@@ -27,7 +27,7 @@ pub(super) async fn judge(world: &World, agents: Agents, verdict: &mut Verdict) 
 /// Kills all nodes that hold sessions, and checks their chunks.
 pub(super) fn judge_chunks(world: &mut World, verdict: &mut Verdict) -> anyhow::Result<()> {
     let mut directories = Vec::new();
-    for holder in &mut world.holders {
+    for holder in &mut world.deployment.holders {
         directories.extend(chunks::kill_nodes(&mut holder.cluster)?);
     }
     verdict.lines.push(chunks::check_nodes(&directories)?);

@@ -305,65 +305,65 @@ async fn inject_one(
 ) -> anyhow::Result<()> {
     let home = random.random_range(0..world.regions());
     let owner = world.until_owner(home).await?;
-    let place = world.holders[owner].place;
-    let other = (place + 1) % world.regions();
-    let owned = world.owned_in(place).await?;
+    let location = world.deployment.holders[owner].location;
+    let other = (location + 1) % world.regions();
+    let owned = world.owned_in(location).await?;
     let packets_cut = world.packets_cut();
     match fault {
         Fault::KillRegion => {
-            world.kill(place)?;
-            world.until_taken_over(&owned, place).await?;
-            world.restart(place)?;
+            world.deployment.kill(location)?;
+            world.until_taken_over(&owned, location).await?;
+            world.deployment.restart(location)?;
         }
         Fault::KillRegionByHand => {
-            world.kill(place)?;
-            world.failover(home, (place, other), true).await?;
-            world.until_taken_over(&owned, place).await?;
-            world.restart(place)?;
+            world.deployment.kill(location)?;
+            world.failover(home, (location, other), true).await?;
+            world.until_taken_over(&owned, location).await?;
+            world.deployment.restart(location)?;
         }
         Fault::PauseRegion => {
-            world.pause(place)?;
-            world.until_taken_over(&owned, place).await?;
-            world.resume(place)?;
-            world.check_replaced(place).await?;
+            world.deployment.pause(location)?;
+            world.until_taken_over(&owned, location).await?;
+            world.deployment.resume(location)?;
+            world.check_replaced(location).await?;
         }
-        Fault::FreezeRegion => world.freeze(place, &owned).await?,
+        Fault::FreezeRegion => world.freeze(location, &owned).await?,
         Fault::KillTwoRegions => {
-            world.kill(place)?;
+            world.deployment.kill(location)?;
             tokio::time::sleep(SECOND_FAILURE).await;
-            world.kill(other)?;
+            world.deployment.kill(other)?;
             pause(random, 100..3_000).await;
-            world.restart(other)?;
-            world.until_taken_over(&owned, place).await?;
-            world.restart(place)?;
+            world.deployment.restart(other)?;
+            world.until_taken_over(&owned, location).await?;
+            world.deployment.restart(location)?;
         }
         Fault::KillWitnessLeader => {
-            let leader = world.witness.until_leader(0).await?;
-            world.witness.kill(leader)?;
+            let leader = world.deployment.witness.until_leader(0).await?;
+            world.deployment.witness.kill(leader)?;
             pause(random, 3_000..6_000).await;
-            world.witness.restart(leader).await?;
+            world.deployment.witness.restart(leader).await?;
         }
         Fault::IsolateRegion => {
-            world.cut(|from, to| from == place || to == place);
-            world.until_taken_over(&owned, place).await?;
-            world.check_replaced(place).await?;
+            world.cut(|from, to| from == location || to == location);
+            world.until_taken_over(&owned, location).await?;
+            world.check_replaced(location).await?;
             world.heal();
         }
         Fault::CutRegions | Fault::MuteRegion | Fault::LossyRegions => {
             match fault {
                 Fault::CutRegions => {
-                    world.cut(|from, to| [(place, other), (other, place)].contains(&(from, to)))
+                    world.cut(|from, to| [(location, other), (other, location)].contains(&(from, to)))
                 }
-                Fault::MuteRegion => world.cut(|from, to| (from, to) == (place, other)),
+                Fault::MuteRegion => world.cut(|from, to| (from, to) == (location, other)),
                 _ => world.disturb(),
             }
             pause(random, 3_000..15_000).await;
             world.heal();
         }
         Fault::KillRouter => {
-            world.kill_router(place)?;
+            world.deployment.routers[location].kill()?;
             pause(random, 100..3_000).await;
-            world.restart_router(place)?;
+            world.deployment.routers[location].start()?;
         }
         Fault::KillBothEnds => kill_both_ends(world, home, owner, random).await?,
         Fault::StandbyDiskFull => {
@@ -374,18 +374,18 @@ async fn inject_one(
         }
         Fault::UpgradeRegion => {
             let other = scenario.other_release.clone().context("upgrade-region needs --other-release")?;
-            world.switch_release(place, Some(other)).await?;
+            world.switch_release(location, Some(other)).await?;
             world.until_whole(true).await?;
-            world.failover(home, (place, place), false).await?;
-            world.until_taken_over(&[home], place).await?;
+            world.failover(home, (location, location), false).await?;
+            world.until_taken_over(&[home], location).await?;
             world.until_whole(false).await?;
             world.promote(owner).await?;
             world.until_whole(false).await?;
-            world.switch_release(place, None).await?;
+            world.switch_release(location, None).await?;
         }
         Fault::HandOver => {
-            world.failover(home, (place, place), false).await?;
-            world.until_taken_over(&[home], place).await?;
+            world.failover(home, (location, location), false).await?;
+            world.until_taken_over(&[home], location).await?;
         }
         _ => anyhow::bail!("{fault:?} needs a single cluster"),
     }
@@ -403,14 +403,14 @@ async fn kill_both_ends(
     let standby = world.standby(home).await?;
     let mut killed = Vec::new();
     for holder in [owner, standby] {
-        let cluster = &mut world.holders[holder].cluster;
+        let cluster = &mut world.deployment.holders[holder].cluster;
         let leader = cluster.until_leader(0).await?;
         cluster.kill(leader)?;
         killed.push((holder, leader));
     }
     pause(random, 100..3_000).await;
     for (holder, node) in killed {
-        world.holders[holder].cluster.spawn(node)?;
+        world.deployment.holders[holder].cluster.spawn(node)?;
     }
     Ok(())
 }

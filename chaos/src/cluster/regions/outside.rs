@@ -36,7 +36,7 @@ struct Seen {
 impl Outside {
     pub(super) fn start(world: &World, load: &Arc<Load>) -> anyhow::Result<Self> {
         let (seen, mut workers, mut client) = (Arc::<Mutex<Seen>>::default(), JoinSet::new(), JoinSet::new());
-        for (number, holder) in world.holders.iter().enumerate() {
+        for (number, holder) in world.deployment.holders.iter().enumerate() {
             let endpoints = holder.cluster.members().into_iter().map(|node| holder.cluster.grpc_url(node));
             let options = load.worker_options(format!("worker-{number}"), "q", endpoints.collect());
             workers.spawn(work(options, Arc::clone(load), Arc::clone(&seen)));

@@ -35,13 +35,13 @@ struct Shared {
 impl Owners {
     pub(super) fn watch(world: &World) -> Self {
         let (mut probes, shared) = (JoinSet::new(), Arc::<Shared>::default());
-        for holder in &world.holders {
+        for holder in &world.deployment.holders {
             for url in holder.cluster.urls() {
                 for shard in 0..SHARDS {
                     probes.spawn(Arc::clone(&shared).probe(
                         world.http.clone(),
                         url.clone(),
-                        holder.home,
+                        holder.region,
                         shard,
                     ));
                 }

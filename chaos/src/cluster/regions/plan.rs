@@ -1,200 +1,93 @@
-//! Addresses and configurations of all clusters and routers, before anything starts.
+//! Gives every node and router of the regions a host in the emulated network, and its settings.
 
-use std::{
-    collections::BTreeMap,
-    path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{path::Path, sync::Arc};
 
-use anyhow::Context as _;
-use testkit::{Cluster, HostSpec, Hosts};
+use testkit::HostSpec;
 
-use super::{
-    stall::Clocks,
-    world::{Holder, Router},
-};
+use super::stall::Clocks;
 use crate::{
     certificates::{Certificates, QUIC_PORT},
-    disk::Disk,
+    launcher::{Disks, KnownHosts, Layout, RouterSite, Site},
     net::{CONFIG, Host, Network},
 };
 
-/// Names of the regions.
-pub(super) const NAMES: [&str; 3] = ["eu", "us", "ap"];
 /// Number of shards of each region.
 pub(super) const SHARDS: usize = 2;
-/// The line of `[partner]` that leaves a diverged cluster as it is, for `recovery.rs` to read and repair.
-const NO_REJOIN: &str = "rejoin = false\n";
+/// Without `rejoin`, a diverged cluster stays as it is, for `recovery.rs` to read and repair.
+const PARTNER_SETTINGS: &str = "token_env = \"CHAOS_TOKEN\"\nrejoin = false\n";
 /// Size of the witness: a node in each region, or with two regions one in a third place.
 const WITNESS_NODES: usize = 3;
 
-/// The disks of all nodes that hold sessions, by the directory of the node.
-pub(super) type Disks = Arc<Mutex<BTreeMap<PathBuf, Disk>>>;
-
-/// Hosts whose addresses are known before their nodes start.
-struct Known {
-    hosts: Vec<HostSpec>,
-    token: String,
-    ca: Option<Vec<u8>>,
-    disks: Option<Disks>,
-}
-
-impl Hosts for Known {
-    fn place(&mut self, number: usize, directory: &Path) -> anyhow::Result<HostSpec> {
-        if let Some(disks) = &self.disks {
-            let at = directory.join("data");
-            std::fs::create_dir_all(&at)?;
-            let disk = Disk::mount(&at, number as u64);
-            let disk = disk.with_context(|| format!("cannot mount a disk at {}", at.display()))?;
-            disks.lock().unwrap_or_else(PoisonError::into_inner).insert(directory.to_owned(), disk);
-        }
-        Ok(self.hosts[number].clone())
-    }
-
-    fn token(&self) -> Option<String> {
-        Some(self.token.clone())
-    }
-
-    fn ca(&self) -> Option<Vec<u8>> {
-        self.ca.clone()
-    }
-}
-
+/// The machines of a run.
 pub(super) struct Plan {
     pub(super) network: Network,
-    /// The region of each host; the witness may have one in a further place.
+    /// The location of each host; the witness may have one in a further place.
     pub(super) hosts: Vec<(Host, usize)>,
+    /// The disks of all nodes that hold sessions.
     pub(super) disks: Disks,
     pub(super) clocks: Clocks,
-    /// With these, the clusters that hold sessions use TLS, and QUIC between regions.
-    pub(super) certificates: Option<Certificates>,
-    /// The configuration of the vendor.
-    vendor: String,
-    regions: usize,
-    witness: Vec<HostSpec>,
-    /// The nodes that hold the sessions of a region, by that region and the one they are in.
-    holders: BTreeMap<(usize, usize), Vec<HostSpec>>,
-}
-
-fn grpc_urls<'a>(hosts: impl IntoIterator<Item = &'a HostSpec>) -> Vec<String> {
-    hosts.into_iter().map(|host| format!("http://{}", host.grpc)).collect()
-}
-
-/// The configuration of a node for the release under test, or for another one, which may refuse `partner.rejoin`.
-pub(super) fn config_for_release(config: &str, is_other: bool) -> String {
-    let plain = config.replace(NO_REJOIN, "");
-    if is_other { plain } else { plain.replace("[partner]\n", &format!("[partner]\n{NO_REJOIN}")) }
 }
 
 impl Plan {
-    /// The sessions of the first region are held by clusters of `nodes` nodes, the others by single nodes.
-    pub(super) fn new(
-        network: Network,
-        clocks: Clocks,
-        vendor: String,
-        regions: usize,
-        nodes: usize,
-    ) -> anyhow::Result<Self> {
-        let (hosts, witness, holders) = (Vec::new(), Vec::new(), BTreeMap::new());
-        let mut plan = Self {
-            network,
-            hosts,
-            disks: Disks::default(),
-            clocks,
-            certificates: None,
-            vendor,
-            regions,
+    /// Adds the hosts of all processes, which connect with plain TCP. The sessions of the first region are held by
+    /// clusters of `nodes` nodes, the others by single nodes. `vendor` is the configuration of the vendor.
+    pub(super) fn layout(&mut self, vendor: &str, regions: usize, nodes: usize) -> anyhow::Result<Layout> {
+        let witness = self.add_cluster(0..WITNESS_NODES)?;
+        let mut sites = Vec::new();
+        for region in 0..regions {
+            for location in 0..regions {
+                let mut hosts =
+                    self.add_cluster(std::iter::repeat_n(location, if region == 0 { nodes } else { 1 }))?;
+                hosts.disks = Some(Arc::clone(&self.disks));
+                let (replication_urls, partner_settings) = (hosts.grpc_urls(), PARTNER_SETTINGS.to_owned());
+                sites.push(Site { region, location, hosts, replication_urls, partner_settings });
+            }
+        }
+        let mut routers = Vec::new();
+        for location in 0..regions {
+            let host = self.add_host(location)?;
+            routers.push(RouterSite { address: host.http, prefix: host.command });
+        }
+        Ok(Layout {
+            sites,
             witness,
-            holders,
-        };
-        for place in 0..WITNESS_NODES {
-            let host = plan.add(place)?;
-            plan.witness.push(host);
-        }
-        for (home, place) in (0..regions).flat_map(|home| (0..regions).map(move |place| (home, place))) {
-            let count = if home == 0 { nodes } else { 1 };
-            let hosts = (0..count).map(|_| plan.add(place)).collect::<anyhow::Result<_>>()?;
-            plan.holders.insert((home, place), hosts);
-        }
-        Ok(plan)
+            witness_config: format!("[node]\ninsecure = true\nshards = 1\nheartbeat_ms = 300\n{CONFIG}"),
+            routers,
+            node_settings: format!(
+                "insecure = true\nshards = {SHARDS}\ndisk_free_min_mib = 1\nflush_seconds = 1\n"
+            ),
+            tables: format!("[log]\nlevel = \"warn,regions=info\"\n{CONFIG}{vendor}"),
+            router_settings: "insecure = true\n".to_owned(),
+        })
     }
 
-    /// Connects the regions with QUIC instead of plain TCP.
-    pub(super) fn use_quic(&mut self, directory: &Path) -> anyhow::Result<()> {
-        let hosts = self.holders.values().flatten();
-        self.certificates = Some(Certificates::issue(&directory.join("tls"), hosts)?);
-        Ok(())
+    /// Adds one host in each of these locations.
+    fn add_cluster(&mut self, locations: impl Iterator<Item = usize>) -> anyhow::Result<KnownHosts> {
+        let nodes = locations.map(|location| self.add_host(location)).collect::<anyhow::Result<_>>()?;
+        Ok(KnownHosts { nodes, token: Some(self.network.token().to_owned()), ..KnownHosts::default() })
     }
 
-    fn add(&mut self, place: usize) -> anyhow::Result<HostSpec> {
+    fn add_host(&mut self, location: usize) -> anyhow::Result<HostSpec> {
         let number = self.hosts.len();
-        self.hosts.push((Network::host(number), place));
+        self.hosts.push((Network::host(number), location));
         let mut host = self.network.add_node(number)?;
-        host.env.extend(self.clocks.env(place)?);
+        host.env.extend(self.clocks.env(location)?);
         Ok(host)
     }
+}
 
-    fn on(&self, hosts: &[HostSpec]) -> Known {
-        Known { hosts: hosts.to_vec(), token: self.network.token().to_owned(), ca: None, disks: None }
+/// Makes the clusters with sessions use TLS, and QUIC between regions. Returns their CA.
+pub(super) fn use_quic(layout: &mut Layout, directory: &Path) -> anyhow::Result<Vec<u8>> {
+    let hosts = layout.sites.iter().flat_map(|site| &site.hosts.nodes);
+    let Certificates { ca_file, ca, config } = Certificates::issue(&directory.join("tls"), hosts)?;
+    for site in &mut layout.sites {
+        site.hosts.ca = Some(ca.clone());
+        site.replication_urls =
+            site.hosts.nodes.iter().map(|host| format!("quic://{}:{QUIC_PORT}", host.grpc.ip())).collect();
+        site.partner_settings += &format!("listen = \"0.0.0.0:{QUIC_PORT}\"\nca = {ca_file:?}\n");
     }
-
-    pub(super) async fn start_witness(&self, directory: &Path) -> anyhow::Result<Cluster> {
-        let config = format!("[node]\ninsecure = true\nshards = 1\nheartbeat_ms = 300\n{CONFIG}");
-        let hosts = Box::new(self.on(&self.witness));
-        Cluster::start_on(hosts, &directory.join("witness"), WITNESS_NODES, &config).await
-    }
-
-    /// Starts the cluster in the region `place` that holds the sessions of the region `home`. It owns them if that is
-    /// the same region.
-    pub(super) async fn start_holder(
-        &self,
-        directory: &Path,
-        home: usize,
-        place: usize,
-    ) -> anyhow::Result<Holder> {
-        let others = self.holders.iter().filter(|((of, at), _)| *of == home && *at != place);
-        let others = others.flat_map(|(_, hosts)| hosts);
-        let (urls, partner, security) = match &self.certificates {
-            Some(Certificates { ca_file, config, .. }) => (
-                others.map(|host| format!("quic://{}:{QUIC_PORT}", host.grpc.ip())).collect(),
-                format!("listen = \"0.0.0.0:{QUIC_PORT}\"\nca = {ca_file:?}\n"),
-                config.as_str(),
-            ),
-            None => (grpc_urls(others), String::new(), "insecure = true\n"),
-        };
-        let config = |standby: bool| {
-            format!(
-                "[log]\nlevel = \"warn,server::partner=info\"\n[partner]\nclusters = {}\nname = {:?}\nurls = {urls:?}\n\
-                 witness = {:?}\ntoken_env = \"CHAOS_TOKEN\"\n{NO_REJOIN}{partner}\
-                 [node]\nregion = {}\nshards = {SHARDS}\n\
-                 standby = {standby}\ndisk_free_min_mib = 1\nflush_seconds = 1\n{security}{CONFIG}{}",
-                self.regions,
-                NAMES[home],
-                grpc_urls(&self.witness),
-                home + 1,
-                self.vendor
-            )
-        };
-        let hosts = &self.holders[&(home, place)];
-        let directory = directory.join(format!("{}-in-{}", NAMES[home], NAMES[place]));
-        let ca = self.certificates.as_ref().map(|certificates| certificates.ca.clone());
-        let on = Box::new(Known { ca, disks: Some(Arc::clone(&self.disks)), ..self.on(hosts) });
-        let cluster = Cluster::start_on(on, &directory, hosts.len(), &config(home != place)).await?;
-        Ok(Holder { home, place, directory, cluster, configs: [true, false].map(config) })
-    }
-
-    /// The router of a region.
-    pub(super) fn router(&mut self, directory: &Path, place: usize) -> anyhow::Result<Router> {
-        let (host, name) = (self.add(place)?, NAMES[place]);
-        let mut config = format!("region = {name:?}\nlisten = \"{}\"\ninsecure = true\n", host.http);
-        let scheme = if self.certificates.is_some() { "https" } else { "http" };
-        config.extend(self.certificates.iter().map(|of| format!("ca = {:?}\n", of.ca_file)));
-        for (home, of) in NAMES[..self.regions].iter().enumerate() {
-            let hosts = self.holders.iter().filter(|((of, _), _)| *of == home).flat_map(|(_, hosts)| hosts);
-            let urls: Vec<String> = hosts.map(|host| format!("{scheme}://{}", host.http)).collect();
-            config += &format!("[regions.{of}]\nnumber = {}\nurls = {urls:?}\n", home + 1);
-        }
-        let directory = directory.join(format!("router-{name}"));
-        Ok(Router { directory, address: host.http, prefix: host.command, config, process: None })
-    }
+    layout.node_settings = layout.node_settings.replace("insecure = true\n", "");
+    layout.tables.insert_str(0, &config);
+    layout.router_settings += &format!("ca = {ca_file:?}\n");
+    Ok(ca)
 }

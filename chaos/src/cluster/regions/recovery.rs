@@ -8,10 +8,8 @@ use serde_json::{Value, json};
 use testkit::{positions, wait_until};
 use tokio::time::Instant;
 
-use super::{
-    plan::NAMES,
-    world::{CALL_TIMEOUT, Holder, WHOLE_TIMEOUT, World},
-};
+use super::world::{CALL_TIMEOUT, WHOLE_TIMEOUT, World};
+use crate::launcher::{Holder, NAMES};
 
 /// Number of entries by which a standby may lag behind under load.
 const BEHIND_MAX: u64 = 200;
@@ -28,7 +26,7 @@ impl World {
         let until = Instant::now() + WHOLE_TIMEOUT;
         loop {
             let (mut problem, mut parted) = (None, Vec::new());
-            for holder in 0..self.holders.len() {
+            for holder in 0..self.deployment.holders.len() {
                 let Some(found) = self.problem(holder).await else { continue };
                 anyhow::ensure!(!found.contains(DIFFERENT), "{found}");
                 if found.contains(PARTED) {
@@ -68,15 +66,18 @@ impl World {
 
     /// What keeps a cluster from being an owner, or a standby that could take over.
     async fn problem(&self, holder: usize) -> Option<String> {
-        let Holder { home, place, cluster, .. } = &self.holders[holder];
-        let named =
-            |problem: &str| Some(format!("the cluster for {} in {}: {problem}", NAMES[*home], NAMES[*place]));
+        let Holder { region, location, cluster, .. } = &self.deployment.holders[holder];
+        let named = |problem: &str| {
+            Some(format!("the cluster for {} in {}: {problem}", NAMES[*region], NAMES[*location]))
+        };
         let statuses = self.statuses(holder).await;
         if statuses.len() < cluster.members().len() {
             return named("a node does not answer");
         }
         // Until it has given up all shards, the cluster cannot say what only it has.
-        if let Some(role) = statuses.iter().find(|of| of["role"] != "owner" && of["role"] != "standby") {
+        if let Some(role) =
+            statuses.iter().find(|status| status["role"] != "owner" && status["role"] != "standby")
+        {
             return named(&format!("its role is {}", role["role"]));
         }
         let shards: Vec<&Value> =
@@ -109,13 +110,14 @@ impl World {
     async fn copy_again(&mut self, parted: &[usize]) -> anyhow::Result<()> {
         let listed = try_join_all(parted.iter().map(|holder| self.list_orphans(*holder))).await?;
         self.orphans.extend(listed.into_iter().flatten());
-        let holders = self.holders.iter_mut().enumerate().filter(|(number, _)| parted.contains(number));
+        let holders =
+            self.deployment.holders.iter_mut().enumerate().filter(|(number, _)| parted.contains(number));
         try_join_all(holders.map(|(_, holder)| holder.copy_again())).await.map(drop)
     }
 
     /// The sessions that a replaced owner has changed since its history parted from that of the new one.
     async fn list_orphans(&self, holder: usize) -> anyhow::Result<Vec<String>> {
-        let url = self.holders[holder].cluster.url(0);
+        let url = self.deployment.holders[holder].cluster.url(0);
         let (mut found, mut cursor, mut refusal) = (Vec::new(), String::new(), String::new());
         loop {
             let path = format!("{url}/v1/sessions?orphaned=true&limit=500{cursor}");
@@ -143,7 +145,7 @@ impl World {
             let mut expected = self.digests(owner).await?;
             for standby in self.holders_of(home).filter(|holder| *holder != owner) {
                 let (until, directory) =
-                    (Instant::now() + WHOLE_TIMEOUT, self.holders[standby].directory.display());
+                    (Instant::now() + WHOLE_TIMEOUT, self.deployment.holders[standby].directory.display());
                 loop {
                     self.until_equal().await?;
                     let found = self.digests(standby).await?;
@@ -167,7 +169,7 @@ impl World {
 
     /// Compares the replicas of a cluster row by row, and returns what they agree on.
     async fn digests(&self, holder: usize) -> anyhow::Result<Digests> {
-        let Holder { cluster, directory, .. } = &self.holders[holder];
+        let Holder { cluster, directory, .. } = &self.deployment.holders[holder];
         let request = self.http.post(format!("{}/v1/cluster/verify", cluster.url(0)));
         let response = request.json(&json!({"scrub": true})).send().await?;
         let verified: Value = response.error_for_status()?.json().await?;

@@ -33,9 +33,9 @@ pub(super) async fn start(world: &World, seed: u64) -> anyhow::Result<Retention>
 /// other checks.
 pub(super) async fn judge(world: &World, retention: Retention, verdict: &mut Verdict) -> anyhow::Result<()> {
     let mut nodes = Vec::new();
-    for holder in &world.holders {
+    for holder in &world.deployment.holders {
         for url in holder.cluster.urls() {
-            nodes.push((region(holder.home)?, node_client(url, Some(world.token()), world.ca.as_deref())?));
+            nodes.push((region(holder.region)?, node_client(url, Some(world.token()), world.ca.as_deref())?));
         }
     }
     let judged = Box::pin(retention.judge(&nodes)).await.map(|counts| verdict.lines.push(counts.to_string()));

@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use serde_json::Value;
+use testkit::ServerEvents;
 use tokio::task::JoinSet;
 
 use super::world::World;
@@ -19,7 +20,7 @@ pub(super) struct Streams(JoinSet<Stream>);
 #[derive(Default)]
 struct Stream {
     session: String,
-    last_id: Option<String>,
+    last_id: String,
     events: Vec<Value>,
 }
 
@@ -50,7 +51,12 @@ async fn follow(load: Arc<Load>, url: String, session: String) -> Stream {
     let mut stream = Stream { session, ..Stream::default() };
     while !load.has_stopped() {
         // Faults break the connection, and otherwise the timeout of calls does.
-        let _ = stream.read(&load.http, &url).await;
+        if let Err(error) = stream.read(&load.http, &url).await
+            && error.is::<serde_json::Error>()
+        {
+            load.record_violation(format!("{}: an event is not JSON: {error}", stream.session));
+            break;
+        }
         tokio::time::sleep(RETRY_PAUSE).await;
     }
     stream
@@ -58,24 +64,12 @@ async fn follow(load: Arc<Load>, url: String, session: String) -> Stream {
 
 impl Stream {
     async fn read(&mut self, http: &reqwest::Client, url: &str) -> anyhow::Result<()> {
-        let mut request = http.get(format!("{url}/v1/sessions/{}/events", self.session));
-        if let Some(id) = &self.last_id {
-            request = request.header("last-event-id", id);
-        }
-        let mut response = request.header("accept", "text/event-stream").send().await?.error_for_status()?;
-        let mut text = String::new();
-        while let Some(chunk) = response.chunk().await? {
-            text.push_str(&String::from_utf8_lossy(&chunk));
-            while let Some(end) = text.find("\n\n") {
-                let message: String = text.drain(..end + 2).collect();
-                let field =
-                    |name: &str| message.lines().find_map(|line| line.strip_prefix(name)).map(str::trim);
-                // A `reset` has data too, which no history contains.
-                if let Some(data) = field("data:") {
-                    self.events.push(serde_json::from_str(data).unwrap_or_else(|_| data.into()));
-                    self.last_id = field("id:").map(str::to_owned);
-                }
-            }
+        let request = http.get(format!("{url}/v1/sessions/{}/events", self.session));
+        let mut events = ServerEvents::resume(request, &self.last_id).await?;
+        // A `reset` has data too, which no history contains.
+        while let Some((id, event)) = events.read().await? {
+            self.events.push(event);
+            self.last_id = id;
         }
         Ok(())
     }

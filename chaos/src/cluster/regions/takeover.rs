@@ -7,11 +7,8 @@ use serde_json::{Value, json};
 use testkit::{WithLogs as _, wait_until};
 use tokio::time::Instant;
 
-use super::{
-    plan::NAMES,
-    world::{WHOLE_TIMEOUT, World},
-};
-use crate::scratch;
+use super::world::{WHOLE_TIMEOUT, World};
+use crate::{launcher::NAMES, scratch};
 
 /// Maximum time from the loss of a region until its sessions have completed elsewhere.
 pub const TARGET: Duration = Duration::from_secs(15);
@@ -54,8 +51,8 @@ impl fmt::Display for Measured {
 pub async fn measure(seed: u64) -> anyhow::Result<Option<Measured>> {
     let temp = scratch::directory("takeover")?;
     let Some(mut world) = World::start(temp.path(), NAMES.len(), 1, seed).await? else { return Ok(None) };
-    world.witness.until_balanced().await?;
-    let leader = world.witness.until_leader(0).await?;
+    world.deployment.witness.until_balanced().await?;
+    let leader = world.deployment.witness.until_leader(0).await?;
     let lost = (leader + usize::try_from(seed)?) % NAMES.len();
     let other = |number: usize| (lost + 1 + number % 2) % NAMES.len();
     world.apis()?[lost].apply(WORKFLOW).await?;
@@ -67,11 +64,11 @@ pub async fn measure(seed: u64) -> anyhow::Result<Option<Measured>> {
         sessions.push(start(&world, (lost, lost), number, 0).await?);
         acknowledged.push(began.elapsed());
     }
-    let led_witness = world.witness.until_leader(0).await? == lost;
+    let led_witness = world.deployment.witness.until_leader(0).await? == lost;
     let killed = Instant::now();
     // A lost region is silent. Refused connections would let the witness replace its leader at once.
     world.cut(|from, to| from == lost || to == lost);
-    world.kill(lost)?;
+    world.deployment.kill(lost)?;
     start(&world, (other(0), other(0)), 0, 0).await?;
     let without_standby = killed.elapsed();
     let ended =

@@ -1,5 +1,5 @@
 //! Sessions with a retention of a few seconds. Some fail and are retried, some are deleted early, and most pass their
-//! id on to the next one. The load needs nothing that the previous release lacks.
+//! id on to the next one.
 //!
 //! | checked in every run | by |
 //! |---|---|
