@@ -137,7 +137,7 @@ impl Suite {
         if !self.report.selects(&[p50, rate, redis_p50, found]) {
             return Ok(());
         }
-        let memory = recall::Filled::start(directory, true).await?;
+        let memory = recall::Filled::start(directory).await?;
         self.repeat([p50, rate], async || Ok([memory.search_p50(false).await?, memory.searches(16).await?]))
             .await?;
         if memory.has_redis() {

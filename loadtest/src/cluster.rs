@@ -333,8 +333,8 @@ pub(crate) async fn failovers(directory: &Path, loss: Loss, kills: usize) -> any
     let temp = tempfile::tempdir_in(directory)?;
     let mut cluster = Cluster::start(temp.path(), 3, CONFIG).await?;
     let http = reqwest::Client::builder().timeout(CALL_TIMEOUT).build()?;
-    let apply = http.post(format!("{}/v1/workflows", cluster.url(0))).body(ONE_COMMIT).send().await?;
-    apply.error_for_status()?;
+    let apply = http.post(format!("{}/v1/workflows", cluster.url(0))).body(ONE_COMMIT);
+    apply.header("content-type", "application/yaml").send().await?.error_for_status()?;
     let mut seconds = Vec::new();
     while seconds.len() < kills {
         let shard = u16::try_from(seconds.len() % 4)?;
@@ -454,8 +454,8 @@ pub(crate) async fn transfers(directory: &Path, count: usize) -> anyhow::Result<
     let temp = tempfile::tempdir_in(directory)?;
     let cluster = Cluster::start(temp.path(), 3, CONFIG).await?;
     let http = reqwest::Client::builder().timeout(CALL_TIMEOUT).build()?;
-    let apply = http.post(format!("{}/v1/workflows", cluster.url(0))).body(ONE_COMMIT).send().await?;
-    apply.error_for_status()?;
+    let apply = http.post(format!("{}/v1/workflows", cluster.url(0))).body(ONE_COMMIT);
+    apply.header("content-type", "application/yaml").send().await?.error_for_status()?;
     let mut millis = Vec::new();
     for number in 0..count {
         let shard = u16::try_from(number % 4)?;

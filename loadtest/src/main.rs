@@ -1,5 +1,8 @@
 //! `loadtest`: load tests of running nodes over HTTP, and benchmarks. It sends requests only to the URLs it is given,
 //! and stops by itself.
+//!
+//! `load/` runs the files in `../scenarios/`. `peers/` runs the same agent on Orchestra and on Restate, and `../sdks/`
+//! compares their Python and TypeScript SDKs.
 
 mod answers;
 mod bench;
@@ -14,7 +17,6 @@ mod lists;
 mod load;
 mod local;
 mod neighbours;
-mod orka;
 mod peers;
 mod queues;
 mod ratio;
@@ -101,8 +103,6 @@ enum Command {
     /// Runs the sessions of `peers` with 1, 4 and 16 shards, and on 1, 3 and 5 nodes. Prints what a step costs in
     /// processor time, disk and network. Takes about three minutes.
     Scale(scale::ScaleArgs),
-    /// Compares agent memory with that of OrKa. Exit code 1 if it is not ten times as fast.
-    Memory(orka::MemoryArgs),
     /// Runs the load of a scenario over HTTP, on existing nodes of this machine or on a new cluster, with a
     /// verdict. Exit code 1 if sessions failed, throughput was not steady, or an objective was breached.
     Run(load::RunArgs),
@@ -146,7 +146,6 @@ async fn run(command: Command) -> anyhow::Result<bool> {
         }
         Command::Peers(args) => peers::run(args).await,
         Command::Scale(args) => scale::run(args).await.map(|()| true),
-        Command::Memory(args) => orka::run(args).await,
         Command::Train { directory } => train::run(&directory).await.map(|()| true),
         Command::Run(args) => load::run(args).await,
     }
@@ -158,12 +157,7 @@ mod tests {
 
     #[test]
     fn counts_must_be_positive() {
-        for (command, option) in [
-            ("bench", "--runs"),
-            ("bench", "--kills"),
-            ("soak", "--nodes"),
-            ("memory --orka python --redis url", "--rounds"),
-        ] {
+        for (command, option) in [("bench", "--runs"), ("bench", "--kills"), ("soak", "--nodes")] {
             let parse =
                 |count| Cli::try_parse_from(format!("loadtest {command} {option} {count}").split(' '));
             parse(1).unwrap();

@@ -71,7 +71,8 @@ pub(crate) async fn interference(directory: &Path) -> anyhow::Result<[f64; 2]> {
     for (tenant, name, per_second) in
         [(&quiet, names[0], 2 * QUIET_PER_SECOND), (&noisy, names[1], QUOTA_PER_SECOND)]
     {
-        tenant.post("/v1/workflows").body(WORKFLOW).send().await?.error_for_status()?;
+        let apply = tenant.post("/v1/workflows").header("content-type", "application/yaml");
+        apply.body(WORKFLOW).send().await?.error_for_status()?;
         let quotas = json!({"quotas": {"starts_per_minute": 60 * per_second}});
         tenant.post(&format!("/v1/tenants/{name}/quotas")).json(&quotas).send().await?.error_for_status()?;
     }

@@ -9,7 +9,6 @@ use tokio::{sync::mpsc, task::JoinSet, time::Instant};
 
 use crate::cluster::BenchCluster;
 
-// The case with which agentexec measures its own fairness.
 const KEYS: u32 = 1_000;
 const TASKS_PER_KEY: u32 = 10;
 const SLOTS: u32 = 8;

@@ -62,13 +62,8 @@ fn text(random: &mut StdRng) -> String {
     (0..WORDS_PER_TEXT).map(word).collect::<Vec<_>>().join(" ")
 }
 
-/// The vectors of all words, as 32-bit numbers.
-pub(crate) fn word_vectors() -> Vec<u8> {
-    Sums::new().0.into_iter().flatten().flat_map(f32::to_le_bytes).collect()
-}
-
 /// The texts of the records that are searched.
-pub(crate) fn texts() -> Vec<String> {
+fn texts() -> Vec<String> {
     let mut random = StdRng::seed_from_u64(2);
     (0..RECORDS).map(|_| text(&mut random)).collect()
 }
@@ -124,8 +119,8 @@ pub(crate) struct Filled {
 }
 
 impl Filled {
-    /// `with_redis` also fills a Redis with the vectors, if one with vector sets is installed.
-    pub(crate) async fn start(directory: &Path, with_redis: bool) -> anyhow::Result<Self> {
+    /// Also fills a Redis with the vectors, if one with vector sets is installed.
+    pub(crate) async fn start(directory: &Path) -> anyhow::Result<Self> {
         let temp = tempfile::tempdir_in(directory)?;
         let node = local::start_node(temp.path(), Arc::new(())).await?;
         let group = node.groups()[&ShardId(0)].clone();
@@ -151,8 +146,7 @@ impl Filled {
         }
         let namespace = Namespace { group, tenant: "bench".into(), name: "bench".into() };
         let memory = |shared| Arc::new(Memory::new(1 << 30, Some(Arc::clone(&embedder) as _), shared));
-        let server = if with_redis { RedisServer::start_with_vectors().await? } else { None };
-        let shared = match server {
+        let shared = match RedisServer::start_with_vectors().await? {
             Some(server) => {
                 let location = format!("redis://{}", server.address()).parse()?;
                 let (timeout, certificates) = (Duration::from_secs(1), Certificates::default());
@@ -215,11 +209,6 @@ impl Filled {
     }
 }
 
-/// The text of a search.
-pub(crate) fn text_of_query(number: u64) -> String {
-    text(&mut StdRng::seed_from_u64(!number))
-}
-
 fn query(number: u64) -> Query {
-    Query { text: text_of_query(number), ..Query::default() }
+    Query { text: text(&mut StdRng::seed_from_u64(!number)), ..Query::default() }
 }

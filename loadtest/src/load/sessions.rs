@@ -42,6 +42,7 @@ impl Sessions {
         };
         for work in &scenario.work {
             let request = sessions.http.post(format!("{}/v1/workflows", sessions.urls[0]));
+            let request = request.header("content-type", "application/yaml");
             send(request.body(work.source())).await.with_context(|| format!("apply {}", work.workflow()))?;
         }
         Ok(sessions)
