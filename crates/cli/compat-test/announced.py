@@ -24,7 +24,7 @@ class Break:
     step: str
     """Words of its upgrade step in the changelog."""
     findings: tuple[str, ...] = ()
-    """What the comparison of both releases reports."""
+    """What the comparison of both releases reports, or how each of several reports ends."""
     edits: tuple[Edit, ...] = ()
     """The upgrade step, carried out on the pages and the SDK tests that need it."""
     variables: tuple[str, ...] = ()
@@ -37,6 +37,8 @@ BREAKS = (
         "export it once it has ended",
         edits=(Edit("docs/guides/workflows.md", 'sessions events "$PAYOUT"', 'sessions events "$PAYOUT" --follow'),),
     ),
+    Break("Write `--ask-approval`", findings=("flag `orchestra start --approve` is gone",)),
+    Break("Import `workers.proto`", findings=(" by way of orchestra/v1/tasks.proto is gone",)),
 )
 
 

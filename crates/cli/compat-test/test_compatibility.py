@@ -38,8 +38,8 @@ def tour(client, server):
 
 class NothingIsGone(unittest.TestCase):
     def holds(self, breaks):
-        announced = {finding for announced in BREAKS for finding in announced.findings}
-        if found := [finding for finding in dict.fromkeys(breaks) if finding not in announced]:
+        announced = tuple(finding for announced in BREAKS for finding in announced.findings)
+        if found := [finding for finding in dict.fromkeys(breaks) if not finding.endswith(announced)]:
             self.fail("\n  ".join(["programs written against the previous release would break:", *found]))
 
     def test_commands_and_flags(self):
