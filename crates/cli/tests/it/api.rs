@@ -98,7 +98,10 @@ async fn repeated_start_finds_its_session_after_a_workflow_update() {
     let node = Fixture::start("").await;
     let apply = async |value: &str| {
         let source = format!("name: named\nsteps:\n  - {{id: a, value: '{value}'}}\n");
-        let request = node.request(Method::POST, "/v1/workflows").body(source);
+        let request = node
+            .request(Method::POST, "/v1/workflows")
+            .header("content-type", "application/yaml")
+            .body(source);
         assert!(node.send(request).await.0.is_success());
     };
     let start = |key: &str, body: &Value| {
@@ -199,7 +202,8 @@ async fn session_with_ten_thousand_steps_completes() {
     let node = Fixture::start("[evaluation]\ncpu_ms = 60000\n").await;
     let steps: String = (0..10_000).map(|step| format!("  - {{id: s{step}, value: '{step}'}}\n")).collect();
     let source = format!("name: long\nsteps:\n{steps}");
-    let apply = node.request(Method::POST, "/v1/workflows").body(source);
+    let apply =
+        node.request(Method::POST, "/v1/workflows").header("content-type", "application/yaml").body(source);
     let (status, applied) = node.send(apply).await;
     assert_eq!(status, StatusCode::OK, "{applied}");
     let (status, started) = node.post("/v1/sessions", &json!({"workflow": "long"})).await;

@@ -108,7 +108,7 @@ async fn an_archive_that_is_killed_20_times_loses_and_doubles_nothing() {
         let session: Value = serde_json::from_str(line).unwrap();
         let found = json!([session["id"], session["status"], session["input"]]);
         assert_eq!(found, json!([id, "completed", input]));
-        service::sessions::check_export(&session["export"]).unwrap();
+        service::histories::check_export(&session["export"]).unwrap();
     }
 }
 

@@ -81,7 +81,7 @@ fn generated_configurations_load_for_every_tier() {
         }
         let values = read("kubernetes/values.yaml");
         assert!(values.contains(&format!("\nreplicas: {nodes}\n")), "{values}");
-        assert!(values.contains("  small-images:\n    queue: \"Small_Images\"\n"), "{values}");
+        assert!(values.contains("  small-images:\n    queue: Small_Images\n"), "{values}");
         let last = format!("systemd/node-{}/etc", nodes - 1);
         let texts = [read("compose/config/node.toml"), read(&format!("{last}/orchestra/node.toml"))];
         for (text, peers) in
@@ -119,7 +119,7 @@ fn workers_get_a_token_that_can_only_work() {
         assert_eq!(roles, ["SHOP_TOKEN ", "API_TOKEN ", "WORKER_TOKEN worker"]);
     }
     assert!(read("compose/compose.yaml").contains("ORCHESTRA_TOKEN: \"${WORKER_TOKEN"));
-    assert!(values.contains("tokenVariable: \"WORKER_TOKEN\""), "{values}");
+    assert!(values.contains("tokenVariable: WORKER_TOKEN"), "{values}");
     assert!(printed[2].contains("ORCHESTRA_TOKEN=<WORKER_TOKEN>"), "{}", printed[2]);
 }
 

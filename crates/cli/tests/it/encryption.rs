@@ -145,7 +145,7 @@ async fn canaries_are_in_no_file_and_a_node_without_its_key_names_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn data_of_release_0_3_is_encrypted_in_place_once_it_is_finalized() {
+async fn data_of_release_0_3_is_encrypted_in_place_once_it_has_passed_the_gate() {
     let temp = tempfile::tempdir().unwrap();
     let archive =
         Path::new(&std::env::var("CARGO_MANIFEST_DIR").unwrap()).join("tests/fixtures/data-0.3.0.tar.gz");
@@ -162,9 +162,7 @@ async fn data_of_release_0_3_is_encrypted_in_place_once_it_is_finalized() {
     assert!(error.contains("encryption needs feature level 4"), "{error}");
     assert_eq!(fs::read_to_string(data.join("LAYOUT")).unwrap(), "1\n", "release 0.3 can still open it");
 
-    let node = start("").await.unwrap();
-    Api::new(&node.url()).unwrap().post("/v1/cluster/finalize", &json!({})).await.unwrap();
-    node.stop(TIMEOUT).await.unwrap();
+    start("").await.unwrap().stop(TIMEOUT).await.unwrap();
     let node = start(&table).await.unwrap();
     assert_eq!(settled(&Api::new(&node.url()).unwrap()).await[0]["state"], "encrypted");
     canaries.iter().for_each(|canary| assert_hidden(&data, canary));

@@ -202,7 +202,12 @@ async fn a_tenant_uses_only_what_its_allow_list_names() {
     let site = Site::start().await;
     let node = Fixture::start("").await;
     let apply = async |node: &Fixture, source: &str| {
-        node.send(node.request(Method::POST, "/v1/workflows").body(source.to_owned())).await
+        node.send(
+            node.request(Method::POST, "/v1/workflows")
+                .header("content-type", "application/yaml")
+                .body(source.to_owned()),
+        )
+        .await
     };
     let source = "name: w\nsteps:\n- {id: a, task: {queue: bank}}\n- {id: b, task: {queue: mail-eu}}\n";
     assert!(apply(&node, source).await.0.is_success());

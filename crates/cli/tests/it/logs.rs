@@ -24,7 +24,7 @@ async fn logs_go_to_files_and_levels_change_at_runtime() {
         texts.lines().map(|line| serde_json::from_str(line).unwrap_or_else(|_| panic!("{line}"))).collect()
     };
     let (_, before) = node.get("/v1/log").await;
-    assert_eq!(before["level"], "warn,consensus::net::service=info,tls=info");
+    assert_eq!(before["level"], "warn,consensus::net::snapshots=info,tls=info");
     let set = async |level: &str| {
         node.send(node.request(Method::PUT, "/v1/log").json(&json!({"level": level}))).await
     };

@@ -159,7 +159,7 @@ async fn standbys_from_before_a_restore_confirm_nothing() {
     assert_eq!(started, Err((StatusCode::SERVICE_UNAVAILABLE, json!("geo_pending"))));
 }
 
-/// Follows "Restore a cluster that had standbys" in `docs/operate/standbys.md`.
+/// Follows "Restore a region" in `docs/operate/regions.md`.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restored_backup_serves_geo_sessions_and_survives_another_loss() {
     let temp = tempfile::tempdir().unwrap();

@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// Its table of rights is what the matrix expects, so the page cannot differ from the program.
-const PAGE: &str = include_str!("../../../../docs/operate/roles.md");
+const PAGE: &str = include_str!("../../../../docs/operate/access.md");
 const SETTINGS: &str = "[limits]\nper_address_per_minute = 1000000\nper_tenant_per_minute = 1000000\n\
                         [access_roles.launcher]\nrights = [\"sessions.start\", \"sessions.retry\"]\n\
                         [access_roles.importer]\nrights = [\"sessions.export\", \"sessions.import\"]\n\
@@ -73,12 +73,12 @@ pub(crate) fn with_token<T>(message: T, token: &str) -> tonic::Request<T> {
 
 fn is_allowed(role: &str, right: Option<Right>) -> bool {
     let Some(right) = right else { return true };
-    let row = PAGE.lines().find(|line| line.starts_with(&format!("| `{right}` |")));
-    let row = row.unwrap_or_else(|| panic!("roles.md has no row for {right}"));
+    let row = PAGE.lines().find(|line| line.starts_with("| `") && line.contains(&format!("`{right}`")));
+    let row = row.unwrap_or_else(|| panic!("access.md has no row for {right}"));
     match role {
         "cluster-admin" => true,
         "launcher" => matches!(right, Right::SessionsStart | Right::SessionsRetry),
-        _ => row.split('|').nth(3).unwrap().split(',').any(|listed| listed.trim() == role),
+        _ => row.split('|').nth(2).unwrap().split(',').any(|listed| listed.trim() == role),
     }
 }
 

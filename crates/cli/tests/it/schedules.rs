@@ -31,7 +31,12 @@ async fn a_slot_starts_one_session_whoever_leads() {
     let http = reqwest::Client::new();
     let mut cluster = Cluster::start(temp.path(), 3, "").await.unwrap();
     let urls: Vec<String> = (0..3).map(|node| cluster.url(node)).collect();
-    http.post(format!("{}/v1/workflows", urls[0])).body(WORKFLOW).send().await.unwrap();
+    http.post(format!("{}/v1/workflows", urls[0]))
+        .header("content-type", "application/yaml")
+        .body(WORKFLOW)
+        .send()
+        .await
+        .unwrap();
     let schedule = json!({"cron": "* * * * * *", "workflow": "tick", "overlap": true});
     let set =
         http.put(format!("{}/v1/schedules/every-second", urls[1])).json(&schedule).send().await.unwrap();
@@ -95,7 +100,10 @@ async fn a_slot_that_passes_while_the_cluster_is_down_starts_its_session() {
 #[tokio::test(flavor = "multi_thread")]
 async fn schedules_go_on_after_a_restart_of_an_idle_node() {
     let node = Fixture::start("").await;
-    node.send(node.request(Method::POST, "/v1/workflows").body(WORKFLOW)).await;
+    node.send(
+        node.request(Method::POST, "/v1/workflows").header("content-type", "application/yaml").body(WORKFLOW),
+    )
+    .await;
     let names = ["a", "b", "c", "d", "e", "f"];
     for name in names {
         let schedule = json!({"cron": "*/5 * * * * *", "workflow": "tick"});
@@ -116,7 +124,10 @@ async fn schedules_go_on_after_a_restart_of_an_idle_node() {
 async fn schedules_belong_to_their_tenant_and_say_what_is_wrong() {
     let (mut node, tokens) = Fixture::with_tenants().await;
     node.set_token(Some(&tokens[0]));
-    node.send(node.request(Method::POST, "/v1/workflows").body(WORKFLOW)).await;
+    node.send(
+        node.request(Method::POST, "/v1/workflows").header("content-type", "application/yaml").body(WORKFLOW),
+    )
+    .await;
     let put = |name: &str, body: Value| {
         let request = node.request(Method::PUT, &format!("/v1/schedules/{name}")).json(&body);
         async { node.send(request).await }
@@ -157,7 +168,10 @@ async fn schedules_belong_to_their_tenant_and_say_what_is_wrong() {
 #[tokio::test(flavor = "multi_thread")]
 async fn schedules_are_managed_at_the_command_line_and_over_grpc() {
     let node = Fixture::start("").await;
-    node.send(node.request(Method::POST, "/v1/workflows").body(WORKFLOW)).await;
+    node.send(
+        node.request(Method::POST, "/v1/workflows").header("content-type", "application/yaml").body(WORKFLOW),
+    )
+    .await;
     let run = |args: &[&str]| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_orchestra"));
         let output = command.arg("schedules").args(args).args(["--url", &node.node.url()]).output().unwrap();

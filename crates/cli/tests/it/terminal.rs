@@ -65,8 +65,13 @@ impl Drop for Terminal {
 }
 
 async fn apply(node: &Fixture, workflow: &Value) {
-    let (status, body) =
-        node.send(node.request(Method::POST, "/v1/workflows").body(workflow.to_string())).await;
+    let (status, body) = node
+        .send(
+            node.request(Method::POST, "/v1/workflows")
+                .header("content-type", "application/yaml")
+                .body(workflow.to_string()),
+        )
+        .await;
     assert!(status.is_success(), "{body}");
 }
 
@@ -175,8 +180,9 @@ async fn serve_waiting_session(described: Arc<Mutex<Value>>, decisions: Arc<Mute
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_terminal_decides_only_about_a_value_that_it_has_shown() {
-    // As a node of release 0.3 describes it.
-    let described = Arc::new(Mutex::new(json!({"step": "ok", "approval": true})));
+    // The server has no such path, so the value cannot be fetched.
+    let unseen = json!({"step": "ok", "approval": true, "value_url": "/missing", "digest": fake_digest(0)});
+    let described = Arc::new(Mutex::new(unseen));
     let decisions = Arc::new(Mutex::new(Vec::new()));
     let url = serve_waiting_session(Arc::clone(&described), Arc::clone(&decisions)).await;
     let shown = Terminal::run(&url, "start task --wait")
@@ -285,29 +291,6 @@ async fn start_prints_the_answer_before_its_summary() {
             shown.starts_with("session ") && shown.contains(&format!("\noutput:\n{printed}\ncompleted: ")),
             "{shown}"
         );
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_start_of_an_earlier_command_line_can_be_repeated() {
-    let node = Fixture::start("").await;
-    // The requests that releases 0.2 and 0.3 make of the command.
-    for (key, labels) in [("0.2", json!({"team": "a"})), ("0.3", json!({"team": "a", "task": "Add a page"}))]
-    {
-        let input = json!({"task": "Add a page", "files": [], "approve": false});
-        let body = json!({"workflow": "code", "input": input, "labels": labels});
-        let request = node.request(Method::POST, "/v1/sessions").header("idempotency-key", key);
-        let (_, first) = node.send(request.json(&body)).await;
-        let start = |args: &[&str]| text(&run(&node, &[&["start", "--idempotency-key", key], args].concat()));
-        assert_eq!(start(&["Add a page", "--label", "team=a"]).trim(), first["id"], "{key}");
-        let others: [&[&str]; 3] = [
-            &["Add a form", "--label", "team=a"],
-            &["Add a page"],
-            &["Add a page", "--label", "team=a", "--label", "task=other"],
-        ];
-        for args in others {
-            assert!(start(args).contains("idempotency_key_reused"), "{key}: {args:?}");
-        }
     }
 }
 

@@ -237,7 +237,7 @@ async fn quic_listener_checks_the_token_before_the_message() {
     }
 }
 
-/// The authority of a running cluster can be replaced as docs/operate/security.md describes.
+/// The authority of a running cluster can be replaced as docs/runbooks/certificate-expires.md describes.
 ///
 /// First the new authority is trusted beside the old one, then it signs. Nodes are reached by name, and their
 /// certificates are issued for that name.

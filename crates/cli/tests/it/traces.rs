@@ -348,7 +348,7 @@ async fn a_receiver_that_refuses_spans_is_logged_once() {
     let routes = axum::Router::new().route("/v1/traces", axum::routing::post(handler));
     tokio::spawn(async move { axum::serve(listener, routes).await });
     let env = [
-        ("ORCHESTRA_LOG".into(), "warn,server::traces=info".into()),
+        ("ORCHESTRA_LOG".into(), "warn,telemetry::traces=info".into()),
         ("OTEL_EXPORTER_OTLP_HEADERS".into(), "authorization=Bearer%20hidden".into()),
     ];
     let node = Fixture::with_env(&extra, &env).await;
