@@ -1,8 +1,8 @@
 //! Answers that providers gave earlier, used again for identical requests.
 //!
 //! An answer is found by a digest of everything that it depends on: the provider, the model, and the whole content of
-//! the request. It is stored only after the caller has accepted it (see [`Vacancy::keep`]). While one caller waits for
-//! a provider, others with the same request wait for its answer.
+//! the request. It is stored only after the caller has accepted it (see [`PendingEntry::keep`]). While one caller
+//! waits for a provider, others with the same request wait for its answer.
 //!
 //! Behind the answers in memory there may be a [`SharedStore`] with those of all nodes.
 
@@ -143,9 +143,9 @@ pub(crate) struct Hit {
     pub(crate) is_shared: bool,
 }
 
-/// The place of an answer that is not in the cache. Identical requests that wait for it go on when this is dropped.
+/// Reserves a cache key while its answer is fetched. Identical requests that wait for it go on when this is dropped.
 #[derive(Debug)]
-pub struct Vacancy {
+pub struct PendingEntry {
     cache: Arc<Cache>,
     key: Digest,
     max_age: Duration,
@@ -153,7 +153,7 @@ pub struct Vacancy {
     is_registered: bool,
 }
 
-impl Vacancy {
+impl PendingEntry {
     /// Stores the provider's answer. It must be known to be usable, because identical requests will get it too.
     pub fn keep(self, completion: Completion) {
         let len = len(&completion);
@@ -177,7 +177,7 @@ impl Vacancy {
     }
 }
 
-impl Drop for Vacancy {
+impl Drop for PendingEntry {
     fn drop(&mut self) {
         if self.is_registered {
             self.cache.in_flight.lock().remove(&self.key);
@@ -213,11 +213,11 @@ impl Cache {
         key: Digest,
         reuse: &Reuse,
         deadline: Option<Instant>,
-    ) -> Result<Hit, Vacancy> {
+    ) -> Result<Hit, PendingEntry> {
         let max_age = reuse.max_age;
-        let vacancy = |is_registered| Vacancy { cache: Arc::clone(self), key, max_age, is_registered };
+        let pending = |is_registered| PendingEntry { cache: Arc::clone(self), key, max_age, is_registered };
         if !reuse.read {
-            return Err(vacancy(false));
+            return Err(pending(false));
         }
         if let Some(hit) = self.get(key, max_age) {
             return Ok(hit);
@@ -235,14 +235,14 @@ impl Cache {
         };
         let Some(mut ended) = ended else {
             // Dropped after the answer is in memory, where those that wait for it look.
-            let vacancy = vacancy(true);
-            return self.get_shared(key, max_age).await.ok_or(vacancy);
+            let pending = pending(true);
+            return self.get_shared(key, max_age).await.ok_or(pending);
         };
         let now = Instant::now();
         let until = deadline.map(|deadline| now + deadline.saturating_duration_since(now) / 2);
         // Nothing is ever sent: this ends when the sender is dropped, or when the time is up.
         let _ = before(until, ended.changed()).await;
-        self.get(key, max_age).ok_or_else(|| vacancy(false))
+        self.get(key, max_age).ok_or_else(|| pending(false))
     }
 
     fn get(&self, key: Digest, max_age: Duration) -> Option<Hit> {
@@ -307,15 +307,15 @@ mod tests {
         cache.find(Digest::default(), reuse, None).await.ok().map(|hit| hit.completion.text)
     }
 
-    fn keep(vacancy: Vacancy, text: &str) {
-        vacancy.keep(answer(text));
+    fn keep(pending: PendingEntry, text: &str) {
+        pending.keep(answer(text));
     }
 
     #[tokio::test(start_paused = true)]
     async fn answers_are_used_until_they_are_too_old() {
         let cache = cache(1 << 20);
-        let vacancy = cache.find(Digest::default(), &REUSE, None).await.unwrap_err();
-        keep(vacancy, "first");
+        let pending = cache.find(Digest::default(), &REUSE, None).await.unwrap_err();
+        keep(pending, "first");
         assert_eq!(text_of(&cache, &REUSE).await.unwrap(), "first");
         tokio::time::advance(REUSE.max_age).await;
         assert_eq!(text_of(&cache, &REUSE).await.unwrap(), "first");
@@ -384,7 +384,7 @@ mod tests {
         tokio::time::sleep(Duration::from_secs(1)).await;
         drop(first);
         let [one, two] = waiting;
-        // Both hold a vacancy at the same time.
+        // Both hold a pending entry at the same time.
         let vacancies = (one.await.unwrap(), two.await.unwrap());
         drop(vacancies);
         // A request that hangs leaves the others time to ask the provider themselves.

@@ -4,6 +4,13 @@
 //! answers, and reports every call, so that the step's outcome can record it. Answers can be used again for identical
 //! requests.
 //!
+//! A call passes `cache.rs`, and then `gate.rs`, where tenants take turns and the circuit breaker decides. `dialect.rs`
+//! changes a request as a vendor's refusal asks, and remembers the change. `relay/` reads a client's own request.
+//!
+//! A vendor that speaks a known wire format needs only configuration. A new format is a variant of [`Wire`] and a file
+//! in `wire/`.
+//!
+//! - **Invariant:** only an answer that ended normally completes a step.
 //! - **Invariant:** the class of an error comes from a status code or a structured body, never from message text.
 //! - **Invariant:** no message from this crate contains a configured secret.
 //! - **Not here:** sessions.
@@ -36,7 +43,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 pub use breaker::{Breaker, BreakerOptions, BreakerState};
-pub use cache::{CacheOptions, CacheStatus, Reuse, SharedFuture, SharedStore, SharedValue, Vacancy};
+pub use cache::{CacheOptions, CacheStatus, PendingEntry, Reuse, SharedFuture, SharedStore, SharedValue};
 pub use delta::{Delta, DeltaSink};
 pub use error::retry_after;
 pub use gate::Caller;
@@ -171,7 +178,7 @@ impl Turn {
     }
 }
 
-/// A part of a turn. Its content is in the other fields of the turn, where release 0.3 reads it.
+/// A part of a turn. Its content is in the other fields of the turn.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Part {

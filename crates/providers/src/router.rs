@@ -10,8 +10,8 @@ use tokio::time::Instant;
 
 pub use self::embed::FinishedEmbedding;
 use crate::{
-    BreakerOptions, BreakerState, CacheOptions, CacheStatus, CallError, Caller, Completion, Prices, Provider,
-    Redactor, Request, Reuse, SharedStore, Usage, Vacancy,
+    BreakerOptions, BreakerState, CacheOptions, CacheStatus, CallError, Caller, Completion, PendingEntry,
+    Prices, Provider, Redactor, Request, Reuse, SharedStore, Usage,
     cache::{self, Cache, Hit},
     gate::Gate,
 };
@@ -113,13 +113,13 @@ pub struct Answer {
     /// Every call, including those refused by a circuit breaker, with tokens and cost.
     pub report: Report,
     /// Where to keep the answer once it is known to be usable; `None` if it must not be used again.
-    pub vacancy: Option<Vacancy>,
+    pub pending: Option<PendingEntry>,
 }
 
 impl Answer {
     /// One after which there is no reason to wait.
-    fn at_once(result: Result<Completion, Failure>, report: Report, vacancy: Option<Vacancy>) -> Self {
-        Self { result, retry_after: Duration::ZERO, asked: true, report, vacancy }
+    fn at_once(result: Result<Completion, Failure>, report: Report, pending: Option<PendingEntry>) -> Self {
+        Self { result, retry_after: Duration::ZERO, asked: true, report, pending }
     }
 }
 
@@ -323,7 +323,7 @@ impl Router {
                 continue;
             }
             caller.on_delta.inspect(|on_delta| on_delta(crate::Delta::Restart));
-            let mut vacancy = None;
+            let mut pending = None;
             if let Some((cache, reuse)) = reuse {
                 let key = cache::key(&reuse.scope, entry.provider.endpoint(), &request);
                 let deadline = caller.timeout.map(|left| Instant::now() + left);
@@ -336,7 +336,7 @@ impl Router {
                         looked_up(Lookup::Hit { saved_microusd, is_shared });
                         return answer;
                     }
-                    Err(place) => vacancy = Some(place),
+                    Err(entry) => pending = Some(entry),
                 }
             }
             if let Some(supervisor) = caller.supervisor.filter(|_| caller.timeout != Some(Duration::ZERO))
@@ -357,7 +357,7 @@ impl Router {
                     report.simulated = entry.provider.is_simulated();
                     self.add(&mut report, link, &completion.usage);
                     looked_up(not_found);
-                    return Answer::at_once(Ok(completion), report, vacancy);
+                    return Answer::at_once(Ok(completion), report, pending);
                 }
                 Err(mut error) => {
                     if let Some(usage) = &error.usage {
@@ -388,7 +388,7 @@ impl Router {
         // An empty chain does not recover by waiting, so it does not count as untried.
         let asked = asked || retry_after.is_none();
         let retry_after = retry_after.unwrap_or_default();
-        Answer { result: Err(failure), retry_after, asked, report, vacancy: None }
+        Answer { result: Err(failure), retry_after, asked, report, pending: None }
     }
 
     /// Makes the smallest call that shows whether a provider accepts the key and knows the model: for an answer if

@@ -123,10 +123,10 @@ fn output_format(wire: Wire, dialect: Dialect, request: &Request) -> (Option<&Va
     let schema =
         request.schema.as_ref().filter(|_| request.tools.is_empty() && !dialect.has(Change::JsonInPrompt));
     let is_object = schema.is_some_and(|schema| schema.get("type").and_then(Value::as_str) == Some("object"));
-    if is_object && dialect.has(Change::JsonObject) && wire != Wire::Anthropic {
+    if is_object && dialect.has(Change::JsonObject) && wire.has_json_mode() {
         (None, true)
     } else if request.relay.is_some() && request.json && request.schema.is_none() {
-        (None, request.tools.is_empty() && !dialect.has(Change::JsonInPrompt) && wire != Wire::Anthropic)
+        (None, request.tools.is_empty() && !dialect.has(Change::JsonInPrompt) && wire.has_json_mode())
     } else {
         (schema, false)
     }

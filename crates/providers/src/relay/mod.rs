@@ -30,10 +30,23 @@ pub struct Relay {
 
 /// How the model's choice of tools is restricted.
 #[derive(Debug, Clone, PartialEq, Serialize)]
-enum ToolChoice {
+pub(crate) enum ToolChoice {
     None,
     Required,
     Named(String),
+}
+
+/// A parameter of a client's request, which each wire format writes in its own way.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Parameter<'a> {
+    TopP(f64),
+    Stop(&'a [String]),
+    Seed(i64),
+    PresencePenalty(f64),
+    FrequencyPenalty(f64),
+    ToolChoice(&'a ToolChoice),
+    /// At most one tool call in an answer. The choice of tools, if there is one, has been written before.
+    SerialCalls(Option<&'a ToolChoice>),
 }
 
 impl Relay {
@@ -43,60 +56,54 @@ impl Relay {
     ///
     /// The wire format has no place for one of them.
     pub(crate) fn write(&self, wire: Wire, body: &mut Value) -> Result<(), CallError> {
-        let stop = (!self.stop.is_empty()).then(|| json!(self.stop));
         let parameters = [
-            ("top_p", self.top_p.map(Value::from)),
-            ("stop", stop),
-            ("seed", self.seed.map(Value::from)),
-            ("presence_penalty", self.presence_penalty.map(Value::from)),
-            ("frequency_penalty", self.frequency_penalty.map(Value::from)),
-            ("tool_choice", self.tool_choice.as_ref().map(|choice| choice.written(wire))),
-            ("parallel_tool_calls", self.is_serial.then_some(false.into())),
+            self.top_p.map(Parameter::TopP),
+            (!self.stop.is_empty()).then_some(Parameter::Stop(&self.stop)),
+            self.seed.map(Parameter::Seed),
+            self.presence_penalty.map(Parameter::PresencePenalty),
+            self.frequency_penalty.map(Parameter::FrequencyPenalty),
+            self.tool_choice.as_ref().map(Parameter::ToolChoice),
+            self.is_serial.then_some(Parameter::SerialCalls(self.tool_choice.as_ref())),
         ];
-        for (name, value) in parameters {
-            let Some(value) = value else { continue };
-            match (wire, name) {
-                (Wire::OpenAi, _)
-                | (Wire::Responses, "top_p" | "tool_choice" | "parallel_tool_calls")
-                | (Wire::Anthropic, "top_p" | "tool_choice") => body[name] = value,
-                (Wire::Anthropic, "stop") => body["stop_sequences"] = value,
-                (Wire::Anthropic, "parallel_tool_calls") => match &self.tool_choice {
-                    None => body["tool_choice"] = json!({"type": "auto", "disable_parallel_tool_use": true}),
-                    Some(ToolChoice::None) => {}
-                    Some(_) => body["tool_choice"]["disable_parallel_tool_use"] = true.into(),
-                },
-                (Wire::Gemini, "top_p") => body["generationConfig"]["topP"] = value,
-                (Wire::Gemini, "stop") => body["generationConfig"]["stopSequences"] = value,
-                (Wire::Gemini, "seed") => body["generationConfig"]["seed"] = value,
-                (Wire::Gemini, "presence_penalty") => body["generationConfig"]["presencePenalty"] = value,
-                (Wire::Gemini, "frequency_penalty") => body["generationConfig"]["frequencyPenalty"] = value,
-                (Wire::Gemini, "tool_choice") => body["toolConfig"]["functionCallingConfig"] = value,
-                (Wire::Ollama, "top_p" | "stop" | "seed" | "presence_penalty" | "frequency_penalty") => {
-                    body["options"][name] = value;
-                }
-                _ => {
-                    let message = format!("{name}: the wire format {} has no such parameter", wire.name());
-                    return Err(CallError::permanent(UNSUPPORTED_PARAMETER, message));
-                }
+        for parameter in parameters.into_iter().flatten() {
+            if !wire.set_parameter(body, parameter) {
+                let (name, wire) = (parameter.name(), wire.name());
+                let message = format!("{name}: the wire format {wire} has no such parameter");
+                return Err(CallError::permanent(UNSUPPORTED_PARAMETER, message));
             }
         }
         Ok(())
     }
 }
 
-impl ToolChoice {
-    fn written(&self, wire: Wire) -> Value {
-        match (wire, self) {
-            (Wire::Anthropic, Self::None) => json!({"type": "none"}),
-            (Wire::Anthropic, Self::Required) => json!({"type": "any"}),
-            (Wire::Anthropic, Self::Named(name)) => json!({"type": "tool", "name": name}),
-            (Wire::Gemini, Self::None) => json!({"mode": "NONE"}),
-            (Wire::Gemini, Self::Required) => json!({"mode": "ANY"}),
-            (Wire::Gemini, Self::Named(name)) => json!({"mode": "ANY", "allowedFunctionNames": [name]}),
-            (Wire::Responses, Self::Named(name)) => json!({"type": "function", "name": name}),
-            (_, Self::None) => "none".into(),
-            (_, Self::Required) => "required".into(),
-            (_, Self::Named(name)) => json!({"type": "function", "function": {"name": name}}),
+impl Parameter<'_> {
+    /// Its name in the client's request.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::TopP(_) => "top_p",
+            Self::Stop(_) => "stop",
+            Self::Seed(_) => "seed",
+            Self::PresencePenalty(_) => "presence_penalty",
+            Self::FrequencyPenalty(_) => "frequency_penalty",
+            Self::ToolChoice(_) => "tool_choice",
+            Self::SerialCalls(_) => "parallel_tool_calls",
+        }
+    }
+
+    /// Its value in the format of the client's request.
+    pub(crate) fn value(self) -> Value {
+        match self {
+            Self::TopP(number) | Self::PresencePenalty(number) | Self::FrequencyPenalty(number) => {
+                number.into()
+            }
+            Self::Stop(sequences) => json!(sequences),
+            Self::Seed(seed) => seed.into(),
+            Self::ToolChoice(ToolChoice::None) => "none".into(),
+            Self::ToolChoice(ToolChoice::Required) => "required".into(),
+            Self::ToolChoice(ToolChoice::Named(name)) => {
+                json!({"type": "function", "function": {"name": name}})
+            }
+            Self::SerialCalls(_) => false.into(),
         }
     }
 }

@@ -10,6 +10,7 @@ use crate::{
     Effort,
     answer::{Answer, Call, Counts, FinishReason, count_at},
     dialect::{Change, PastBlock, PastCall, PastTurn, VendorPart, VendorRequest},
+    relay::{Parameter, ToolChoice},
 };
 
 /// The API version that this module implements.
@@ -49,6 +50,27 @@ pub(super) fn body(request: &VendorRequest<'_>) -> Value {
     ]);
     caching::mark(request, &mut body);
     body
+}
+
+pub(super) fn set_parameter(body: &mut Value, parameter: Parameter<'_>) -> bool {
+    match parameter {
+        Parameter::TopP(_) => body["top_p"] = parameter.value(),
+        Parameter::Stop(_) => body["stop_sequences"] = parameter.value(),
+        Parameter::ToolChoice(choice) => {
+            body["tool_choice"] = match choice {
+                ToolChoice::None => json!({"type": "none"}),
+                ToolChoice::Required => json!({"type": "any"}),
+                ToolChoice::Named(name) => json!({"type": "tool", "name": name}),
+            }
+        }
+        Parameter::SerialCalls(None) => {
+            body["tool_choice"] = json!({"type": "auto", "disable_parallel_tool_use": true})
+        }
+        Parameter::SerialCalls(Some(ToolChoice::None)) => {}
+        Parameter::SerialCalls(Some(_)) => body["tool_choice"]["disable_parallel_tool_use"] = true.into(),
+        Parameter::Seed(_) | Parameter::PresencePenalty(_) | Parameter::FrequencyPenalty(_) => return false,
+    }
+    true
 }
 
 /// The values of `thinking` and of `output_config.effort`.

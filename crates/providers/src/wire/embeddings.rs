@@ -17,7 +17,10 @@ impl Wire {
     /// Whether vendors with this wire format can turn texts into vectors.
     #[must_use]
     pub fn has_embeddings(self) -> bool {
-        self != Self::Anthropic
+        match self {
+            Self::OpenAi | Self::Responses | Self::Gemini | Self::Ollama => true,
+            Self::Anthropic => false,
+        }
     }
 
     /// The path of a request for vectors, relative to the base URL.
@@ -30,12 +33,16 @@ impl Wire {
     }
 
     pub(crate) fn embeddings_body(self, model: &str, texts: &[String]) -> Value {
-        if self != Self::Gemini {
-            return json!({"model": model, "input": texts});
+        match self {
+            Self::OpenAi | Self::Responses | Self::Anthropic | Self::Ollama => {
+                json!({"model": model, "input": texts})
+            }
+            Self::Gemini => {
+                let model = gemini::resource(model);
+                let request = |text| json!({"model": model, "content": {"parts": [{"text": text}]}});
+                json!({"requests": texts.iter().map(request).collect::<Vec<_>>()})
+            }
         }
-        let model = gemini::resource(model);
-        let request = |text| json!({"model": model, "content": {"parts": [{"text": text}]}});
-        json!({"requests": texts.iter().map(request).collect::<Vec<_>>()})
     }
 
     /// Reads the vectors, in the order of the texts, and their tokens.

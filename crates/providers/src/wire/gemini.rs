@@ -8,6 +8,7 @@ use crate::{
     Effort,
     answer::{self, Answer, Counts, FinishReason, tokens},
     dialect::{Change, PastBlock, PastCall, PastTurn, VendorMessage, VendorPart, VendorRequest},
+    relay::{Parameter, ToolChoice},
 };
 
 /// The signature for calls that have none (<https://ai.google.dev/gemini-api/docs/thought-signatures>).
@@ -51,6 +52,25 @@ pub(super) fn body(request: &VendorRequest<'_>) -> Value {
         ("tools", (!tools.is_empty()).then(|| json!([{"functionDeclarations": tools}]))),
         ("generationConfig", Some(config)),
     ])
+}
+
+pub(super) fn set_parameter(body: &mut Value, parameter: Parameter<'_>) -> bool {
+    match parameter {
+        Parameter::TopP(_) => body["generationConfig"]["topP"] = parameter.value(),
+        Parameter::Stop(_) => body["generationConfig"]["stopSequences"] = parameter.value(),
+        Parameter::Seed(_) => body["generationConfig"]["seed"] = parameter.value(),
+        Parameter::PresencePenalty(_) => body["generationConfig"]["presencePenalty"] = parameter.value(),
+        Parameter::FrequencyPenalty(_) => body["generationConfig"]["frequencyPenalty"] = parameter.value(),
+        Parameter::ToolChoice(choice) => {
+            body["toolConfig"]["functionCallingConfig"] = match choice {
+                ToolChoice::None => json!({"mode": "NONE"}),
+                ToolChoice::Required => json!({"mode": "ANY"}),
+                ToolChoice::Named(name) => json!({"mode": "ANY", "allowedFunctionNames": [name]}),
+            }
+        }
+        Parameter::SerialCalls(_) => return false,
+    }
+    true
 }
 
 fn thinking(effort: Effort, request: &VendorRequest<'_>) -> Value {

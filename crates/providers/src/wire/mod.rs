@@ -1,4 +1,6 @@
 //! Wire formats, one per file: how requests are written, and how answers are read, streamed or not.
+//!
+//! The methods of [`Wire`] match on every variant, so that the compiler names what a new format has to decide.
 
 mod anthropic;
 mod embeddings;
@@ -18,6 +20,7 @@ use crate::{
     dialect::VendorRequest,
     error,
     events::Event,
+    relay::Parameter,
 };
 
 /// A wire format.
@@ -60,7 +63,10 @@ impl Wire {
 
     /// A query parameter that every request needs.
     pub(crate) fn query(self) -> Option<(&'static str, &'static str)> {
-        (self == Self::Gemini).then_some(("alt", "sse"))
+        match self {
+            Self::Gemini => Some(("alt", "sse")),
+            Self::OpenAi | Self::Responses | Self::Anthropic | Self::Ollama => None,
+        }
     }
 
     /// The headers for authentication and the API version.
@@ -89,29 +95,57 @@ impl Wire {
         }
     }
 
+    /// Adds a parameter of a client's own request to a body. Returns `false` if the format has no such parameter.
+    pub(crate) fn set_parameter(self, body: &mut Value, parameter: Parameter<'_>) -> bool {
+        match self {
+            Self::OpenAi => openai::set_parameter(body, parameter),
+            Self::Responses => responses::set_parameter(body, parameter),
+            Self::Anthropic => anthropic::set_parameter(body, parameter),
+            Self::Gemini => gemini::set_parameter(body, parameter),
+            Self::Ollama => ollama::set_parameter(body, parameter),
+        }
+    }
+
+    /// Whether a request can ask for any JSON object, without a schema.
+    pub(crate) fn has_json_mode(self) -> bool {
+        match self {
+            Self::OpenAi | Self::Responses | Self::Gemini | Self::Ollama => true,
+            Self::Anthropic => false,
+        }
+    }
+
     /// Whether a request can have this file.
     pub(crate) fn takes(self, file: &File) -> bool {
-        match file.media_type() {
-            "application/pdf" => self != Self::Ollama,
-            "image/gif" => !matches!(self, Self::Gemini | Self::Ollama),
-            "image/heic" | "image/heif" => self == Self::Gemini,
-            _ => true,
-        }
+        let refused: &[&str] = match self {
+            Self::OpenAi | Self::Responses | Self::Anthropic => &["image/heic", "image/heif"],
+            Self::Gemini => &["image/gif"],
+            Self::Ollama => &["application/pdf", "image/gif", "image/heic", "image/heif"],
+        };
+        !refused.contains(&file.media_type())
     }
 
     /// Whether streams consist of JSON lines instead of server-sent events.
     pub(crate) fn uses_json_lines(self) -> bool {
-        self == Self::Ollama
+        match self {
+            Self::Ollama => true,
+            Self::OpenAi | Self::Responses | Self::Anthropic | Self::Gemini => false,
+        }
     }
 
     /// Whether a turn is a list of parts, which have to go back in their order.
     pub(crate) fn has_ordered_parts(self) -> bool {
-        matches!(self, Self::Responses | Self::Anthropic | Self::Gemini)
+        match self {
+            Self::Responses | Self::Anthropic | Self::Gemini => true,
+            Self::OpenAi | Self::Ollama => false,
+        }
     }
 
     /// Whether only usage can follow the finish reason. Gemini may send one with every chunk.
     pub(crate) fn has_final_finish_reason(self) -> bool {
-        self != Self::Gemini
+        match self {
+            Self::OpenAi | Self::Responses | Self::Anthropic | Self::Ollama => true,
+            Self::Gemini => false,
+        }
     }
 
     /// Reads a chunk of a stream.

@@ -8,6 +8,7 @@ use crate::{
     Effort,
     answer::{Answer, Call, Counts, Cutting, FinishReason, tokens},
     dialect::{Change, PastTurn, VendorMessage, VendorPart, VendorRequest},
+    relay::Parameter,
 };
 
 pub(super) fn body(request: &VendorRequest<'_>) -> Value {
@@ -33,6 +34,18 @@ pub(super) fn body(request: &VendorRequest<'_>) -> Value {
         ("shift", Some(false.into())),
         ("stream", Some(true.into())),
     ])
+}
+
+pub(super) fn set_parameter(body: &mut Value, parameter: Parameter<'_>) -> bool {
+    match parameter {
+        Parameter::TopP(_)
+        | Parameter::Stop(_)
+        | Parameter::Seed(_)
+        | Parameter::PresencePenalty(_)
+        | Parameter::FrequencyPenalty(_) => body["options"][parameter.name()] = parameter.value(),
+        Parameter::ToolChoice(_) | Parameter::SerialCalls(_) => return false,
+    }
+    true
 }
 
 fn think(effort: Effort, request: &VendorRequest<'_>) -> Value {

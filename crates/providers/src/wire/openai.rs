@@ -9,6 +9,7 @@ use crate::{
     Effort,
     answer::{self, Answer, Cutting, FinishReason, add_pieces},
     dialect::{Change, Dialect, PastCall, PastTurn, VendorMessage, VendorPart, VendorRequest},
+    relay::Parameter,
 };
 
 /// The `system_fingerprint` of Ollama, which cuts long prompts in this wire format.
@@ -50,6 +51,11 @@ pub(super) fn body(request: &VendorRequest<'_>) -> Value {
         ("stream", stream),
         ("stream_options", usage),
     ])
+}
+
+pub(super) fn set_parameter(body: &mut Value, parameter: Parameter<'_>) -> bool {
+    body[parameter.name()] = parameter.value();
+    true
 }
 
 fn part(part: &VendorPart<'_>) -> Value {

@@ -7,6 +7,7 @@ use super::{counts, fields, parse};
 use crate::{
     answer::{Answer, Call, FinishReason},
     dialect::{Change, PastBlock, PastTurn, VendorMessage, VendorPart, VendorRequest},
+    relay::{Parameter, ToolChoice},
 };
 
 /// The field in which the items of reasoning are kept.
@@ -45,6 +46,18 @@ pub(super) fn body(request: &VendorRequest<'_>) -> Value {
         ("store", request.unless(Change::NoStoreOption, false)),
         ("stream", request.unless(Change::NoStream, true)),
     ])
+}
+
+pub(super) fn set_parameter(body: &mut Value, parameter: Parameter<'_>) -> bool {
+    body[parameter.name()] = match parameter {
+        Parameter::ToolChoice(ToolChoice::Named(name)) => json!({"type": "function", "name": name}),
+        Parameter::TopP(_) | Parameter::ToolChoice(_) | Parameter::SerialCalls(_) => parameter.value(),
+        Parameter::Stop(_)
+        | Parameter::Seed(_)
+        | Parameter::PresencePenalty(_)
+        | Parameter::FrequencyPenalty(_) => return false,
+    };
+    true
 }
 
 fn part(part: &VendorPart<'_>) -> Value {

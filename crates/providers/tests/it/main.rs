@@ -331,7 +331,7 @@ async fn identical_requests_call_the_vendor_once() {
     let ask = async |reuse| router.ask("executor", request("ping"), Caller::default(), reuse).await;
     let first = ask(Some(&reuse)).await;
     assert_eq!((first.report.cached, first.report.calls.len()), (None, 2));
-    first.vacancy.unwrap().keep(first.result.unwrap());
+    first.pending.unwrap().keep(first.result.unwrap());
     let second = ask(Some(&reuse)).await;
     assert_eq!(second.result.unwrap().text, "pong");
     let report = second.report;
