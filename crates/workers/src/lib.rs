@@ -11,6 +11,9 @@
 //!   is unknown whether it was assigned, the dispatch is raised first.
 //! - A worker is alive while its node hears from it; a node is alive while it announces itself. Lost tasks are
 //!   assigned again under a new dispatch. That counts as a failed attempt only if it happens repeatedly.
+//! - A node reads saved results for its workers from its own replica, page by page.
+//! - The leader prices the model calls in a save. If they use up a budget, it takes the task away before it answers.
+//! - [`Streams`] keeps what agents and workers write, in the leader's memory.
 
 mod delivery;
 mod dispatch;

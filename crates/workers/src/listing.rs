@@ -18,8 +18,7 @@ pub struct Listing {
 pub struct WorkerEntry {
     /// The name that the worker gave itself.
     pub name: String,
-    /// What tells this run of the worker from others; empty from a node of release 0.3.
-    #[serde(default)]
+    /// What tells this run of the worker from others.
     pub instance: String,
     /// The tenant of its token.
     pub tenant: String,

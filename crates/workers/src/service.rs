@@ -72,7 +72,7 @@ impl Workers {
         &self.matching.streams
     }
 
-    /// Asks the leader what a session's steps have written. `None` if it cannot be reached, or runs release 0.3.
+    /// Asks the leader what a session's steps have written. `None` if it cannot be reached.
     pub async fn poll_stream(
         &self,
         session: SessionId,

@@ -193,7 +193,7 @@ pub enum TaskResult {
     },
     /// It waits, and is then assigned again.
     Waits(api::TaskWait),
-    /// It waits for any of several things. Since feature level 4.
+    /// It waits for any of several things.
     WaitsForAny(Arc<api::TaskWaits>),
     /// It starts over with this input, which is JSON.
     Renews(Bytes),

@@ -2,8 +2,8 @@
 
 use consensus::Group;
 use machine::{
-    Command, Failure, FailureClass, Feature, Outcome, Part, Read as _, Refusal, Resolution, ResolveStep,
-    SavedResult, StepDetail, limits,
+    Command, Failure, FailureClass, Outcome, Part, Read as _, Refusal, Resolution, ResolveStep, SavedResult,
+    StepDetail, limits,
 };
 use offload::offload;
 use proto::{
@@ -22,38 +22,9 @@ use crate::{
 };
 
 impl Matching {
-    /// Why the cluster cannot do what a task asks for, if it lacks the feature.
-    pub(crate) fn refusal(&self, feature: Feature) -> Option<TaskFailure> {
-        let is_finalized = self.groups.values().all(|group| group.latest().shard().has(feature));
-        let what = if feature == Feature::SavedParts {
-            "saving results and waiting"
-        } else {
-            "several waits at once, children, questions and the details of parts"
-        };
-        (!is_finalized).then(|| TaskFailure {
-            code: "not_finalized".to_owned(),
-            message: format!(
-                "{what} need release 0.{} on every node, and `orchestra cluster finalize`",
-                feature.level()
-            ),
-            permanent: true,
-        })
-    }
-
     /// This node's replica of a task's shard.
     pub(crate) fn group(&self, id: TaskId) -> Option<&Group> {
         self.groups.get(&id.session.shard())
-    }
-
-    /// Why a value of a task is too large, if it is.
-    pub(crate) fn oversize(&self, id: TaskId, what: &str, len: usize) -> Option<String> {
-        if len <= limits::VALUE_BYTES_MAX {
-            return None;
-        }
-        let limit = self.group(id)?.latest().shard().value_bytes_max();
-        let is_raised = limit == limits::LARGE_VALUE_BYTES_MAX;
-        let advice = if is_raised { "" } else { "; `orchestra cluster finalize` raises it" };
-        (len > limit).then(|| format!("{what} has {len} bytes, the limit is {limit}{advice}"))
     }
 
     /// Saves results for a worker of another node.
@@ -164,7 +135,7 @@ fn mark(group: &Group, id: TaskId, count: usize) -> Option<api::Journal> {
     let view = group.latest();
     let row = view.step(id.session, id.step).filter(|row| row.dispatch == id.dispatch)?;
     let StepDetail::Saved { results, last, .. } = row.detail else { return None };
-    if results as usize != count || !view.shard().has(Feature::LargeValues) {
+    if results as usize != count {
         return None;
     }
     let bounds = Bounds { last, count: results, known: results, bytes_max: 0, needs_one: false };

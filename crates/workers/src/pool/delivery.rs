@@ -4,27 +4,22 @@ use std::sync::{Arc, Weak};
 
 use futures_util::future::BoxFuture;
 use ids::NodeId;
-use machine::Feature;
 use proto::{
     api::TaskFailure,
     peer::{answer, question},
 };
 
-use super::{Pool, RETRY_PAUSE, ToWorker};
+use super::{Pool, RETRY_PAUSE, ToWorker, oversize};
 use crate::{Assignment, Delivery, TaskId, TaskResult, delivery::LocalPool, request::request};
 
 impl Pool {
     /// Delivers a result to the shard's leader, and tells the worker once it is recorded.
     pub(super) fn deliver(self: &Arc<Self>, id: TaskId, tenant: Arc<str>, result: TaskResult) {
-        // A leader of an older release would not understand it.
-        let feature =
-            if let TaskResult::WaitsForAny(_) = result { Feature::TaskWaits } else { Feature::SavedParts };
-        let refusal = if result.continues() { self.refusal(feature) } else { None };
-        let refusal = refusal.or_else(|| match &result {
-            TaskResult::Output(json) => self.oversize(id, ("output_too_large", "the output"), json.len()),
-            TaskResult::Renews(json) => self.oversize(id, ("output_too_large", "the new input"), json.len()),
+        let refusal = match &result {
+            TaskResult::Output(json) => oversize(("output_too_large", "the output"), json.len()),
+            TaskResult::Renews(json) => oversize(("output_too_large", "the new input"), json.len()),
             TaskResult::Failed { .. } | TaskResult::Waits(_) | TaskResult::WaitsForAny(_) => None,
-        });
+        };
         let failed =
             |TaskFailure { code, message, permanent }| TaskResult::Failed { code, message, permanent };
         let (pool, result) = (Arc::clone(self), refusal.map_or(result, failed));

@@ -19,7 +19,7 @@ use std::{
 
 use consensus::Peers;
 use ids::{NodeId, Position, ShardId};
-use machine::Feature;
+use machine::limits::LARGE_VALUE_BYTES_MAX;
 use offload::offload;
 use parking_lot::Mutex;
 use proto::{
@@ -202,14 +202,8 @@ impl Pool {
             _ => 0,
         });
         let longest = lengths.max().unwrap_or(0);
-        let has_details =
-            save.results.iter().any(|saved| saved.part.is_some() || !saved.failure_json.is_empty());
-        let feature = if has_details { Feature::TaskWaits } else { Feature::SavedParts };
         let saved = loop {
-            let refusal = self
-                .refusal(feature)
-                .or_else(|| self.oversize(id, ("result_too_large", "a result"), longest));
-            if let Some(refused) = refusal {
+            if let Some(refused) = oversize(("result_too_large", "a result"), longest) {
                 break api::Saved { task: save.task.clone(), refused: Some(refused), journal: None };
             }
             match self.save_at_leader(id, &tenant, offload(longest, || save.clone())).await {
@@ -222,17 +216,6 @@ impl Pool {
             }
         };
         self.registry.lock().send(Some(worker), ToWorker::Saved(saved));
-    }
-
-    /// Why the cluster cannot do what a task asks for, if it lacks the feature.
-    fn refusal(&self, feature: Feature) -> Option<TaskFailure> {
-        self.matching.get()?.upgrade()?.refusal(feature)
-    }
-
-    /// The failure for a value that is too large, if it is. Such a value is not sent to the leader.
-    fn oversize(&self, id: TaskId, (code, what): (&str, &str), len: usize) -> Option<TaskFailure> {
-        let message = self.matching.get()?.upgrade()?.oversize(id, what, len)?;
-        Some(TaskFailure { code: code.to_owned(), message, permanent: true })
     }
 
     async fn save_at_leader(&self, id: TaskId, tenant: &str, save: api::Save) -> Option<api::Saved> {
@@ -267,6 +250,15 @@ impl Pool {
     pub(super) fn list(&self) -> Vec<WorkerEntry> {
         self.registry.lock().list()
     }
+}
+
+/// The failure for a value that is too large, if it is. Such a value is not sent to the leader.
+fn oversize((code, what): (&str, &str), len: usize) -> Option<TaskFailure> {
+    (len > LARGE_VALUE_BYTES_MAX).then(|| TaskFailure {
+        code: code.to_owned(),
+        message: format!("{what} has {len} bytes, the limit is {LARGE_VALUE_BYTES_MAX}"),
+        permanent: true,
+    })
 }
 
 /// Announces this node's workers to every node, periodically and whenever they change.
