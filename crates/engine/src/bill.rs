@@ -3,18 +3,14 @@
 //! Usually the outcome of the job records it. If the job is stopped or its outcome refused, a task of its own does, and
 //! keeps the job's reservations until then.
 
-use std::{future::poll_fn, mem::take, task::Poll, time::Duration};
+use std::{future::poll_fn, task::Poll, time::Duration};
 
 use consensus::{CallInFlight, Group, ProposeError};
 use futures_util::{FutureExt as _, future::BoxFuture};
 use ids::SessionId;
 use machine::{Command, Feature, Outcome, Read as _, Report, Usage};
-use tokio::{
-    runtime::Handle,
-    time::{sleep, timeout},
-};
-
-use crate::work::Job;
+use parking_lot::Mutex;
+use tokio::time::{sleep, timeout};
 
 /// How long to try to record the usage of a stopped call. The shard may be changing its leader.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -49,6 +45,17 @@ impl Bill {
         }
     }
 
+    /// Whether it has usage that the shard has not recorded.
+    pub(crate) fn is_open(&self) -> bool {
+        [self.unrecorded, self.running] != [Usage::default(); 2]
+    }
+
+    /// Leaves it to a report to record the usage.
+    pub(crate) fn hand_to(&mut self, report: &mut Report) {
+        report.usage = without(report.usage, self.recorded);
+        (self.unrecorded, self.running) = (report.usage, Usage::default());
+    }
+
     /// Records what no outcome has recorded.
     pub(crate) async fn record(mut self, group: Group, session: SessionId) {
         if let Some(proposal) = self.proposal.take() {
@@ -75,63 +82,30 @@ impl Bill {
     }
 }
 
+/// Waits for the proposal of an outcome whose report has the bill's usage. If the job is stopped meanwhile, the bill
+/// goes on waiting: the outcome itself may have ended the job.
+pub(crate) async fn follow(
+    bill: &Mutex<Bill>,
+    proposal: impl Future<Output = Proposed> + Send + 'static,
+) -> Proposed {
+    bill.lock().proposal = Some(proposal.boxed());
+    poll_fn(|context| {
+        let mut bill = bill.lock();
+        let polled = bill.proposal.as_mut().map_or(Poll::Pending, |proposal| proposal.poll_unpin(context));
+        if let Poll::Ready(proposed) = &polled {
+            bill.note(proposed);
+        }
+        polled
+    })
+    .await
+}
+
 /// What is left of a usage without a part of it.
 pub(crate) fn without(usage: Usage, part: Usage) -> Usage {
     Usage {
         tokens_in: usage.tokens_in.saturating_sub(part.tokens_in),
         tokens_out: usage.tokens_out.saturating_sub(part.tokens_out),
         cost_microusd: usage.cost_microusd.saturating_sub(part.cost_microusd),
-    }
-}
-
-impl Job {
-    /// Begins a call, unless the shard is being given away. From then on, that waits for the outcome of the job.
-    pub(crate) fn try_begin_call(&self) -> bool {
-        let mut bill = self.bill.lock();
-        if bill.call.is_none() {
-            bill.call = self.context.group.begin_call();
-        }
-        bill.call.is_some()
-    }
-
-    /// Waits until [`Job::try_begin_call`] succeeds.
-    pub(crate) async fn begin_call(&self) {
-        while !self.try_begin_call() {
-            Box::pin(self.context.group.until_calls_may_begin()).await;
-        }
-    }
-
-    /// Leaves it to a report to record the usage.
-    pub(crate) fn hand_bill_to(&self, report: &mut Report) {
-        let mut bill = self.bill.lock();
-        report.usage = without(report.usage, bill.recorded);
-        (bill.unrecorded, bill.running) = (report.usage, Usage::default());
-    }
-
-    /// Waits for the proposal of an outcome with that report. If the job is stopped meanwhile, the bill goes on
-    /// waiting: the outcome itself may have ended the job.
-    pub(crate) async fn follow(&self, proposal: impl Future<Output = Proposed> + Send + 'static) -> Proposed {
-        self.bill.lock().proposal = Some(proposal.boxed());
-        poll_fn(|context| {
-            let mut bill = self.bill.lock();
-            let polled =
-                bill.proposal.as_mut().map_or(Poll::Pending, |proposal| proposal.poll_unpin(context));
-            if let Poll::Ready(proposed) = &polled {
-                bill.note(proposed);
-            }
-            polled
-        })
-        .await
-    }
-}
-
-impl Drop for Job {
-    fn drop(&mut self) {
-        let bill = self.bill.get_mut();
-        let is_open = [bill.unrecorded, bill.running] != [Usage::default(); 2];
-        if is_open && let Ok(runtime) = Handle::try_current() {
-            runtime.spawn(take(bill).record(self.context.group.clone(), self.work.session));
-        }
     }
 }
 
@@ -143,7 +117,7 @@ mod tests {
     use machine::Resolution;
 
     use super::*;
-    use crate::fixture::Fixture;
+    use crate::{fixture::Fixture, job::Job};
 
     #[tokio::test]
     async fn an_outcome_counts_once_whether_it_is_refused_or_its_job_is_stopped() {

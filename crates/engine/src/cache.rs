@@ -2,15 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use ids::{ShardId, StepId};
-use machine::{Feature, NodeKind, Read as _, StepDetail, cache_cleared};
-use providers::Reuse;
 use workflow::{Agent, CacheUse};
-
-use crate::work::{Job, StepRows};
-
-/// The shard that records when the cache was cleared.
-const CATALOG: ShardId = ShardId(0);
 
 /// Which answers may be used again, and for how long. Agents may have settings of their own.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -35,7 +27,7 @@ pub struct RoleCachePolicy {
 impl CachePolicy {
     /// Maximum age of an answer for an agent, and whether its author or an operator asked for the cache. `None` if the
     /// agent needs a new answer every time.
-    fn max_age(&self, agent: &Agent, temperature: Option<f64>) -> Option<(Duration, bool)> {
+    pub(crate) fn max_age(&self, agent: &Agent, temperature: Option<f64>) -> Option<(Duration, bool)> {
         let role = self.roles.get(&agent.role).copied().unwrap_or_default();
         let configured = role.max_age.unwrap_or(self.max_age);
         let is_repeatable = temperature.is_some_and(|temperature| temperature <= 0.0);
@@ -48,35 +40,6 @@ impl CachePolicy {
         };
         (!max_age.is_zero()).then_some((max_age, is_requested))
     }
-}
-
-impl Job {
-    /// How the step's request may use the cache; `None` if its answer must not be used again.
-    pub(crate) fn reuse(
-        &self,
-        agent: &Agent,
-        temperature: Option<f64>,
-        rows: &StepRows<'_>,
-    ) -> Option<Reuse> {
-        let (max_age, expected) = self.context.services.cache.max_age(agent, temperature)?;
-        if !rows.view.shard().has(Feature::AnswerCache) || is_last_turn(rows, self.work.step) {
-            return None;
-        }
-        let tenant = &rows.session.tenant;
-        let services = &self.context.services;
-        let [all, own] = cache_cleared(&services.groups.get(&CATALOG)?.latest(), tenant);
-        let scope = format!("{:x}/{all}/{own}/{tenant}", services.cache.cluster);
-        // Whoever tries again was not satisfied with the answer.
-        let read = self.work.attempt.0 <= 1 && !rows.values.is_another_try(self.work.step);
-        Some(Reuse { scope, max_age, read, expected })
-    }
-}
-
-/// Whether the step fails if the model calls another tool. Such an answer is of no use to anybody.
-fn is_last_turn(rows: &StepRows<'_>, step: StepId) -> bool {
-    let StepDetail::Turn { turn, .. } = rows.row.detail else { return false };
-    let kind = rows.definition.nodes.get(usize::from(step.node)).map(|node| &node.kind);
-    matches!(kind, Some(NodeKind::Agent { turns_max, .. }) if turn + 1 >= *turns_max)
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use std::{io, time::Duration};
 
 use consensus::Group;
 use ids::{Digest, Position};
-use machine::{Command, DefinitionSearch, Feature, Key, Read as _, limits};
+use machine::{Command, DefinitionSearch, Key, Read as _, limits};
 use tokio::time::Instant;
 
 /// Number of rows that a search reads between two pauses.
@@ -25,7 +25,7 @@ pub(crate) async fn sweep(group: Group, every: Duration, shards: usize) {
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
-        if group.is_leader() && group.latest().shard().has(Feature::DefinitionRemoval) {
+        if group.is_leader() {
             sweep_once(&group, CORE_SHARE / shards as f64).await;
         }
     }

@@ -9,27 +9,26 @@ use std::{
     time::Duration,
 };
 
-use consensus::{CallHold, Clock, Group, Leadership};
-use evaluator::Evaluator;
+use consensus::{CallHold, Group, Leadership};
 use hashbrown::HashSet;
-use ids::{Dispatch, SessionId, ShardId, StepId, Timestamp};
+use ids::{Dispatch, SessionId, StepId, Timestamp};
 use machine::{Effect, Work, pending_effects};
 use parking_lot::Mutex;
-use providers::Router;
 use tokio::{
     sync::mpsc,
     task::{AbortHandle, JoinHandle},
 };
 use tokio_util::task::AbortOnDropHandle;
-use workers::{Placement, Running, Start, TaskId, Workers, redispatch};
-use workflow::SpecCache;
+use workers::{Placement, Running, Start, TaskId, redispatch};
 
 use crate::{
-    CachePolicy, definitions,
-    guard::{Guard, Hold},
-    migration, spend,
+    definitions,
+    guard::Hold,
+    job::{Context, Job},
+    services::Services,
+    spend,
     timers::Timers,
-    work::{self, Context},
+    work,
 };
 
 #[derive(Debug)]
@@ -49,45 +48,6 @@ struct Task {
 
 type Tasks = Arc<Mutex<BTreeMap<(SessionId, StepId), Task>>>;
 
-/// Services that all engines of a node share.
-#[derive(Clone)]
-pub struct Services {
-    /// Sends requests to models.
-    pub router: Arc<Router>,
-    /// The clock.
-    pub clock: Arc<dyn Clock>,
-    /// Assigns work to workers.
-    pub workers: Arc<Workers>,
-    /// Evaluates templates and expressions.
-    pub evaluator: Arc<Evaluator>,
-    /// Holds back steps that may crash the node.
-    pub guard: Arc<Guard>,
-    /// Parsed specifications of steps.
-    pub specs: Arc<SpecCache>,
-    /// Which answers of providers may be used again.
-    pub cache: Arc<CachePolicy>,
-    /// Searches agent memory.
-    pub memory: Arc<memory::Memory>,
-    /// The shards of the region.
-    pub groups: Arc<BTreeMap<ShardId, Group>>,
-    /// Interval between sweeps for unreferenced definitions.
-    pub sweep: Duration,
-    /// Limits the items of a map of files.
-    pub files: Arc<crate::files::FileLimit>,
-    /// Admits the children and the records that steps add.
-    pub admission: Arc<crate::StepAdmission>,
-    /// The calls under way of the tenants that have a budget.
-    pub tenants: Arc<crate::TenantAccounts>,
-    /// Sends HTTP requests and calls MCP servers, and has the allow-lists of tenants.
-    pub tools: Arc<tools::Tools>,
-}
-
-impl std::fmt::Debug for Services {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Services").finish_non_exhaustive()
-    }
-}
-
 /// The engine of a shard. It stops when dropped.
 #[derive(Debug)]
 pub struct Engine {
@@ -95,7 +55,6 @@ pub struct Engine {
     context: Arc<Context>,
     runner: JoinHandle<()>,
     _sweeper: AbortOnDropHandle<()>,
-    _migration: AbortOnDropHandle<()>,
     _resumer: AbortOnDropHandle<()>,
     hold: OnceLock<CallHold>,
     draining: Arc<AtomicBool>,
@@ -108,9 +67,9 @@ impl Engine {
         let tasks = Tasks::default();
         let draining = Arc::new(AtomicBool::new(false));
         let sweeper = tokio::spawn(definitions::sweep(group.clone(), services.sweep, services.groups.len()));
-        let _migration = AbortOnDropHandle::new(tokio::spawn(migration::complete(group.clone())));
-        let _resumer =
-            AbortOnDropHandle::new(tokio::spawn(spend::resume_paused(group.clone(), services.clone())));
+        let resumer =
+            spend::resume_paused(group.clone(), Arc::clone(&services.groups), Arc::clone(&services.clock));
+        let _resumer = AbortOnDropHandle::new(tokio::spawn(resumer));
         let context = Arc::new(Context::new(group, services.clone()));
         let runner = Runner {
             context: Arc::clone(&context),
@@ -124,7 +83,6 @@ impl Engine {
             context,
             runner,
             _sweeper: AbortOnDropHandle::new(sweeper),
-            _migration,
             _resumer,
             hold: OnceLock::new(),
             draining,
@@ -334,7 +292,7 @@ impl Runner {
             return;
         }
         let (key, serial) = ((work.session, work.step), self.serial.fetch_add(1, Ordering::Relaxed));
-        let job = work::Job::new(Arc::clone(&self.context), work);
+        let job = Job::new(Arc::clone(&self.context), work);
         let tasks = Arc::clone(&self.tasks);
         let hold = self.context.services.guard.hold_on(work.session, work.step);
         if let Some(hold) = hold {
@@ -355,7 +313,7 @@ impl Runner {
                 }
             }
             // Work that waits for another region does not occupy a permit.
-            job.until_durable().await;
+            work::until_durable(&job).await;
             let permit = job.context.permits.acquire().await;
             let started_at = job.context.services.clock.wall();
             // For the task of a worker, its lease has the time.
@@ -364,7 +322,7 @@ impl Runner {
             {
                 task.started_at = Some(started_at);
             }
-            job.run(started_at, placement, permit).await;
+            work::run(&job, started_at, placement, permit).await;
             let mut tasks = tasks.lock();
             if tasks.get(&key).is_some_and(|task| task.serial == serial) {
                 tasks.remove(&key);

@@ -186,7 +186,7 @@ mod tests {
 
     use futures_util::FutureExt as _;
 
-    use crate::{fixture::Fixture, work::Job};
+    use crate::{fixture::Fixture, job::Job};
 
     #[tokio::test(flavor = "multi_thread")]
     async fn an_inherited_step_waits_until_it_runs_alone() {

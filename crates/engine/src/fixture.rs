@@ -20,7 +20,7 @@ use providers::{
 use tempfile::TempDir;
 use workers::{Timeouts, Workers};
 
-use crate::{Guard, Services, work::Context};
+use crate::{Guard, Services, job::Context};
 
 const SHARD: ShardId = ShardId(0);
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
@@ -95,7 +95,7 @@ impl Fixture {
         self.start_with_input(unique, "null".to_owned()).await
     }
 
-    /// Like [`Self::start_task`], with this JSON text as the input.
+    /// Starts a session with this JSON text as its input, and returns the work of its task.
     pub(crate) async fn start_with_input(&self, unique: u128, input: String) -> Work {
         let session = SessionId::new(RegionId(0), SHARD, unique);
         let start = StartSession {

@@ -16,7 +16,7 @@ use std::{
 
 use consensus::Group;
 use ids::{NodeId, SessionId, ShardId, StartNumber, StepId};
-use machine::{Command, Feature, Outcome, Read as _, UncleanEnd, limits};
+use machine::{Command, Outcome, UncleanEnd, limits};
 use storage::{ActiveEvaluation, EvaluationJournal, Suspect};
 use tokio::sync::{RwLock, watch};
 use tokio_util::either::Either;
@@ -51,8 +51,7 @@ impl Hold {
     pub(crate) fn reason(self) -> &'static str {
         match self {
             Self::Suspected => {
-                "the shard to record that this node crashed while evaluating the step; this needs a leader \
-                 and feature level 3 (`orchestra cluster finalize`)"
+                "the shard to record that this node crashed while evaluating the step; this needs a leader"
             }
             Self::Quarantined => "a restart of the node without `--quarantine` for this session",
         }
@@ -103,9 +102,6 @@ impl Guard {
     }
 
     async fn report_to_shard(&self, group: &Group, start: StartNumber, suspects: &[Suspect]) {
-        if !group.latest().shard().has(Feature::Suspects) {
-            return;
-        }
         let end = UncleanEnd { node: self.node, start };
         for page in suspects.chunks(limits::REDISPATCH_PER_COMMAND) {
             let steps = page.iter().map(|suspect| (suspect.session, suspect.step)).collect();

@@ -4,14 +4,20 @@
 //! the work pending in the tables under new dispatches, and from then on starts a task for each piece of work. A
 //! task reads the rows, evaluates, calls a provider and proposes the outcome.
 //!
-//! - **Invariant:** work starts only while this node leads; losing leadership aborts all tasks.
+//! `engine.rs` turns effects into tasks, `work.rs` runs one, and `steps/` has what each kind of step does. The call of
+//! an agent is in `model_call/`. All of them read and propose through the `Job` of `job.rs`.
+//!
+//! - **Invariant:** work starts only while this node leads; losing leadership aborts all tasks. External workers
+//!   keep theirs.
 //! - **Invariant:** an outcome carries the dispatch under which the work was sent.
+//! - If the engine falls so far behind that effects are dropped, it compares its tasks with the pending work in the
+//!   tables: it recalls what is no longer needed, and starts what it missed.
 //! - **Not here:** HTTP handlers, regions.
 
 mod admission;
 mod bill;
 mod cache;
-mod claim;
+mod catalog;
 mod definitions;
 mod engine;
 mod evaluation;
@@ -20,11 +26,15 @@ mod files;
 #[cfg(test)]
 mod fixture;
 mod guard;
-mod migration;
+mod job;
+mod model_call;
+mod outbound;
+mod outcome;
 mod permits;
 mod plain_schema;
 mod reservations;
 pub mod scripted;
+mod services;
 mod spend;
 mod steps;
 mod texts;
@@ -34,7 +44,8 @@ mod work;
 
 pub use admission::{Room, StepAdmission, StepGate};
 pub use cache::{CachePolicy, RoleCachePolicy};
-pub use engine::{Engine, Services};
+pub use engine::Engine;
 pub use files::{FILES, FileLimit};
 pub use guard::Guard;
+pub use services::Services;
 pub use spend::TenantAccounts;

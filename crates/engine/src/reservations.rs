@@ -8,11 +8,11 @@ use std::sync::Arc;
 
 use hashbrown::HashMap;
 use ids::SessionId;
-use machine::{PauseReason, SessionLimits, SessionRow, SessionUsage, Usage};
+use machine::{PauseReason, SessionLimits, SessionUsage, Usage};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::{bill::without, spend::Verdict, work::Job};
+use crate::bill::without;
 
 /// The reservations of a shard's sessions.
 #[derive(Debug, Default, Clone)]
@@ -31,23 +31,23 @@ struct Account {
 
 /// The estimate of a call, reserved until this is dropped.
 #[derive(Debug)]
-struct Reservation {
+pub(crate) struct Reservation {
     reservations: Reservations,
     sessions: Vec<SessionId>,
     estimate: Usage,
 }
 
 /// A session that limits a call, with what it has used.
-type Budget = (SessionId, SessionLimits, Usage);
+pub(crate) type Budget = (SessionId, SessionLimits, Usage);
 
-/// What the rows say about a call.
-enum Standing {
+/// Why a call gets no reservation.
+pub(crate) enum Denial {
     /// Its work is no longer needed.
     Gone,
     /// A session is paused or at a limit, and the machine holds its work back.
     Blocked,
-    /// It may start if these have room.
-    Within(Vec<Budget>),
+    /// A budget is used up.
+    Exceeded(PauseReason),
 }
 
 /// The limit that a budget has reached.
@@ -65,6 +65,33 @@ fn full<'a>(accounts: &'a Accounts, budgets: &[Budget]) -> Option<&'a Account> {
 }
 
 impl Reservations {
+    /// Waits until the budgets that `read` returns have room for a call, or one has none left.
+    pub(crate) async fn reserve(
+        &self,
+        estimate: Usage,
+        read: impl Fn() -> Result<Vec<Budget>, Denial>,
+    ) -> Result<Reservation, Denial> {
+        loop {
+            let (settled, wait);
+            {
+                // The rows are read under the lock, so that a call that ends meanwhile counts as spent or as reserved.
+                let mut accounts = self.0.lock();
+                let budgets = read()?;
+                let Some(account) = full(&accounts, &budgets) else {
+                    // Only now that no call is under way, because the failure would break those off.
+                    if let Some(reason) = budgets.iter().find_map(exceeded) {
+                        return Err(Denial::Exceeded(reason));
+                    }
+                    return Ok(self.open(&mut accounts, &budgets, estimate));
+                };
+                settled = Arc::clone(&account.settled);
+                // It sees every notification from now on, although it has not been polled.
+                wait = settled.notified();
+            }
+            wait.await;
+        }
+    }
+
     fn open(&self, accounts: &mut Accounts, budgets: &[Budget], estimate: Usage) -> Reservation {
         for (id, ..) in budgets {
             let account = accounts.entry(*id).or_default();
@@ -87,71 +114,6 @@ impl Drop for Reservation {
             if account.calls == 0 {
                 accounts.remove(id);
             }
-        }
-    }
-}
-
-impl Job {
-    /// Waits until the budgets of the session and its ancestors have room for a call, or one has none left.
-    pub(crate) async fn reserve_for_session(&self, estimate: Usage) -> Verdict {
-        let reservations = &self.context.reservations;
-        let reservation = loop {
-            let (settled, wait);
-            {
-                // The rows are read under the lock, so that a call that ends meanwhile counts as spent or as reserved.
-                let mut accounts = reservations.0.lock();
-                settled = match self.standing() {
-                    Standing::Gone => return Verdict::Withdrawn,
-                    Standing::Blocked => None,
-                    Standing::Within(budgets) => {
-                        match full(&accounts, &budgets).map(|full| Arc::clone(&full.settled)) {
-                            None => {
-                                // Only now that no call is under way, because the failure would break those off.
-                                if let Some(reason) = budgets.iter().find_map(exceeded) {
-                                    return Verdict::Stopped(reason.failure());
-                                }
-                                break reservations.open(&mut accounts, &budgets, estimate);
-                            }
-                            settled => settled,
-                        }
-                    }
-                };
-                // It sees every notification from now on, although it has not been polled.
-                wait = settled.as_deref().map(Notify::notified);
-            }
-            let Some(wait) = wait else {
-                // The machine holds the step back, and pauses or fails the session that is at its limit.
-                while !workers::redispatch(&self.context.group, &[self.work]).await {}
-                return Verdict::Withdrawn;
-            };
-            wait.await;
-        };
-        self.bill.lock().reservations.push(Box::new(reservation));
-        Verdict::Allowed
-    }
-
-    fn standing(&self) -> Standing {
-        let standing = self.read(|rows| {
-            let ancestors = rows.session.ancestors(rows.view);
-            let all =
-                ancestors.iter().map(|(id, row)| (*id, &**row)).chain([(self.work.session, rows.session)]);
-            let all: Vec<(SessionId, &SessionRow)> = all.collect();
-            let (session, unused) = (rows.session, SessionUsage::default());
-            if session.is_guarded()
-                && (session.is_blocked(unused) || session.is_blocked_by(&ancestors, unused))
-            {
-                return Ok(Standing::Blocked);
-            }
-            let limited = all.iter().filter(|(_, row)| row.limits.tokens > 0 || row.limits.cost_microusd > 0);
-            Ok(Standing::Within(
-                limited.map(|(id, row)| (*id, row.limits, row.total_usage().models)).collect(),
-            ))
-        });
-        match standing {
-            Ok(Some(standing)) => standing,
-            _ if self.is_gone() => Standing::Gone,
-            // The rows cannot be read. Under its next dispatch, the step waits until they can.
-            _ => Standing::Blocked,
         }
     }
 }

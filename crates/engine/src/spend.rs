@@ -3,38 +3,39 @@
 //! Every node has a replica of every shard, so it adds up what they have counted. To that it adds the estimates of its
 //! own calls under way. It does not know those of other nodes, and that is how far a budget can be exceeded.
 
-use std::{pin::pin, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use consensus::Group;
-use futures_util::FutureExt as _;
+use consensus::{Clock, Group};
 use hashbrown::HashMap;
-use ids::{SessionId, ShardId};
-use machine::{
-    Command, Failure, Feature, OnExceeded, PauseReason, Read as _, TenantBudget, Usage, paused_tenants,
-    tenant_budget,
-};
+use ids::ShardId;
+use machine::{Command, OnExceeded, PauseReason, TenantBudget, Usage, paused_tenants, tenant_budget};
 use parking_lot::Mutex;
 use tokio::{
     sync::Notify,
     time::{sleep, timeout},
 };
-use workers::Balance;
+use workers::{Balance, balance};
 
-use crate::{Services, bill::without, work::Job};
+use crate::bill::without;
 
 /// How often those who wait for a budget look at it: it may have been raised, or a month may have begun.
 const POLL: Duration = Duration::from_millis(500);
 /// Pause between the commands that resume the sessions of a shard, so that its other work goes on.
 const RESUME_PAUSE: Duration = Duration::from_millis(20);
-/// Pause before a command is proposed again.
-const REPROPOSE_PAUSE: Duration = Duration::from_millis(50);
 
 /// The calls under way on a node, of the tenants that have a budget.
 #[derive(Debug, Default)]
 pub struct TenantAccounts(Mutex<HashMap<String, Arc<Account>>>);
 
+impl TenantAccounts {
+    pub(crate) fn account(&self, tenant: &str) -> Arc<Account> {
+        Arc::clone(self.0.lock().entry(tenant.to_owned()).or_default())
+    }
+}
+
+/// The calls under way of one tenant.
 #[derive(Debug, Default)]
-struct Account {
+pub(crate) struct Account {
     /// Held by the call that is next, so that the end of a call wakes one, however many wait.
     turn: tokio::sync::Mutex<()>,
     reserved: Mutex<Usage>,
@@ -43,7 +44,7 @@ struct Account {
 
 /// The estimate of a call, reserved until this is dropped.
 #[derive(Debug)]
-struct TenantReservation {
+pub(crate) struct TenantReservation {
     account: Arc<Account>,
     estimate: Usage,
 }
@@ -56,20 +57,9 @@ impl Drop for TenantReservation {
     }
 }
 
-/// What a budget says about a call.
-#[derive(Debug)]
-pub(crate) enum Verdict {
-    /// It may start.
-    Allowed,
-    /// Its session fails.
-    Stopped(Failure),
-    /// The machine has the step back, or no longer needs it.
-    Withdrawn,
-}
-
 impl Account {
     /// Waits until spent and reserved together are below the budget, or until the spend alone has reached it.
-    async fn reserve(
+    pub(crate) async fn reserve(
         self: &Arc<Self>,
         estimate: Usage,
         read: impl Fn() -> Result<Balance, storage::Error>,
@@ -98,77 +88,28 @@ impl Account {
 }
 
 /// The budget of a tenant, as this node has it.
-pub(crate) fn budget(services: &Services, tenant: &str) -> Result<Option<TenantBudget>, storage::Error> {
-    let Some(catalog) = services.groups.get(&ShardId(0)) else { return Ok(None) };
+pub(crate) fn budget(
+    groups: &BTreeMap<ShardId, Group>,
+    tenant: &str,
+) -> Result<Option<TenantBudget>, storage::Error> {
+    let Some(catalog) = groups.get(&ShardId(0)) else { return Ok(None) };
     let view = catalog.latest();
     let budget = tenant_budget(&view, tenant);
     view.check().map(|()| budget)
 }
 
-fn balance(services: &Services, led: &Group, tenant: &str) -> Result<Balance, storage::Error> {
-    workers::balance((&services.groups, &services.clock), led, tenant)
-}
-
-impl Job {
-    /// Waits until the tenant's budget has room for a call, or has none left.
-    pub(crate) async fn reserve_for_tenant(&self, tenant: &str, estimate: Usage) -> Verdict {
-        let (services, group) = (&self.context.services, &self.context.group);
-        // `finalize` raises one shard after another, so the catalog can have a budget before this one can pause.
-        if !group.latest().shard().has(Feature::TenantBudgets) {
-            return Verdict::Allowed;
-        }
-        let account = Arc::clone(services.tenants.0.lock().entry(tenant.to_owned()).or_default());
-        let mut reserve = pin!(account.reserve(estimate, || balance(services, group, tenant)));
-        let at_once = reserve.as_mut().now_or_never();
-        let has_waited = at_once.is_none();
-        let reserved = match at_once {
-            Some(reserved) => reserved,
-            None => reserve.await,
-        };
-        match reserved {
-            Ok(_) if has_waited && self.root().is_some_and(|(_, is_paused)| is_paused) => {}
-            Ok(reservation) => {
-                self.bill.lock().reservations.push(Box::new(reservation));
-                return Verdict::Allowed;
-            }
-            Err((OnExceeded::Stop, reason)) => return Verdict::Stopped(reason.failure()),
-            Err((OnExceeded::Pause, reason)) => self.pause_tree(reason).await,
-        }
-        while !workers::redispatch(group, &[self.work]).await {}
-        Verdict::Withdrawn
-    }
-
-    /// The root of the session's tree, and whether it is paused.
-    fn root(&self) -> Option<(SessionId, bool)> {
-        let root = self.read(|rows| {
-            let ancestors = rows.session.superiors(rows.view);
-            let (id, row) =
-                ancestors.last().map_or((self.work.session, rows.session), |(id, row)| (*id, &**row));
-            Ok((id, row.paused().is_some()))
-        });
-        root.ok().flatten()
-    }
-
-    /// Pauses the whole tree, so that the inbox lists it once and no parent's time runs out.
-    async fn pause_tree(&self, reason: PauseReason) {
-        while let Some((session, false)) = self.root() {
-            let pause = Command::Pause { session, reason: reason.clone() };
-            if self.context.group.propose_here(pause).await.is_ok() {
-                return;
-            }
-            sleep(REPROPOSE_PAUSE).await;
-        }
-    }
-}
-
 /// Resumes the sessions of a shard whose tenant's budget no longer pauses them, whenever this node leads it.
-pub(crate) async fn resume_paused(group: Group, services: Services) {
+pub(crate) async fn resume_paused(
+    group: Group,
+    groups: Arc<BTreeMap<ShardId, Group>>,
+    clock: Arc<dyn Clock>,
+) {
     loop {
         let tenants = if group.is_leader() { paused_tenants(&group.latest()) } else { Vec::new() };
         let mut pause = POLL;
         for tenant in tenants {
             // After a change to `stop`, they go on to fail.
-            let may_go_on = balance(&services, &group, &tenant).is_ok_and(|balance| {
+            let may_go_on = balance((&groups, &clock), &group, &tenant).is_ok_and(|balance| {
                 balance.is_none_or(|(budget, spent)| {
                     budget.on_exceeded == OnExceeded::Stop || budget.exceeded_by(spent).is_none()
                 })
@@ -183,6 +124,8 @@ pub(crate) async fn resume_paused(group: Group, services: Services) {
 
 #[cfg(test)]
 mod tests {
+    use std::pin::pin;
+
     use super::*;
 
     #[tokio::test(start_paused = true)]

@@ -1,11 +1,12 @@
 //! The results of a step's templates and expressions.
 //!
 //! Small variables are evaluated whole. Of others, a step gets only what its texts name, and if that is still much, it
-//! waits for one of the node's few slots. Every method returns `None` if the step's work is no longer needed.
+//! waits for one of the node's few slots. Every function returns `None` if the step's work is no longer needed.
 
 use bytes::Bytes;
 use evaluator::{EvalRequest, EvalResponse};
-use machine::{Failure, FailureClass};
+use ids::ScopeId;
+use machine::{Failure, FailureClass, StepDetail};
 use offload::offload;
 use serde_json::Value;
 use tokio::sync::{Semaphore, SemaphorePermit};
@@ -13,11 +14,11 @@ use workflow::evaluate::Template;
 
 use crate::{
     evaluation::{failed, unexpected},
+    job::{Job, StepRows},
     values::{
         self, READ_BYTES_MAX,
         narrow::{self, Prepared},
     },
-    work::{Job, StepRows},
 };
 
 /// Size up to which variables are not narrowed, in bytes.
@@ -49,175 +50,185 @@ pub(crate) fn parse(json: &[u8]) -> Result<Value, String> {
     })
 }
 
-impl Job {
-    /// Renders the templates of free texts.
-    pub(crate) fn render(
-        &self,
-        sources: &[&str],
-    ) -> impl Future<Output = Result<Option<Vec<String>>, Failure>> {
-        self.render_templates(sources.iter().copied().map(Template::text).collect())
-    }
+/// Renders the templates of free texts.
+pub(crate) fn render(
+    job: &Job,
+    sources: &[&str],
+) -> impl Future<Output = Result<Option<Vec<String>>, Failure>> {
+    render_templates(job, sources.iter().copied().map(Template::text).collect())
+}
 
-    /// Renders templates, each for its purpose.
-    pub(crate) async fn render_templates(
-        &self,
-        templates: Vec<Template>,
-    ) -> Result<Option<Vec<String>>, Failure> {
-        let sources: Vec<&str> = templates.iter().map(|template| template.source.as_str()).collect();
-        match self.small_variables(&sources)? {
-            Variables::Small(variables) => self.evaluation().render(templates, &variables).await.map(Some),
-            Variables::Large => {
-                let request = EvalRequest::Render(templates);
-                // On the heap, as only few steps need the space.
-                Ok(Box::pin(self.texts_from_large(request)).await?.map(|(texts, _slot)| texts))
+/// Renders templates, each for its purpose.
+pub(crate) async fn render_templates(
+    job: &Job,
+    templates: Vec<Template>,
+) -> Result<Option<Vec<String>>, Failure> {
+    let sources: Vec<&str> = templates.iter().map(|template| template.source.as_str()).collect();
+    match small_variables(job, &sources)? {
+        Variables::Small(variables) => job.evaluation().render(templates, &variables).await.map(Some),
+        Variables::Large => {
+            let request = EvalRequest::Render(templates);
+            // On the heap, as only few steps need the space.
+            Ok(Box::pin(texts_from_large(job, request)).await?.map(|(texts, _slot)| texts))
+        }
+        Variables::Gone => Ok(None),
+    }
+}
+
+/// The value of an expression, as JSON text.
+pub(crate) async fn json(job: &Job, text: &str) -> Result<Option<(Bytes, Slot)>, Failure> {
+    let variables = small_variables(job, &[text])?;
+    match variables {
+        Variables::Small(variables) => {
+            let value = job.evaluation().value(text, &variables).await?;
+            Ok(Some((value.to_string().into(), None)))
+        }
+        Variables::Large => {
+            let found = Box::pin(texts_from_large(job, EvalRequest::ValueJson(text.to_owned()))).await?;
+            Ok(found.map(|(mut texts, slot)| (Bytes::from(texts.pop().unwrap_or_default()), slot)))
+        }
+        Variables::Gone => Ok(None),
+    }
+}
+
+/// The value of an expression as JSON text. If the expression just names a stored value, that is not parsed.
+pub(crate) async fn value(job: &Job, text: &str, stored: Option<Bytes>) -> Result<Option<Bytes>, Failure> {
+    match stored {
+        Some(stored) => content(job, stored).await,
+        None => Ok(json(job, text).await?.map(|(json, _slot)| json)),
+    }
+}
+
+/// The value of an expression. If it cannot be parsed, the failure has this code.
+pub(crate) async fn parsed(job: &Job, text: &str, code: &str) -> Result<Option<Value>, Failure> {
+    // The slot ends here: steps that each hold one while they wait for another would wait forever.
+    let Some((json, _slot)) = json(job, text).await? else { return Ok(None) };
+    parse(&json).map(Some).map_err(|reason| {
+        let message = format!("the value of `{text}` cannot be read: {reason}");
+        Failure::new(FailureClass::Permanent, code, message)
+    })
+}
+
+/// The items of an expression whose value is a list, each as JSON text.
+pub(crate) async fn items(job: &Job, text: &str) -> Result<Option<(Vec<String>, Slot)>, Failure> {
+    let variables = small_variables(job, &[text])?;
+    match variables {
+        Variables::Small(variables) => {
+            let items = job.evaluation().list(text, &variables).await?;
+            Ok(Some((items.iter().map(ToString::to_string).collect(), None)))
+        }
+        Variables::Large => Box::pin(texts_from_large(job, EvalRequest::ListJson(text.to_owned()))).await,
+        Variables::Gone => Ok(None),
+    }
+}
+
+/// The first condition that is true.
+pub(crate) async fn first_true(job: &Job, conditions: &[String]) -> Result<Option<Chosen>, Failure> {
+    let texts: Vec<&str> = conditions.iter().map(String::as_str).collect();
+    match small_variables(job, &texts)? {
+        Variables::Small(variables) => Ok(Some(job.evaluation().choose(conditions, &variables).await?)),
+        Variables::Large => {
+            let found = Box::pin(ask_with_large(job, EvalRequest::Choose(conditions.to_vec()))).await?;
+            match found {
+                Some((EvalResponse::Chosen(case), _)) => Ok(Some(case)),
+                Some((other, _)) => Err(unexpected(&other)),
+                None => Ok(None),
             }
-            Variables::Gone => Ok(None),
         }
+        Variables::Gone => Ok(None),
     }
+}
 
-    /// The value of an expression, as JSON text.
-    pub(crate) async fn json(&self, text: &str) -> Result<Option<(Bytes, Slot)>, Failure> {
-        let variables = self.small_variables(&[text])?;
-        match variables {
-            Variables::Small(variables) => {
-                let value = self.evaluation().value(text, &variables).await?;
-                Ok(Some((value.to_string().into(), None)))
-            }
-            Variables::Large => {
-                let found = Box::pin(self.texts_from_large(EvalRequest::ValueJson(text.to_owned()))).await?;
-                Ok(found.map(|(mut texts, slot)| (Bytes::from(texts.pop().unwrap_or_default()), slot)))
-            }
-            Variables::Gone => Ok(None),
+/// Whether a condition is true.
+pub(crate) async fn is_true(job: &Job, condition: &str) -> Result<Option<bool>, Failure> {
+    let conditions = [condition.to_owned()];
+    Ok(first_true(job, &conditions).await?.map(|case| case.is_some()))
+}
+
+/// The JSON text of a stored value.
+pub(crate) async fn content(job: &Job, stored: Bytes) -> Result<Option<Bytes>, Failure> {
+    if !machine::is_chunked(&stored) {
+        return Ok(Some(stored));
+    }
+    let read = read_large(job, |rows, bytes_max| rows.values.within(bytes_max).content(&stored));
+    Ok(Box::pin(read).await?.map(|(content, _slot)| content))
+}
+
+/// The scope of the step; for the condition of a loop, that of the iteration which has ended.
+fn scope_of_texts(job: &Job, rows: &StepRows<'_>) -> ScopeId {
+    if let StepDetail::Iteration { scope, .. } = rows.row.detail { scope } else { job.work.step.scope }
+}
+
+fn small_variables(job: &Job, texts: &[&str]) -> Result<Variables, Failure> {
+    let read = job.read(|rows| {
+        let values = rows.values.within(WHOLE_BYTES_MAX);
+        match values.variables(scope_of_texts(job, rows), texts.iter().copied()) {
+            Err(values::Error::TooLarge) => Ok(Variables::Large),
+            variables => variables.map(Variables::Small),
         }
-    }
+    });
+    Ok(read?.unwrap_or(Variables::Gone))
+}
 
-    /// The value of an expression. If it cannot be parsed, the failure has this code.
-    pub(crate) async fn parsed(&self, text: &str, code: &str) -> Result<Option<Value>, Failure> {
-        // The slot ends here: steps that each hold one while they wait for another would wait forever.
-        let Some((json, _slot)) = self.json(text).await? else { return Ok(None) };
-        parse(&json).map(Some).map_err(|reason| {
-            let message = format!("the value of `{text}` cannot be read: {reason}");
-            Failure::new(FailureClass::Permanent, code, message)
-        })
-    }
+/// Small steps go on meanwhile, however many large ones wait.
+async fn wait_for_slot(job: &Job) -> Slot {
+    job.context.permits.lend(SLOTS.acquire()).await.ok()
+}
 
-    /// The items of an expression whose value is a list, each as JSON text.
-    pub(crate) async fn items(&self, text: &str) -> Result<Option<(Vec<String>, Slot)>, Failure> {
-        let variables = self.small_variables(&[text])?;
-        match variables {
-            Variables::Small(variables) => {
-                let items = self.evaluation().list(text, &variables).await?;
-                Ok(Some((items.iter().map(ToString::to_string).collect(), None)))
-            }
-            Variables::Large => Box::pin(self.texts_from_large(EvalRequest::ListJson(text.to_owned()))).await,
-            Variables::Gone => Ok(None),
-        }
+/// Calls `read` with a limit in bytes. If that is too low, calls it again with a slot and the highest limit.
+pub(crate) async fn read_large<T: Send>(
+    job: &Job,
+    read: impl Fn(&StepRows<'_>, usize) -> Result<T, values::Error> + Send + Sync,
+) -> Result<Option<(T, Slot)>, Failure> {
+    let (mut found, mut slot) = (job.read(|rows| Ok(read(rows, UNSLOTTED_BYTES_MAX)))?, None);
+    if matches!(found, Some(Err(values::Error::TooLarge))) {
+        slot = wait_for_slot(job).await;
+        found = job.read(|rows| Ok(read(rows, READ_BYTES_MAX)))?;
     }
+    let found = found.transpose().map_err(|error| {
+        let is_output = matches!(error, values::Error::TooManyItems(_));
+        let code = if is_output { "output_too_large" } else { "value_unavailable" };
+        Failure::new(FailureClass::Permanent, code, error.to_string())
+    })?;
+    Ok(found.map(|found| (found, slot)))
+}
 
-    /// The first condition that is true.
-    pub(crate) async fn first_true(&self, conditions: &[String]) -> Result<Option<Chosen>, Failure> {
-        let texts: Vec<&str> = conditions.iter().map(String::as_str).collect();
-        match self.small_variables(&texts)? {
-            Variables::Small(variables) => Ok(Some(self.evaluation().choose(conditions, &variables).await?)),
-            Variables::Large => {
-                let found = Box::pin(self.ask_with_large(EvalRequest::Choose(conditions.to_vec()))).await?;
-                match found {
-                    Some((EvalResponse::Chosen(case), _)) => Ok(Some(case)),
-                    Some((other, _)) => Err(unexpected(&other)),
-                    None => Ok(None),
-                }
-            }
-            Variables::Gone => Ok(None),
-        }
+async fn texts_from_large(job: &Job, request: EvalRequest) -> Result<Option<(Vec<String>, Slot)>, Failure> {
+    let found = ask_with_large(job, request).await?;
+    match found {
+        Some((EvalResponse::Texts(texts), slot)) => Ok(Some((texts, slot))),
+        Some((other, _)) => Err(unexpected(&other)),
+        None => Ok(None),
     }
+}
 
-    /// Whether a condition is true.
-    pub(crate) async fn is_true(&self, condition: &str) -> Result<Option<bool>, Failure> {
-        let conditions = [condition.to_owned()];
-        Ok(self.first_true(&conditions).await?.map(|case| case.is_some()))
-    }
-
-    /// The JSON text of a stored value.
-    pub(crate) async fn content(&self, stored: Bytes) -> Result<Option<Bytes>, Failure> {
-        if !machine::is_chunked(&stored) {
-            return Ok(Some(stored));
-        }
-        let read = self.read_large(|rows, bytes_max| rows.values.within(bytes_max).content(&stored));
-        Ok(Box::pin(read).await?.map(|(content, _slot)| content))
-    }
-
-    fn small_variables(&self, texts: &[&str]) -> Result<Variables, Failure> {
-        let read = self.read(|rows| {
-            let values = rows.values.within(WHOLE_BYTES_MAX);
-            match values.variables(self.scope_of_texts(rows), texts.iter().copied()) {
-                Err(values::Error::TooLarge) => Ok(Variables::Large),
-                variables => variables.map(Variables::Small),
-            }
-        });
-        Ok(read?.unwrap_or(Variables::Gone))
-    }
-
-    /// Small steps go on meanwhile, however many large ones wait.
-    async fn wait_for_slot(&self) -> Slot {
-        self.context.permits.lend(SLOTS.acquire()).await.ok()
-    }
-
-    /// Calls `read` with a limit in bytes. If that is too low, calls it again with a slot and the highest limit.
-    pub(crate) async fn read_large<T: Send>(
-        &self,
-        read: impl Fn(&StepRows<'_>, usize) -> Result<T, values::Error> + Send + Sync,
-    ) -> Result<Option<(T, Slot)>, Failure> {
-        let (mut found, mut slot) = (self.read(|rows| Ok(read(rows, UNSLOTTED_BYTES_MAX)))?, None);
-        if matches!(found, Some(Err(values::Error::TooLarge))) {
-            slot = self.wait_for_slot().await;
-            found = self.read(|rows| Ok(read(rows, READ_BYTES_MAX)))?;
-        }
-        let found = found.transpose().map_err(|error| {
-            let is_output = matches!(error, values::Error::TooManyItems(_));
-            let code = if is_output { "output_too_large" } else { "value_unavailable" };
-            Failure::new(FailureClass::Permanent, code, error.to_string())
-        })?;
-        Ok(found.map(|found| (found, slot)))
-    }
-
-    async fn texts_from_large(&self, request: EvalRequest) -> Result<Option<(Vec<String>, Slot)>, Failure> {
-        let found = self.ask_with_large(request).await?;
-        match found {
-            Some((EvalResponse::Texts(texts), slot)) => Ok(Some((texts, slot))),
-            Some((other, _)) => Err(unexpected(&other)),
-            None => Ok(None),
-        }
-    }
-
-    async fn ask_with_large(&self, request: EvalRequest) -> Result<Option<(EvalResponse, Slot)>, Failure> {
-        let read = self.read_large(|rows, bytes_max| {
-            rows.values.within(bytes_max).prepare(self.scope_of_texts(rows), &request)
-        });
-        let Some((prepared, slot)) = read.await? else { return Ok(None) };
-        let variables = match prepared {
-            Prepared::Answered(response) => return Ok(Some((response, slot))),
-            Prepared::Variables(variables) => variables,
-        };
-        let error = match self.evaluation().respond(&request, &variables).await {
-            Ok(response) => return Ok(Some((response, slot))),
-            Err(error @ evaluator::Error::Text(_)) => error,
-            Err(error) => return Err(failed(&error)),
-        };
-        drop(variables);
-        // A message lists the fields that do exist, so it takes the whole variables, unless they are too much.
-        let slot = if slot.is_some() { slot } else { self.wait_for_slot().await };
-        let whole =
-            self.read(|rows| rows.values.variables(self.scope_of_texts(rows), narrow::texts(&request)));
-        let whole = match whole {
-            Ok(Some(whole)) => whole,
-            Ok(None) => return Ok(None),
-            Err(_) => return Err(failed(&error)),
-        };
-        match self.evaluation().respond(&request, &whole).await {
-            // The limits of a template grow with its variables.
-            Ok(response) => Ok(Some((response, slot))),
-            Err(explained @ evaluator::Error::Text(_)) => Err(failed(&explained)),
-            Err(_) => Err(failed(&error)),
-        }
+async fn ask_with_large(job: &Job, request: EvalRequest) -> Result<Option<(EvalResponse, Slot)>, Failure> {
+    let read = read_large(job, |rows, bytes_max| {
+        rows.values.within(bytes_max).prepare(scope_of_texts(job, rows), &request)
+    });
+    let Some((prepared, slot)) = read.await? else { return Ok(None) };
+    let variables = match prepared {
+        Prepared::Answered(response) => return Ok(Some((response, slot))),
+        Prepared::Variables(variables) => variables,
+    };
+    let error = match job.evaluation().respond(&request, &variables).await {
+        Ok(response) => return Ok(Some((response, slot))),
+        Err(error @ evaluator::Error::Text(_)) => error,
+        Err(error) => return Err(failed(&error)),
+    };
+    drop(variables);
+    // A message lists the fields that do exist, so it takes the whole variables, unless they are too much.
+    let slot = if slot.is_some() { slot } else { wait_for_slot(job).await };
+    let whole = job.read(|rows| rows.values.variables(scope_of_texts(job, rows), narrow::texts(&request)));
+    let whole = match whole {
+        Ok(Some(whole)) => whole,
+        Ok(None) => return Ok(None),
+        Err(_) => return Err(failed(&error)),
+    };
+    match job.evaluation().respond(&request, &whole).await {
+        // The limits of a template grow with its variables.
+        Ok(response) => Ok(Some((response, slot))),
+        Err(explained @ evaluator::Error::Text(_)) => Err(failed(&explained)),
+        Err(_) => Err(failed(&error)),
     }
 }

@@ -1,4 +1,6 @@
 //! The values of a session: resolves references to stored outputs and builds the variables of a step.
+//!
+//! The caches of this module are keyed by content, so they belong to the process and are never invalidated.
 
 mod approval;
 mod indexed;

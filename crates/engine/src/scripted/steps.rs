@@ -13,10 +13,7 @@ use workflow::{
 };
 
 use super::{Answer, Reply, Session, Visit, names};
-use crate::{
-    evaluation,
-    steps::{memory_texts, output},
-};
+use crate::{evaluation, model_call::output, steps::memory_texts};
 
 /// The name under which a script has the answers for all other steps.
 const OTHERS: &str = "*";

@@ -5,21 +5,22 @@
 use std::{pin::pin, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use consensus::Group;
-use ids::{ScopeId, SessionId, ShardId, StepId, TRACE_LABEL, Timestamp, TraceContext};
+use ids::{ScopeId, SessionId, StepId, TRACE_LABEL, Timestamp, TraceContext};
 use machine::{
-    ChildStart, Command, Definition, Durability, Failure, FailureClass, Feature, Key, NodeKind, Outcome,
-    OutputRef, Read as _, Resolution, Row, SessionStatus, Work, child_of, limits,
+    ChildStart, Command, Definition, Durability, Failure, Feature, Outcome, OutputRef, Read as _, Resolution,
+    SessionStatus, Work, child_of, limits,
 };
 use offload::offload;
-use tokio::task::spawn_blocking;
-use workflow::{Agent, Declared, Inputs, Task, Use, payload::Payload};
+use workflow::{Declared, Inputs, Use, payload::Payload};
 
-use super::Plan;
 use crate::{
+    catalog,
+    job::{Job, StepRows},
+    outbound,
+    outcome::{Plan, completed, permanent},
     permits::Permit,
+    texts,
     values::{self, Values},
-    work::{Job, StepRows, completed},
 };
 
 /// Pause before a shard is asked again.
@@ -86,185 +87,117 @@ impl Origin {
     }
 }
 
-impl Job {
-    /// Starts the child of a step, or goes on with the one that it has.
-    pub(super) async fn run_child(
-        &self,
-        (workflow, text): (&str, &str),
-        stored: Option<Bytes>,
-        trace: TraceContext,
-        permit: &mut Permit<'_>,
-    ) -> Result<Plan, Failure> {
-        let (session, step) = (self.work.session, self.work.step);
-        let found = self.read(|rows| Ok((child_of(rows.view, session, step), Origin::read(rows, step)?)))?;
-        let origin = match found {
-            None => return Ok(Plan::Gone),
-            Some((Some((child, row)), _)) if row.status == SessionStatus::Completed => {
-                return self.child_output(child).await?.map(completed).transpose().map(Plan::from);
-            }
-            Some((Some(_), _)) => return Ok(Plan::Resolved(Resolution::Entered)),
-            Some((None, origin)) => origin,
-        };
-        self.check_policy(&origin.tenant, || Use::Workflow(workflow.to_owned()))?;
-        let (definition, declared) =
-            permit.released(pin!(self.find_workflow(&origin.tenant, workflow))).await?;
-        origin.check(workflow, &declared)?;
-        let input = match stored.filter(|_| declared.inputs == Inputs::default()) {
-            // Nothing is checked, so a large value is passed on without being read.
-            Some(stored) => stored,
-            None => {
-                let Some((input, slot)) = self.json(text).await? else { return Ok(Plan::Gone) };
-                self.keep_slot(slot);
-                complete_input(workflow, &declared.inputs, input)?
-            }
-        };
-        let (started_at, child) =
-            self.child_start((workflow, &definition), (input, origin.branch("", workflow)), trace);
-        let resolution = Resolution::Child(Box::new(child.clone()));
-        self.propose_child(&origin, (child.session, &definition), started_at, resolution).await?;
-        Ok(Plan::Gone)
-    }
-
-    /// The start of a new child, and the time at which it got its id.
-    pub(super) fn child_start(
-        &self,
-        (workflow, definition): (&str, &Definition),
-        (input, branch): (Bytes, u128),
-        trace: TraceContext,
-    ) -> (Timestamp, ChildStart) {
-        let (Work { session, step, dispatch, .. }, now) = (self.work, self.context.services.clock.wall());
-        let child = ChildStart {
-            session: SessionId::mint(session.region(), session.shard(), now, rand::random()),
-            workflow: workflow.to_owned(),
-            definition: definition.hash,
-            input,
-            labels: vec![(TRACE_LABEL.to_owned(), trace.of_step(step, dispatch).to_string())],
-            branch,
-        };
-        (now, child)
-    }
-
-    /// Proposes a resolution that starts a child, if the tenant has room for it.
-    pub(super) async fn propose_child(
-        &self,
-        origin: &Origin,
-        (child, definition): (SessionId, &Arc<Definition>),
-        started_at: Timestamp,
-        resolution: Resolution,
-    ) -> Result<(), Failure> {
-        let gate = self.context.services.admission.gate();
-        // It does not wait for room, because parents that wait for their children could take all of it.
-        let _room = gate.as_ref().map(|gate| gate.admit_child(&origin.tenant)).transpose()?;
-        let exists = || self.context.group.latest().session(child).is_some();
-        loop {
-            self.store_definition(definition).await?;
-            let accepted = self.propose(started_at, resolution.clone(), None).await;
-            // Otherwise the definition was removed meanwhile, as nothing referred to it yet.
-            if accepted != Some(false) || self.is_gone() || exists() {
-                break;
-            }
-            tokio::time::sleep(RETRY_PAUSE).await;
+/// Starts the child of a step, or goes on with the one that it has.
+pub(super) async fn run_child(
+    job: &Job,
+    (workflow, text): (&str, &str),
+    stored: Option<Bytes>,
+    trace: TraceContext,
+    permit: &mut Permit<'_>,
+) -> Result<Plan, Failure> {
+    let (session, step) = (job.work.session, job.work.step);
+    let found = job.read(|rows| Ok((child_of(rows.view, session, step), Origin::read(rows, step)?)))?;
+    let origin = match found {
+        None => return Ok(Plan::Gone),
+        Some((Some((child, row)), _)) if row.status == SessionStatus::Completed => {
+            return child_output(job, child).await?.map(completed).transpose().map(Plan::from);
         }
-        if let Some(gate) = gate.filter(|_| exists()) {
-            gate.count_child();
+        Some((Some(_), _)) => return Ok(Plan::Resolved(Resolution::Entered)),
+        Some((None, origin)) => origin,
+    };
+    outbound::check_policy(job, &origin.tenant, || Use::Workflow(workflow.to_owned()))?;
+    let (definition, declared) =
+        permit.released(pin!(catalog::find_workflow(job, &origin.tenant, workflow))).await?;
+    origin.check(workflow, &declared)?;
+    let input = match stored.filter(|_| declared.inputs == Inputs::default()) {
+        // Nothing is checked, so a large value is passed on without being read.
+        Some(stored) => stored,
+        None => {
+            let Some((input, slot)) = texts::json(job, text).await? else { return Ok(Plan::Gone) };
+            job.keep_slot(slot);
+            complete_input(workflow, &declared.inputs, input)?
         }
-        Ok(())
-    }
-
-    /// Describes the tools that are workflows and leave that to them. It reads the catalog for every turn.
-    pub(super) async fn describe_tools(&self, tenant: &str, agent: &mut Agent) -> Result<(), Failure> {
-        let Some(definition) = self.read(|rows| Ok(Arc::clone(rows.definition)))? else { return Ok(()) };
-        let NodeKind::Agent { tools, .. } = &definition.nodes[usize::from(self.work.step.node)].kind else {
-            return Ok(());
-        };
-        for tool in agent.tools.iter_mut().filter(|tool| tool.is_incomplete()) {
-            let block =
-                tools.iter().find(|(name, _)| *name == tool.name).map(|(_, block)| usize::from(*block));
-            let node = block.and_then(|block| definition.blocks.get(block)?.nodes.first().copied());
-            let Some(Ok(spec)) = node.map(|node| self.context.services.specs.get(&definition, node)) else {
-                continue;
-            };
-            let Task::Child { workflow, .. } = &spec.task else { continue };
-            let (_, declared) = self.find_workflow(tenant, workflow).await?;
-            if tool.description.is_empty() {
-                let own = Some(declared.description.clone()).filter(|text| !text.is_empty());
-                tool.description = own.unwrap_or_else(|| format!("Runs the workflow {workflow}."));
-            }
-            if tool.arguments.is_null() {
-                tool.arguments = declared.inputs.schema();
-            }
-        }
-        Ok(())
-    }
-
-    /// Resolves a name as a client's start does: a replica that lags may return an earlier version.
-    pub(super) async fn find_workflow(
-        &self,
-        tenant: &str,
-        name: &str,
-    ) -> Result<(Arc<Definition>, Arc<Declared>), Failure> {
-        let services = &self.context.services;
-        let unknown = || {
-            let message =
-                format!("no workflow is named {name:?}: create it with `orchestra workflows apply FILE`");
-            permanent("unknown_workflow", message)
-        };
-        let catalog = services.groups.get(&ShardId(0)).ok_or_else(unknown)?;
-        let mut found = named(catalog, tenant, name)?;
-        if found.is_none() {
-            // No session fails because the catalog has no leader.
-            while catalog.linearize().await.is_err() || !catalog.is_owned() {
-                tokio::time::sleep(RETRY_PAUSE).await;
-            }
-            found = named(catalog, tenant, name)?;
-        }
-        let builtin = || services.specs.compile(name, workflow::builtin(name)?).ok();
-        let definition = found.or_else(builtin).ok_or_else(unknown)?;
-        if let Some(declared) = services.specs.cached_declared(&definition) {
-            return Ok((definition, declared));
-        }
-        let (specs, source) = (Arc::clone(&services.specs), Arc::clone(&definition));
-        Ok((definition, spawn_blocking(move || specs.declared(&source)).await.map_err(unavailable)?))
-    }
-
-    async fn store_definition(&self, definition: &Arc<Definition>) -> Result<(), Failure> {
-        let group = &self.context.group;
-        // The shard has the level of children, which no workflow of this release exceeds.
-        while group.latest().definition(definition.hash).is_none() {
-            match group.propose_here(Command::PutDefinition(Arc::clone(definition))).await {
-                Ok((Outcome::Refused(refusal), _)) => {
-                    return Err(permanent("invalid_workflow", format!("refused: {refusal:?}")));
-                }
-                Ok(_) => break,
-                Err(_) => tokio::time::sleep(RETRY_PAUSE).await,
-            }
-        }
-        Ok(())
-    }
-
-    /// Joins the output of a completed child; `None` if it is no longer needed.
-    pub(super) async fn child_output(&self, child: SessionId) -> Result<Option<Bytes>, Failure> {
-        let read = self.read_large(|rows, bytes_max| {
-            let definition = rows.view.session(child).and_then(|row| rows.view.definition(row.definition));
-            let Some(definition) = definition else { return Ok(None) };
-            let values = Values::new(rows.view, child, &definition).within(bytes_max);
-            values.text(OutputRef::Scope(ScopeId(0))).map(Some)
-        });
-        let Some((text, slot)) = read.await? else { return Ok(None) };
-        self.keep_slot(slot);
-        let removed = || permanent("value_unavailable", format!("child {child} has been removed"));
-        Ok(Some(text.ok_or_else(removed)?.into()))
-    }
+    };
+    let (started_at, child) =
+        child_start(job, (workflow, &definition), (input, origin.branch("", workflow)), trace);
+    let resolution = Resolution::Child(Box::new(child.clone()));
+    propose_child(job, &origin, (child.session, &definition), started_at, resolution).await?;
+    Ok(Plan::Gone)
 }
 
-fn named(catalog: &Group, tenant: &str, name: &str) -> Result<Option<Arc<Definition>>, Failure> {
-    let view = catalog.latest();
-    let definition = match view.get(&Key::Workflow(tenant.into(), name.into())) {
-        Some(Row::Workflow(row)) => view.definition(row.definition),
-        _ => None,
+/// The start of a new child, and the time at which it got its id.
+pub(super) fn child_start(
+    job: &Job,
+    (workflow, definition): (&str, &Definition),
+    (input, branch): (Bytes, u128),
+    trace: TraceContext,
+) -> (Timestamp, ChildStart) {
+    let (Work { session, step, dispatch, .. }, now) = (job.work, job.context.services.clock.wall());
+    let child = ChildStart {
+        session: SessionId::mint(session.region(), session.shard(), now, rand::random()),
+        workflow: workflow.to_owned(),
+        definition: definition.hash,
+        input,
+        labels: vec![(TRACE_LABEL.to_owned(), trace.of_step(step, dispatch).to_string())],
+        branch,
     };
-    view.check().map_err(unavailable)?;
-    Ok(definition)
+    (now, child)
+}
+
+/// Proposes a resolution that starts a child, if the tenant has room for it.
+pub(super) async fn propose_child(
+    job: &Job,
+    origin: &Origin,
+    (child, definition): (SessionId, &Arc<Definition>),
+    started_at: Timestamp,
+    resolution: Resolution,
+) -> Result<(), Failure> {
+    let gate = job.context.services.admission.gate();
+    // It does not wait for room, because parents that wait for their children could take all of it.
+    let _room = gate.as_ref().map(|gate| gate.admit_child(&origin.tenant)).transpose()?;
+    let exists = || job.context.group.latest().session(child).is_some();
+    loop {
+        store_definition(job, definition).await?;
+        let accepted = job.propose(started_at, resolution.clone(), None).await;
+        // Otherwise the definition was removed meanwhile, as nothing referred to it yet.
+        if accepted != Some(false) || job.is_gone() || exists() {
+            break;
+        }
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
+    if let Some(gate) = gate.filter(|_| exists()) {
+        gate.count_child();
+    }
+    Ok(())
+}
+
+async fn store_definition(job: &Job, definition: &Arc<Definition>) -> Result<(), Failure> {
+    let group = &job.context.group;
+    // The catalog takes a workflow only once every node supports its feature level, so this shard needs no check.
+    while group.latest().definition(definition.hash).is_none() {
+        match group.propose_here(Command::PutDefinition(Arc::clone(definition))).await {
+            Ok((Outcome::Refused(refusal), _)) => {
+                return Err(permanent("invalid_workflow", format!("refused: {refusal:?}")));
+            }
+            Ok(_) => break,
+            Err(_) => tokio::time::sleep(RETRY_PAUSE).await,
+        }
+    }
+    Ok(())
+}
+
+/// Joins the output of a completed child; `None` if it is no longer needed.
+pub(super) async fn child_output(job: &Job, child: SessionId) -> Result<Option<Bytes>, Failure> {
+    let read = texts::read_large(job, |rows, bytes_max| {
+        let definition = rows.view.session(child).and_then(|row| rows.view.definition(row.definition));
+        let Some(definition) = definition else { return Ok(None) };
+        let values = Values::new(rows.view, child, &definition).within(bytes_max);
+        values.text(OutputRef::Scope(ScopeId(0))).map(Some)
+    });
+    let Some((text, slot)) = read.await? else { return Ok(None) };
+    job.keep_slot(slot);
+    let removed = || permanent("value_unavailable", format!("child {child} has been removed"));
+    Ok(Some(text.ok_or_else(removed)?.into()))
 }
 
 /// Checks an input against what the workflow declares, and adds the defaults. A large one is not parsed.
@@ -277,14 +210,6 @@ pub(super) fn complete_input(name: &str, inputs: &Inputs, input: Bytes) -> Resul
         inputs.complete_payload(given).map(Payload::into_text).map_err(|mismatch| mismatch.to_string())
     });
     completed.map_err(|why| permanent("child_input", format!("workflow {name}: {why}")))
-}
-
-pub(super) fn permanent(code: &str, message: String) -> Failure {
-    Failure::new(FailureClass::Permanent, code, message)
-}
-
-fn unavailable(error: impl std::fmt::Display) -> Failure {
-    Failure::new(FailureClass::Transient, "value_unavailable", error.to_string())
 }
 
 #[cfg(test)]

@@ -5,152 +5,131 @@ use std::{pin::pin, time::Duration};
 use bytes::Bytes;
 use ids::{ShardId, Timestamp};
 use machine::{
-    Command, Durability, Failure, FailureClass, Feature, Key, MemoryRequest, MemoryUpdate, Outcome,
-    Read as _, Refusal, Row, Work, limits,
+    Command, Durability, Failure, FailureClass, Key, MemoryRequest, MemoryUpdate, Outcome, Read as _,
+    Refusal, Row, Work, limits,
 };
 use memory::{Match, Namespace, Query, Record};
 use serde_json::{Value, json};
 use workflow::{Memory, MemoryOperation, evaluate::Template};
 
-use super::Plan;
 use crate::{
+    job::Job,
+    model_call::reserve_search,
+    outcome::{Plan, completed},
     permits::{Line, Permit},
-    spend::Verdict,
-    texts::parse,
-    work::{Job, completed},
+    texts::{self, parse},
 };
 
 /// Pause before another try while a shard has no leader.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
-impl Job {
-    /// Does what the step asks for. Its result is that of the whole step.
-    pub(super) async fn use_memory(&self, memory: &Memory, permit: &mut Permit<'_>) -> Result<Plan, Failure> {
-        let (mut _room, mut report) = (None, None);
-        if let MemoryOperation::Search { .. } = memory.operation {
-            let Some(tenant) = self.read(|rows| Ok(rows.session.tenant.clone()))? else {
-                return Ok(Plan::Gone);
-            };
-            _room = permit.enter(tenant, Line::Search, || ()).await;
-        }
-        let (templates, expression) = texts(memory);
-        let Some(tenant) = self.read(|rows| Ok(rows.session.tenant.clone()))? else { return Ok(Plan::Gone) };
-        let Some(rendered) = self.render_templates(templates).await? else { return Ok(Plan::Gone) };
-        let longest = rendered.iter().map(String::len).max().unwrap_or_default();
-        check_size("a text", longest, workflow::evaluate::RENDERED_BYTES_MAX)?;
-        let mut rendered = rendered.into_iter();
-        let mut next = || rendered.next().unwrap_or_default();
-        let name = next();
-        memory::check_namespace(&name).map_err(invalid)?;
-        let groups = &self.context.services.groups;
-        let shard = memory::shard_of(&tenant, &name, u16::try_from(groups.len()).unwrap_or(u16::MAX));
-        let Some(group) = groups.get(&shard) else { return Err(missing(shard)) };
-        let namespace = Namespace { group: group.clone(), tenant, name };
-        let result = match &memory.operation {
-            MemoryOperation::Write { key, life, ttl, .. } => {
-                let content = next();
-                // The same key and id whenever the step is repeated, because its outcome may have been lost.
-                let request = self.memory_request();
-                let key = key.as_ref().map_or_else(|| format!("{:032x}", request.id), |_| next());
-                memory::check_key(&key).map_err(invalid)?;
-                check_size("content", content.len(), limits::MEMORY_CONTENT_BYTES_MAX)?;
-                let ttl_ms = if ttl.is_some() { duration_ms(&next())? } else { life.ttl_ms };
-                let life = workflow::MemoryLife { ttl_ms, ..*life };
-                let Some(metadata) = self.metadata(expression).await? else { return Ok(Plan::Gone) };
-                let records = vec![life.record(key.clone(), content, metadata.to_string().into())];
-                self.update(&namespace, MemoryUpdate::Write { request, records }).await?;
-                json!({"key": key})
-            }
-            MemoryOperation::Read(_) => read(&namespace, &next()).await?,
-            MemoryOperation::Search { limit, min_score, half_life_ms, .. } => {
-                let (text, prefix, context) = (next(), next(), next());
-                let metadata = self.metadata(expression).await?;
-                let metadata = match metadata {
-                    Some(Value::Object(metadata)) => metadata,
-                    Some(other) => {
-                        return Err(invalid(format!("metadata: expected a mapping, found {other}")));
-                    }
-                    None => return Ok(Plan::Gone),
-                };
-                let (limit, min_score, half_life_ms) = (limit.map(usize::from), *min_score, *half_life_ms);
-                let query = Query { text, prefix, context, metadata, limit, min_score, half_life_ms };
-                until_current(&namespace).await;
-                if !permit.released_if_pending(Box::pin(self.reserve_search(&query.text)).as_mut()).await? {
-                    return Ok(Plan::Gone);
-                }
-                // The search may wait for a vendor.
-                let found =
-                    permit.released(pin!(self.context.services.memory.search(&namespace, query))).await;
-                let found = found.map_err(unreadable)?;
-                if let Some(reason) = found.degraded {
-                    let Work { session, step, .. } = self.work;
-                    tracing::warn!(%session, %step, reason, "memory is searched by words only");
-                }
-                report = found.report;
-                best_that_fit(found.matches)
-            }
-            MemoryOperation::Delete(_) => {
-                let key = next();
-                let keys = vec![key.clone()];
-                let request = self.memory_request();
-                self.update(&namespace, MemoryUpdate::Remove { request, keys, if_version: None }).await?;
-                json!({"key": key})
-            }
+/// Does what the step asks for. Its result is that of the whole step.
+pub(super) async fn use_memory(job: &Job, memory: &Memory, permit: &mut Permit<'_>) -> Result<Plan, Failure> {
+    let (mut _room, mut report) = (None, None);
+    if let MemoryOperation::Search { .. } = memory.operation {
+        let Some(tenant) = job.read(|rows| Ok(rows.session.tenant.clone()))? else {
+            return Ok(Plan::Gone);
         };
-        let resolution = completed(Bytes::from(result.to_string()))?;
-        let Some(mut report) = report else { return Ok(Plan::Resolved(resolution)) };
-        report.restrict_to(&self.context.group.latest().shard());
-        Ok(Plan::Billed(resolution, report))
+        _room = permit.enter(tenant, Line::Search, || ()).await;
     }
-
-    /// Waits until the text of a search may be embedded, if it has to be. `false` if the step is not to go on.
-    async fn reserve_search(&self, text: &str) -> Result<bool, Failure> {
-        let Some(link) = self.embedding_link().filter(|_| !text.trim().is_empty()) else { return Ok(true) };
-        let Some(mut claim) = self.read(|rows| Ok(self.claim(rows)))? else { return Ok(false) };
-        let router = &self.context.services.router;
-        if claim.needs_price {
-            router
-                .check_price(&link)
-                .map_err(|error| Failure::new(error.class, error.code, error.message))?;
+    let (templates, expression) = memory_texts(memory);
+    let Some(tenant) = job.read(|rows| Ok(rows.session.tenant.clone()))? else { return Ok(Plan::Gone) };
+    let Some(rendered) = texts::render_templates(job, templates).await? else { return Ok(Plan::Gone) };
+    let longest = rendered.iter().map(String::len).max().unwrap_or_default();
+    check_size("a text", longest, workflow::evaluate::RENDERED_BYTES_MAX)?;
+    let mut rendered = rendered.into_iter();
+    let mut next = || rendered.next().unwrap_or_default();
+    let name = next();
+    memory::check_namespace(&name).map_err(invalid)?;
+    let groups = &job.context.services.groups;
+    let shard = memory::shard_of(&tenant, &name, u16::try_from(groups.len()).unwrap_or(u16::MAX));
+    let Some(group) = groups.get(&shard) else { return Err(missing(shard)) };
+    let namespace = Namespace { group: group.clone(), tenant, name };
+    let result = match &memory.operation {
+        MemoryOperation::Write { key, life, ttl, .. } => {
+            let content = next();
+            // The same key and id whenever the step is repeated, because its outcome may have been lost.
+            let request = memory_request(job);
+            let key = key.as_ref().map_or_else(|| format!("{:032x}", request.id), |_| next());
+            memory::check_key(&key).map_err(invalid)?;
+            check_size("content", content.len(), limits::MEMORY_CONTENT_BYTES_MAX)?;
+            let ttl_ms = if ttl.is_some() { duration_ms(&next())? } else { life.ttl_ms };
+            let life = workflow::MemoryLife { ttl_ms, ..*life };
+            let Some(metadata) = metadata(job, expression).await? else { return Ok(Plan::Gone) };
+            let records = vec![life.record(key.clone(), content, metadata.to_string().into())];
+            update_durably(job, &namespace, MemoryUpdate::Write { request, records }).await?;
+            json!({"key": key})
         }
-        claim.estimate = router.estimate_embedding(&link, text.len());
-        match self.reserve(&claim).await {
-            Verdict::Allowed => self.begin_call().await,
-            Verdict::Stopped(failure) => return Err(failure),
-            Verdict::Withdrawn => return Ok(false),
-        }
-        Ok(true)
-    }
-
-    /// The value of a step's expression; without one, an empty object.
-    async fn metadata(&self, expression: Option<&str>) -> Result<Option<Value>, Failure> {
-        let Some(expression) = expression else { return Ok(Some(json!({}))) };
-        let Some((text, _slot)) = self.json(expression).await? else { return Ok(None) };
-        check_size("metadata", text.len(), workflow::evaluate::RENDERED_BYTES_MAX)?;
-        parse(&text).map(Some).map_err(invalid)
-    }
-
-    /// Updates a namespace, so that the update lasts as long as the session's own state.
-    async fn update(&self, namespace: &Namespace, of: MemoryUpdate) -> Result<(), Failure> {
-        let Namespace { group, tenant, name } = namespace;
-        let gate = self.context.services.admission.gate();
-        let room = gate.map(|gate| gate.admit_records(group, (tenant, name), &of)).transpose()?;
-        update(namespace, of).await?;
-        drop(room);
-        let session = self.context.group.latest().session(self.work.session);
-        if session.is_some_and(|session| session.durability == Durability::Geo) {
-            while !namespace.group.until_copied(Timestamp(u64::MAX)).await.may_proceed() {
-                tokio::time::sleep(RETRY_PAUSE).await;
+        MemoryOperation::Read(_) => read(&namespace, &next()).await?,
+        MemoryOperation::Search { limit, min_score, half_life_ms, .. } => {
+            let (text, prefix, context) = (next(), next(), next());
+            let metadata = metadata(job, expression).await?;
+            let metadata = match metadata {
+                Some(Value::Object(metadata)) => metadata,
+                Some(other) => {
+                    return Err(invalid(format!("metadata: expected a mapping, found {other}")));
+                }
+                None => return Ok(Plan::Gone),
+            };
+            let (limit, min_score, half_life_ms) = (limit.map(usize::from), *min_score, *half_life_ms);
+            let query = Query { text, prefix, context, metadata, limit, min_score, half_life_ms };
+            until_current(&namespace).await;
+            let may_go_on =
+                permit.released_if_pending(Box::pin(reserve_search(job, &query.text)).as_mut()).await?;
+            if !may_go_on {
+                return Ok(Plan::Gone);
             }
+            // The search may wait for a vendor.
+            let found = permit.released(pin!(job.context.services.memory.search(&namespace, query))).await;
+            let found = found.map_err(unreadable)?;
+            if let Some(reason) = found.degraded {
+                let Work { session, step, .. } = job.work;
+                tracing::warn!(%session, %step, reason, "memory is searched by words only");
+            }
+            report = found.report;
+            best_that_fit(found.matches)
         }
-        Ok(())
-    }
+        MemoryOperation::Delete(_) => {
+            let key = next();
+            let keys = vec![key.clone()];
+            let request = memory_request(job);
+            update_durably(job, &namespace, MemoryUpdate::Remove { request, keys, if_version: None }).await?;
+            json!({"key": key})
+        }
+    };
+    let resolution = completed(Bytes::from(result.to_string()))?;
+    let Some(report) = report else { return Ok(Plan::Resolved(resolution)) };
+    Ok(Plan::Billed(resolution, report))
+}
 
-    /// The request of the step, the same for every attempt and dispatch.
-    fn memory_request(&self) -> MemoryRequest {
-        let id = machine::hash(&["step", &self.work.session.to_string(), &self.work.step.to_string()]);
-        MemoryRequest { id, repeatable_ms: limits::MEMORY_REQUEST_MS }
+/// The value of a step's expression; without one, an empty object.
+async fn metadata(job: &Job, expression: Option<&str>) -> Result<Option<Value>, Failure> {
+    let Some(expression) = expression else { return Ok(Some(json!({}))) };
+    let Some((text, _slot)) = texts::json(job, expression).await? else { return Ok(None) };
+    check_size("metadata", text.len(), workflow::evaluate::RENDERED_BYTES_MAX)?;
+    parse(&text).map(Some).map_err(invalid)
+}
+
+/// Updates a namespace, so that the update lasts as long as the session's own state.
+async fn update_durably(job: &Job, namespace: &Namespace, change: MemoryUpdate) -> Result<(), Failure> {
+    let Namespace { group, tenant, name } = namespace;
+    let gate = job.context.services.admission.gate();
+    let room = gate.map(|gate| gate.admit_records(group, (tenant, name), &change)).transpose()?;
+    update(namespace, change).await?;
+    drop(room);
+    let session = job.context.group.latest().session(job.work.session);
+    if session.is_some_and(|session| session.durability == Durability::Geo) {
+        while !namespace.group.until_copied(Timestamp(u64::MAX)).await.may_proceed() {
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
     }
+    Ok(())
+}
+
+/// The request of the step, the same for every attempt and dispatch.
+fn memory_request(job: &Job) -> MemoryRequest {
+    let id = machine::hash(&["step", &job.work.session.to_string(), &job.work.step.to_string()]);
+    MemoryRequest { id, repeatable_ms: limits::MEMORY_REQUEST_MS }
 }
 
 /// Parses a time to live that a template has given.
@@ -171,7 +150,7 @@ fn best_that_fit(matches: Vec<Match>) -> Value {
 }
 
 /// The templates of a step in the order in which they are used, and its expression.
-pub(crate) fn texts(memory: &Memory) -> (Vec<Template>, Option<&str>) {
+pub(crate) fn memory_texts(memory: &Memory) -> (Vec<Template>, Option<&str>) {
     let mut templates = vec![Template::name("namespace", &memory.namespace)];
     let mut expression = None;
     match &memory.operation {
@@ -225,17 +204,14 @@ async fn update(namespace: &Namespace, update: MemoryUpdate) -> Result<(), Failu
     let Namespace { group, tenant, name } = namespace.clone();
     let command = Command::Memory { tenant, namespace: name, update };
     loop {
-        // A workflow that uses memory needs that feature level as well, but shards reach it one after the other.
-        if group.latest().shard().has(Feature::Memory) {
-            match group.propose(command.clone()).await {
-                Ok(Outcome::Refused(Refusal::TooLarge { what, limit })) => {
-                    let message = format!("{what} exceeds the limit of {limit}");
-                    return Err(Failure::new(FailureClass::Permanent, "memory_too_large", message));
-                }
-                Ok(Outcome::Refused(refusal)) => return Err(invalid(format!("refused: {refusal:?}"))),
-                Ok(_) => return Ok(()),
-                Err(error) => tracing::debug!(%error, "memory not updated; retrying"),
+        match group.propose(command.clone()).await {
+            Ok(Outcome::Refused(Refusal::TooLarge { what, limit })) => {
+                let message = format!("{what} exceeds the limit of {limit}");
+                return Err(Failure::new(FailureClass::Permanent, "memory_too_large", message));
             }
+            Ok(Outcome::Refused(refusal)) => return Err(invalid(format!("refused: {refusal:?}"))),
+            Ok(_) => return Ok(()),
+            Err(error) => tracing::debug!(%error, "memory not updated; retrying"),
         }
         tokio::time::sleep(RETRY_PAUSE).await;
     }

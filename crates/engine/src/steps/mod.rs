@@ -1,54 +1,31 @@
-//! What the leader does for each kind of step: one file per kind, and `control` for those that run blocks.
+//! What the leader does for each kind of step: one file per kind, and `control` for those that run blocks. An agent
+//! has the folder `model_call/`.
 
-mod agent;
 mod call;
-pub(crate) mod child;
+mod child;
 mod control;
-mod conversation;
 mod memory;
-mod messages;
-mod model;
-mod relay;
-mod task;
-mod transcript;
+pub(crate) mod task;
 mod value;
 mod waits;
 
 use std::{mem::take, sync::Arc};
 
 use bytes::Bytes;
-use ids::{TRACE_LABEL, TraceContext};
-use machine::{Definition, Failure, FailureClass, NodeKind, Report, Resolution, StepDetail};
-use workers::{Assignment, Rank};
+use ids::TraceContext;
+use machine::{Definition, Failure, FailureClass, NodeKind, Resolution, StepDetail};
+use workers::Rank;
 use workflow::{Spec, Task, Use};
 
-use self::model::ModelCall;
-pub(crate) use self::{agent::output, memory::texts as memory_texts};
+pub(crate) use self::memory::memory_texts;
 use crate::{
+    job::Job,
+    model_call, outbound,
+    outcome::Plan,
     permits::Permit,
+    texts,
     values::{self, saved::Journal},
-    work::{Job, StepRows},
 };
-
-/// What to do for a step, read from one view.
-pub(crate) enum Plan {
-    /// The outcome is known.
-    Resolved(Resolution),
-    /// The outcome is known, and a model was paid for it.
-    Billed(Resolution, Box<Report>),
-    /// Call a model.
-    CallModel(Box<ModelCall>),
-    /// Assign it to a worker.
-    Assign(Box<Assignment>, Rank),
-    /// The work is no longer needed.
-    Gone,
-}
-
-impl From<Option<Resolution>> for Plan {
-    fn from(resolution: Option<Resolution>) -> Self {
-        resolution.map_or(Self::Gone, Self::Resolved)
-    }
-}
 
 /// What planning needs to know about any step.
 struct StepInfo {
@@ -75,108 +52,108 @@ struct TaskInfo {
     rank: Rank,
 }
 
-impl Job {
-    /// Decides what to do for the step.
-    pub(crate) async fn plan(&self, permit: &mut Permit<'_>) -> Result<Plan, Failure> {
-        let mut info = self.step_info()?;
-        if let Some(ended) = info.as_mut().map(|info| take(&mut info.ended)).filter(|ended| !ended.is_empty())
-        {
-            Box::pin(self.save_children(ended)).await?;
-            info = self.step_info()?;
-        }
-        match info {
-            Some(info) => self.plan_with(info, permit).await,
-            None => Ok(Plan::Gone),
-        }
+/// Does the leader's part of the step, and returns what is left to do.
+pub(crate) async fn plan(job: &Job, permit: &mut Permit<'_>) -> Result<Plan, Failure> {
+    let mut info = step_info(job)?;
+    if let Some(ended) = info.as_mut().map(|info| take(&mut info.ended)).filter(|ended| !ended.is_empty()) {
+        Box::pin(waits::save_children(job, ended)).await?;
+        info = step_info(job)?;
     }
+    match info {
+        Some(info) => plan_with(job, info, permit).await,
+        None => Ok(Plan::Gone),
+    }
+}
 
-    fn step_info(&self) -> Result<Option<StepInfo>, Failure> {
-        let step = self.work.step;
-        self.read(|rows| {
-            let spec = self.context.services.specs.get(rows.definition, step.node);
-            let text = match spec.as_deref() {
-                Ok(Spec {
-                    task: Task::External(text) | Task::Value(text) | Task::Child { input: text, .. },
-                    ..
-                }) => Some(text),
-                _ => None,
+fn step_info(job: &Job) -> Result<Option<StepInfo>, Failure> {
+    let step = job.work.step;
+    job.read(|rows| {
+        let spec = job.context.services.specs.get(rows.definition, step.node);
+        let text = spec.as_ref().ok().and_then(|spec| passed_on(&spec.task));
+        let task = || {
+            let (tenant, path) = (rows.session.tenant.clone(), rows.values.path(step));
+            let admission = &rows.session.admission;
+            let rank = Rank {
+                priority: admission.priority,
+                key: admission.fairness_key.as_str().into(),
+                weight: admission.fairness_weight.unwrap_or(1),
             };
-            let task = || {
-                let (tenant, path) = (rows.session.tenant.clone(), rows.values.path(step));
-                let admission = &rows.session.admission;
-                let rank = Rank {
-                    priority: admission.priority,
-                    key: admission.fairness_key.as_str().into(),
-                    weight: admission.fairness_weight.unwrap_or(1),
-                };
-                let journal = rows.values.journal(rows.row.detail)?;
-                let idempotency_key = rows.values.task_key(rows.session, step, journal.renewal.as_ref())?;
-                Ok::<_, values::Error>(TaskInfo { tenant, path, idempotency_key, journal, rank })
-            };
-            Ok(StepInfo {
-                stored: text.and_then(|text| rows.values.stored(step.scope, text)),
-                task: self.work.external.then(task).transpose()?,
-                spec,
-                definition: Arc::clone(rows.definition),
-                detail: rows.row.detail,
-                trace: self.trace(rows),
-                ended: self.ended_children(rows),
-            })
+            let journal = rows.values.journal(rows.row.detail)?;
+            let idempotency_key = rows.values.task_key(rows.session, step, journal.renewal.as_ref())?;
+            Ok::<_, values::Error>(TaskInfo { tenant, path, idempotency_key, journal, rank })
+        };
+        Ok(StepInfo {
+            stored: text.and_then(|text| rows.values.stored(step.scope, text)),
+            task: job.work.external.then(task).transpose()?,
+            spec,
+            definition: Arc::clone(rows.definition),
+            detail: rows.row.detail,
+            trace: job.trace(rows),
+            ended: waits::ended_children(job, rows),
         })
+    })
+}
+
+/// The expression whose value a step passes on unchanged. A stored value that it names need not be parsed.
+fn passed_on(task: &Task) -> Option<&str> {
+    match task {
+        Task::External(text) | Task::Value(text) | Task::Child { input: text, .. } => Some(text),
+        Task::Agent(_)
+        | Task::Template(_)
+        | Task::Branch(_)
+        | Task::Map(_)
+        | Task::Batches { .. }
+        | Task::Loop(_)
+        | Task::Memory(_)
+        | Task::Http(_)
+        | Task::Mcp(_)
+        | Task::Nothing => None,
     }
+}
 
-    fn trace(&self, rows: &StepRows<'_>) -> TraceContext {
-        let parent = rows.session.labels.iter().find(|(key, _)| key == TRACE_LABEL);
-        TraceContext::of_session(self.work.session, parent.and_then(|(_, trace)| trace.parse().ok()))
-    }
+async fn plan_with(job: &Job, info: StepInfo, permit: &mut Permit<'_>) -> Result<Plan, Failure> {
+    let (StepInfo { spec, definition, detail, stored, task, trace, .. }, step) = (info, job.work.step);
+    let spec =
+        spec.map_err(|error| Failure::new(FailureClass::Permanent, "invalid_spec", error.to_string()))?;
+    let node = &definition.nodes[usize::from(step.node)];
 
-    async fn plan_with(&self, info: StepInfo, permit: &mut Permit<'_>) -> Result<Plan, Failure> {
-        let (StepInfo { spec, definition, detail, stored, task, trace, .. }, step) = (info, self.work.step);
-        let spec =
-            spec.map_err(|error| Failure::new(FailureClass::Permanent, "invalid_spec", error.to_string()))?;
-        let node = &definition.nodes[usize::from(step.node)];
-
-        if let (Some(when), StepDetail::None) = (&spec.when, detail) {
-            let Some(is_true) = self.is_true(when).await? else { return Ok(Plan::Gone) };
-            if !is_true {
-                return Ok(Plan::Resolved(Resolution::Skipped));
-            }
+    if let (Some(when), StepDetail::None) = (&spec.when, detail) {
+        let Some(is_true) = texts::is_true(job, when).await? else { return Ok(Plan::Gone) };
+        if !is_true {
+            return Ok(Plan::Resolved(Resolution::Skipped));
         }
-        if let (NodeKind::Task { queue }, Some(task)) = (&node.kind, &task) {
-            self.check_policy(&task.tenant, || Use::Queue(queue.clone()))?;
-        }
-        Ok(match &spec.task {
-            Task::Agent(agent) => {
-                let call = Box::pin(self.prepare_call(agent, node.timeout_ms, trace, permit)).await?;
-                call.map_or(Plan::Gone, Plan::CallModel)
-            }
-            Task::External(text) => {
-                // A task that has saved parts finishes what it began.
-                if detail == StepDetail::None
-                    && let Some(plan) = self.reuse_call()?
-                {
-                    return Ok(plan);
-                }
-                let renewal = task.as_ref().and_then(|task| task.journal.renewal.as_ref());
-                let stored = renewal.map(|(_, input)| input.clone()).or(stored);
-                let Some(input) = self.value(text, stored).await? else { return Ok(Plan::Gone) };
-                let assignment = self.assignment(node, input, task, trace, spec.resources)?;
-                assignment.map_or(Plan::Gone, |(assignment, rank)| Plan::Assign(assignment, rank))
-            }
-            Task::Value(text) => self.complete_with(text, stored).await?.into(),
-            Task::Template(template) => Box::pin(self.fill(template.clone())).await?.into(),
-            Task::Branch(conditions) => self.choose(conditions).await?.into(),
-            Task::Map(text) => self.expand(&node.name, text, None).await?.into(),
-            Task::Batches { items, size } => self.expand(&node.name, items, Some(*size)).await?.into(),
-            Task::Loop(until) => self.repeat(until, detail).await?.into(),
-            // On the heap, as only few steps need the space.
-            Task::Memory(memory) => Box::pin(self.use_memory(memory, permit)).await?,
-            Task::Child { workflow, input } => {
-                Box::pin(self.run_child((workflow, input), stored, trace, permit)).await?
-            }
-            Task::Http(call) => Box::pin(self.send_http(call, permit)).await?,
-            Task::Mcp(call) => Box::pin(self.call_mcp(call, permit)).await?,
-            Task::Nothing => Plan::Resolved(Resolution::Entered),
-        })
     }
+    if let (NodeKind::Task { queue }, Some(task)) = (&node.kind, &task) {
+        outbound::check_policy(job, &task.tenant, || Use::Queue(queue.clone()))?;
+    }
+    Ok(match &spec.task {
+        // On the heap, as only few steps need the space.
+        Task::Agent(agent) => Box::pin(model_call::run(job, agent, node.timeout_ms, trace, permit)).await?,
+        Task::External(text) => {
+            // A task that has saved parts finishes what it began.
+            if detail == StepDetail::None
+                && let Some(plan) = task::reuse_call(job)?
+            {
+                return Ok(plan);
+            }
+            let renewal = task.as_ref().and_then(|task| task.journal.renewal.as_ref());
+            let stored = renewal.map(|(_, input)| input.clone()).or(stored);
+            let Some(input) = texts::value(job, text, stored).await? else { return Ok(Plan::Gone) };
+            let assignment = task::assignment(job, node, input, task, trace, spec.resources)?;
+            assignment.map_or(Plan::Gone, |(assignment, rank)| Plan::Assign(assignment, rank))
+        }
+        Task::Value(text) => value::complete_with(job, text, stored).await?.into(),
+        Task::Template(template) => Box::pin(value::fill(job, template.clone())).await?.into(),
+        Task::Branch(conditions) => control::choose(job, conditions).await?.into(),
+        Task::Map(text) => control::expand(job, &node.name, text, None).await?.into(),
+        Task::Batches { items, size } => control::expand(job, &node.name, items, Some(*size)).await?.into(),
+        Task::Loop(until) => control::repeat(job, until, detail).await?.into(),
+        Task::Memory(memory) => Box::pin(memory::use_memory(job, memory, permit)).await?,
+        Task::Child { workflow, input } => {
+            Box::pin(child::run_child(job, (workflow, input), stored, trace, permit)).await?
+        }
+        Task::Http(call) => Box::pin(call::send_http(job, call, permit)).await?,
+        Task::Mcp(call) => Box::pin(call::call_mcp(job, call, permit)).await?,
+        Task::Nothing => Plan::Resolved(Resolution::Entered),
+    })
 }

@@ -6,147 +6,143 @@ use bytes::Bytes;
 use ids::{ScopeId, Timestamp, TraceContext};
 use machine::{Failure, FailureClass, Node, NodeKind, Read as _, ScopeKind, ScopeRow, Work};
 use workers::{
-    Assignment, Ended, Lease, OfferResult, QueueKey, Rank, Slot, TaskId, TaskResult, redispatch, resolution,
-    short_text, until_durable,
+    Assignment, Ended, Lease, OfferResult, QueueKey, Rank, Slot, TaskId, TaskResult, resolution, short_text,
+    until_durable,
 };
 use workflow::{Resources, Spec, Task};
 
-use super::{Plan, TaskInfo};
-use crate::work::{Job, completed};
+use super::{TaskInfo, waits};
+use crate::{
+    job::Job,
+    outcome::{Plan, check_value_len, completed, failed},
+};
 
-impl Job {
-    /// If the task is a tool with `reuse`: the output of an earlier call with the same arguments.
-    pub(super) fn reuse_call(&self) -> Result<Option<Plan>, Failure> {
-        let Work { session, step, .. } = self.work;
-        // Most tasks are in the root scope, which is no call.
-        if step.scope == ScopeId(0) {
-            return Ok(None);
-        }
-        let output = self.read(|rows| {
-            let Some(ScopeRow { parent: Some(parent), block, kind: ScopeKind::Call { place, .. }, .. }) =
-                rows.view.scope(session, step.scope)
-            else {
-                return Ok(None);
-            };
-            let spec = self.context.services.specs.get(rows.definition, parent.node);
-            let Ok(Spec { task: Task::Agent(agent), .. }) = spec.as_deref() else { return Ok(None) };
-            let name = rows.values.tool(parent, block);
-            let reuses = agent.tools.iter().any(|tool| tool.reuse && tool.name == name);
-            if reuses { rows.values.output_of_same_call(parent, block, place) } else { Ok(None) }
-        });
-        let Some(output) = output? else { return Ok(Some(Plan::Gone)) };
-        Ok(output.map(completed).transpose()?.map(Plan::Resolved))
+/// If the task is a tool with `reuse`: the output of an earlier call with the same arguments.
+pub(super) fn reuse_call(job: &Job) -> Result<Option<Plan>, Failure> {
+    let Work { session, step, .. } = job.work;
+    // Most tasks are in the root scope, which is no call.
+    if step.scope == ScopeId(0) {
+        return Ok(None);
     }
-
-    /// The work as a worker receives it, and what decides when one does.
-    pub(super) fn assignment(
-        &self,
-        node: &Node,
-        input: Bytes,
-        task: Option<TaskInfo>,
-        trace: TraceContext,
-        resources: Option<Resources>,
-    ) -> Result<Option<(Box<Assignment>, Rank)>, Failure> {
-        self.check_value_len("the input", input.len())?;
-        let (NodeKind::Task { queue }, Some(TaskInfo { tenant, path, idempotency_key, journal, rank })) =
-            (&node.kind, task)
+    let output = job.read(|rows| {
+        let Some(ScopeRow { parent: Some(parent), block, kind: ScopeKind::Call { place, .. }, .. }) =
+            rows.view.scope(session, step.scope)
         else {
             return Ok(None);
         };
-        let queue = Arc::new(QueueKey { tenant, queue: queue.clone() });
-        let Work { step, attempt, dispatch, .. } = self.work;
-        let id = TaskId::from(self.work);
-        let (timeout_ms, traceparent) = (node.timeout_ms, short_text(trace.of_step(step, dispatch)));
-        let (attempt, saved, renewal) = (attempt.0, journal.results, journal.renewal.map(|(seq, _)| seq.0));
-        let journal =
-            journal.position.map(|position| proto::api::Journal { key: id.journal_key(), ..position });
-        let resources = resources
-            .map(|Resources { memory_bytes, millicpus }| proto::api::Resources { memory_bytes, millicpus });
-        let assignment = Assignment {
-            id,
-            queue,
-            path,
-            idempotency_key,
-            attempt,
-            input,
-            timeout_ms,
-            traceparent,
-            saved,
-            journal,
-            renewal,
-            resources,
-        };
-        Ok(Some((Box::new(assignment), rank)))
-    }
+        let spec = job.context.services.specs.get(rows.definition, parent.node);
+        let Ok(Spec { task: Task::Agent(agent), .. }) = spec.as_deref() else { return Ok(None) };
+        let name = rows.values.tool(parent, block);
+        let reuses = agent.tools.iter().any(|tool| tool.reuse && tool.name == name);
+        if reuses { rows.values.output_of_same_call(parent, block, place) } else { Ok(None) }
+    });
+    let Some(output) = output? else { return Ok(Some(Plan::Gone)) };
+    Ok(output.map(completed).transpose()?.map(Plan::Resolved))
+}
 
-    /// Assigns the work to a free worker. If none is free, the work waits in its queue and this job ends.
-    pub(crate) async fn assign(&self, slot: Option<Slot>, assignment: Box<Assignment>, rank: Rank) {
-        let matching = &self.context.services.workers.matching;
-        let slot = slot.or_else(|| matching.reserve_or_enqueue(&assignment.queue, self.work, &rank));
-        let Some(slot) = slot else { return self.leave_line_if_recalled() };
-        let (started_at, timeout_ms) = (self.context.services.clock.wall(), assignment.timeout_ms);
-        match matching.assign(slot, assignment, (self.work, &rank)).await {
-            OfferResult::Accepted(lease) => self.await_outcome(lease, started_at, timeout_ms).await,
-            OfferResult::Declined => self.leave_line_if_recalled(),
-            OfferResult::Unknown(_lease) => self.redispatch().await,
-        }
-    }
+/// The work as a worker receives it, and what decides when one does.
+pub(super) fn assignment(
+    job: &Job,
+    node: &Node,
+    input: Bytes,
+    task: Option<TaskInfo>,
+    trace: TraceContext,
+    resources: Option<Resources>,
+) -> Result<Option<(Box<Assignment>, Rank)>, Failure> {
+    check_value_len("the input", input.len())?;
+    let (NodeKind::Task { queue }, Some(TaskInfo { tenant, path, idempotency_key, journal, rank })) =
+        (&node.kind, task)
+    else {
+        return Ok(None);
+    };
+    let queue = Arc::new(QueueKey { tenant, queue: queue.clone() });
+    let Work { step, attempt, dispatch, .. } = job.work;
+    let id = TaskId::from(job.work);
+    let (timeout_ms, traceparent) = (node.timeout_ms, short_text(trace.of_step(step, dispatch)));
+    let (attempt, saved, renewal) = (attempt.0, journal.results, journal.renewal.map(|(seq, _)| seq.0));
+    let journal = journal.position.map(|position| proto::api::Journal { key: id.journal_key(), ..position });
+    let resources = resources
+        .map(|Resources { memory_bytes, millicpus }| proto::api::Resources { memory_bytes, millicpus });
+    let assignment = Assignment {
+        id,
+        queue,
+        path,
+        idempotency_key,
+        attempt,
+        input,
+        timeout_ms,
+        traceparent,
+        saved,
+        journal,
+        renewal,
+        resources,
+    };
+    Ok(Some((Box::new(assignment), rank)))
+}
 
-    /// Catches up with a recall that came after the plan was made, but before the step was queued.
-    fn leave_line_if_recalled(&self) {
-        if self.is_gone() {
-            self.context.services.workers.matching.forget(self.work.into());
-        }
+/// Assigns the work to a free worker. If none is free, the work waits in its queue and this job ends.
+pub(crate) async fn assign(job: &Job, slot: Option<Slot>, assignment: Box<Assignment>, rank: Rank) {
+    let matching = &job.context.services.workers.matching;
+    let slot = slot.or_else(|| matching.reserve_or_enqueue(&assignment.queue, job.work, &rank));
+    let Some(slot) = slot else { return leave_line_if_recalled(job) };
+    let (started_at, timeout_ms) = (job.context.services.clock.wall(), assignment.timeout_ms);
+    match matching.assign(slot, assignment, (job.work, &rank)).await {
+        OfferResult::Accepted(lease) => await_outcome(job, lease, started_at, timeout_ms).await,
+        OfferResult::Declined => leave_line_if_recalled(job),
+        OfferResult::Unknown(_lease) => job.redispatch().await,
     }
+}
 
-    /// Waits for the outcome of a task that a worker has.
-    pub(crate) async fn await_outcome(&self, mut lease: Lease, started_at: Timestamp, timeout_ms: u64) {
-        let ended = match timeout_ms {
-            0 => Ok(lease.ended().await),
-            _ => tokio::time::timeout(Duration::from_millis(timeout_ms), lease.ended()).await,
-        };
-        let failed =
-            |code: &str, message: String| self.failed(Failure::new(FailureClass::Transient, code, message));
-        match ended {
-            Ok(Ended::Finished(delivery)) => {
-                let accepted = match (resolution(&delivery.result), &delivery.result) {
-                    (Some(resolution), _) => self.propose(started_at, resolution, None).await,
-                    (None, TaskResult::WaitsForAny(any)) => {
-                        Box::pin(self.wait_for_any(started_at, &any.waits)).await
-                    }
-                    (None, _) => None,
-                };
-                // Until then, the worker must not forget the result.
-                let is_durable = until_durable(&self.context.group, self.work.session).await;
-                if let Some(accepted) = accepted.filter(|_| is_durable) {
-                    delivery.confirm(accepted);
+/// Catches up with a recall that came after the plan was made, but before the step was queued.
+fn leave_line_if_recalled(job: &Job) {
+    if job.is_gone() {
+        job.context.services.workers.matching.forget(job.work.into());
+    }
+}
+
+/// Waits for the outcome of a task that a worker has.
+pub(crate) async fn await_outcome(job: &Job, mut lease: Lease, started_at: Timestamp, timeout_ms: u64) {
+    let ended = match timeout_ms {
+        0 => Ok(lease.ended().await),
+        _ => tokio::time::timeout(Duration::from_millis(timeout_ms), lease.ended()).await,
+    };
+    let transient =
+        |code: &str, message: String| failed(Failure::new(FailureClass::Transient, code, message));
+    match ended {
+        Ok(Ended::Finished(delivery)) => {
+            let accepted = match (resolution(&delivery.result), &delivery.result) {
+                (Some(resolution), _) => job.propose(started_at, resolution, None).await,
+                (None, TaskResult::WaitsForAny(any)) => {
+                    Box::pin(waits::wait_for_any(job, started_at, &any.waits)).await
                 }
-            }
-            Ok(Ended::Lost) if self.context.services.workers.matching.record_loss(&self.work) => {
-                let message = "too many workers were lost while running the step".to_owned();
-                self.propose(started_at, failed("worker_lost", message), None).await;
-            }
-            Ok(Ended::Lost | Ended::HandedBack) => self.redispatch().await,
-            Ok(Ended::Resolved) => {}
-            Err(_) => {
-                lease.revoke();
-                let message = format!("timed out after {timeout_ms} ms");
-                self.propose(started_at, failed("timeout", message), None).await;
+                (None, _) => None,
+            };
+            // Until then, the worker must not forget the result.
+            let is_durable = until_durable(&job.context.group, job.work.session).await;
+            if let Some(accepted) = accepted.filter(|_| is_durable) {
+                delivery.confirm(accepted);
             }
         }
+        Ok(Ended::Lost) if job.context.services.workers.matching.record_loss(&job.work) => {
+            let message = "too many workers were lost while running the step".to_owned();
+            job.propose(started_at, transient("worker_lost", message), None).await;
+        }
+        Ok(Ended::Lost | Ended::HandedBack) => job.redispatch().await,
+        Ok(Ended::Resolved) => {}
+        Err(_) => {
+            lease.revoke();
+            let message = format!("timed out after {timeout_ms} ms");
+            job.propose(started_at, transient("timeout", message), None).await;
+        }
     }
+}
 
-    pub(super) async fn redispatch(&self) {
-        while !Box::pin(redispatch(&self.context.group, &[self.work])).await {}
-    }
-
-    /// Timeout of one attempt of the step in milliseconds; 0 for none.
-    pub(crate) fn timeout_ms(&self) -> u64 {
-        let view = self.context.group.latest();
-        let session = view.session(self.work.session);
-        let definition = session.and_then(|session| view.definition(session.definition));
-        definition.map_or(0, |definition| definition.nodes[usize::from(self.work.step.node)].timeout_ms)
-    }
+/// Timeout of one attempt of the step in milliseconds; 0 for none.
+pub(crate) fn timeout_ms(job: &Job) -> u64 {
+    let view = job.context.group.latest();
+    let session = view.session(job.work.session);
+    let definition = session.and_then(|session| view.definition(session.definition));
+    definition.map_or(0, |definition| definition.nodes[usize::from(job.work.step.node)].timeout_ms)
 }
 
 #[cfg(test)]
@@ -157,7 +153,10 @@ mod tests {
     use workers::Placement;
 
     use super::*;
-    use crate::fixture::{Fixture, TIMEOUT};
+    use crate::{
+        fixture::{Fixture, TIMEOUT},
+        steps, work,
+    };
 
     /// Starts a task, and lets a worker claim it. Returns its job, its lease and the claim.
     async fn adopted_task(fixture: &Fixture) -> (Job, Lease, peer::Tasks) {
@@ -186,7 +185,7 @@ mod tests {
         let (job, lease, _) = adopted_task(&fixture).await;
         let lose_worker = || fixture.context.services.workers.matching.record_loss(&job.work);
         assert_eq!([lose_worker(), lose_worker()], [false, false]);
-        Box::pin(job.await_outcome(lease, Timestamp(0), 1)).await;
+        Box::pin(await_outcome(&job, lease, Timestamp(0), 1)).await;
         assert_eq!([lose_worker(), lose_worker(), lose_worker()], [false, false, true]);
         fixture.stop().await;
     }
@@ -197,7 +196,7 @@ mod tests {
         let (job, lease, claim) = adopted_task(&fixture).await;
         let lost = question::Body::Lost(peer::Tasks { handed_back: true, ..claim });
         fixture.context.services.workers.answer(lost, |_| Vec::new()).await;
-        let waited = Box::pin(job.await_outcome(lease, Timestamp(0), 0));
+        let waited = Box::pin(await_outcome(&job, lease, Timestamp(0), 0));
         tokio::time::timeout(TIMEOUT, waited).await.expect("the job ends");
         let row = fixture.group().latest().step(job.work.session, job.work.step).unwrap();
         assert_eq!(row.dispatch, Dispatch(2));
@@ -215,7 +214,7 @@ mod tests {
         matching.recall(job.work.session, job.work.step);
         assert!(matching.is_tracked(&job.work));
         let permit = fixture.context.permits.acquire().await;
-        let ran = Box::pin(job.run(Timestamp(0), Some(Placement::Adopted(lease)), permit));
+        let ran = Box::pin(work::run(&job, Timestamp(0), Some(Placement::Adopted(lease)), permit));
         tokio::time::timeout(TIMEOUT, ran).await.expect("the job ends");
         assert!(!matching.is_tracked(&job.work));
         fixture.stop().await;
@@ -226,13 +225,14 @@ mod tests {
         let fixture = Fixture::start().await;
         let (work, matching) = (fixture.start_task(1).await, &fixture.context.services.workers.matching);
         let job = Job::new(Arc::clone(&fixture.context), work);
-        let Ok(Plan::Assign(assignment, rank)) = job.plan(&mut fixture.context.permits.acquire().await).await
+        let Ok(Plan::Assign(assignment, rank)) =
+            steps::plan(&job, &mut fixture.context.permits.acquire().await).await
         else {
             panic!("the task has no assignment")
         };
         fixture.cancel(work).await;
         matching.recall(work.session, work.step);
-        Box::pin(job.assign(None, assignment, rank)).await;
+        Box::pin(assign(&job, None, assignment, rank)).await;
         assert!(!matching.is_tracked(&work));
         fixture.stop().await;
     }
@@ -244,7 +244,7 @@ mod tests {
         let (work, matching) = (fixture.start_task(1).await, &fixture.context.services.workers.matching);
         matching.record_loss(&work);
         let job = Job::new(Arc::clone(&fixture.context), work);
-        Box::pin(job.run(Timestamp(0), None, fixture.context.permits.acquire().await)).await;
+        Box::pin(work::run(&job, Timestamp(0), None, fixture.context.permits.acquire().await)).await;
         assert_eq!(matching.steps_without_lease(fixture.group().shard()), []);
         fixture.stop().await;
     }

@@ -17,8 +17,13 @@ use proto::api::{Awaited, ChildCall, awaited::Event};
 use serde_json::json;
 use workflow::{Declared, Use};
 
-use super::child::{Origin, complete_input, permanent};
-use crate::work::{Job, StepRows};
+use super::child::{self, Origin, complete_input};
+use crate::{
+    catalog,
+    job::{Job, StepRows},
+    outbound,
+    outcome::{failed, permanent},
+};
 
 /// Number of waits that are opened at once, so that they share commits.
 const OPENINGS_MAX: usize = 64;
@@ -33,196 +38,192 @@ struct Opener {
     started_at: Timestamp,
 }
 
-impl Job {
-    /// Lets a task wait for what its worker has listed. Returns like [`Job::propose`].
-    pub(super) async fn wait_for_any(&self, started_at: Timestamp, waits: &[Awaited]) -> Option<bool> {
-        let resolution = match self.open_waits(started_at, waits).await {
-            Ok(Some(resolution)) => resolution,
-            Ok(None) => {
-                // The task goes on at once, unless that has become unnecessary.
-                if !self.is_gone() {
-                    self.redispatch().await;
+/// Lets a task wait for what its worker has listed. Returns like [`Job::propose`].
+pub(super) async fn wait_for_any(job: &Job, started_at: Timestamp, waits: &[Awaited]) -> Option<bool> {
+    let resolution = match open_waits(job, started_at, waits).await {
+        Ok(Some(resolution)) => resolution,
+        Ok(None) => {
+            // The task goes on at once, unless that has become unnecessary.
+            if !job.is_gone() {
+                job.redispatch().await;
+            }
+            return Some(true);
+        }
+        Err(failure) => failed(failure),
+    };
+    job.propose(started_at, resolution, None).await
+}
+
+/// Returns the resolution with which the task then waits; `None` if it has a result already, or is gone.
+async fn open_waits(
+    job: &Job,
+    started_at: Timestamp,
+    waits: &[Awaited],
+) -> Result<Option<Resolution>, Failure> {
+    let names = check(waits)?;
+    let read = job.read(|rows| {
+        // The copy of a session has none of the original's children.
+        let is_usable = |wait: &OpenWait| match wait.kind {
+            WaitKind::Child(child) => wait.answered.is_none() && own_child(job, rows, child).is_some(),
+            _ => true,
+        };
+        let open = rows.row.waits.iter().map(|wait| (wait.name.clone(), is_usable(wait)));
+        Ok((
+            open.collect::<Vec<_>>(),
+            Opener { origin: Origin::read(rows, job.work.step)?, trace: job.trace(rows), started_at },
+        ))
+    })?;
+    let Some((open, opener)) = read else { return Ok(None) };
+    if let ([Awaited { name, for_ms, event }], []) = (waits, &open[..])
+        && let None | Some(Event::Signal(_)) = event
+    {
+        // That takes one command and one event less.
+        let signal = if let Some(Event::Signal(signal)) = event { Some(signal.clone()) } else { None };
+        return Ok(Some(Resolution::Suspended(TaskWait { name: name.clone(), signal, for_ms: *for_ms })));
+    }
+    let usable: HashMap<&str, bool> =
+        open.iter().map(|(name, is_usable)| (name.as_str(), *is_usable)).collect();
+    let new = waits.iter().filter(|wait| usable.get(wait.name.as_str()) != Some(&true));
+    let openings: Vec<_> = new.map(|wait| open_wait(job, &opener, wait)).collect();
+    let opened: Vec<_> = stream::iter(openings).buffered(OPENINGS_MAX).collect().await;
+    let refused: Vec<SavedResult> =
+        opened.into_iter().filter_map(Result::transpose).collect::<Result<_, _>>()?;
+    if !refused.is_empty() {
+        save(job, started_at, refused).await?;
+        return Ok(None);
+    }
+    let closed = open.into_iter().map(|(name, _)| name).filter(|name| !names.contains(name.as_str()));
+    Ok(Some(Resolution::Waiting { closed: closed.collect() }))
+}
+
+/// Opens a wait. Returns its result instead if it is for a child that cannot start.
+async fn open_wait(job: &Job, opener: &Opener, awaited: &Awaited) -> Result<Option<SavedResult>, Failure> {
+    let Awaited { name, for_ms, event } = awaited;
+    let mut wait = NewWait {
+        name: name.clone(),
+        kind: WaitKind::Timer,
+        for_ms: *for_ms,
+        title: String::new(),
+        value: None,
+    };
+    match event {
+        None => {}
+        Some(Event::Signal(signal)) => wait.kind = WaitKind::Signal(signal.clone()),
+        Some(Event::Question(question)) => {
+            let value = Some(json_value(name, &question.value_json)?);
+            wait = NewWait { kind: WaitKind::Question, title: question.prompt.clone(), value, ..wait };
+        }
+        Some(Event::Child(call)) => {
+            let input = json_value(name, &call.input_json)?;
+            return match open_child(job, opener, wait, call, input).await {
+                // A quota may have room at the next attempt.
+                Err(failure) if failure.class == FailureClass::Permanent => {
+                    Ok(Some(child_result(name, Err(failure), None)))
                 }
-                return Some(true);
-            }
-            Err(failure) => self.failed(failure),
-        };
-        self.propose(started_at, resolution, None).await
-    }
-
-    /// Returns the resolution with which the task then waits; `None` if it has a result already, or is gone.
-    async fn open_waits(
-        &self,
-        started_at: Timestamp,
-        waits: &[Awaited],
-    ) -> Result<Option<Resolution>, Failure> {
-        let names = check(waits)?;
-        let read = self.read(|rows| {
-            // The copy of a session has none of the original's children.
-            let is_usable = |wait: &OpenWait| match wait.kind {
-                WaitKind::Child(child) => wait.answered.is_none() && self.own_child(rows, child).is_some(),
-                _ => true,
+                opened => opened.map(|()| None),
             };
-            let open = rows.row.waits.iter().map(|wait| (wait.name.clone(), is_usable(wait)));
-            Ok((
-                open.collect::<Vec<_>>(),
-                Opener { origin: Origin::read(rows, self.work.step)?, trace: self.trace(rows), started_at },
-            ))
-        })?;
-        let Some((open, opener)) = read else { return Ok(None) };
-        if let ([Awaited { name, for_ms, event }], []) = (waits, &open[..])
-            && let None | Some(Event::Signal(_)) = event
-        {
-            // That takes one command and one event less.
-            let signal = if let Some(Event::Signal(signal)) = event { Some(signal.clone()) } else { None };
-            return Ok(Some(Resolution::Suspended(TaskWait { name: name.clone(), signal, for_ms: *for_ms })));
         }
-        let usable: HashMap<&str, bool> =
-            open.iter().map(|(name, is_usable)| (name.as_str(), *is_usable)).collect();
-        let new = waits.iter().filter(|wait| usable.get(wait.name.as_str()) != Some(&true));
-        let openings: Vec<_> = new.map(|wait| self.open_wait(&opener, wait)).collect();
-        let opened: Vec<_> = stream::iter(openings).buffered(OPENINGS_MAX).collect().await;
-        let refused: Vec<SavedResult> =
-            opened.into_iter().filter_map(Result::transpose).collect::<Result<_, _>>()?;
-        if !refused.is_empty() {
-            self.save(started_at, refused).await?;
-            return Ok(None);
+    }
+    job.propose(opener.started_at, Resolution::Opened(Box::new(Opening { wait, child: None })), None).await;
+    Ok(None)
+}
+
+async fn open_child(
+    job: &Job,
+    opener: &Opener,
+    wait: NewWait,
+    call: &ChildCall,
+    input: Bytes,
+) -> Result<(), Failure> {
+    let Opener { origin, trace, started_at } = opener;
+    let workflow = if call.queue.is_empty() { &call.workflow } else { &call.queue };
+    let (definition, declared) = find_callee(job, &origin.tenant, call).await?;
+    origin.check(workflow, &declared)?;
+    let input = complete_input(workflow, &declared.inputs, input)?;
+    let (_, child) = child::child_start(
+        job,
+        (workflow, &definition),
+        (input, origin.branch(&wait.name, workflow)),
+        *trace,
+    );
+    let id = child.session;
+    let wait = NewWait { kind: WaitKind::Child(id), title: workflow.clone(), ..wait };
+    let resolution = Resolution::Opened(Box::new(Opening { wait, child: Some(child) }));
+    child::propose_child(job, origin, (id, &definition), *started_at, resolution).await
+}
+
+async fn find_callee(
+    job: &Job,
+    tenant: &str,
+    call: &ChildCall,
+) -> Result<(Arc<Definition>, Arc<Declared>), Failure> {
+    let ChildCall { workflow, queue, .. } = call;
+    if queue.is_empty() {
+        outbound::check_policy(job, tenant, || Use::Workflow(workflow.clone()))?;
+        return catalog::find_workflow(job, tenant, workflow).await;
+    }
+    outbound::check_policy(job, tenant, || Use::Queue(queue.clone()))?;
+    let definition = job.context.services.specs.compile("task", &workflow::task(queue)).map_err(|_| {
+        permanent("invalid_queue", format!("{queue:?} is no name of a queue: use letters, digits, _ and -"))
+    })?;
+    Ok((definition, Arc::default()))
+}
+
+fn own_child(job: &Job, rows: &StepRows<'_>, child: SessionId) -> Option<Arc<SessionRow>> {
+    let parent = Some(Parent { session: job.work.session, step: job.work.step });
+    rows.view.session(child).filter(|row| row.parent() == parent)
+}
+
+/// The children of a task that have ended, and whose results it lacks: those that have completed first, so that a
+/// retry of the session finds the failures at the end, and then in the order of their ends.
+pub(super) fn ended_children(job: &Job, rows: &StepRows<'_>) -> Vec<EndedChild> {
+    let ended = rows.row.waits.iter().filter_map(|wait| {
+        let id = wait.awaited_child()?;
+        let child = own_child(job, rows, id).filter(|child| child.status.is_ended())?;
+        (child.error.is_none() || !wait.rejoins).then(|| (wait.name.clone(), id, child))
+    });
+    let mut ended: Vec<_> = ended.collect();
+    ended.sort_by_key(|(_, _, child)| (child.error.is_some(), child.ended_at));
+    ended
+}
+
+/// Saves the results of children that have ended.
+pub(super) async fn save_children(job: &Job, ended: Vec<EndedChild>) -> Result<(), Failure> {
+    let (mut results, mut bytes, now) = (Vec::new(), 0, job.context.services.clock.wall());
+    for (name, id, child) in ended {
+        // A job of its own, so that the memory of a large output counts only until that is saved.
+        let reader = Job::new(Arc::clone(&job.context), job.work);
+        if let Some(error) = &child.error {
+            let Failure { code, message, .. } = &error.failure;
+            let (session, status) = (id.to_string(), child.status.name());
+            let data =
+                json!({"session": session, "status": status, "code": code, "message": message}).to_string();
+            let message = format!("child {id} of workflow {} ended with {code}: {message}", child.workflow);
+            bytes += data.len() + message.len();
+            results.push(child_result(&name, Err(permanent("child_failed", message)), Some(data.into())));
+        } else {
+            // If it cannot be read now, the task is woken again when it waits for this child.
+            let Some(output) = child::child_output(&reader, id).await? else { continue };
+            bytes += output.len();
+            results.push(child_result(&name, Ok(output), None));
         }
-        let closed = open.into_iter().map(|(name, _)| name).filter(|name| !names.contains(name.as_str()));
-        Ok(Some(Resolution::Waiting { closed: closed.collect() }))
-    }
-
-    /// Opens a wait. Returns its result instead if it is for a child that cannot start.
-    async fn open_wait(&self, opener: &Opener, awaited: &Awaited) -> Result<Option<SavedResult>, Failure> {
-        let Awaited { name, for_ms, event } = awaited;
-        let mut wait = NewWait {
-            name: name.clone(),
-            kind: WaitKind::Timer,
-            for_ms: *for_ms,
-            title: String::new(),
-            value: None,
-        };
-        match event {
-            None => {}
-            Some(Event::Signal(signal)) => wait.kind = WaitKind::Signal(signal.clone()),
-            Some(Event::Question(question)) => {
-                let value = Some(json_value(name, &question.value_json)?);
-                wait = NewWait { kind: WaitKind::Question, title: question.prompt.clone(), value, ..wait };
-            }
-            Some(Event::Child(call)) => {
-                let input = json_value(name, &call.input_json)?;
-                return match self.open_child(opener, wait, call, input).await {
-                    // A quota may have room at the next attempt.
-                    Err(failure) if failure.class == FailureClass::Permanent => {
-                        Ok(Some(child_result(name, Err(failure), None)))
-                    }
-                    opened => opened.map(|()| None),
-                };
-            }
+        if bytes > limits::VALUE_BYTES_MAX {
+            bytes = 0;
+            save(job, now, std::mem::take(&mut results)).await?;
         }
-        self.propose(opener.started_at, Resolution::Opened(Box::new(Opening { wait, child: None })), None)
-            .await;
-        Ok(None)
     }
+    save(job, now, results).await
+}
 
-    async fn open_child(
-        &self,
-        opener: &Opener,
-        wait: NewWait,
-        call: &ChildCall,
-        input: Bytes,
-    ) -> Result<(), Failure> {
-        let Opener { origin, trace, started_at } = opener;
-        let workflow = if call.queue.is_empty() { &call.workflow } else { &call.queue };
-        let (definition, declared) = self.find_callee(&origin.tenant, call).await?;
-        origin.check(workflow, &declared)?;
-        let input = complete_input(workflow, &declared.inputs, input)?;
-        let (_, child) =
-            self.child_start((workflow, &definition), (input, origin.branch(&wait.name, workflow)), *trace);
-        let id = child.session;
-        let wait = NewWait { kind: WaitKind::Child(id), title: workflow.clone(), ..wait };
-        let resolution = Resolution::Opened(Box::new(Opening { wait, child: Some(child) }));
-        self.propose_child(origin, (id, &definition), *started_at, resolution).await
+async fn save(job: &Job, started_at: Timestamp, results: Vec<SavedResult>) -> Result<(), Failure> {
+    let count = |rows: &StepRows<'_>| match rows.row.detail {
+        StepDetail::Saved { results, .. } => Ok(results),
+        _ => Ok(0),
+    };
+    if let Some(after) = job.read(count)?.filter(|_| !results.is_empty()) {
+        job.propose(started_at, Resolution::Saved { after, results }, None).await;
     }
-
-    async fn find_callee(
-        &self,
-        tenant: &str,
-        call: &ChildCall,
-    ) -> Result<(Arc<Definition>, Arc<Declared>), Failure> {
-        let ChildCall { workflow, queue, .. } = call;
-        if queue.is_empty() {
-            self.check_policy(tenant, || Use::Workflow(workflow.clone()))?;
-            return self.find_workflow(tenant, workflow).await;
-        }
-        self.check_policy(tenant, || Use::Queue(queue.clone()))?;
-        let definition =
-            self.context.services.specs.compile("task", &workflow::task(queue)).map_err(|_| {
-                permanent(
-                    "invalid_queue",
-                    format!("{queue:?} is no name of a queue: use letters, digits, _ and -"),
-                )
-            })?;
-        Ok((definition, Arc::default()))
-    }
-
-    fn own_child(&self, rows: &StepRows<'_>, child: SessionId) -> Option<Arc<SessionRow>> {
-        let parent = Some(Parent { session: self.work.session, step: self.work.step });
-        rows.view.session(child).filter(|row| row.parent() == parent)
-    }
-
-    /// The children of a task that have ended, and whose results it lacks: those that have completed first, so that a
-    /// retry of the session finds the failures at the end, and then in the order of their ends.
-    pub(super) fn ended_children(&self, rows: &StepRows<'_>) -> Vec<EndedChild> {
-        let ended = rows.row.waits.iter().filter_map(|wait| {
-            let id = wait.awaited_child()?;
-            let child = self.own_child(rows, id).filter(|child| child.status.is_ended())?;
-            (child.error.is_none() || !wait.rejoins).then(|| (wait.name.clone(), id, child))
-        });
-        let mut ended: Vec<_> = ended.collect();
-        ended.sort_by_key(|(_, _, child)| (child.error.is_some(), child.ended_at));
-        ended
-    }
-
-    /// Saves the results of children that have ended.
-    pub(super) async fn save_children(&self, ended: Vec<EndedChild>) -> Result<(), Failure> {
-        let (mut results, mut bytes, now) = (Vec::new(), 0, self.context.services.clock.wall());
-        for (name, id, child) in ended {
-            // A job of its own, so that the memory of a large output counts only until that is saved.
-            let reader = Self::new(Arc::clone(&self.context), self.work);
-            if let Some(error) = &child.error {
-                let Failure { code, message, .. } = &error.failure;
-                let (session, status) = (id.to_string(), child.status.name());
-                let data = json!({"session": session, "status": status, "code": code, "message": message})
-                    .to_string();
-                let message =
-                    format!("child {id} of workflow {} ended with {code}: {message}", child.workflow);
-                bytes += data.len() + message.len();
-                results.push(child_result(&name, Err(permanent("child_failed", message)), Some(data.into())));
-            } else {
-                // If it cannot be read now, the task is woken again when it waits for this child.
-                let Some(output) = reader.child_output(id).await? else { continue };
-                bytes += output.len();
-                results.push(child_result(&name, Ok(output), None));
-            }
-            if bytes > limits::VALUE_BYTES_MAX {
-                bytes = 0;
-                self.save(now, std::mem::take(&mut results)).await?;
-            }
-        }
-        self.save(now, results).await
-    }
-
-    async fn save(&self, started_at: Timestamp, results: Vec<SavedResult>) -> Result<(), Failure> {
-        let count = |rows: &StepRows<'_>| match rows.row.detail {
-            StepDetail::Saved { results, .. } => Ok(results),
-            _ => Ok(0),
-        };
-        if let Some(after) = self.read(count)?.filter(|_| !results.is_empty()) {
-            self.propose(started_at, Resolution::Saved { after, results }, None).await;
-        }
-        Ok(())
-    }
+    Ok(())
 }
 
 fn child_result(name: &str, result: Result<Bytes, Failure>, failure_data: Option<Bytes>) -> SavedResult {

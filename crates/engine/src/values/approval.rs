@@ -67,7 +67,15 @@ impl<R: Read> Values<'_, R> {
                         notes += &Values::new(self.view, child, &definition).edit_notes(ScopeId(0))?;
                     }
                 }
-                _ => {}
+                Some(
+                    NodeKind::Work
+                    | NodeKind::Task { .. }
+                    | NodeKind::Wait(_)
+                    | NodeKind::Agent { .. }
+                    | NodeKind::Memory
+                    | NodeKind::Call,
+                )
+                | None => {}
             }
         }
         Ok(notes)

@@ -4,7 +4,7 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 use ids::{Digest, Seq};
-use machine::{Feature, Read, StepDetail, limits};
+use machine::{Read, StepDetail, limits};
 use offload::offload;
 use proto::api;
 use quick_cache::sync::Cache;
@@ -40,12 +40,9 @@ impl<R: Read> Values<'_, R> {
     /// Reads what a worker gets of the journal of a task. Fails if one of its events is missing.
     pub(crate) fn journal(&self, detail: StepDetail) -> Result<Journal, Error> {
         let StepDetail::Saved { results: count, last, .. } = detail else { return Ok(Journal::default()) };
-        // Below that level, the worker's node may run a release that needs all results.
-        let is_paged = count > 0 && self.view.shard().has(Feature::LargeValues);
         // The newest result is the end of a wait, which even the previous worker has not seen.
-        let (known, bytes_max) =
-            if is_paged { (count - 1, limits::VALUE_BYTES_MAX) } else { (0, usize::MAX) };
-        let bounds = Bounds { last, count, known, bytes_max, needs_one: false };
+        let known = count.saturating_sub(1);
+        let bounds = Bounds { last, count, known, bytes_max: limits::VALUE_BYTES_MAX, needs_one: false };
         let page = journal::read(self.view, self.session, bounds)?;
         let input = |seq: Seq| {
             let stored = self.view.value(self.session, seq).ok_or(Error::Missing(seq))?;
@@ -53,7 +50,7 @@ impl<R: Read> Values<'_, R> {
             input.map(|input| (seq, input)).ok_or(Error::Missing(seq))
         };
         let renewal = self.renewal(last)?.map(input).transpose()?;
-        Ok(Journal { results: page.results, position: is_paged.then_some(page.journal), renewal })
+        Ok(Journal { results: page.results, position: (count > 0).then_some(page.journal), renewal })
     }
 
     /// The event with which the chain that ends at `last` begins, if that is a renewal.

@@ -2,9 +2,7 @@
 
 use bytes::Bytes;
 use ids::{ScopeId, Seq, StepId};
-use machine::{
-    EventData, Feature, Key, OutputRef, Read, Row, ScopeKind, ScopeRow, StepDetail, StepRow, StepStatus,
-};
+use machine::{EventData, Key, OutputRef, Read, Row, ScopeKind, ScopeRow, StepDetail, StepRow, StepStatus};
 use serde_json::{Value, json};
 
 use super::{Error, NULL, Part, Values};
@@ -49,7 +47,7 @@ impl<'a, R: Read> Values<'a, R> {
             "input" => return self.resolve(OutputRef::Event(Seq(0))).map(Some),
             "session" => {
                 let mut session = json!({"id": self.session.to_string(), "workflow": self.definition.name});
-                if Feature::Templates.is_in(self.definition.level_min)
+                if self.definition.uses_level_4()
                     && let Some(row) = self.view.session(self.session)
                 {
                     session["now"] = row.updated_at.to_string().into();
@@ -57,7 +55,7 @@ impl<'a, R: Read> Values<'a, R> {
                 return Ok(Some(of_value(session)));
             }
             // In a workflow of an older release, the name stays undefined until a template binds it.
-            "error" if !Feature::RecoveryErrors.is_in(self.definition.level_min) => return Ok(None),
+            "error" if !self.definition.uses_level_4() => return Ok(None),
             "error" | "item" | "index" | "iteration" | "last" | "arguments" => {}
             _ => return Ok(None),
         }

@@ -6,7 +6,7 @@ use serde_json::Value;
 use workflow::Agent;
 
 use super::transcript::Transcript;
-use crate::work::Job;
+use crate::{job::Job, texts};
 
 /// The failure code of messages and files that have none of the known shapes.
 const INVALID_MESSAGES: &str = "invalid_messages";
@@ -22,42 +22,35 @@ pub(super) struct Given {
     pub(super) transcript: Option<Transcript>,
 }
 
-impl Job {
-    /// Evaluates `messages` and `files`; `None` if they are no longer needed.
-    pub(super) async fn given(
-        &self,
-        agent: &Agent,
-        mut transcript: Option<Transcript>,
-    ) -> Result<Option<Given>, Failure> {
-        if agent.messages.is_none() && agent.files.is_none() {
-            return Ok(Some(Given { transcript, ..Given::default() }));
-        }
-        let Some(messages) = self.value_or_null(agent.messages.as_deref()).await? else { return Ok(None) };
-        let Some(files) = self.value_or_null(agent.files.as_deref()).await? else { return Ok(None) };
-        let is_kept = agent.conversation.is_some();
-        // Every byte of a file is checked and hashed.
-        let parsing = tokio::task::spawn_blocking(move || -> Result<Given, InvalidMessage> {
-            if let Some(transcript) = &mut transcript {
-                transcript.add_given(&messages, &files);
-            }
-            let files_json = is_kept.then(|| files.to_string());
-            Ok(Given {
-                messages: parse_messages(messages)?,
-                files: parse_files(files)?,
-                files_json,
-                transcript,
-            })
-        });
-        match parsing.await {
-            Ok(given) => given.map(Some).map_err(|error| invalid(error.to_string())),
-            Err(error) => Err(Failure::new(FailureClass::Transient, INVALID_MESSAGES, error.to_string())),
-        }
+/// Evaluates `messages` and `files`; `None` if they are no longer needed.
+pub(super) async fn given(
+    job: &Job,
+    agent: &Agent,
+    mut transcript: Option<Transcript>,
+) -> Result<Option<Given>, Failure> {
+    if agent.messages.is_none() && agent.files.is_none() {
+        return Ok(Some(Given { transcript, ..Given::default() }));
     }
+    let Some(messages) = value_or_null(job, agent.messages.as_deref()).await? else { return Ok(None) };
+    let Some(files) = value_or_null(job, agent.files.as_deref()).await? else { return Ok(None) };
+    let is_kept = agent.conversation.is_some();
+    // Every byte of a file is checked and hashed.
+    let parsing = tokio::task::spawn_blocking(move || -> Result<Given, InvalidMessage> {
+        if let Some(transcript) = &mut transcript {
+            transcript.add_given(&messages, &files);
+        }
+        let files_json = is_kept.then(|| files.to_string());
+        Ok(Given { messages: parse_messages(messages)?, files: parse_files(files)?, files_json, transcript })
+    });
+    match parsing.await {
+        Ok(given) => given.map(Some).map_err(|error| invalid(error.to_string())),
+        Err(error) => Err(Failure::new(FailureClass::Transient, INVALID_MESSAGES, error.to_string())),
+    }
+}
 
-    async fn value_or_null(&self, expression: Option<&str>) -> Result<Option<Value>, Failure> {
-        let Some(expression) = expression else { return Ok(Some(Value::Null)) };
-        self.parsed(expression, INVALID_MESSAGES).await
-    }
+async fn value_or_null(job: &Job, expression: Option<&str>) -> Result<Option<Value>, Failure> {
+    let Some(expression) = expression else { return Ok(Some(Value::Null)) };
+    texts::parsed(job, expression, INVALID_MESSAGES).await
 }
 
 /// The failure of an agent whose model would have nothing to answer.
@@ -85,7 +78,7 @@ mod tests {
         let job = Job::new(Arc::clone(&fixture.context), work);
         let agent: Agent =
             serde_json::from_value(json!({"role": "r", "prompt": "", "messages": "input"})).unwrap();
-        let Err(failure) = Box::pin(job.given(&agent, None)).await else { panic!("they are accepted") };
+        let Err(failure) = Box::pin(given(&job, &agent, None)).await else { panic!("they are accepted") };
         assert!(
             failure.code == INVALID_MESSAGES && failure.message.contains("bytes of memory"),
             "{failure:?}"

@@ -5,12 +5,12 @@
 
 use bytes::Bytes;
 use ids::Seq;
-use machine::{Feature, Read as _, StepDetail, limits};
+use machine::{Read as _, StepDetail, limits};
 use providers::{Delta, RedactedObject, Request};
 use serde_json::{Value, json};
 use workflow::Agent;
 
-use crate::work::{Job, StepRows};
+use crate::job::{Job, StepRows};
 
 /// Maximum size of the reasoning in a transcript, in bytes.
 const REASONING_BYTES_MAX: usize = 1 << 20;
@@ -23,22 +23,20 @@ pub(super) struct Transcript {
     has_request: bool,
 }
 
-impl Job {
-    /// Begins the transcript of this attempt; `None` if it gets none.
-    pub(super) fn transcript(&self, agent: &Agent, rows: &StepRows<'_>) -> Option<Transcript> {
-        let router = &self.context.services.router;
-        if agent.no_transcript || !router.has_transcripts() || !rows.view.shard().has(Feature::Transcripts) {
-            return None;
-        }
-        let answered =
-            if let StepDetail::Turn { answered, .. } = rows.row.detail { Some(answered) } else { None };
-        let failed = rows.row.failed.filter(|_| self.work.attempt.0 > 1);
-        let has_transcript = |seq: Seq| {
-            rows.view.event(self.work.session, seq).is_some_and(|event| event.data.transcript().is_some())
-        };
-        let has_request = !answered.into_iter().chain(failed).any(has_transcript);
-        Some(Transcript { json: router.redactor().object(), has_request })
+/// Begins the transcript of this attempt; `None` if it gets none.
+pub(super) fn begin(job: &Job, agent: &Agent, rows: &StepRows<'_>) -> Option<Transcript> {
+    let router = &job.context.services.router;
+    if agent.no_transcript || !router.has_transcripts() {
+        return None;
     }
+    let answered =
+        if let StepDetail::Turn { answered, .. } = rows.row.detail { Some(answered) } else { None };
+    let failed = rows.row.failed.filter(|_| job.work.attempt.0 > 1);
+    let has_transcript = |seq: Seq| {
+        rows.view.event(job.work.session, seq).is_some_and(|event| event.data.transcript().is_some())
+    };
+    let has_request = !answered.into_iter().chain(failed).any(has_transcript);
+    Some(Transcript { json: router.redactor().object(), has_request })
 }
 
 impl Transcript {

@@ -15,7 +15,10 @@ use providers::{Answer, Caller, Content, Message, Request, Reuse, Role, Router, 
 use serde_json::{Value, json};
 use workflow::{ConversationSettings, OnOverflow};
 
-use crate::work::{Job, check_len};
+use crate::{
+    job::Job,
+    outcome::{check_value_len, permanent},
+};
 
 const CONTEXT_EXCEEDED: &str = "context_exceeded";
 /// Bytes of text per token.
@@ -40,43 +43,35 @@ pub(super) struct Conversation {
     question_billed: usize,
 }
 
-impl Job {
-    /// Adds the earlier exchanges to a request, whose files have the JSON `files`. `None` if it is no longer needed.
-    pub(super) fn join_conversation(
-        &self,
-        settings: ConversationSettings,
-        request: &mut Request,
-        files: &str,
-    ) -> Result<Option<Box<Conversation>>, Failure> {
-        if request.prompt.trim().is_empty() && request.files.is_empty() {
-            let message = "the user's message is empty: expected a `prompt` or `files`";
-            return Err(permanent("invalid_messages", message.to_owned()));
-        }
-        // Not as a list of parts, so that a file has the text, and thus the chunks, of the value that it came from.
-        let question: Bytes = offload(files.len() + request.prompt.len(), || {
-            format!(r#"{{"prompt":{},"files":{files}}}"#, json!(request.prompt)).into()
-        });
-        check_len("the user's message", question.len(), limits::LARGE_VALUE_BYTES_MAX)?;
-        let question_billed =
-            request.prompt.len() + request.files.iter().map(Content::billed_bytes).sum::<usize>();
-        let joined = self.read(|rows| {
-            let (name, row) = match find(rows.view, rows.session) {
-                Ok(found) => found,
-                Err(failure) => return Ok(Err(failure)),
-            };
-            let mut conversation = Box::new(Conversation {
-                name,
-                settings,
-                row,
-                sent: VecDeque::new(),
-                question,
-                question_billed,
-            });
-            let bytes = usize::try_from(row.bytes).unwrap_or(usize::MAX);
-            Ok(offload(bytes, || conversation.add_context(rows.view, request)).map(|()| conversation))
-        })?;
-        joined.transpose()
+/// Adds the earlier exchanges to a request, whose files have the JSON `files`. `None` if it is no longer needed.
+pub(super) fn join(
+    job: &Job,
+    settings: ConversationSettings,
+    request: &mut Request,
+    files: &str,
+) -> Result<Option<Box<Conversation>>, Failure> {
+    if request.prompt.trim().is_empty() && request.files.is_empty() {
+        let message = "the user's message is empty: expected a `prompt` or `files`";
+        return Err(permanent("invalid_messages", message.to_owned()));
     }
+    // Not as a list of parts, so that a file has the text, and thus the chunks, of the value that it came from.
+    let question: Bytes = offload(files.len() + request.prompt.len(), || {
+        format!(r#"{{"prompt":{},"files":{files}}}"#, json!(request.prompt)).into()
+    });
+    check_value_len("the user's message", question.len())?;
+    let question_billed =
+        request.prompt.len() + request.files.iter().map(Content::billed_bytes).sum::<usize>();
+    let joined = job.read(|rows| {
+        let (name, row) = match find(rows.view, rows.session) {
+            Ok(found) => found,
+            Err(failure) => return Ok(Err(failure)),
+        };
+        let mut conversation =
+            Box::new(Conversation { name, settings, row, sent: VecDeque::new(), question, question_billed });
+        let bytes = usize::try_from(row.bytes).unwrap_or(usize::MAX);
+        Ok(offload(bytes, || conversation.add_context(rows.view, request)).map(|()| conversation))
+    })?;
+    joined.transpose()
 }
 
 /// The name and the row of a session's conversation.
@@ -238,10 +233,6 @@ fn messages(question: &[u8], answer: &[u8]) -> Result<[Message; 2], String> {
         Message { role: Role::User, content },
         Message { role: Role::Assistant, content: vec![Content::Text(answer)] },
     ])
-}
-
-fn permanent(code: &str, message: String) -> Failure {
-    Failure::new(FailureClass::Permanent, code, message)
 }
 
 #[cfg(test)]

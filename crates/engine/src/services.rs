@@ -1,0 +1,51 @@
+//! The parts of a node that its engines use.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use consensus::{Clock, Group};
+use evaluator::Evaluator;
+use ids::ShardId;
+use providers::Router;
+use workers::Workers;
+use workflow::SpecCache;
+
+use crate::{CachePolicy, FileLimit, Guard, StepAdmission, TenantAccounts};
+
+/// Services that all engines of a node share.
+#[derive(Clone)]
+pub struct Services {
+    /// Sends requests to models.
+    pub router: Arc<Router>,
+    /// The clock.
+    pub clock: Arc<dyn Clock>,
+    /// Assigns work to workers.
+    pub workers: Arc<Workers>,
+    /// Evaluates templates and expressions.
+    pub evaluator: Arc<Evaluator>,
+    /// Holds back steps that may crash the node.
+    pub guard: Arc<Guard>,
+    /// Parsed specifications of steps.
+    pub specs: Arc<SpecCache>,
+    /// Which answers of providers may be used again.
+    pub cache: Arc<CachePolicy>,
+    /// Searches agent memory.
+    pub memory: Arc<memory::Memory>,
+    /// The shards of the region.
+    pub groups: Arc<BTreeMap<ShardId, Group>>,
+    /// Interval between sweeps for unreferenced definitions.
+    pub sweep: Duration,
+    /// Limits the items of a map of files.
+    pub files: Arc<FileLimit>,
+    /// Admits the children and the records that steps add.
+    pub admission: Arc<StepAdmission>,
+    /// The calls under way of the tenants that have a budget.
+    pub tenants: Arc<TenantAccounts>,
+    /// Sends HTTP requests and calls MCP servers, and has the allow-lists of tenants.
+    pub tools: Arc<tools::Tools>,
+}
+
+impl std::fmt::Debug for Services {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Services").finish_non_exhaustive()
+    }
+}
