@@ -8,6 +8,8 @@
 //! - `pool.rs` is the node's side: a bounded number of children that handle one request at a time.
 //! - `child.rs` is the child's side: what the program does when it is started as a child.
 //! - `frame.rs` is the protocol between them.
+//! - **Invariant:** a node never runs a library on a tenant's text unless a child process has survived it. The only
+//!   exception is cron patterns, which have at most 128 characters.
 //! - **Not here:** sessions, storage, network.
 
 mod child;

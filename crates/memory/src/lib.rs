@@ -3,7 +3,7 @@
 //! The records are rows of the shard that [`shard_of`] names, written by the machine. Any node can search them. It
 //! keeps an index of the words of each namespace that it has searched lately, and every search begins with what has
 //! changed since the last one. So a search finds what its view of the shard contains, and nobody has to keep an index
-//! up to date.
+//! up to date. An index can be dropped at any time, and never has to be repaired.
 //!
 //! With an [`Embedder`], searches are also by meaning. Records get their vectors from the first search that needs them,
 //! and keep them. So a write never waits for a vendor. The vectors of large namespaces are indexed in Redis, if there
