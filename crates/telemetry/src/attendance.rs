@@ -9,8 +9,6 @@ use storage::MetadataEntry;
 
 /// Key of the presence in the node's metadata.
 pub(crate) const KEY: &[u8] = MetadataEntry::PRESENCE_KEY;
-/// The feature level from which the presence is stored. An earlier release would take it for a damaged slot.
-const FEATURE_LEVEL: u32 = 4;
 
 /// Keeps the presence of this node across restarts.
 #[derive(Debug, Default)]
@@ -21,7 +19,6 @@ struct State {
     presence: Option<Presence>,
     /// Whether `presence` includes this run.
     is_resumed: bool,
-    may_store: bool,
 }
 
 impl State {
@@ -39,18 +36,14 @@ impl Attendance {
     /// Takes what the previous run has stored. Must be called before anything else.
     pub(crate) fn restore(&self, stored: &[u8]) {
         match envelope::unseal::<Presence>(Kind::Measured, stored) {
-            Ok(presence) => {
-                *self.0.lock() = State { presence: Some(presence), is_resumed: false, may_store: true }
-            }
+            Ok(presence) => *self.0.lock() = State { presence: Some(presence), is_resumed: false },
             Err(error) => tracing::warn!(%error, "skipping an unreadable record of this node's downtime"),
         }
     }
 
-    /// Records that the node is running, in a cluster of this size and feature level.
-    pub(crate) fn attend(&self, now: Timestamp, members: usize, feature_level: u32) {
-        let mut state = self.0.lock();
-        state.may_store |= feature_level >= FEATURE_LEVEL;
-        state.at(now).members = u32::try_from(members).unwrap_or(u32::MAX);
+    /// Records that the node is running, in a cluster of this size.
+    pub(crate) fn attend(&self, now: Timestamp, members: usize) {
+        self.0.lock().at(now).members = u32::try_from(members).unwrap_or(u32::MAX);
     }
 
     /// What other nodes are told.
@@ -58,11 +51,12 @@ impl Attendance {
         self.0.lock().presence.clone()
     }
 
-    /// The entry to store, if the feature level allows it.
+    /// The entry to store, once the node has attended in this run or an earlier one.
     pub(crate) fn entry(&self, now: Timestamp) -> Option<MetadataEntry> {
         let mut state = self.0.lock();
+        state.presence.as_ref()?;
         let value = envelope::seal(Kind::Measured, &*state.at(now));
-        state.may_store.then(|| MetadataEntry { key: Bytes::from_static(KEY), value: Some(value) })
+        Some(MetadataEntry { key: Bytes::from_static(KEY), value: Some(value) })
     }
 }
 
@@ -73,15 +67,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn downtime_is_remembered_from_feature_level_4_on() {
+    fn downtime_is_remembered_across_restarts() {
         let first = Attendance::default();
-        first.attend(Timestamp(10), 3, 3);
-        assert!(first.entry(Timestamp(20)).is_none());
-        first.attend(Timestamp(30), 3, 4);
+        assert!(first.entry(Timestamp(5)).is_none());
+        first.attend(Timestamp(10), 3);
         let second = Attendance::default();
         second.restore(&first.entry(Timestamp(40)).unwrap().value.unwrap());
         assert!(second.entry(Timestamp(100)).is_some());
-        second.attend(Timestamp(200), 5, 4);
+        second.attend(Timestamp(200), 5);
         let presence = second.presence().unwrap();
         assert_eq!((presence.since, presence.until), (10, 200));
         assert_eq!(presence.downtimes, [Downtime { from: 40, until: 100, members: 3 }]);

@@ -4,6 +4,7 @@
 //! [`NodeObserver`] and [`ModelObserver`]. [`Exporter`] and [`Alerts`] read the running node.
 //!
 //! - **Invariant:** whatever records holds no handle of the node, because the node holds its observer.
+//! - **Invariant:** no part of the node that [`Exporter`] reads imports this crate.
 //! - **Invariant:** every metric is declared through [`sla::metrics`], so that [`metric_families`] lists all of them.
 //! - **Not here:** the arithmetic of objectives and alert rules, which is in [`sla`].
 

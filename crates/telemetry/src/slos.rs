@@ -7,14 +7,12 @@ use std::{
     time::Duration,
 };
 
-use api::slos::{
-    self, MaintenancePeriod, ObjectiveHistory, SeriesQuery, SeriesSummary, ServiceLevels, Trend,
-};
+use api::sla::{MaintenancePeriod, ObjectiveHistory, SeriesQuery, SeriesSummary, ServiceLevels, Trend};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use consensus::{Node, Observer, Peers};
 use ids::{NodeId, RegionId, ShardId, Timestamp};
-use machine::{Observation, ObservedSession, Read as _};
+use machine::{Observation, ObservedSession};
 use prost::Message as _;
 use proto::{
     envelope::{self, Kind},
@@ -91,15 +89,13 @@ impl Slos {
     #[must_use]
     pub fn attend(self: &Arc<Self>, node: &Node) -> JoinHandle<()> {
         let (slos, peers, clock) = (Arc::clone(self), node.peers(), node.clock());
-        let group = node.groups().values().next().cloned();
         tokio::spawn(async move {
             let mut tick = tokio::time::interval(Duration::from_micros(outage::PROBE_MICROS));
             tick.set_missed_tick_behavior(MissedTickBehavior::Skip);
             loop {
                 tick.tick().await;
                 let (now, members) = (clock.wall(), peers.nodes().len());
-                let level = group.as_ref().map_or(0, |group| group.latest().shard().machine_version);
-                slos.attendance.attend(now, members, level);
+                slos.attendance.attend(now, members);
                 if members == 1 {
                     slos.probed(peers.me(), true, now);
                 }
@@ -222,7 +218,7 @@ impl Slos {
         now: Timestamp,
         (name, window): (Option<&str>, Option<Window>),
         tenant: Option<&str>,
-    ) -> slos::Measurements {
+    ) -> api::sla::Measurements {
         let named = self.objectives.iter().filter(|objective| name.is_none_or(|name| objective.name == name));
         let objectives: Vec<_> = named.filter_map(|objective| of_tenant(objective, tenant)).collect();
         let windows = match name {
@@ -230,7 +226,7 @@ impl Slos {
             None => Window::ALL.to_vec(),
         };
         let measurements = self.collect(peers, now, &windows).await;
-        tokio::task::block_in_place(|| slos::Measurements {
+        tokio::task::block_in_place(|| api::sla::Measurements {
             histograms: STANDARD.encode(sla::export::encode(&objectives, &measurements.measured)),
             report: name.is_none().then(|| self.report_of(&measurements, now, window, tenant)),
             nodes_missing: measurements.missing.iter().map(|node| node.0).collect(),
@@ -288,7 +284,7 @@ impl Slos {
         ServiceLevels {
             at: now.into(),
             region: self.region.clone(),
-            health: Some(health),
+            health,
             objectives: outcomes,
             series_window: shown.name().into(),
             series,
@@ -323,13 +319,13 @@ impl Slos {
         now: Timestamp,
         query: &SeriesQuery,
         tenant: Option<&str>,
-    ) -> api::Result<slos::Measurements> {
+    ) -> api::Result<api::sla::Measurements> {
         let (selection, window) = query.select(&[])?;
         let selection = within(selection, tenant);
         let Measurements { measured, missing, .. } = self.collect(peers, now, &[window]).await;
         let encode = || sla::export::encode_series(&[], &measured, |series| selection.covers(series));
         let histograms = tokio::task::block_in_place(|| STANDARD.encode(encode()));
-        Ok(slos::Measurements {
+        Ok(api::sla::Measurements {
             histograms,
             report: None,
             nodes_missing: missing.iter().map(|node| node.0).collect(),

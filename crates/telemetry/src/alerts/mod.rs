@@ -11,12 +11,13 @@ use std::{
 
 use api::{
     Text,
-    slos::{Alert, AlertList},
+    sla::{Alert, AlertList},
 };
+use backon::{BackoffBuilder as _, ExponentialBackoff, ExponentialBuilder};
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use consensus::{Group, Node, has_quorum};
 use ids::{Digest, ShardId, Timestamp};
-use machine::{AlertChange, AlertRow, AlertState, Command, Feature, Key, Read as _, Row};
+use machine::{AlertChange, AlertRow, AlertState, Command, Key, Read as _, Row};
 use parking_lot::Mutex;
 use prometheus_client::metrics::MetricType;
 use providers::Secret;
@@ -47,9 +48,11 @@ mod unrecorded;
 const ALERTS_SHARD: ShardId = ShardId(0);
 /// Timeout of a webhook request.
 const WEBHOOK_TIMEOUT: Duration = Duration::from_secs(10);
-/// Delay before a failed notification is sent again. Doubled each time, up to `RETRY_DELAY_MAX`.
-const RETRY_DELAY_MIN: Duration = Duration::from_secs(1);
-const RETRY_DELAY_MAX: Duration = Duration::from_secs(300);
+/// The delays before a failed notification is sent again.
+const RETRY_DELAYS: ExponentialBuilder = ExponentialBuilder::new()
+    .with_min_delay(Duration::from_secs(1))
+    .with_max_delay(Duration::from_secs(300))
+    .without_max_times();
 /// More than any sensible number of rules.
 const ROWS_MAX: usize = 10_000;
 
@@ -86,7 +89,7 @@ impl Alerts {
     ) {
         let mut tick = tokio::time::interval(options.interval);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let (mut backoff, mut unrecorded) = (Backoff::default(), Unrecorded::default());
+        let (mut backoff, mut unrecorded) = (Backoff::new(), Unrecorded::default());
         let mut heartbeat = options.heartbeat.map(Heartbeat::new);
         loop {
             tokio::select! {
@@ -170,13 +173,9 @@ fn leads_standby(alerts: &Alerts) -> bool {
     group.is_some_and(|group| group.leads() && !group.is_owned())
 }
 
-/// The group of `ALERTS_SHARD`, if this node leads it and the cluster's feature level includes alerts.
+/// The group of `ALERTS_SHARD`, if this node leads it.
 fn led_group(alerts: &Alerts) -> Option<Group> {
-    let node = &alerts.node;
-    let group = node.groups().get(&ALERTS_SHARD)?;
-    let is_leader = group.is_leader();
-    let has_alerts = group.latest().shard().has(Feature::Alerts);
-    (is_leader && has_alerts).then(|| group.clone())
+    alerts.node.groups().get(&ALERTS_SHARD).filter(|group| group.is_leader()).cloned()
 }
 
 /// Evaluates every rule, and records the changes.
@@ -276,24 +275,26 @@ pub(crate) fn collect_metrics(snapshot: &mut Snapshot, alerts: Option<&Alerts>) 
 }
 
 /// Backoff between failed notifications.
-#[derive(Default)]
 struct Backoff {
     next: Option<Instant>,
-    delay: Duration,
+    delays: ExponentialBackoff,
 }
 
 impl Backoff {
+    fn new() -> Self {
+        Self { next: None, delays: RETRY_DELAYS.build() }
+    }
+
     fn is_over(&self) -> bool {
         self.next.is_none_or(|next| next <= Instant::now())
     }
 
     fn record(&mut self, is_sent: bool) {
         if is_sent {
-            *self = Self::default();
+            *self = Self::new();
             return;
         }
-        self.delay = (self.delay * 2).clamp(RETRY_DELAY_MIN, RETRY_DELAY_MAX);
-        self.next = Some(Instant::now() + self.delay);
+        self.next = self.delays.next().map(|delay| Instant::now() + delay);
     }
 }
 
@@ -407,13 +408,13 @@ mod tests {
         assert_eq!(signed, "v1,vt4mwleQ6KFCnSa9JAae8zXfslzkTx/4WY08a4HK8bk=");
     }
 
-    #[test]
-    fn failed_notifications_back_off_exponentially() {
-        let mut backoff = Backoff::default();
+    #[tokio::test(start_paused = true)]
+    async fn failed_notifications_back_off_exponentially() {
+        let mut backoff = Backoff::new();
         assert!(backoff.is_over());
         for seconds in [1, 2, 4, 8, 16, 32, 64, 128, 256, 300, 300] {
             backoff.record(false);
-            assert_eq!(backoff.delay, Duration::from_secs(seconds));
+            assert_eq!(backoff.next, Some(Instant::now() + Duration::from_secs(seconds)));
             assert!(!backoff.is_over());
         }
         backoff.record(true);

@@ -8,6 +8,7 @@ mod https;
 use std::{sync::Arc, time::Duration};
 
 use api::audit::AuditEntry;
+use backon::{BackoffBuilder as _, ExponentialBuilder};
 use machine::AuditCursor;
 use service::audit::Audit;
 use tokio::{sync::watch, time::sleep};
@@ -16,8 +17,11 @@ pub use self::{file::FileSink, https::HttpsSink};
 
 /// Interval at which a sink looks for new entries.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// The pause after a failure doubles up to this.
-const PAUSE_MAX: Duration = Duration::from_secs(30);
+/// The pauses after failures in a row.
+const PAUSES: ExponentialBuilder = ExponentialBuilder::new()
+    .with_min_delay(Duration::from_millis(500))
+    .with_max_delay(Duration::from_secs(30))
+    .without_max_times();
 
 /// A destination of entries.
 #[derive(Debug)]
@@ -42,7 +46,7 @@ impl Sink {
             Self::File(_) => "file",
             Self::Https(_) => "https",
         };
-        let (mut overdue_from, mut pause) = (0, POLL_INTERVAL);
+        let (mut overdue_from, mut pauses) = (0, PAUSES.build());
         loop {
             let delivered = Box::pin(self.deliver(audit, &mut overdue_from)).await;
             let was_failing = audit.set_sink_failing(sink, delivered.is_err());
@@ -53,8 +57,12 @@ impl Sink {
                 Ok(()) if was_failing => tracing::info!(sink, "an audit sink has caught up"),
                 _ => {}
             }
-            pause = if delivered.is_ok() { POLL_INTERVAL } else { PAUSE_MAX.min(pause * 2) };
-            sleep(pause).await;
+            if delivered.is_ok() {
+                pauses = PAUSES.build();
+                sleep(POLL_INTERVAL).await;
+            } else if let Some(pause) = pauses.next() {
+                sleep(pause).await;
+            }
         }
     }
 

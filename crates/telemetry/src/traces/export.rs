@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use backon::{BackoffBuilder as _, ExponentialBuilder};
 use bytes::Bytes;
 use opentelemetry::{InstrumentationScope, KeyValue};
 use opentelemetry_proto::tonic::collector::trace::v1::{
@@ -20,9 +21,9 @@ use super::{
 };
 
 pub(super) const USER_AGENT: &str = concat!("orchestra/", env!("CARGO_PKG_VERSION"));
-const RETRIES_MAX: u32 = 3;
-/// Pause before the first retry. It doubles with each further one.
-const BACKOFF: Duration = Duration::from_millis(100);
+/// The pauses before the retries of a batch.
+const BACKOFF: ExponentialBuilder =
+    ExponentialBuilder::new().with_min_delay(Duration::from_millis(100)).with_max_times(3);
 /// Maximum size of a response that is read.
 pub(super) const RESPONSE_BYTES_MAX: usize = 64 << 10;
 /// Minimum interval between log lines about rejected spans.
@@ -92,9 +93,9 @@ impl Exporter {
             [encode::request_head(&self.resource, &self.scope, spans.len()), spans].map(Bytes::from);
         let (began, timeout) = (Instant::now(), self.timeout);
         let left = || timeout.saturating_sub(began.elapsed());
-        for retry in 0..RETRIES_MAX {
+        for backoff in BACKOFF.build() {
             let sent = self.send(request.clone(), left()).await;
-            let backoff = (BACKOFF * (1 << retry)).mul_f64(rand::random_range(1.0..1.5));
+            let backoff = backoff.mul_f64(rand::random_range(1.0..1.5));
             let pause = sent.as_ref().err().and_then(|failure| Some(failure.retry_after?.max(backoff)));
             let Some(pause) = pause.filter(|pause| *pause < left()) else { return sent };
             tokio::time::sleep(pause).await;
