@@ -358,7 +358,7 @@ class Conformance(Nodes):
     def test_the_suite_passes_except_for_what_the_manual_names(self):
         _, url = self.start_node("node", "node.shards = 1", free_address(), "--found")
         apply_workflows(url)
-        manual = (HERE.parents[2] / "docs/guides/mcp.md").read_text().partition("## Conformance")[2]
+        manual = (HERE / "CONFORMANCE.md").read_text().partition("| case |")[2]
         named = set(re.findall(r"`([a-z0-9*:-]+)`", manual))
 
         def run(revision):

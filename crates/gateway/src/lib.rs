@@ -5,6 +5,7 @@
 //!
 //! - **Invariant:** a handler runs only if the request's token has the right of its row.
 //! - **Invariant:** no protocol imports another one.
+//! - **Invariant:** `http/routes.rs` matches on every operation, so a row without a handler does not compile.
 
 mod audit;
 mod caller;

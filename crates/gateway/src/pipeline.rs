@@ -12,7 +12,7 @@ use crate::state::Gateway;
 
 /// The session that a request is about, and the trace context given when it was started.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct About(pub(crate) SessionId, pub(crate) Option<TraceContext>);
+pub(crate) struct TracedSession(pub(crate) SessionId, pub(crate) Option<TraceContext>);
 
 /// Marks a response that waited for a session to end: its duration says nothing about the API.
 #[derive(Debug, Clone, Copy)]

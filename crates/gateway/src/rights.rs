@@ -5,7 +5,7 @@ use std::sync::Arc;
 use api::{ApiError, Result, Right, sessions::Description};
 use auth::Principal;
 use machine::Approver;
-use service::{WorkflowRef, sessions::Decider};
+use service::{WorkflowRef, approvals::Decider};
 
 use crate::state::Gateway;
 

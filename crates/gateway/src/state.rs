@@ -16,7 +16,7 @@ use tokio::sync::watch;
 pub struct Gateway {
     /// The node, for its clock and identity.
     pub node: Arc<Node>,
-    /// Starts, reads and steers sessions.
+    /// The services for sessions.
     pub sessions: Arc<Sessions>,
     /// The catalog of workflows.
     pub workflows: Arc<Workflows>,
@@ -67,7 +67,7 @@ pub struct Gateway {
     /// The port that gRPC listens on.
     pub grpc_port: u16,
     /// The node's clock, if it may skip time.
-    pub skipping_clock: Option<Arc<service::sessions::SkippingClock>>,
+    pub skipping_clock: Option<Arc<service::SkippingClock>>,
     /// Becomes true when the node stops, which ends all streams.
     pub stopping: watch::Receiver<bool>,
 }

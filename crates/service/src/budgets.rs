@@ -8,7 +8,7 @@ use api::{
 };
 use ids::ShardId;
 use machine::{
-    Command, Feature, Month, TenantBudget, Usage, limits::NAME_BYTES_MAX, tenant_budget, tenant_spend,
+    Command, Month, TenantBudget, Usage, limits::NAME_BYTES_MAX, tenant_budget, tenant_spend,
     tenants_with_budget, tenants_with_spend,
 };
 
@@ -121,12 +121,6 @@ impl Budgets {
         if tenant.len() > NAME_BYTES_MAX {
             let detail = format!("tenant: expected at most {NAME_BYTES_MAX} bytes, found {}", tenant.len());
             return Err(ApiError::invalid(detail));
-        }
-        // Every shard must be able to count, and to pause its sessions.
-        for group in self.shards.node().groups().values() {
-            self.shards
-                .check_level(group, Feature::TenantBudgets.level(), "the budget of a tenant needs")
-                .await?;
         }
         let catalog = self.shards.group(ShardId(0))?;
         self.shards.propose(catalog, Command::LimitTenant { tenant, budget }).await.map(drop)

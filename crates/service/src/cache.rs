@@ -7,7 +7,7 @@ use api::{
     cache::{CacheList, NodeCache, RedisStatus},
 };
 use ids::{NodeId, ShardId};
-use machine::{Command, Feature};
+use machine::Command;
 use proto::peer::{CacheState, Empty, RedisState, answer, question};
 use providers::{Router, SharedFuture, SharedStore, SharedValue};
 use redis_tier::Redis;
@@ -46,7 +46,6 @@ impl Cache {
     /// Stops the use of the answers that models have given so far: to a tenant, or to all.
     pub async fn clear(&self, tenant: Option<String>) -> Result<()> {
         let group = self.shards.group(ShardId(0))?;
-        self.shards.check_level(group, Feature::AnswerCache.level(), "clearing the cache needs").await?;
         self.shards.propose(group, Command::ClearCache { tenant }).await.map(drop)
     }
 
@@ -81,7 +80,6 @@ impl Cache {
         let responses = peers.ask_all(question::Body::Cache(Empty {})).await;
         let missing = peers.nodes().into_iter().filter(|node| !responses.contains_key(node));
         let nodes_missing = missing.map(|node| node.0).collect();
-        // Release 0.2 has no cache, and does not know this request.
         let nodes = responses.into_iter().filter_map(|(node, response)| match response {
             answer::Body::Cache(state) => Some(node_cache(node, state)),
             _ => None,

@@ -1,12 +1,19 @@
 //! What the API does, whatever the protocol: one service for each resource.
 //!
-//! A service takes the tenant and the types of `api`, and reaches Raft through [`Shards`].
+//! A service takes the tenant and the types of `api`, and reaches Raft through [`Shards`]. Sessions have several
+//! services, which [`Sessions`] bundles. Every protocol starts a session through [`starts::Starts::start_and_wait`],
+//! and follows it through [`streams`].
 //!
 //! - **Invariant:** no response shows a state of a `geo` session before another cluster has it, unless the client has
-//!   asked for a stale read or an operator has degraded the durability.
+//!   asked for a stale read or an operator has degraded the durability. So every response about a session waits in
+//!   `session_store/durable.rs`.
+//! - **Invariant:** sessions and events have a placeholder for each large value, so they are serialized only through
+//!   [`large_values`].
 //! - **Not here:** HTTP, gRPC, tokens and the configuration file.
 
+pub mod approvals;
 mod archive;
+pub mod attended;
 pub mod audit;
 mod backups;
 mod budgets;
@@ -14,17 +21,29 @@ mod cache;
 mod cache_encryption;
 pub mod capacity;
 mod cluster;
+mod conversations;
 #[cfg(test)]
 mod counting;
 mod demand;
 mod errors;
+pub mod histories;
+pub mod large_values;
 mod memory;
+pub mod openai;
 pub mod orphans;
 mod queues;
 mod quotas;
+pub mod reads;
 mod schedules;
+mod session_store;
 pub mod sessions;
 mod shards;
+mod show;
+mod skipping;
+pub mod starts;
+mod steering;
+pub mod streams;
+mod times;
 mod tokens;
 pub mod upkeep;
 mod waits;
@@ -37,12 +56,16 @@ pub use budgets::{Budgets, Tenants};
 pub use cache::{Cache, CacheCounts, SharedAnswers};
 pub use cache_encryption::EncryptedStore;
 pub use cluster::Cluster;
+pub use conversations::Conversations;
 pub use machine::{Quota, QuotaLimits};
 pub use queues::Queues;
 pub use quotas::Quotas;
 pub use schedules::Schedules;
+pub use session_store::SessionStore;
 pub use sessions::Sessions;
 pub use shards::Shards;
+pub use skipping::{SkippingClock, TimeSkips};
+pub use steering::Steering;
 pub use tokens::StoredTokens;
 pub use waits::{WaitLimit, WaitPermit};
 pub use workflows::{WorkflowRef, Workflows, misspelt_roles};

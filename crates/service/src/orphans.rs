@@ -154,10 +154,10 @@ fn select(view: &View<'_>, row: (Key, Row), since: Timestamp) -> Option<(String,
 }
 
 async fn save_session(sessions: &Sessions, tenant: &str, id: SessionId, files: &mut Files) -> Result<()> {
-    let mut session = Box::new(sessions.get(tenant, id, true).await?);
+    let mut session = Box::new(sessions.reads.get(tenant, id, true).await?);
     // The events have all values.
-    sessions.link_large(&mut session)?;
-    let (export, parts) = match sessions.export_any(tenant, id).await {
+    sessions.large_values.link_large(&mut session)?;
+    let (export, parts) = match sessions.histories.export_any(tenant, id).await {
         Ok((export, parts)) => (Some(Box::new(export)), parts),
         // The session is past its retention, and its last event is gone.
         Err(failure) if failure.code == error::NOT_FOUND => (None, None),
@@ -169,13 +169,13 @@ async fn save_session(sessions: &Sessions, tenant: &str, id: SessionId, files: &
     if let Some(fields) = fields.as_object_mut() {
         fields.shift_remove("events");
     }
-    let mut text = sessions.render_text(id, &fields)?.into_bytes();
+    let mut text = sessions.large_values.render_text(id, &fields)?.into_bytes();
     // The object stays open for the events, which may not fit into memory.
     text.pop();
     text.extend_from_slice(b",\"events\":[");
     let mut next = Seq(0);
     loop {
-        let page = match sessions.read_events(tenant, id, next, PAGE_LEN, false).await {
+        let page = match sessions.reads.read_events(tenant, id, next, PAGE_LEN, false).await {
             Ok(page) if !page.events.is_empty() => page,
             Ok(_) => break,
             // The session is past its retention, and its removal has begun.
@@ -186,7 +186,7 @@ async fn save_session(sessions: &Sessions, tenant: &str, id: SessionId, files: &
             if event.seq > 0 {
                 text.push(b',');
             }
-            text.extend_from_slice(sessions.render_text(id, event)?.as_bytes());
+            text.extend_from_slice(sessions.large_values.render_text(id, event)?.as_bytes());
         }
         files.write(tenant, &text).await?;
         text.clear();

@@ -12,7 +12,7 @@ use api::{
 };
 use consensus::Group;
 use ids::ShardId;
-use machine::{Command, Feature, NodeKind, QueueLimit, Read as _, limits::NAME_BYTES_MAX};
+use machine::{Command, NodeKind, QueueLimit, Read as _, limits::NAME_BYTES_MAX};
 use workers::{QueueKey, TaskId, WorkerEntry, Workers};
 
 use crate::{demand, errors, shards::Shards};
@@ -149,7 +149,6 @@ impl Queues {
         self.shards.read(group).await?;
         let before = self.queue_limits(Some(&tenant))?.into_iter().find(|(key, _)| key.queue == queue);
         let limit = request.queue_limit(before.map(|(_, limit)| limit))?;
-        self.shards.check_level(group, Feature::QueueLimits.level(), "the limit of a queue needs").await?;
         self.shards.propose(group, Command::LimitQueue { tenant, queue, limit }).await.map(drop)
     }
 

@@ -6,8 +6,8 @@ use api::{ApiError, Result, error};
 use consensus::Group;
 use ids::{Digest, ShardId};
 use machine::{
-    Command, Feature, Outcome, Refusal, TOKENS_PER_TENANT_MAX, Token, TokenId, TokenRow, TokenUpdate,
-    read_token, read_tokens,
+    Command, Outcome, Refusal, TOKENS_PER_TENANT_MAX, Token, TokenId, TokenRow, TokenUpdate, read_token,
+    read_tokens,
 };
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -87,7 +87,6 @@ impl StoredTokens {
     /// The tenant has too many, the secret is that of another token or of a revoked one, or nothing can be committed.
     pub async fn create(&self, token: Token, by: String) -> Result<TokenRow> {
         let catalog = self.catalog()?;
-        self.shards.check_level(catalog, Feature::Tokens.level(), "creating tokens needs").await?;
         let command = Command::Token(TokenUpdate::Create { token: Box::new(token.clone()), by });
         if let Outcome::Refused(Refusal::TooLarge { .. }) = self.shards.propose_any(catalog, command).await? {
             let detail = format!("the tenant has {TOKENS_PER_TENANT_MAX} valid tokens; revoke one first");
@@ -108,7 +107,6 @@ impl StoredTokens {
         self.update(TokenUpdate::Revoke(id)).await
     }
 
-    /// Needs no check of the feature level, because only a shard that has a token's row gets here.
     async fn update(&self, update: TokenUpdate) -> Result<()> {
         self.shards.propose(self.catalog()?, Command::Token(update)).await.map(drop)
     }

@@ -13,7 +13,7 @@ use prost::Message;
 use proto::api;
 use serde::Serialize;
 use serde_json::Value;
-use service::sessions::{BeginFields, Start};
+use service::starts::{BeginFields, Start};
 use workflow::payload::Payload;
 
 /// Refuses a request that is too large apart from its value.
@@ -76,7 +76,7 @@ pub(super) fn parse_start(
         limits: request.budget.map(to_limits).transpose()?.unwrap_or_default(),
         durability: durability(optional(request.durability).as_deref())?,
         trace,
-        is_away: false,
+        is_outside_home_region: false,
         starter: None,
     })
 }

@@ -16,7 +16,7 @@ use tonic::Code;
 
 use super::{HttpRequest, HttpResponse};
 use crate::{
-    pipeline::{About, Waited},
+    pipeline::{TracedSession, Waited},
     state::Gateway,
 };
 
@@ -29,14 +29,14 @@ const NO_METHOD: &str = "none";
 pub(super) struct Call {
     /// Whether a handler was reached.
     pub(super) reached: AtomicBool,
-    about: OnceLock<About>,
+    session: OnceLock<TracedSession>,
 }
 
 impl Call {
     /// Records the session that the call is about, for its trace.
     pub(super) fn set_session(&self, session: SessionId, given: Option<TraceContext>) {
         // A call is about one session, so this is set only once.
-        let _ = self.about.set(About(session, given));
+        let _ = self.session.set(TracedSession(session, given));
     }
 }
 
@@ -77,7 +77,7 @@ impl<'a> Measurement<'a> {
         // A client that may not see a session must leave no span in its trace.
         if let Some(traces) =
             gateway.traces.as_ref().filter(|_| !matches!(code, Code::NotFound | Code::Unauthenticated))
-            && let Some(About(session, given)) = call.about.get().copied()
+            && let Some(TracedSession(session, given)) = call.session.get().copied()
         {
             let (during, status) = ((began, clock.wall()), ("rpc.grpc.status_code", code as i64));
             traces.requested(&[SESSIONS, "/", &method], (session, given), during, (status, failed));

@@ -83,7 +83,7 @@ impl Service {
         crate::audit::name(request.extensions(), id);
         let session = parse_id(id)?;
         // A client that may not see a session must leave no span in its trace.
-        if let Some(row) = self.gateway.sessions.row_of(session).filter(|row| row.tenant == tenant)
+        if let Some(row) = self.gateway.sessions.store.row_of(session).filter(|row| row.tenant == tenant)
             && let Some(call) = request.extensions().get::<Arc<Call>>()
         {
             call.set_session(session, telemetry::traces::client_context(&row));

@@ -14,7 +14,7 @@ use futures_util::{
 };
 use ids::{Seq, TRACE_LABEL};
 use proto::api::{self, session_service_server::SessionService};
-use service::sessions::{ApprovalRef, Filter};
+use service::{approvals::ApprovalRef, reads::Filter};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{
@@ -38,9 +38,15 @@ impl SessionService for Service {
         let caller = Arc::clone(self.caller(&request)?);
         let trace = request.metadata().get(TRACE_LABEL).and_then(|value| value.to_str().ok()?.parse().ok());
         let call: Arc<Call> = request.extensions().get().cloned().unwrap_or_default();
-        let is_away = request.metadata().contains_key(::api::headers::AWAY);
-        let (started, permit) =
-            starts::start(&self.gateway, &caller, request.into_inner(), (trace, is_away), &call).await?;
+        let is_outside_home_region = request.metadata().contains_key(::api::headers::AWAY);
+        let (started, permit) = starts::start(
+            &self.gateway,
+            &caller,
+            request.into_inner(),
+            (trace, is_outside_home_region),
+            &call,
+        )
+        .await?;
         let mut response = Response::new(started);
         if permit.is_some() {
             response.extensions_mut().insert(Waited);
@@ -85,9 +91,9 @@ impl SessionService for Service {
         let tenant = self.tenant(&request)?;
         let request = request.into_inner();
         let id = parse_id(&request.id)?;
-        let mut session = self.gateway.sessions.get(&tenant, id, request.stale).await?;
-        self.gateway.sessions.link_large(&mut session)?;
-        let json = self.gateway.sessions.render_text(id, &session)?;
+        let mut session = self.gateway.sessions.reads.get(&tenant, id, request.stale).await?;
+        self.gateway.sessions.large_values.link_large(&mut session)?;
+        let json = self.gateway.sessions.large_values.render_text(id, &session)?;
         Ok(Response::new(to_session(&session.summary, json)))
     }
 
@@ -96,7 +102,7 @@ impl SessionService for Service {
     async fn read_value(&self, request: Request<api::ReadValueRequest>) -> Reply<Self::ReadValueStream> {
         let tenant = self.tenant(&request)?;
         let api::ReadValueRequest { id, url } = request.into_inner();
-        let chunks = self.gateway.sessions.stream_linked(&tenant, parse_id(&id)?, &url).await?;
+        let chunks = self.gateway.sessions.large_values.stream_linked(&tenant, parse_id(&id)?, &url).await?;
         let messages = |chunk: Vec<u8>| {
             let pieces = proto::pieces::cut(chunk.into());
             stream::iter(pieces.map(|data| Ok::<_, Status>(api::ReadValueResponse { data })))
@@ -111,7 +117,7 @@ impl SessionService for Service {
     ) -> Reply<api::DescribeSessionResponse> {
         let caller = Arc::clone(self.caller(&request)?);
         let description =
-            self.gateway.sessions.describe(&caller.tenant, parse_id(&request.into_inner().id)?).await?;
+            self.gateway.sessions.reads.describe(&caller.tenant, parse_id(&request.into_inner().id)?).await?;
         let description = rights::visible(&caller, description);
         Ok(Response::new(api::DescribeSessionResponse { json: to_json(&description)? }))
     }
@@ -121,7 +127,7 @@ impl SessionService for Service {
         request: Request<api::AuditSessionRequest>,
     ) -> Reply<api::AuditSessionResponse> {
         let tenant = self.tenant(&request)?;
-        let audit = self.gateway.sessions.audit(&tenant, parse_id(&request.into_inner().id)?).await?;
+        let audit = self.gateway.sessions.reads.audit(&tenant, parse_id(&request.into_inner().id)?).await?;
         Ok(Response::new(api::AuditSessionResponse {
             intact: audit.intact,
             events: audit.events,
@@ -138,7 +144,7 @@ impl SessionService for Service {
         let tenant = self.tenant(&request)?;
         let api::ListSessionCallsRequest { id, from, limit, full } = request.into_inner();
         let query = CallsQuery { from, limit: page_size(limit), full };
-        let page = self.gateway.sessions.calls(&tenant, parse_id(&id)?, query).await?;
+        let page = self.gateway.sessions.reads.calls(&tenant, parse_id(&id)?, query).await?;
         // A page may have whole files.
         let json = tokio::task::spawn_blocking(move || to_json(&page)).await;
         let json = json.map_err(|cause| ApiError::new(::api::error::INTERNAL, cause.to_string()))??;
@@ -167,7 +173,8 @@ impl SessionService for Service {
             failed_queue: optional(request.failed_queue),
             ..ListQuery::default()
         })?;
-        let page = self.gateway.sessions.list(&tenant, (limit, cursor.as_deref()), &filter, false).await?;
+        let page =
+            self.gateway.sessions.reads.list(&tenant, (limit, cursor.as_deref()), &filter, false).await?;
         let sessions = page.sessions.iter().map(|session| Ok(to_session(session, to_json(session)?)));
         Ok(Response::new(api::ListSessionsResponse {
             sessions: sessions.collect::<Result<_, ApiError>>()?,
@@ -186,18 +193,18 @@ impl SessionService for Service {
         let tenant = self.tenant(&request)?;
         let (metadata, _, request) = request.into_parts();
         let id = parse_id(&request.id)?;
-        let sessions = &self.gateway.sessions;
+        let streams = &self.gateway.sessions.streams;
         let hash = metadata.get(::api::headers::AFTER_HASH).and_then(|hash| hash.to_str().ok());
         let is_reset = match request.from_seq.checked_sub(1).zip(hash) {
-            Some((last, hash)) => !sessions.has_event(&tenant, id, Seq(last), hash).await?,
+            Some((last, hash)) => !streams.has_event(&tenant, id, Seq(last), hash).await?,
             None => false,
         };
         let reset = is_reset.then(|| Ok(api::Event { r#type: "reset".to_owned(), ..api::Event::default() }));
         let from = Seq(if is_reset { 0 } else { request.from_seq });
-        let events = sessions.stream_events(tenant, id, from, request.follow).await?;
-        let sessions = Arc::clone(sessions);
+        let events = streams.stream_events(tenant, id, from, request.follow).await?;
+        let values = self.gateway.sessions.large_values.clone();
         let events = events
-            .encode(move |event| sessions.render_event_data(id, event).map(|data| to_event(event, data)))
+            .encode(move |event| values.render_event_data(id, event).map(|data| to_event(event, data)))
             .map(|event| event.and_then(std::convert::identity).map_err(Status::from));
         Ok(Response::new(stream::iter(reset).chain(events).boxed()))
     }
@@ -211,7 +218,7 @@ impl SessionService for Service {
         let tenant = self.tenant(&request)?;
         let request = request.into_inner();
         let after = Some(request.after.as_str());
-        let items = self.gateway.sessions.stream(tenant, parse_id(&request.id)?, after).await?;
+        let items = self.gateway.sessions.streams.stream(tenant, parse_id(&request.id)?, after).await?;
         Ok(Response::new(items.items().map_ok(to_stream_item).map_err(Status::from).boxed()))
     }
 
@@ -225,7 +232,7 @@ impl SessionService for Service {
         check_rest(&request, "payload_json", &request.payload_json)?;
         let payload = parse_value("payload_json", request.payload_json)?;
         let key = optional(request.idempotency_key);
-        self.gateway.sessions.signal(&tenant, id, request.name, payload, key.as_deref()).await?;
+        self.gateway.sessions.steering.signal(&tenant, id, request.name, payload, key.as_deref()).await?;
         Ok(Response::new(api::SignalSessionResponse {}))
     }
 
@@ -243,15 +250,19 @@ impl SessionService for Service {
         let digest = optional(request.digest);
         let target = ApprovalRef { step: step.as_deref(), digest: digest.as_deref() };
         let decision = (rights::decider(&self.gateway, &caller), decision);
-        self.gateway.sessions.approve(&caller.tenant, id, target, decision, key.as_deref()).await?;
+        self.gateway.sessions.approvals.approve(&caller.tenant, id, target, decision, key.as_deref()).await?;
         Ok(Response::new(api::ApproveStepResponse {}))
     }
 
     async fn list_inbox(&self, request: Request<api::ListInboxRequest>) -> Reply<api::ListInboxResponse> {
         let tenant = self.tenant(&request)?;
         let api::ListInboxRequest { limit, cursor } = request.into_inner();
-        let page =
-            self.gateway.sessions.inbox(&tenant, page_size(limit), optional(cursor).as_deref()).await?;
+        let page = self
+            .gateway
+            .sessions
+            .approvals
+            .inbox(&tenant, page_size(limit), optional(cursor).as_deref())
+            .await?;
         Ok(Response::new(api::ListInboxResponse { json: to_json(&page)? }))
     }
 
@@ -262,7 +273,11 @@ impl SessionService for Service {
         let tenant = self.tenant(&request)?;
         let id = self.session(&request, &tenant, &request.get_ref().id)?;
         let api::CancelSessionRequest { reason, idempotency_key, .. } = request.into_inner();
-        self.gateway.sessions.cancel(&tenant, id, reason, optional(idempotency_key).as_deref()).await?;
+        self.gateway
+            .sessions
+            .steering
+            .cancel(&tenant, id, reason, optional(idempotency_key).as_deref())
+            .await?;
         Ok(Response::new(api::CancelSessionResponse {}))
     }
 
@@ -274,7 +289,11 @@ impl SessionService for Service {
         let id = self.session(&request, &tenant, &request.get_ref().id)?;
         let api::ResumeSessionRequest { raise, pause, idempotency_key, .. } = request.into_inner();
         let decision = (to_raise(raise.unwrap_or_default()), Some(pause).filter(|pause| *pause > 0));
-        self.gateway.sessions.resume(&tenant, id, decision, optional(idempotency_key).as_deref()).await?;
+        self.gateway
+            .sessions
+            .steering
+            .resume(&tenant, id, decision, optional(idempotency_key).as_deref())
+            .await?;
         Ok(Response::new(api::ResumeSessionResponse {}))
     }
 
@@ -289,7 +308,11 @@ impl SessionService for Service {
         }
         let api::RetrySessionRequest { idempotency_key, workflow_source, latest, .. } = request.into_inner();
         let retry = ::api::sessions::RetryRequest { workflow_source, latest };
-        self.gateway.sessions.retry(&tenant, id, retry, optional(idempotency_key).as_deref()).await?;
+        self.gateway
+            .sessions
+            .steering
+            .retry(&tenant, id, retry, optional(idempotency_key).as_deref())
+            .await?;
         Ok(Response::new(api::RetrySessionResponse {}))
     }
 
@@ -299,7 +322,7 @@ impl SessionService for Service {
     ) -> Reply<api::DeleteSessionResponse> {
         let tenant = self.tenant(&request)?;
         let id = self.session(&request, &tenant, &request.get_ref().id)?;
-        self.gateway.sessions.delete(&tenant, id).await?;
+        self.gateway.sessions.steering.delete(&tenant, id).await?;
         Ok(Response::new(api::DeleteSessionResponse {}))
     }
 

@@ -23,7 +23,8 @@ use proto::{
 };
 use service::{
     WaitPermit,
-    sessions::{self, Output, Start},
+    large_values::Output,
+    starts::{self, Start},
 };
 use tokio::task::JoinSet;
 use tonic::{Code, Request, Status, Streaming};
@@ -50,19 +51,22 @@ pub(super) async fn start(
     gateway: &Gateway,
     caller: &Principal,
     request: StartSessionRequest,
-    (trace, is_away): (Option<TraceContext>, bool),
+    (trace, is_outside_home_region): (Option<TraceContext>, bool),
     call: &Call,
 ) -> Result<Started, ApiError> {
     // The message of a streamed start was not charged when it arrived.
     decoding::charge(request.workflow_source.len())?;
     let wait_ms = request.wait_ms.into();
-    let start =
-        Start { is_away, starter: rights::starter(gateway, caller), ..parse_start(caller, request, trace)? };
+    let start = Start {
+        is_outside_home_region,
+        starter: rights::starter(gateway, caller),
+        ..parse_start(caller, request, trace)?
+    };
     let on_commit = |id| {
         decoding::release();
         call.set_session(id, trace);
     };
-    let started = gateway.sessions.start_and_wait(&caller.tenant, start, wait_ms, on_commit).await?;
+    let started = gateway.sessions.starts.start_and_wait(&caller.tenant, start, wait_ms, on_commit).await?;
     Ok(to_response(started))
 }
 
@@ -76,12 +80,13 @@ pub(super) async fn wait(
     caller.require(Right::SessionsRead)?;
     gateway
         .sessions
+        .starts
         .wait(&caller.tenant, parse_id(&request.id)?, request.wait_ms.into())
         .await
         .map(to_response)
 }
 
-fn to_response(started: sessions::Started) -> Started {
+fn to_response(started: starts::Started) -> Started {
     let (output_json, output_url) = match started.output {
         Some(Output::Inline(json)) => (json, String::new()),
         Some(Output::Url(url)) => (String::new(), url),

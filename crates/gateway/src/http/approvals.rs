@@ -13,7 +13,7 @@ use axum::{
     response::Response,
 };
 use edge::parse_with_value;
-use service::sessions::ApprovalRef;
+use service::approvals::ApprovalRef;
 
 use super::{Body, Caller, Json, Tenant, large::streamed, parse, sessions::idempotency_key};
 use crate::{rights, state::Gateway};
@@ -24,7 +24,7 @@ pub(super) async fn inbox(
     query: Result<Query<InboxQuery>, QueryRejection>,
 ) -> Result<Json<InboxPage>, ApiError> {
     let Query(query) = query?;
-    gateway.sessions.inbox(&tenant, query.limit, query.cursor.as_deref()).await.map(Json)
+    gateway.sessions.approvals.inbox(&tenant, query.limit, query.cursor.as_deref()).await.map(Json)
 }
 
 /// Streams the value of an approval, whatever its size.
@@ -35,7 +35,7 @@ pub(super) async fn value(
 ) -> Result<Response, ApiError> {
     let expected = || format!("ref: expected the number of a step, such as 0.3; found {step:?}");
     let number = step.parse().map_err(|_| ApiError::invalid(expected()))?;
-    gateway.sessions.stream_approval(&tenant, parse_id(&id)?, number).await.map(streamed)
+    gateway.sessions.large_values.stream_approval(&tenant, parse_id(&id)?, number).await.map(streamed)
 }
 
 pub(super) async fn approve(
@@ -50,7 +50,11 @@ pub(super) async fn approve(
     let decision = decision(&body.decision, large.or_else(|| body.value.map(Into::into)), body.reason)?;
     let target = ApprovalRef { step: body.step.as_deref(), digest: body.digest.as_deref() };
     let decision = (rights::decider(&gateway, &caller), decision);
-    gateway.sessions.approve(&caller.tenant, parse_id(&id)?, target, decision, key.as_deref()).await?;
+    gateway
+        .sessions
+        .approvals
+        .approve(&caller.tenant, parse_id(&id)?, target, decision, key.as_deref())
+        .await?;
     Ok(Json(Done {}))
 }
 
@@ -64,6 +68,6 @@ pub(super) async fn resume(
     let key = idempotency_key(&headers)?;
     let body: ResumeRequest = parse(body)?;
     let decision = (body.raise.amounts()?, body.pause.map(|pause| pause.read("pause")).transpose()?);
-    gateway.sessions.resume(&tenant, parse_id(&id)?, decision, key.as_deref()).await?;
+    gateway.sessions.steering.resume(&tenant, parse_id(&id)?, decision, key.as_deref()).await?;
     Ok(Json(Done {}))
 }

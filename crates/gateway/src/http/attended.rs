@@ -10,7 +10,7 @@ use axum::{
 };
 use futures_util::{Stream, StreamExt as _};
 use ids::TRACE_LABEL;
-use service::sessions::Arrival;
+use service::attended::Arrival;
 
 use super::{UNBUFFERED, events::KEEP_ALIVE, sessions::idempotency_key};
 use crate::{rights, state::Gateway};
@@ -26,7 +26,7 @@ pub(super) fn arrival(
         idempotency_key: idempotency_key(headers)?,
         labels: BTreeMap::new(),
         trace: headers.get(TRACE_LABEL).and_then(|value| value.to_str().ok()?.parse().ok()),
-        is_away: headers.contains_key(api::headers::AWAY),
+        is_outside_home_region: headers.contains_key(api::headers::AWAY),
         starter: rights::starter(gateway, caller),
     })
 }

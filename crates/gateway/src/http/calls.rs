@@ -18,7 +18,7 @@ pub(super) async fn list(
     query: Result<Query<CallsQuery>, QueryRejection>,
 ) -> Result<Response, ApiError> {
     let Query(query) = query?;
-    let page = gateway.sessions.calls(&tenant, parse_id(&id)?, query).await?;
+    let page = gateway.sessions.reads.calls(&tenant, parse_id(&id)?, query).await?;
     // A page may have whole files.
     let writing = tokio::task::spawn_blocking(move || Json(page).into_response());
     writing.await.map_err(|cause| ApiError::new(error::INTERNAL, cause.to_string()))

@@ -15,5 +15,5 @@ pub(super) async fn skip(
 ) -> Result<Json<Skipped>, ApiError> {
     let detail = "this node keeps real time: only `orchestra dev --skip-time` can skip it";
     let clock = gateway.skipping_clock.as_ref().ok_or_else(|| ApiError::new(error::NOT_SUPPORTED, detail))?;
-    gateway.sessions.skip_time(&tenant, clock, parse(body)?).await.map(Json)
+    gateway.sessions.time_skips.skip(&tenant, clock, parse(body)?).await.map(Json)
 }

@@ -21,7 +21,7 @@ pub(super) async fn list(
     query: Result<Query<ConversationsQuery>, QueryRejection>,
 ) -> Result<Json<ConversationPage>, ApiError> {
     let Query(ConversationsQuery { limit, cursor }) = query?;
-    gateway.sessions.conversations(&tenant, cursor.as_deref(), limit).await.map(Json)
+    gateway.sessions.conversations.list(&tenant, cursor.as_deref(), limit).await.map(Json)
 }
 
 pub(super) async fn get(
@@ -29,7 +29,7 @@ pub(super) async fn get(
     Tenant(tenant): Tenant,
     Path(name): Path<String>,
 ) -> Result<Json<Conversation>, ApiError> {
-    gateway.sessions.conversation(&tenant, &name).await.map(Json)
+    gateway.sessions.conversations.get(&tenant, &name).await.map(Json)
 }
 
 pub(super) async fn exchanges(
@@ -39,7 +39,7 @@ pub(super) async fn exchanges(
     query: Result<Query<ExchangesQuery>, QueryRejection>,
 ) -> Result<Response, ApiError> {
     let Query(query) = query?;
-    let page = gateway.sessions.exchanges(&tenant, &name, query).await?;
+    let page = gateway.sessions.conversations.exchanges(&tenant, &name, query).await?;
     // A page may have whole files.
     let writing = tokio::task::spawn_blocking(move || Json(page).into_response());
     writing.await.map_err(|cause| ApiError::new(error::INTERNAL, cause.to_string()))
@@ -50,6 +50,6 @@ pub(super) async fn delete(
     Tenant(tenant): Tenant,
     Path(name): Path<String>,
 ) -> Result<Json<Done>, ApiError> {
-    gateway.sessions.delete_conversation(&tenant, &name).await?;
+    gateway.sessions.conversations.delete(&tenant, &name).await?;
     Ok(Json(Done {}))
 }

@@ -15,7 +15,7 @@ use axum::{
 };
 use futures_util::{StreamExt as _, stream};
 use ids::{Seq, SessionId};
-use service::sessions::{Chunks, Rendered, linked_event};
+use service::large_values::{Chunks, Rendered, linked_event};
 use tokio::time::timeout;
 
 use super::{Tenant, UNBUFFERED, accepts, large};
@@ -39,7 +39,8 @@ pub(super) async fn events(
     let linked = move |event: &Event| if links { linked_event(id, event) } else { None };
     if !accepts(&headers, "text/event-stream") {
         let stale = is_stale(query.consistency.as_deref())?;
-        let mut page = gateway.sessions.list_events(&tenant, id, Seq(query.from), query.limit, stale).await?;
+        let mut page =
+            gateway.sessions.reads.list_events(&tenant, id, Seq(query.from), query.limit, stale).await?;
         for event in &mut page.events {
             if let Some(smaller) = linked(event) {
                 *event = smaller;
@@ -51,13 +52,13 @@ pub(super) async fn events(
         Some(last) => resume(&gateway, &tenant, id, last).await?,
         None => Some(query.from),
     };
-    let events = gateway.sessions.stream_events(tenant, id, Seq(from.unwrap_or(0)), true).await?;
+    let events = gateway.sessions.streams.stream_events(tenant, id, Seq(from.unwrap_or(0)), true).await?;
     if events.is_done() {
         // Without this status, a browser that has all events would reconnect forever (WHATWG, server-sent events).
         return Ok(StatusCode::NO_CONTENT.into_response());
     }
     let events = events.encode(move |event| {
-        let data = gateway.sessions.render(id, linked(event).as_ref().unwrap_or(event));
+        let data = gateway.sessions.large_values.render(id, linked(event).as_ref().unwrap_or(event));
         data.map(|data| message(&event_id(&gateway, event), &event.kind, data))
     });
     let events = events.map(|event| event.and_then(identity).unwrap_or_else(broken));
@@ -113,7 +114,7 @@ async fn resume(
         .parse()
         .map_err(|_| ApiError::invalid("Last-Event-ID: expected the id or the number of an event"))?;
     if let Some(hash) = hash
-        && !gateway.sessions.has_event(tenant, id, Seq(seq), hash).await?
+        && !gateway.sessions.streams.has_event(tenant, id, Seq(seq), hash).await?
     {
         return Ok(None);
     }

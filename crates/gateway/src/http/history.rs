@@ -15,7 +15,7 @@ use axum::{
 };
 use futures_util::{StreamExt as _, stream};
 use ids::Seq;
-use service::sessions::Started;
+use service::starts::Started;
 
 use super::{Body, Caller, Json, Tenant, parse, sessions::idempotency_key};
 use crate::{rights, state::Gateway};
@@ -29,7 +29,8 @@ pub(super) async fn export(
     query: Result<Query<ReadQuery>, QueryRejection>,
 ) -> Reply {
     let Query(query) = query?;
-    Ok(Json(gateway.sessions.export(&tenant, parse_id(&id)?, query.is_stale()?).await?).into_response())
+    Ok(Json(gateway.sessions.histories.export(&tenant, parse_id(&id)?, query.is_stale()?).await?)
+        .into_response())
 }
 
 pub(super) async fn export_parts(
@@ -39,7 +40,8 @@ pub(super) async fn export_parts(
     query: Result<Query<ReadQuery>, QueryRejection>,
 ) -> Reply {
     let Query(query) = query?;
-    let exporter = gateway.sessions.export_parts(&tenant, parse_id(&id)?, query.is_stale()?).await?;
+    let exporter =
+        gateway.sessions.histories.export_parts(&tenant, parse_id(&id)?, query.is_stale()?).await?;
     let head = exporter.first_line()?;
     // An error breaks the response off, so that no client takes it for complete.
     let parts = stream::try_unfold(exporter, |mut exporter| async move {
@@ -52,7 +54,7 @@ pub(super) async fn export_parts(
 
 pub(super) async fn import(State(gateway): State<Arc<Gateway>>, Caller(caller): Caller, body: Body) -> Reply {
     rights::check_source(&caller)?;
-    Ok(created(&gateway.sessions.import(&caller.tenant, parse(within_limit(body)?)?).await?))
+    Ok(created(&gateway.sessions.histories.import(&caller.tenant, parse(within_limit(body)?)?).await?))
 }
 
 pub(super) async fn begin_import(
@@ -61,7 +63,8 @@ pub(super) async fn begin_import(
     body: Body,
 ) -> Reply {
     rights::check_source(&caller)?;
-    let (id, started) = gateway.sessions.begin_import(&caller.tenant, parse(within_limit(body)?)?).await?;
+    let (id, started) =
+        gateway.sessions.histories.begin_import(&caller.tenant, parse(within_limit(body)?)?).await?;
     Ok(Json(ImportProgress { id: id.into(), session: started.as_ref().map(continued) }).into_response())
 }
 
@@ -73,7 +76,7 @@ pub(super) async fn continue_import(
 ) -> Reply {
     rights::check_source(&caller)?;
     let (id, part) = (parse_id(&id)?, parse(within_limit(body)?)?);
-    let started = gateway.sessions.continue_import(&caller.tenant, id, part).await?;
+    let started = gateway.sessions.histories.continue_import(&caller.tenant, id, part).await?;
     Ok(Json(ImportProgress { id: id.into(), session: started.as_ref().map(continued) }).into_response())
 }
 
@@ -101,6 +104,7 @@ pub(super) async fn fork(
     Ok(created(
         &gateway
             .sessions
+            .histories
             .fork((&caller.tenant, forker.as_deref()), parse_id(&id)?, at.transpose()?, key.as_deref())
             .await?,
     ))

@@ -13,10 +13,10 @@ use axum::{
     http::{HeaderValue, header},
     response::{IntoResponse as _, Response},
 };
-use edge::upload::{Upload, declared_len};
+use edge::upload::Upload;
 use ids::{Seq, SessionId};
 use serde::Serialize;
-use service::sessions::{Chunks, Rendered};
+use service::large_values::{Chunks, Rendered};
 
 use super::Tenant;
 use crate::{
@@ -34,15 +34,8 @@ pub(super) fn may_be_large(request: &Request, operation: Option<Operation>) -> b
 }
 
 /// Reads the body of an admitted request, unless its length shows that it would be refused.
-pub(super) async fn receive(
-    gateway: &Gateway,
-    request: Request,
-    is_batch: bool,
-) -> Result<Request, ApiError> {
+pub(super) async fn receive(request: Request, is_batch: bool) -> Result<Request, ApiError> {
     let (parts, body) = request.into_parts();
-    if declared_len(&body) > BODY_BYTES_MAX && !gateway.sessions.takes_large_values().await? {
-        return Err(sizes::too_large_for_level("the body", BODY_BYTES_MAX));
-    }
     let body = Metered::new(body, 2, axum::Error::new).json().with_large_value();
     let mut upload = Upload::new(Body::new(body), LARGE_BODY_BYTES_MAX)?;
     while upload.advance().await? {}
@@ -55,7 +48,7 @@ pub(super) async fn receive(
 
 /// A response about a session, with its large values.
 pub(super) fn whole(gateway: &Gateway, id: SessionId, body: &impl Serialize) -> Result<Response, ApiError> {
-    Ok(match gateway.sessions.render(id, body)? {
+    Ok(match gateway.sessions.large_values.render(id, body)? {
         Rendered::Whole(text) => (JSON, text).into_response(),
         Rendered::Streamed(chunks) => streamed(chunks),
     })
@@ -73,5 +66,5 @@ pub(super) async fn event_value(
 ) -> Result<Response, ApiError> {
     let expected = || format!("seq: expected the number of an event; found {seq:?}");
     let number = seq.parse().map_err(|_| ApiError::invalid(expected()))?;
-    gateway.sessions.stream_event_value(&tenant, parse_id(&id)?, Seq(number)).await.map(streamed)
+    gateway.sessions.large_values.stream_event_value(&tenant, parse_id(&id)?, Seq(number)).await.map(streamed)
 }

@@ -22,7 +22,7 @@ use crate::{
     audit::{Protocol, Trail},
     caller::{Ending, WhileValid, authenticate},
     decoding::{self, Metered},
-    pipeline::{About, Admission, Waited},
+    pipeline::{Admission, TracedSession, Waited},
     state::Gateway,
 };
 
@@ -56,7 +56,7 @@ pub(super) async fn admit_and_measure(
         _ => admitted,
     };
     let response = match admitted {
-        Ok(()) => decoding::scope(run_metered(&gateway, next, request, operation)).await,
+        Ok(()) => decoding::scope(run_metered(next, request, operation)).await,
         Err(refusal) => refusal.into_response(),
     };
     let mut response = edge::problem::for_path(uri.path(), response);
@@ -83,7 +83,7 @@ pub(super) async fn admit_and_measure(
     if let Some(traces) = gateway.traces.as_ref().filter(|_| method == "POST") {
         let names_session = policy.is_some_and(|policy| policy.region == Placement::Session);
         let named = path_parameter(uri.path(), "id").filter(|_| names_session);
-        if let Some(About(session, given)) = about(&gateway, &response, named, tenant) {
+        if let Some(TracedSession(session, given)) = traced_session(&gateway, &response, named, tenant) {
             let outcome = (("http.response.status_code", i64::from(status)), status >= 500);
             traces.requested(&[method, " ", &route], (session, given), (began, ended), outcome);
         }
@@ -101,16 +101,11 @@ fn wrong_port(grpc_port: u16) -> Response {
 }
 
 /// Runs the handler, and charges the request for its body.
-async fn run_metered(
-    gateway: &Gateway,
-    next: Next,
-    request: Request,
-    operation: Option<Operation>,
-) -> Response {
+async fn run_metered(next: Next, request: Request, operation: Option<Operation>) -> Response {
     if large::may_be_large(&request, operation) {
         let is_batch = operation == Some(Operation::StartSessions);
         // Boxed, as few requests need the space.
-        return match Box::pin(large::receive(gateway, request, is_batch)).await {
+        return match Box::pin(large::receive(request, is_batch)).await {
             Ok(request) => next.run(request).await,
             Err(error) => decoding::refusal().unwrap_or(error).into_response(),
         };
@@ -149,15 +144,20 @@ fn method_name(method: &Method) -> &'static str {
 }
 
 /// The session that the response names, or else the path.
-fn about(gateway: &Gateway, response: &Response, in_path: Option<&str>, tenant: &str) -> Option<About> {
-    if let Some(about) = response.extensions().get::<About>() {
-        return Some(*about);
+fn traced_session(
+    gateway: &Gateway,
+    response: &Response,
+    in_path: Option<&str>,
+    tenant: &str,
+) -> Option<TracedSession> {
+    if let Some(traced) = response.extensions().get::<TracedSession>() {
+        return Some(*traced);
     }
     // A client that may not see a session must leave no span in its trace.
     if matches!(response.status(), StatusCode::NOT_FOUND | StatusCode::UNAUTHORIZED) {
         return None;
     }
     let session = in_path?.parse().ok()?;
-    let row = gateway.sessions.row_of(session).filter(|row| row.tenant == tenant)?;
-    Some(About(session, client_context(&row)))
+    let row = gateway.sessions.store.row_of(session).filter(|row| row.tenant == tenant)?;
+    Some(TracedSession(session, client_context(&row)))
 }

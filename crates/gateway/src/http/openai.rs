@@ -12,14 +12,14 @@ use futures_util::{StreamExt as _, stream};
 use ids::{SessionId, TraceContext};
 use offload::offload;
 use serde_json::{Value, json};
-use service::sessions::Chat;
+use service::openai::Chat;
 
 use super::{
     Body, Caller, Json, Tenant,
     attended::{arrival, event_stream},
     parse,
 };
-use crate::{decoding, pipeline::About, state::Gateway};
+use crate::{decoding, pipeline::TracedSession, state::Gateway};
 
 type Reply<T = Response> = Result<T, Error>;
 
@@ -31,7 +31,7 @@ pub(super) async fn chat(
 ) -> Reply {
     let (arrival, (body, len)) = (arrival(&gateway, &caller, &headers)?, object(body)?);
     let trace = arrival.trace;
-    let chat = gateway.sessions.chat(arrival, body, len).await?;
+    let chat = gateway.sessions.openai.chat(arrival, body, len).await?;
     decoding::release();
     let id = chat.id();
     let response = match chat.is_streamed {
@@ -64,7 +64,7 @@ pub(super) async fn embeddings(
 ) -> Reply {
     let (arrival, (body, len)) = (arrival(&gateway, &caller, &headers)?, object(body)?);
     let trace = arrival.trace;
-    let embeddings = gateway.sessions.embed(arrival, body, len).await?;
+    let embeddings = gateway.sessions.openai.embed(arrival, body, len).await?;
     decoding::release();
     let id = embeddings.id();
     let list = embeddings.list().await;
@@ -79,7 +79,7 @@ pub(super) async fn models(
     State(gateway): State<Arc<Gateway>>,
     Tenant(tenant): Tenant,
 ) -> Reply<Json<Value>> {
-    gateway.sessions.list_models(&tenant).await.map(Json)
+    gateway.sessions.openai.list_models(&tenant).await.map(Json)
 }
 
 pub(super) async fn model(
@@ -87,7 +87,7 @@ pub(super) async fn model(
     Tenant(tenant): Tenant,
     Path(name): Path<String>,
 ) -> Reply<Json<Value>> {
-    gateway.sessions.get_model(&tenant, &name).await.map(Json)
+    gateway.sessions.openai.get_model(&tenant, &name).await.map(Json)
 }
 
 /// A body, and the size of its text.
@@ -102,6 +102,6 @@ fn of_session(response: Reply, id: SessionId, trace: Option<TraceContext>) -> Re
     if let Ok(id) = HeaderValue::try_from(id.to_string()) {
         response.headers_mut().insert("x-request-id", id);
     }
-    response.extensions_mut().insert(About(id, trace));
+    response.extensions_mut().insert(TracedSession(id, trace));
     response
 }

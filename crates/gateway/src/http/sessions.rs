@@ -23,8 +23,10 @@ use edge::{Endpoints, batch, parse_with_value};
 use ids::TRACE_LABEL;
 use machine::limits;
 use serde_json::Value;
-use service::sessions::{
-    BeginFields, Filter, INLINE_BYTES_MAX, Output, Start, link_session, output_placeholder,
+use service::{
+    large_values::{INLINE_BYTES_MAX, Output, link_session, output_placeholder},
+    reads::Filter,
+    starts::{BeginFields, Start},
 };
 
 use super::{
@@ -34,7 +36,7 @@ use super::{
 };
 use crate::{
     decoding,
-    pipeline::{About, Waited},
+    pipeline::{TracedSession, Waited},
     rights,
     state::Gateway,
 };
@@ -70,7 +72,8 @@ pub(super) async fn start(
             decoding::release();
         }
     };
-    let started = gateway.sessions.start_and_wait(&caller.tenant, start, query.wait_ms, on_commit).await?;
+    let started =
+        gateway.sessions.starts.start_and_wait(&caller.tenant, start, query.wait_ms, on_commit).await?;
     let (output, output_url) = match started.output {
         Some(Output::Inline(text)) if text.len() <= INLINE_BYTES_MAX => {
             match Output::Inline(text).parse(started.id) {
@@ -96,7 +99,7 @@ pub(super) async fn start(
         Some(_) => whole(&gateway, started.id, &body)?,
         None => Json(body).into_response(),
     };
-    let mut response = (code, Extension(About(started.id, trace)), body).into_response();
+    let mut response = (code, Extension(TracedSession(started.id, trace)), body).into_response();
     if started.permit.is_some() {
         response.extensions_mut().insert(Waited);
     }
@@ -140,7 +143,7 @@ fn parse_start(caller: &Principal, headers: &HeaderMap, body: Body) -> Result<St
         limits: body.budget.map(|budget| budget.limits()).transpose()?.unwrap_or_default(),
         durability: durability(body.durability.as_deref())?,
         trace: headers.get(TRACE_LABEL).and_then(|value| value.to_str().ok()?.parse().ok()),
-        is_away: headers.contains_key(api::headers::AWAY),
+        is_outside_home_region: headers.contains_key(api::headers::AWAY),
         starter: None,
     })
 }
@@ -164,7 +167,7 @@ pub(super) async fn start_batch(
         let query = Ok(Query(StartQuery { wait_ms: 0 }));
         start(State(Arc::clone(gateway)), Caller(Arc::clone(caller)), query, headers, Ok(body)).await
     };
-    let declared_lock = |workflow, input| gateway.sessions.lock_of(&caller.tenant, workflow, input);
+    let declared_lock = |workflow, input| gateway.sessions.starts.lock_of(&caller.tenant, workflow, input);
     batch::start_all(&request, body, declared_lock, start_one).await
 }
 
@@ -180,9 +183,9 @@ pub(super) async fn list(
     }
     let stale = is_stale(query.consistency.as_deref())? || query.orphaned;
     let mut page =
-        gateway.sessions.list(&tenant, (query.limit, query.cursor.as_deref()), &filter, stale).await?;
+        gateway.sessions.reads.list(&tenant, (query.limit, query.cursor.as_deref()), &filter, stale).await?;
     if query.progress {
-        gateway.sessions.add_progress(&mut page).await;
+        gateway.sessions.reads.add_progress(&mut page).await;
     }
     Ok(Json(page))
 }
@@ -194,7 +197,8 @@ pub(super) async fn get(
     query: Result<Query<SessionQuery>, QueryRejection>,
 ) -> Reply {
     let (Query(query), id) = (query?, parse_id(&id)?);
-    let mut session = gateway.sessions.get(&tenant, id, is_stale(query.consistency.as_deref())?).await?;
+    let mut session =
+        gateway.sessions.reads.get(&tenant, id, is_stale(query.consistency.as_deref())?).await?;
     if query.links {
         link_session(&mut session);
     }
@@ -206,7 +210,7 @@ pub(super) async fn describe(
     Caller(caller): Caller,
     Path(id): Path<String>,
 ) -> Reply<Json<Description>> {
-    let description = gateway.sessions.describe(&caller.tenant, parse_id(&id)?).await?;
+    let description = gateway.sessions.reads.describe(&caller.tenant, parse_id(&id)?).await?;
     Ok(Json(rights::visible(&caller, description)))
 }
 
@@ -215,7 +219,7 @@ pub(super) async fn audit(
     Tenant(tenant): Tenant,
     Path(id): Path<String>,
 ) -> Reply<Json<Audit>> {
-    Ok(Json(gateway.sessions.audit(&tenant, parse_id(&id)?).await?))
+    Ok(Json(gateway.sessions.reads.audit(&tenant, parse_id(&id)?).await?))
 }
 
 /// Streams the whole output, whatever its size.
@@ -224,7 +228,7 @@ pub(super) async fn output(
     Tenant(tenant): Tenant,
     Path(id): Path<String>,
 ) -> Reply {
-    gateway.sessions.stream_output(&tenant, parse_id(&id)?).await.map(streamed)
+    gateway.sessions.large_values.stream_output(&tenant, parse_id(&id)?).await.map(streamed)
 }
 
 pub(super) async fn file(
@@ -232,7 +236,7 @@ pub(super) async fn file(
     Tenant(tenant): Tenant,
     Path((id, path)): Path<(String, String)>,
 ) -> Reply {
-    let content = gateway.sessions.file(&tenant, parse_id(&id)?, &path).await?;
+    let content = gateway.sessions.reads.file(&tenant, parse_id(&id)?, &path).await?;
     Ok(([(header::CONTENT_TYPE, "text/plain; charset=utf-8")], content).into_response())
 }
 
@@ -246,7 +250,7 @@ pub(super) async fn signal(
     let (SignalRequest { name, payload }, large) = parse_with_value(body, "payload")?;
     let payload = large.unwrap_or_else(|| payload.into());
     let key = idempotency_key(&headers)?;
-    gateway.sessions.signal(&tenant, parse_id(&id)?, name, payload, key.as_deref()).await?;
+    gateway.sessions.steering.signal(&tenant, parse_id(&id)?, name, payload, key.as_deref()).await?;
     Ok(Json(Done {}))
 }
 
@@ -259,7 +263,7 @@ pub(super) async fn cancel(
 ) -> Reply<Json<Done>> {
     let key = idempotency_key(&headers)?;
     let body: CancelRequest = parse(body)?;
-    gateway.sessions.cancel(&tenant, parse_id(&id)?, body.reason, key.as_deref()).await?;
+    gateway.sessions.steering.cancel(&tenant, parse_id(&id)?, body.reason, key.as_deref()).await?;
     Ok(Json(Done {}))
 }
 
@@ -275,7 +279,7 @@ pub(super) async fn retry(
     if !retry.workflow_source.is_empty() {
         rights::check_source(&caller)?;
     }
-    gateway.sessions.retry(&caller.tenant, id, retry, key.as_deref()).await?;
+    gateway.sessions.steering.retry(&caller.tenant, id, retry, key.as_deref()).await?;
     Ok(Json(Done {}))
 }
 
@@ -284,6 +288,6 @@ pub(super) async fn delete(
     Tenant(tenant): Tenant,
     Path(id): Path<String>,
 ) -> Reply<Json<Done>> {
-    gateway.sessions.delete(&tenant, parse_id(&id)?).await?;
+    gateway.sessions.steering.delete(&tenant, parse_id(&id)?).await?;
     Ok(Json(Done {}))
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use api::{
     ApiError, Right,
-    slos::{
+    sla::{
         AlertList, HistoryQuery, Measurements, MeasurementsQuery, ObjectiveHistory, ReportFormat,
         ReportQuery, SeriesQuery, Trend, parse_window,
     },

@@ -29,7 +29,7 @@ pub(super) async fn promote(State(gateway): State<Arc<Gateway>>, body: Body) -> 
 
 pub(super) async fn degrade(State(gateway): State<Arc<Gateway>>, body: Body) -> Result<Json<Done>> {
     let Degrade { degraded } = parse(body)?;
-    gateway.sessions.set_degraded(degraded).await?;
+    gateway.sessions.store.set_degraded(degraded).await?;
     tracing::warn!(degraded, "an operator has set whether `geo` sessions go on without another region");
     Ok(Json(Done {}))
 }

@@ -28,7 +28,7 @@ pub(super) async fn follow(
     // A browser that reconnects repeats the query, so the header is the later of the two.
     let last = headers.get("last-event-id").map(|last| String::from_utf8_lossy(last.as_bytes()).into_owned());
     let after = last.filter(|last| !last.is_empty()).or(query.after);
-    let items = gateway.sessions.stream(tenant, parse_id(&id)?, after.as_deref()).await?;
+    let items = gateway.sessions.streams.stream(tenant, parse_id(&id)?, after.as_deref()).await?;
     if items.is_done() {
         // Without this status, a browser would reconnect forever.
         return Ok(StatusCode::NO_CONTENT.into_response());

@@ -23,7 +23,7 @@ pub(super) async fn steps(
     query: Result<Query<StepsQuery>, QueryRejection>,
 ) -> Result<Response, ApiError> {
     let Query(query) = query?;
-    let page = gateway.sessions.steps(&tenant, parse_id(&id)?, query).await?;
+    let page = gateway.sessions.reads.steps(&tenant, parse_id(&id)?, query).await?;
     // A page may have megabytes.
     Ok(block_in_place(|| Json(page).into_response()))
 }
@@ -33,5 +33,5 @@ pub(super) async fn profile(
     Tenant(tenant): Tenant,
     Path(id): Path<String>,
 ) -> Result<Json<Profile>, ApiError> {
-    gateway.sessions.profile(&tenant, parse_id(&id)?).await.map(Json)
+    gateway.sessions.reads.profile(&tenant, parse_id(&id)?).await.map(Json)
 }

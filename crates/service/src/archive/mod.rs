@@ -18,7 +18,7 @@ use backup::archive::{Archive, Writer};
 use consensus::Group;
 use futures_util::future::{join, join_all};
 use ids::{SessionId, Timestamp};
-use machine::{Command, Feature, Key, Read as _, SessionRow, expired_sessions, limits::ARCHIVED_PER_COMMAND};
+use machine::{Command, Key, Read as _, SessionRow, expired_sessions, limits::ARCHIVED_PER_COMMAND};
 use tokio::{
     sync::watch,
     time::{MissedTickBehavior, interval, sleep},
@@ -34,8 +34,6 @@ const COMMANDS_PER_RUN: usize = 1_024;
 
 const UNCONFIGURED: &str = "expired sessions wait for the archive, but this node has no [archive]: add it, or stop \
                             archiving with `enabled = false` there";
-const NEEDS_LEVEL: &str =
-    "sessions are removed without being archived until feature level 4: run `orchestra cluster finalize`";
 
 /// What a node's configuration says about the archive.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -150,8 +148,7 @@ impl Archiver {
             ArchiveMode::Off => false,
             ArchiveMode::On { .. } => true,
         };
-        while group.is_leader() && archives(group) != wanted && !lacks_level(group) {
-            self.shards.check_level(group, Feature::Archive.level(), "the archive").await?;
+        while group.is_leader() && archives(group) != wanted {
             self.shards.propose(group, Command::SetArchiving(wanted)).await?;
         }
         Ok(())
@@ -190,13 +187,9 @@ impl Archiver {
     }
 
     async fn archive_all(&self, archive: &Archive) -> Run {
-        let (mut total, mut runs) = (Run::default(), Vec::new());
-        for group in self.groups() {
-            if lacks_level(group) {
-                total.failure = Some(NEEDS_LEVEL.to_owned());
-            }
-            runs.push(self.archive_shard(archive, group));
-        }
+        let runs: Vec<_> =
+            self.groups().into_iter().map(|group| self.archive_shard(archive, group)).collect();
+        let mut total = Run::default();
         for run in join_all(runs).await {
             total.archived += run.archived;
             total.failure = total.failure.or(run.failure);
@@ -254,7 +247,7 @@ impl Archiver {
     }
 
     async fn write(&self, archive: &Archive, group: &Group, (at, id): (Timestamp, SessionId)) -> Attempt {
-        let Some(row) = self.sessions.row_of(id) else { return Attempt::Gone };
+        let Some(row) = self.sessions.store.row_of(id) else { return Attempt::Gone };
         let mut file = match archive.create(&row.tenant, id, row.head).await {
             Ok(file) => file,
             Err(error) => return Attempt::StoreFailed(error.to_string()),
@@ -298,12 +291,6 @@ async fn connect(opened: &mut Option<Archive>, to: &str) -> Result<Archive, back
 
 fn archives(group: &Group) -> bool {
     group.latest().shard().archives
-}
-
-/// A shard without entries has no level yet: its first entry sets it.
-fn lacks_level(group: &Group) -> bool {
-    let row = group.latest().shard();
-    row.position.0 > 0 && !row.has(Feature::Archive)
 }
 
 /// For how long the first session of a shard has been waiting.

@@ -33,7 +33,7 @@ use api::{
 };
 use consensus::Group;
 use ids::{ShardId, Timestamp};
-use machine::{AuditUpdate, Command, Feature, audit_sent};
+use machine::{AuditUpdate, Command, audit_sent};
 use parking_lot::Mutex;
 use storage::SetAside;
 use tokio::{
@@ -163,7 +163,7 @@ impl Audit {
     pub async fn begin(&self, entry: &AuditEntry, is_essential: bool) -> Result<()> {
         if !is_essential && self.spool.count() >= SPOOL_MAX {
             let detail = format!(
-                "{SPOOL_MAX} entries wait at this node for the audit log, which needs a quorum and feature level 4; \
+                "{SPOOL_MAX} entries wait at this node for the audit log, which needs a quorum; \
                  until then it takes only the actions that repair a cluster"
             );
             return Err(ApiError {
@@ -289,7 +289,6 @@ impl Audit {
         if !group.is_owned() {
             return Err(ApiError::standby());
         }
-        self.shards.check_level(group, Feature::Audit.level(), "the audit log needs").await?;
         self.shards.read(group).await?;
         // No snapshot is needed: the head is read first, and the update is void if that has changed since.
         let update = {

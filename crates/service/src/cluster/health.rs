@@ -29,6 +29,8 @@ impl Cluster {
             })
             .collect();
         errors.extend(self.node().founding_shards().map(|shard| format!("shard {shard}: being founded")));
+        let gated = self.node().gated_shards();
+        errors.extend(gated.map(|shard| format!("shard {shard}: being raised to feature level 4")));
         if self.node().groups().values().any(|group| group.is_owned() && !group.may_act()) {
             errors.push("waiting to learn whether the partner has taken over".to_owned());
         }

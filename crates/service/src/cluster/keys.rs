@@ -7,7 +7,7 @@ use api::{
     keys::{DataKey, KeyList, NodeKeys, RotateKeys},
 };
 use bytes::Bytes;
-use ids::{NodeId, Timestamp};
+use ids::Timestamp;
 use prost::Message as _;
 use proto::peer::{Answer, Empty, Question, answer, question};
 
@@ -38,7 +38,7 @@ impl Cluster {
         });
         let mut list = KeyList { nodes: Vec::new(), nodes_missing: Vec::new() };
         for (node, response) in futures_util::future::join_all(requests).await {
-            match response.ok().and_then(|response| decode(node, response)) {
+            match response.ok().and_then(decode) {
                 Some(keys) => list.nodes.push(keys),
                 None => list.nodes_missing.push(node.0),
             }
@@ -81,10 +81,9 @@ impl Cluster {
     }
 }
 
-fn decode(node: NodeId, response: Bytes) -> Option<NodeKeys> {
+fn decode(response: Bytes) -> Option<NodeKeys> {
     match Answer::decode(response).ok()?.body? {
         answer::Body::Keys(json) => serde_json::from_slice(&json).ok(),
-        // Release 0.3 knows neither the request nor encryption.
-        _ => Some(NodeKeys::off(node.0)),
+        _ => None,
     }
 }

@@ -76,7 +76,7 @@ impl Cluster {
             node.drain().await;
         }
         let leads = node.groups().values().filter(|group| group.leads()).count();
-        Drained { node: Some(node.identity().node.0), draining: node.status().draining, leads }
+        Drained { node: node.identity().node.0, draining: node.status().draining, leads }
     }
 
     /// Activates the newest feature level, once every node supports it. Idempotent.

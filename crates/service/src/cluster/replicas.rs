@@ -41,37 +41,28 @@ impl Cluster {
             .filter(|node| !responses.contains_key(node))
             .map(|node| node.0)
             .collect();
-        let (mut older, mut shards) = (Vec::new(), BTreeMap::<ShardId, Vec<(NodeId, Replica)>>::new());
+        let mut shards = BTreeMap::<ShardId, Vec<(NodeId, Replica)>>::new();
         for (node, response) in responses {
-            // Release 0.1 does not know this request.
-            let answer::Body::Replicas(of) = response else {
-                older.push(node.0);
-                continue;
-            };
-            for replica in of.replicas {
+            let answer::Body::Replicas(reported) = response else { continue };
+            for replica in reported.replicas {
                 let shard = ShardId(u16::try_from(replica.shard).unwrap_or(u16::MAX));
                 shards.entry(shard).or_default().push((node, replica));
             }
         }
-        let voters = |shard: &ShardId| {
-            let members = node.groups().get(shard).map(Group::members).unwrap_or_default();
-            members.values().filter(|of| of.voter).count()
-        };
-        let shards =
-            shards.into_iter().map(|(shard, replicas)| describe(shard, replicas, voters(&shard))).collect();
-        Replicas { shards, nodes_missing: missing, nodes_older: older }
+        let shards = shards.into_iter().map(|(shard, replicas)| describe(shard, replicas)).collect();
+        Replicas { shards, nodes_missing: missing, nodes_older: Vec::new() }
     }
 }
 
 /// Describes a shard. Nodes respond at different times, so the highest committed position counts.
-fn describe(shard: ShardId, replicas: Vec<(NodeId, Replica)>, voters: usize) -> ShardReplicas {
+fn describe(shard: ShardId, replicas: Vec<(NodeId, Replica)>) -> ShardReplicas {
     let committed = replicas.iter().filter_map(|(_, of)| of.committed).max();
     let mut last: Option<(ConsistencyCheck, u64)> = None;
     let mut list = Vec::new();
     for (node, of) in replicas {
         list.push((node, of.leads, of.applied));
         // Former leaders still report their older comparisons: the newest one counts.
-        if let Some(compared) = of.compared.map(|compared| ConsistencyCheck::from_message(compared, voters))
+        if let Some(compared) = of.compared.map(ConsistencyCheck::from_message)
             && last.as_ref().is_none_or(|(last, _)| last.position < compared.position)
         {
             last = Some((compared, of.compared_at));
@@ -148,7 +139,7 @@ mod tests {
                 (NodeId(2), replica(6, Some(last))),
                 (NodeId(3), replica(10, None)),
             ];
-            serde_json::to_value(describe(ShardId(2), list, 3)).unwrap()
+            serde_json::to_value(describe(ShardId(2), list)).unwrap()
         };
         let shown = of(new);
         assert_eq!(shown["compared"]["position"], 9, "{shown}");

@@ -107,7 +107,7 @@ pub(super) fn verified(verified: Verified) -> VerifiedMemory {
         in_redis: verified.in_redis,
         wrong: verified.wrong.len() as u64,
         wrong_keys: verified.wrong.into_iter().take(RECORDS_MAX).collect(),
-        compared: Some(verified.compared),
+        compared: verified.compared,
         skipped: verified.skipped.map(str::to_owned),
     }
 }

@@ -160,7 +160,6 @@ impl AgentMemory {
             | MemoryUpdate::Delete => {}
         }
         let group = self.group_of_memory(tenant, name)?;
-        self.shards.check_level(group, Feature::Memory.level(), "agent memory needs").await?;
         let _reservation = self.quotas.admit_update(group, (tenant, name), &update)?;
         let (tenant, namespace) = (tenant.to_owned(), name.to_owned());
         self.shards.propose(group, Command::Memory { tenant, namespace, update }).await.map(drop)

@@ -11,8 +11,8 @@ use api::{
 use futures_util::future::try_join_all;
 use ids::SessionId;
 use machine::{
-    Command, Feature, Key, Month, OnExceeded, Quota, QuotaLimits, Read as _, TenantBudget, TenantStatus,
-    TenantUpdate, limits::NAME_BYTES_MAX, tenant_budget, tenant_rows, tenants_with_tally,
+    Command, Key, Month, OnExceeded, Quota, QuotaLimits, Read as _, TenantBudget, TenantStatus, TenantUpdate,
+    limits::NAME_BYTES_MAX, tenant_budget, tenant_rows, tenants_with_tally,
 };
 
 use super::{
@@ -184,14 +184,11 @@ impl Quotas {
         Ok(())
     }
 
-    /// Checks the name and the feature level, and brings this node's replica of the tenants up to date.
+    /// Checks the name, and brings this node's replica of the tenants up to date.
     async fn prepare_change(&self, tenant: &str) -> Result<()> {
         if tenant.len() > NAME_BYTES_MAX {
             let detail = format!("tenant: expected at most {NAME_BYTES_MAX} bytes, found {}", tenant.len());
             return Err(ApiError::invalid(detail));
-        }
-        for group in self.shards.node().groups().values() {
-            self.shards.check_level(group, Feature::Quotas.level(), "changing a tenant needs").await?;
         }
         self.shards.read(self.catalog()?).await
     }

@@ -25,8 +25,8 @@ use consensus::Group;
 use hashbrown::HashMap;
 use ids::ShardId;
 use machine::{
-    Command, Feature, Quota, QuotaLimits, Read as _, Tally, TallyCursor, TenantRow, read_tally, read_tenant,
-    tally_cursor, tenant_rows,
+    Command, Quota, QuotaLimits, Tally, TallyCursor, TenantRow, read_tally, read_tenant, tally_cursor,
+    tenant_rows,
 };
 use parking_lot::Mutex;
 use tokio::{sync::watch, time::sleep};
@@ -80,29 +80,19 @@ impl Quotas {
         }
     }
 
-    /// Has the shards keep tallies as soon as their feature level allows it.
+    /// Has the shards keep tallies even if no quota needs them.
     pub(crate) fn want_tallies(&self) {
         self.tallies_wanted.store(true, Ordering::Relaxed);
     }
 
     async fn keep_tallies(&self) {
-        let mut has_warned = false;
         loop {
             let mut pause = POLL;
             let has_quotas = self.look_for_rows() || needs_tallies(&self.defaults);
             let is_needed = has_quotas || self.tallies_wanted.load(Ordering::Relaxed);
             for group in self.shards.node().groups().values() {
-                if !is_needed || !group.is_leader() {
-                    continue;
-                }
-                let shard = group.latest().shard();
-                // The first entry of a new shard sets its feature level.
-                if shard.has(Feature::Quotas) || shard.position.0 == 0 {
-                    if self.advance_tallies(group).await == Ok(true) {
-                        pause = TALLY_PAUSE;
-                    }
-                } else if has_quotas && !std::mem::replace(&mut has_warned, true) {
-                    tracing::warn!("only the quota of workers applies until `orchestra cluster finalize`");
+                if is_needed && group.is_leader() && self.advance_tallies(group).await == Ok(true) {
+                    pause = TALLY_PAUSE;
                 }
             }
             sleep(pause).await;
@@ -114,7 +104,6 @@ impl Quotas {
         if is_tallied(group) {
             return Ok(false);
         }
-        self.shards.check_level(group, Feature::Quotas.level(), "quotas need").await?;
         self.shards.propose(group, Command::Tally).await.map(|_| true)
     }
 

@@ -36,17 +36,13 @@ impl Cron {
         if pattern.len().max(zone.len()) > limits::NAME_BYTES_MAX {
             return Err(format!("cron, time_zone: expected at most {} bytes", limits::NAME_BYTES_MAX));
         }
-        let parsed = parse(&Self::portable(pattern)?).map_err(|error| format!("cron: {error}"))?;
+        let rewritten = spelling::rewrite(pattern).map_err(|error| format!("cron: {error}"))?;
+        let parsed = parse(&rewritten).map_err(|error| format!("cron: {error}"))?;
         let zone = TimeZone::get(zone).map_err(|_| {
             let known: Vec<String> = db().available().map(|name| name.to_string()).collect();
             format!("time_zone: {}", workflow::unknown("time zone", zone, known.iter().map(String::as_str)))
         })?;
         Ok(Self { pattern: parsed, zone })
-    }
-
-    /// A pattern with the same meaning that nodes of release 0.3 can read too; itself, if they can.
-    pub(crate) fn portable(pattern: &str) -> Result<String, String> {
-        spelling::rewrite(pattern).map_err(|error| format!("cron: {error}"))
     }
 
     /// The first slot after a point in time; `None` if the pattern matches no time.
@@ -140,9 +136,7 @@ mod tests {
         ] {
             let expected = slots(parse(same).unwrap());
             assert_eq!(slots(Cron::parse(pattern, "UTC").unwrap().pattern), expected, "{pattern}");
-            // `parse` is all that release 0.3 has.
-            assert_eq!(slots(parse(&Cron::portable(pattern).unwrap()).unwrap()), expected, "{pattern}");
-            assert_eq!(Cron::portable(same).unwrap(), same);
+            assert_eq!(spelling::rewrite(same).unwrap(), same);
         }
     }
 

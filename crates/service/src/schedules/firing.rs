@@ -60,7 +60,7 @@ async fn fire_due_of(schedules: &Schedules, group: &Group) {
 
 async fn fire(schedules: &Schedules, group: &Group, now: Timestamp, (slot, tenant, name): &ScheduleSlot) {
     match schedules.fire(group, tenant, name).await {
-        Ok(true) => drop(schedules.sessions.started.inc()),
+        Ok(true) => drop(schedules.starts.started.inc()),
         Ok(false) => {}
         // Once, not at every retry.
         Err(error) if now.since(*slot) < INTERVAL * 2 => {

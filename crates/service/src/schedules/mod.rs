@@ -15,15 +15,16 @@ use api::{
 use consensus::Group;
 use ids::{SessionId, Timestamp};
 use machine::{
-    Command, Definition, Feature, Key, Outcome, Read as _, Row, Schedule, ScheduleRow, ScheduleUpdate,
-    SlotAction, hash, limits,
+    Command, Definition, Key, Outcome, Read as _, Row, Schedule, ScheduleRow, ScheduleUpdate, SlotAction,
+    hash, limits,
 };
 
 use self::cron::Cron;
 use crate::{
+    approvals::approvers,
     errors,
-    sessions::{Begin, Sessions, Start, approvers},
     shards::Shards,
+    starts::{Begin, Start, Starts, check_budget},
     workflows::WorkflowRef,
 };
 
@@ -39,14 +40,14 @@ const MISSED_US: u64 = 60_000_000;
 /// Keeps the tenants' schedules, and starts their sessions.
 pub struct Schedules {
     shards: Shards,
-    sessions: Arc<Sessions>,
+    starts: Arc<Starts>,
 }
 
 impl Schedules {
     /// Creates the service. No session starts unless [`Self::run`] is running.
     #[must_use]
-    pub fn new(shards: Shards, sessions: Arc<Sessions>) -> Self {
-        Self { shards, sessions }
+    pub fn new(shards: Shards, starts: Arc<Starts>) -> Self {
+        Self { shards, starts }
     }
 
     /// The tenant's schedules, by name. A page begins after the schedule `after`.
@@ -70,12 +71,7 @@ impl Schedules {
     }
 
     /// Creates or replaces a schedule.
-    pub async fn set_schedule(
-        &self,
-        tenant: &str,
-        name: &str,
-        mut schedule: Schedule,
-    ) -> Result<ScheduleInfo> {
+    pub async fn set_schedule(&self, tenant: &str, name: &str, schedule: Schedule) -> Result<ScheduleInfo> {
         let group = self.group_of_schedule(tenant, name)?;
         let (labels_max, labels) = (limits::LABELS_MAX - LABELS.len(), schedule.labels.len());
         if labels > labels_max {
@@ -91,44 +87,19 @@ impl Schedules {
         }
         // What would prevent a start is reported now, and not at the first slot.
         let (definition, mut start) = self.start_of(tenant, &schedule).await?;
-        self.sessions.declared_begin(&definition, &mut start).await?;
-        let declared = self.sessions.workflows.declared(&definition);
-        self.sessions.capacity.check_files(&start.input)?;
+        self.starts.declared_begin(&definition, &mut start).await?;
+        let declared = self.starts.workflows.declared(&definition);
+        self.starts.capacity.check_files(&start.input)?;
         declared
             .inputs
             .complete_payload(start.input)
             .map_err(|error| ApiError::invalid(error.to_string()))?;
-        self.sessions.check_durability(schedule.durability.unwrap_or(declared.durability))?;
-        self.sessions.capacity.bounded(schedule.limits)?;
-        if schedule.limits.has_policy() {
-            self.sessions.check_policy(group, schedule.limits, &definition).await?;
-        }
-        if schedule.starter.is_some() {
-            let is_stored = self.shards.node().reaches_level(group, Feature::Approvers.level()).await;
-            if !is_stored.map_err(errors::request)? {
-                schedule.starter = None;
-            }
-        }
-        schedule.cron = self.storable_pattern(group, schedule.cron).await?;
+        self.starts.store.check_durability(schedule.durability.unwrap_or(declared.durability))?;
+        self.starts.capacity.bounded(schedule.limits)?;
+        check_budget(schedule.limits, &definition)?;
         self.update_schedule(tenant, name, ScheduleUpdate::Set { schedule: Box::new(schedule), next })
             .await?;
         self.schedule(tenant, name).await
-    }
-
-    /// The pattern as it was written; while a node of release 0.3 may lead the shard, in a spelling that it knows.
-    async fn storable_pattern(&self, group: &Group, pattern: String) -> Result<String> {
-        let portable = Cron::portable(&pattern).map_err(invalid)?;
-        if portable == pattern {
-            return Ok(pattern);
-        }
-        match self.shards.check_level(group, Feature::CronSpellings.level(), "this cron pattern needs").await
-        {
-            Ok(()) => Ok(pattern),
-            Err(error) if error.code == error::NOT_SUPPORTED && portable.len() <= limits::NAME_BYTES_MAX => {
-                Ok(portable)
-            }
-            Err(error) => Err(error),
-        }
     }
 
     /// Pauses a schedule.
@@ -160,7 +131,7 @@ impl Schedules {
         start.labels.extend(LABELS.map(str::to_owned).into_iter().zip([name, "manual"].map(str::to_owned)));
         start.idempotency_key = key.map(|key| format!("schedule/{:032x}", hash(&[name, "manual", key])));
         start.starter = starter;
-        Ok(Box::pin(self.sessions.start_and_wait(tenant, start, 0, |_| ())).await?.id)
+        Ok(Box::pin(self.starts.start_and_wait(tenant, start, 0, |_| ())).await?.id)
     }
 
     /// Deletes a schedule, if it exists. The sessions that it has started remain.
@@ -170,7 +141,6 @@ impl Schedules {
 
     async fn update_schedule(&self, tenant: &str, name: &str, update: ScheduleUpdate) -> Result<()> {
         let group = self.group_of_schedule(tenant, name)?;
-        self.shards.check_level(group, Feature::Schedules.level(), "schedules need").await?;
         let command = Command::Schedule { tenant: tenant.into(), name: name.into(), update };
         self.shards.propose(group, command).await.map(drop)
     }
@@ -223,7 +193,7 @@ impl Schedules {
         let (definition, mut start) = self.start_of(tenant, schedule).await?;
         let values = [name.to_owned(), slot.to_string()];
         start.labels.extend(LABELS.map(str::to_owned).into_iter().zip(values));
-        let begin = self.sessions.declared_begin(&definition, &mut start).await?.unwrap_or_default();
+        let begin = self.starts.declared_begin(&definition, &mut start).await?.unwrap_or_default();
         if !begin.lock_key().is_empty() {
             start.idempotency_key = Some(format!("schedule/{:032x}", hash(&[name, &slot.to_string()])));
             let session = Box::pin(self.start_locked(group, (tenant, name), start)).await?;
@@ -233,13 +203,17 @@ impl Schedules {
         let region = self.shards.node().identity().region;
         let id = SessionId::mint(region, group.shard(), self.shards.node().clock().wall(), rand::random());
         // Only the log can tell of them: nobody waits for a response.
-        self.sessions.workflows.roles.check(&definition);
-        let mut prepared =
-            self.sessions.prepare(tenant, id, (schedule.workflow.clone(), &definition), &mut start)?;
-        prepared.admission = self.sessions.admission(group, &begin).await?;
-        let _reservation = self.sessions.admit(tenant, prepared.durability)?;
+        self.starts.workflows.roles.check(&definition);
+        let prepared = self.starts.prepare(
+            tenant,
+            id,
+            (schedule.workflow.clone(), &definition),
+            Some(&begin),
+            &mut start,
+        )?;
+        let _reservation = self.starts.admit(tenant, prepared.durability)?;
         let command = command(SlotAction::Start(Box::new(prepared)));
-        let outcome = self.sessions.propose_start(group, definition, command).await?;
+        let outcome = self.starts.propose_start(group, definition, command).await?;
         Ok(matches!(outcome, Outcome::Started { created: true, .. }))
     }
 
@@ -250,7 +224,6 @@ impl Schedules {
         (tenant, name): (&str, &str),
         start: Start,
     ) -> Result<Option<SessionId>> {
-        self.shards.check_level(group, Feature::DeclaredAdmission.level(), "this workflow needs").await?;
         let row = find(group, tenant, name)?;
         if let Some(previous) = row.session.filter(|_| !row.schedule.overlap) {
             let other = self.shards.group(previous.shard())?;
@@ -262,13 +235,13 @@ impl Schedules {
                 return Ok(None);
             }
         }
-        Ok(Some(self.sessions.start_and_wait(tenant, start, 0, |_| ()).await?.id))
+        Ok(Some(self.starts.start_and_wait(tenant, start, 0, |_| ()).await?.id))
     }
 
     /// The workflow of a schedule, and the request that starts one of its sessions.
     async fn start_of(&self, tenant: &str, schedule: &Schedule) -> Result<(Arc<Definition>, Start)> {
         let workflow = WorkflowRef::Name(schedule.workflow.clone());
-        let (_, definition) = self.sessions.workflows.definition(tenant, &workflow).await?;
+        let (_, definition) = self.starts.workflows.definition(tenant, &workflow).await?;
         let start = Start {
             workflow,
             input: serde_json::from_slice::<serde_json::Value>(&schedule.input).unwrap_or_default().into(),
@@ -279,7 +252,7 @@ impl Schedules {
             limits: schedule.limits,
             durability: schedule.durability,
             trace: None,
-            is_away: false,
+            is_outside_home_region: false,
             starter: schedule.starter.as_deref().map(Arc::from),
         };
         Ok((definition, start))

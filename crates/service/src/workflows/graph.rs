@@ -20,7 +20,12 @@ pub(crate) fn graph(specs: &SpecCache, definition: &Definition) -> Vec<GraphNode
                 cases.chain(otherwise.map(|_| "otherwise".to_owned())).map(Some).collect()
             }
             NodeKind::Map { .. } | NodeKind::Loop { .. } => vec![None],
-            _ => Vec::new(),
+            NodeKind::Work
+            | NodeKind::Task { .. }
+            | NodeKind::Memory
+            | NodeKind::Call
+            | NodeKind::Child
+            | NodeKind::Wait(_) => Vec::new(),
         };
         names.extend(node.recover.map(|_| Some("recover".to_owned())));
         for (block, via) in definition.blocks_of(number).into_iter().zip(names) {

@@ -18,7 +18,7 @@ use consensus::Group;
 use engine::Services;
 use evaluator::{EvalRequest, Evaluator};
 use ids::ShardId;
-use machine::{Command, Definition, Feature, Key, Read as _, Revision, Row, WorkflowRow};
+use machine::{Command, Definition, Key, Read as _, Revision, Row, WorkflowRow};
 use tokio::task::block_in_place;
 use workflow::{Declared, SpecCache};
 
@@ -40,7 +40,7 @@ pub struct Workflows {
     shards: Shards,
     pub(crate) evaluator: Arc<Evaluator>,
     specs: Arc<SpecCache>,
-    pub(crate) tools: Arc<tools::Tools>,
+    tools: Arc<tools::Tools>,
     pub(crate) roles: Roles,
 }
 
@@ -94,7 +94,6 @@ impl Workflows {
         let group = self.shards.group(ShardId(0))?;
         let of_roles = self.roles.check(&definition).unwrap_or_default();
         self.put(group, definition).await?;
-        let revision = revision.filter(|_| group.latest().shard().has(Feature::WorkflowRevisions));
         let apply =
             Command::ApplyWorkflow { tenant: tenant.into(), name: name.clone(), definition: hash, revision };
         self.shards.propose(group, apply).await?;
@@ -115,9 +114,6 @@ impl Workflows {
         revision: Option<Revision>,
     ) -> Result<()> {
         let group = self.shards.group(ShardId(0))?;
-        self.shards
-            .check_level(group, Feature::WorkflowDeletion.level(), "deleting a workflow needs")
-            .await?;
         self.shards.read(group).await?;
         let may_delete = named(group, tenant, &name)?.is_some()
             || match revision {
@@ -147,7 +143,7 @@ impl Workflows {
 
     /// Stores a definition in a shard.
     pub(crate) async fn put(&self, group: &Group, definition: Arc<Definition>) -> Result<()> {
-        self.shards.check_level(group, definition.machine_version(), "this workflow needs").await?;
+        self.shards.check_level(group, definition.level_min, "this workflow needs").await?;
         self.shards.propose(group, Command::PutDefinition(definition)).await.map(drop)
     }
 

@@ -6,7 +6,7 @@ use api::{ApiError, Operation, Result, Right, error, mcp::SEPARATOR, sessions::P
 use ids::SessionId;
 use machine::{Decision, SessionRow, hash};
 use serde_json::{Value, json};
-use service::sessions::{ApprovalRef, Attended};
+use service::{approvals::ApprovalRef, attended::Attended};
 
 use super::{exchange::Exchange, protocol::Error};
 use crate::rights;
@@ -76,7 +76,7 @@ impl Exchange {
         if row.waiting == 0 {
             return Ok(waits);
         }
-        for step in self.gateway.sessions.describe(&self.caller.tenant, id).await?.pending {
+        for step in self.gateway.sessions.reads.describe(&self.caller.tenant, id).await?.pending {
             waits.needs_person |= step.approval;
             let approvals = if self.may_approve(&step) { &mut waits.own } else { &mut waits.others };
             approvals.extend(Approval::new(&row.workflow, &step));
@@ -107,7 +107,8 @@ impl Exchange {
             let Some(decision) = answer(&approval).map(decision).transpose()? else { continue };
             let target = ApprovalRef { step: Some(&approval.path), digest: Some(&approval.digest) };
             let decision = (rights::decider(&self.gateway, &self.caller), decision);
-            let deciding = self.gateway.sessions.approve(&self.caller.tenant, id, target, decision, None);
+            let deciding =
+                self.gateway.sessions.approvals.approve(&self.caller.tenant, id, target, decision, None);
             match self.act(Operation::ApproveStep, Some(id), deciding).await {
                 // Somebody else was faster, or an earlier answer has ended the session.
                 Err(late) if [error::ALREADY_DECIDED, error::ALREADY_ENDED].contains(&late.code) => {}

@@ -9,7 +9,7 @@ use futures_util::{StreamExt as _, stream};
 use ids::Seq;
 use machine::{SessionRow, SessionStatus};
 use serde_json::{Value, json};
-use service::sessions::Attended;
+use service::attended::Attended;
 use tokio::time::Instant;
 
 use super::{approvals::Waits, exchange::Exchange, protocol::Error, results};

@@ -10,7 +10,7 @@ use axum::{
 };
 use ids::SessionId;
 use serde_json::{Value, json};
-use service::sessions::Attended;
+use service::attended::Attended;
 use workflow::Exposure;
 
 use super::protocol::Client;
@@ -66,14 +66,14 @@ impl Exchange {
     /// Finds a session that was started through this server, for a caller that may read it.
     pub(super) async fn session(&self, id: Option<&str>) -> Result<Attended> {
         let id = parse_id(id.unwrap_or_default())?;
-        let finding = self.gateway.sessions.attend(Exposure::Mcp, &self.caller.tenant, id);
+        let finding = self.gateway.sessions.attended.attend(Exposure::Mcp, &self.caller.tenant, id);
         self.act(Operation::GetSession, Some(id), finding).await
     }
 
     /// Cancels a session, unless it has ended.
     pub(super) async fn cancel(&self, id: SessionId) -> Result<()> {
         let reason = "an MCP client has canceled it".to_owned();
-        let canceling = self.gateway.sessions.cancel(&self.caller.tenant, id, reason, None);
+        let canceling = self.gateway.sessions.steering.cancel(&self.caller.tenant, id, reason, None);
         let canceled = self.act(Operation::CancelSession, Some(id), canceling).await;
         canceled.or_else(|error| if error.code == api::error::ALREADY_ENDED { Ok(()) } else { Err(error) })
     }

@@ -4,7 +4,7 @@ use api::{ApiError, Result, error};
 use ids::SessionId;
 use machine::{SessionRow, SessionStatus};
 use serde_json::{Value, json};
-use service::sessions::Attended;
+use service::attended::Attended;
 
 /// Maximum size of an output in a result, which has it twice.
 const OUTPUT_BYTES_MAX: usize = 8 << 20;

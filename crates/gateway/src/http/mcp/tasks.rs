@@ -3,7 +3,7 @@
 use api::{ApiError, Result, mcp::SEPARATOR};
 use machine::{SessionRow, SessionStatus};
 use serde_json::{Value, json};
-use service::sessions::Attended;
+use service::attended::Attended;
 
 use super::{approvals::Approval, exchange::Exchange, protocol::Error, results};
 

@@ -9,10 +9,7 @@ use axum::response::{IntoResponse as _, Response};
 use machine::hash;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use service::{
-    WorkflowRef,
-    sessions::{Attended, Filter},
-};
+use service::{WorkflowRef, attended::Attended, reads::Filter};
 use workflow::Exposure;
 
 use super::{
@@ -139,7 +136,7 @@ impl Exchange {
         // A retry under an idempotency key has another request id, and must have the same labels.
         let label = self.request_label(&self.id).filter(|_| arrival.idempotency_key.is_none());
         arrival.labels.extend(label.map(|label| (REQUEST_LABEL.to_owned(), label)));
-        let starting = self.gateway.sessions.start_attended(
+        let starting = self.gateway.sessions.attended.start(
             Exposure::Mcp,
             arrival,
             (WorkflowRef::Name(workflow), input),
@@ -180,8 +177,13 @@ impl Exchange {
                 let (id, payload) =
                     (self.session(Some(&session)).await?.id, payload.unwrap_or_default().into());
                 let key = crate::http::sessions::idempotency_key(&self.request.headers)?;
-                let sending =
-                    self.gateway.sessions.signal(&self.caller.tenant, id, name, payload, key.as_deref());
+                let sending = self.gateway.sessions.steering.signal(
+                    &self.caller.tenant,
+                    id,
+                    name,
+                    payload,
+                    key.as_deref(),
+                );
                 self.act(Operation::SignalSession, Some(id), sending).await?;
                 results::text(format!("Session {id} has the signal."), false)
             }
@@ -205,7 +207,7 @@ impl Exchange {
         let query = ListQuery { label: Some(format!("{REQUEST_LABEL}={label}")), ..ListQuery::default() };
         let filter = Filter::new(&query)?;
         for session in
-            self.gateway.sessions.list(&self.caller.tenant, (1, None), &filter, false).await?.sessions
+            self.gateway.sessions.reads.list(&self.caller.tenant, (1, None), &filter, false).await?.sessions
         {
             self.cancel(session.id.0).await?;
         }

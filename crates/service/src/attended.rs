@@ -1,0 +1,223 @@
+//! Sessions that a client of another protocol waits for. Such a client does not know the session's id, so the session
+//! is canceled if the client leaves.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use api::{ApiError, Result, error};
+use consensus::{Leadership, SessionWatch};
+use engine::values::Values;
+use ids::{SessionId, TraceContext};
+use machine::{Definition, SessionLimits, SessionRow};
+use parking_lot::Mutex;
+use serde_json::Value;
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep, sleep_until},
+};
+use workflow::Exposure;
+
+use crate::{
+    errors,
+    large_values::{OUTPUT, outline::unreadable, output, read_within},
+    session_store::{SessionStore, owned},
+    shards::Shards,
+    starts::{Begin, Start, Starts},
+    steering::Steering,
+    waits::{WaitLimit, WaitPermit},
+    workflows::WorkflowRef,
+};
+
+/// The label that names the endpoint through which a session was started.
+const ENDPOINT_LABEL: &str = "endpoint";
+/// How often a session is read although no event has arrived. Those in a snapshot wake nobody.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
+const DRAIN_POLL: Duration = Duration::from_millis(20);
+
+/// Starts and finds the sessions that requests wait for.
+pub struct AttendedSessions {
+    pub(crate) shards: Shards,
+    pub(crate) store: SessionStore,
+    pub(crate) starts: Arc<Starts>,
+    pub(crate) steering: Arc<Steering>,
+    pub(crate) wait_limit: WaitLimit,
+    pub(crate) stopping: watch::Receiver<bool>,
+    /// The sessions that the end of their request at this node would cancel.
+    pub(crate) cancelable: Mutex<BTreeSet<SessionId>>,
+}
+
+impl std::fmt::Debug for AttendedSessions {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("AttendedSessions").finish_non_exhaustive()
+    }
+}
+
+/// What a request says about a start, apart from its workflow and input. [`Start`] describes the fields.
+#[derive(Debug, Clone)]
+#[expect(missing_docs, reason = "`Start` describes the fields")]
+pub struct Arrival {
+    pub tenant: String,
+    pub idempotency_key: Option<String>,
+    pub labels: BTreeMap<String, String>,
+    pub trace: Option<TraceContext>,
+    pub is_outside_home_region: bool,
+    pub starter: Option<Arc<str>>,
+}
+
+/// A session that a request waits for. It counts as a waiting request until it is dropped.
+#[derive(Debug)]
+pub struct Attended {
+    sessions: Arc<AttendedSessions>,
+    pub(crate) tenant: String,
+    /// The id of the session.
+    pub id: SessionId,
+    /// Whether dropping it cancels the session.
+    cancels: bool,
+    updates: SessionWatch,
+    _permit: WaitPermit,
+}
+
+impl AttendedSessions {
+    /// Starts a session for a client that waits. With an idempotency key the client can come back, so the session goes
+    /// on without it.
+    pub async fn start(
+        self: &Arc<Self>,
+        endpoint: Exposure,
+        arrival: Arrival,
+        (workflow, input): (WorkflowRef, Value),
+    ) -> Result<Attended> {
+        let Arrival { tenant, idempotency_key, mut labels, trace, is_outside_home_region, starter } = arrival;
+        let (sessions, permit) = (Arc::clone(self), self.wait_limit.acquire(&tenant)?);
+        labels.insert(ENDPOINT_LABEL.to_owned(), endpoint.name().to_owned());
+        let cancels = idempotency_key.is_none();
+        let start = Start {
+            workflow,
+            input: input.into(),
+            id: None,
+            idempotency_key,
+            begin: Begin::default(),
+            labels,
+            limits: SessionLimits::default(),
+            durability: None,
+            trace,
+            is_outside_home_region,
+            starter,
+        };
+        // In a task of its own, so that a client that leaves during the commit leaves a session that is canceled.
+        let starting = tokio::spawn(async move {
+            let id = sessions.starts.start_and_wait(&tenant, start, 0, drop).await?.id;
+            let updates = sessions.shards.group_of(id)?.effects().watch(id);
+            if cancels {
+                sessions.cancelable.lock().insert(id);
+            }
+            Ok(Attended { sessions, tenant, id, cancels, updates, _permit: permit })
+        });
+        starting.await.map_err(|_| ApiError::stopping())?
+    }
+
+    /// Waits for the requests under way whose sessions other nodes run. A stop would cancel these, and their clients
+    /// would pay for them again.
+    pub async fn finish(&self) {
+        let runs_elsewhere = |id: SessionId| {
+            let leadership = self.shards.group_of(id).map(|group| group.current_leadership());
+            matches!(leadership, Ok(Leadership::Elsewhere { .. }))
+        };
+        let mut left = self.cancelable.lock().clone();
+        while !left.is_empty() {
+            sleep(DRAIN_POLL).await;
+            left.retain(|id| runs_elsewhere(*id) && self.cancelable.lock().contains(id));
+        }
+    }
+
+    /// Finds a session that was started through an endpoint, at any node. Dropping it cancels nothing.
+    pub async fn attend(
+        self: &Arc<Self>,
+        endpoint: Exposure,
+        tenant: &str,
+        id: SessionId,
+    ) -> Result<Attended> {
+        let (group, permit) = (self.shards.group_of(id)?, self.wait_limit.acquire(tenant)?);
+        let updates = group.effects().watch(id);
+        self.shards.read(group).await?;
+        let (sessions, tenant) = (Arc::clone(self), tenant.to_owned());
+        let attended = Attended { sessions, tenant, id, cancels: false, updates, _permit: permit };
+        let (row, _) = attended.read()?;
+        let has_endpoint =
+            row.labels.iter().any(|(key, value)| key == ENDPOINT_LABEL && value == endpoint.name());
+        has_endpoint.then_some(attended).ok_or_else(|| ApiError::not_found(format!("session {id}")))
+    }
+}
+
+impl Attended {
+    /// The session and its definition, as this replica has them.
+    pub fn read(&self) -> Result<(Arc<SessionRow>, Arc<Definition>)> {
+        let rows = self.sessions.shards.group_of(self.id)?.latest();
+        let found = owned(&rows, &self.tenant, self.id);
+        rows.check().map_err(errors::storage)?;
+        found
+    }
+
+    /// The session, in a state that the client may learn of.
+    pub async fn row(&mut self) -> Result<Arc<SessionRow>> {
+        let (row, _) = self.read()?;
+        self.cancels &= !row.status.is_ended();
+        self.sessions.store.until_durable(self.id).await.map(|_| row)
+    }
+
+    /// Returns when the session may differ from `row`, and at the deadline.
+    pub async fn changed(&mut self, row: &SessionRow, deadline: Instant) -> Result<()> {
+        if *self.sessions.stopping.borrow() {
+            return Err(ApiError::stopping());
+        }
+        tokio::select! {
+            () = self.updates.appended(row.next_seq) => {}
+            () = sleep_until(deadline.min(Instant::now() + RECHECK_INTERVAL)) => {}
+        }
+        Ok(())
+    }
+
+    /// Lets the session go on without this request, because the client is told its id.
+    pub fn detach(&mut self) {
+        self.cancels = false;
+    }
+
+    /// The output of the session, which has completed.
+    pub fn output(&self, bytes_max: usize) -> Result<Value> {
+        let ((_, definition), id) = (self.read()?, self.id);
+        let rows = self.sessions.shards.group_of(id)?.latest();
+        let text = read_within(&Values::new(&rows, id, &definition), OUTPUT, bytes_max);
+        rows.check().map_err(errors::storage)?;
+        let text = text.map_err(unreadable)?.filter(|text| workflow::footprint::check(text).is_ok());
+        let output =
+            text.and_then(|text| offload::offload(text.len(), || serde_json::from_slice(&text).ok()));
+        output.ok_or_else(|| {
+            let path = output::path(id);
+            ApiError::new(
+                error::TOO_LARGE,
+                format!("the output is too large for this response; it is at {path}"),
+            )
+        })
+    }
+}
+
+impl Drop for Attended {
+    fn drop(&mut self) {
+        self.sessions.cancelable.lock().remove(&self.id);
+        let Some(runtime) = tokio::runtime::Handle::try_current().ok().filter(|_| self.cancels) else {
+            return;
+        };
+        let (sessions, tenant, id) = (Arc::clone(&self.sessions), std::mem::take(&mut self.tenant), self.id);
+        runtime.spawn(async move {
+            let canceled = sessions
+                .steering
+                .cancel(&tenant, id, "its client no longer waits for it".to_owned(), None)
+                .await;
+            if let Some(error) = canceled.err().filter(|error| error.code != error::ALREADY_ENDED) {
+                tracing::warn!(session = %id, %error, "a session goes on although its client has left");
+            }
+        });
+    }
+}

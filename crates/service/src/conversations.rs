@@ -1,0 +1,152 @@
+//! Named conversations: reading, listing and deleting them. Only the agents of their sessions add to them.
+
+use std::collections::BTreeSet;
+
+use api::{
+    ApiError, Result, Text,
+    conversations::{Conversation, ConversationPage, Exchange, ExchangePage, ExchangesQuery, PAGE_MAX},
+};
+use consensus::Group;
+use ids::ShardId;
+use machine::{
+    Command, ConversationRow, Durability, Key, Read, Row, conversation_lock, hash, limits, read_conversation,
+    read_exchange,
+};
+use serde_json::Value;
+
+use crate::{
+    errors,
+    large_values::read_in_turn,
+    session_store::SessionStore,
+    shards::Shards,
+    show::{PAGE_BYTES, TEXT_BYTES_MAX, shorten},
+};
+
+/// Reads, lists and deletes the tenants' conversations.
+#[derive(Debug)]
+pub struct Conversations {
+    pub(crate) shards: Shards,
+    pub(crate) store: SessionStore,
+}
+
+impl Conversations {
+    /// The tenant's conversations, by name. A page begins after the conversation `after`.
+    pub async fn list(&self, tenant: &str, after: Option<&str>, limit: usize) -> Result<ConversationPage> {
+        let (rows, next_cursor) = self
+            .shards
+            .page_by_name(Key::Conversation, tenant, (after, limit.clamp(1, PAGE_MAX)), |_, row| match row {
+                (Key::Conversation(_, name), Row::Conversation(row)) => Some((name.clone(), (name, *row))),
+                _ => None,
+            })
+            .await?;
+        let geo = rows.iter().filter(|(_, row)| row.durability == Durability::Geo);
+        let shards: BTreeSet<ShardId> =
+            geo.map(|(name, _)| self.shard_of_conversation(tenant, name)).collect();
+        for shard in shards {
+            self.store.until_all_durable(self.shards.group(shard)?).await?;
+        }
+        let conversations = rows.into_iter().map(|(name, row)| Conversation::new(name, &row)).collect();
+        Ok(ConversationPage { conversations, next_cursor })
+    }
+
+    /// A conversation.
+    pub async fn get(&self, tenant: &str, name: &str) -> Result<Conversation> {
+        let (_, row) = self.find(tenant, name).await?;
+        Ok(Conversation::new(name.to_owned(), &row.ok_or_else(|| not_found(name))?))
+    }
+
+    /// A page of the exchanges of a conversation.
+    pub async fn exchanges(&self, tenant: &str, name: &str, query: ExchangesQuery) -> Result<ExchangePage> {
+        let (group, row) = self.find(tenant, name).await?;
+        let (group, row) = (group.clone(), row.ok_or_else(|| not_found(name))?);
+        // An exchange may have megabytes.
+        let reading = read_in_turn(move || -> Result<Option<ExchangePage>> {
+            let view = group.view();
+            let page = read_page(&view, &row, &query);
+            view.check().map_err(errors::storage)?;
+            Ok(page)
+        });
+        let page = reading.await?;
+        page.ok_or_else(|| not_found(name))
+    }
+
+    /// Deletes a conversation, if it exists. Its sessions remain.
+    pub async fn delete(&self, tenant: &str, name: &str) -> Result<()> {
+        let (group, Some(row)) = self.find(tenant, name).await? else { return Ok(()) };
+        let command =
+            Command::DeleteConversation { tenant: tenant.to_owned(), name: name.to_owned(), id: row.id };
+        self.shards.propose(group, command).await?;
+        if row.durability == Durability::Geo { self.store.until_all_durable(group).await } else { Ok(()) }
+    }
+
+    /// Reads the row of a conversation, and waits until it is as durable as its sessions.
+    async fn find(&self, tenant: &str, name: &str) -> Result<(&Group, Option<ConversationRow>)> {
+        check_name(name).map_err(ApiError::invalid)?;
+        let group = self.shards.group(self.shard_of_conversation(tenant, name))?;
+        self.shards.read(group).await?;
+        let row = {
+            let view = group.latest();
+            let row = read_conversation(&view, tenant, name);
+            view.check().map_err(errors::storage)?;
+            row
+        };
+        if row.is_some_and(|row| row.durability == Durability::Geo) {
+            self.store.until_all_durable(group).await?;
+        }
+        Ok((group, row))
+    }
+
+    fn shard_of_conversation(&self, tenant: &str, name: &str) -> ShardId {
+        self.shards.shard_of(hash(&[tenant, &conversation_lock(name)]))
+    }
+}
+
+/// Checks the name of a conversation, which is part of a URL and of the key of a lock.
+pub(crate) fn check_name(name: &str) -> std::result::Result<(), String> {
+    let bytes_max = limits::CONVERSATION_NAME_BYTES_MAX;
+    if name.len() <= bytes_max && memory::check_name("conversation", name).is_ok() {
+        return Ok(());
+    }
+    let found = &name[..name.floor_char_boundary(limits::NAME_BYTES_MAX)];
+    Err(format!(
+        "conversation.name: expected a letter or digit, followed by letters, digits and ._-:@, at most {bytes_max} in \
+         all; found {found:?}"
+    ))
+}
+
+fn not_found(name: &str) -> ApiError {
+    ApiError::not_found(format!("conversation {name:?}"))
+}
+
+/// `None` if the conversation has been deleted meanwhile.
+fn read_page(
+    view: &impl Read,
+    conversation: &ConversationRow,
+    query: &ExchangesQuery,
+) -> Option<ExchangePage> {
+    let text_bytes_max = if query.full { usize::MAX } else { TEXT_BYTES_MAX };
+    let read = |stored: machine::Value| -> Option<Value> {
+        let mut value = serde_json::from_slice(&view.content(&stored)?).ok()?;
+        shorten(&mut value, text_bytes_max);
+        Some(value)
+    };
+    let text = |value: Value| serde_json::from_value::<String>(value).ok();
+    let (mut exchanges, mut number, mut bytes) = (Vec::new(), query.from.max(1), 0);
+    let limit = query.limit.clamp(1, PAGE_MAX);
+    while number <= conversation.exchanges && exchanges.len() < limit && bytes < PAGE_BYTES as u64 {
+        let row = read_exchange(view, conversation.id, number)?;
+        bytes += row.exchange.bytes();
+        let mut question = read(row.exchange.question)?;
+        exchanges.push(Exchange {
+            number,
+            session: Text(row.session),
+            at: Text(row.at),
+            prompt: text(question.get_mut("prompt")?.take())?,
+            files: question.get_mut("files")?.take(),
+            answer: text(read(row.exchange.answer)?)?,
+            tokens: row.exchange.tokens,
+        });
+        number += 1;
+    }
+    Some(ExchangePage { exchanges, next: (number <= conversation.exchanges).then_some(number) })
+}

@@ -1,0 +1,129 @@
+//! Waits for the session of a call, and reports its usage or its failure.
+
+use std::{sync::Arc, time::Duration};
+
+use api::{ApiError, error, openai::Error, sessions::WAIT_MS_MAX};
+use ids::Seq;
+use machine::{Failure, FailureClass, Read as _, SessionRow, SessionStatus, TokenDetails};
+use serde_json::{Value, json};
+use tokio::time::Instant;
+use workflow::Exposure;
+
+use super::{OpenAi, Result};
+use crate::{
+    attended::{Arrival, Attended},
+    errors,
+    workflows::WorkflowRef,
+};
+
+/// Maximum number of a session's last events that are read for the details of its usage.
+const EVENTS_READ_MAX: u64 = 1_000;
+/// The failures that the request has caused, and not the vendor or the configuration.
+const REQUEST_FAILURES: [&str; 7] = [
+    "refused",
+    "context_exceeded",
+    "answer_withheld",
+    "model_refused",
+    "invalid_schema",
+    providers::UNSUPPORTED_FILE,
+    providers::UNSUPPORTED_PARAMETER,
+];
+
+/// The session of a call.
+#[derive(Debug)]
+pub(super) struct Call {
+    pub(super) openai: Arc<OpenAi>,
+    pub(super) session: Attended,
+    deadline: Instant,
+    /// Whether a retry is a new session that has no effect but its cost. A workflow may have others, and with an
+    /// idempotency key a retry would get the same failure.
+    is_repeatable: bool,
+}
+
+impl Call {
+    pub(super) async fn start(
+        openai: &Arc<OpenAi>,
+        arrival: Arrival,
+        work: (WorkflowRef, Value),
+    ) -> Result<Self> {
+        let is_repeatable = arrival.idempotency_key.is_none() && matches!(work.0, WorkflowRef::Source(_));
+        let session = openai.attended.start(Exposure::OpenAi, arrival, work).await?;
+        let deadline = Instant::now() + Duration::from_millis(WAIT_MS_MAX);
+        Ok(Self { openai: Arc::clone(openai), session, deadline, is_repeatable })
+    }
+
+    /// Waits until the session has completed. The future may be dropped, and the wait taken up again.
+    pub(super) async fn completed(&mut self) -> Result<Arc<SessionRow>> {
+        loop {
+            let (row, id) = (self.session.row().await?, self.session.id);
+            let (code, detail) = match (row.status, &row.error, row.paused()) {
+                (SessionStatus::Completed, ..) => return Ok(row),
+                (SessionStatus::Failed, Some(error), _) => return Err(self.failed(&error.failure)),
+                (status, ..) if status.is_ended() => {
+                    (error::ALREADY_ENDED, format!("session {id} was canceled"))
+                }
+                (.., Some(pause)) => {
+                    let reason = &pause.reason;
+                    let detail =
+                        format!("the budget of {} {} does not allow the call", reason.limit, reason.unit());
+                    let error = ApiError::new(error::BUDGET_EXCEEDED, detail);
+                    return Err(Error { code: Some(reason.code.clone()), ..error.into() });
+                }
+                _ if Instant::now() >= self.deadline => {
+                    (error::CALL_FAILED, format!("session {id} has not ended within an hour"))
+                }
+                _ => {
+                    self.session.changed(&row, self.deadline).await?;
+                    continue;
+                }
+            };
+            return Err(Error { is_final: true, ..ApiError::new(code, detail).into() });
+        }
+    }
+
+    fn failed(&self, failure: &Failure) -> Error {
+        let code = match failure.code.as_str() {
+            _ if failure.class == FailureClass::Limit => error::BUDGET_EXCEEDED,
+            code if REQUEST_FAILURES.contains(&code) => error::CALL_REFUSED,
+            "rate_limited" => error::OVERLOADED,
+            _ => error::CALL_FAILED,
+        };
+        let is_final = failure.class != FailureClass::Transient || !self.is_repeatable;
+        let is_unsupported = failure.code == providers::UNSUPPORTED_PARAMETER;
+        let param =
+            failure.message.split_once(": ").filter(|_| is_unsupported).map(|(name, _)| name.to_owned());
+        Error {
+            error: ApiError::new(code, &failure.message),
+            code: Some(failure.code.clone()),
+            param,
+            is_final,
+        }
+    }
+
+    /// The field `usage` of a response, and the field `orchestra` for what OpenAI has no name for. Both include the
+    /// attempts and models that have failed.
+    pub(super) fn usage(&self, row: &SessionRow) -> Result<(Value, Value)> {
+        let (id, total) = (self.session.id, row.total_usage().models);
+        let rows = self.openai.shards.group_of(id)?.latest();
+        let (mut details, mut model, mut from_cache) = (TokenDetails::default(), None, false);
+        // The first event is the start, which has the request and no report.
+        for seq in row.next_seq.0.saturating_sub(EVENTS_READ_MAX).max(1)..row.next_seq.0 {
+            if let Some(report) = rows.event(id, Seq(seq)).as_ref().and_then(|event| event.data.report()) {
+                details += report.token_details;
+                (model, from_cache) =
+                    (Some(format!("{}/{}", report.provider, report.model)), report.cached.is_some());
+            }
+        }
+        rows.check().map_err(errors::storage)?;
+        let usage = json!({
+            "prompt_tokens": total.tokens_in,
+            "completion_tokens": total.tokens_out,
+            "total_tokens": total.tokens_in.saturating_add(total.tokens_out),
+            "prompt_tokens_details": {"cached_tokens": details.cached},
+            "completion_tokens_details": {"reasoning_tokens": details.reasoning},
+        });
+        let own = json!({"session": id.to_string(), "model": model, "cost_microusd": total.cost_microusd,
+            "from_cache": from_cache, "estimated": details.estimated});
+        Ok((usage, own))
+    }
+}

@@ -1,0 +1,198 @@
+//! Chat completions.
+
+use std::sync::Arc;
+
+use api::openai::Object;
+use ids::SessionId;
+use machine::{SessionRow, limits};
+use offload::offload;
+use providers::InvalidParameter;
+use serde_json::{Value, json};
+use workflow::{Declared, Format, Task};
+
+use super::{
+    OpenAi, Result, call::Call, models::Model, refusal, single_step, take, take_labels, take_model, wrong,
+};
+use crate::{attended::Arrival, workflows::WorkflowRef};
+
+/// The attempts of a call whose answer is checked. Others have one, because their clients retry.
+const CHECKED_ATTEMPTS: u32 = 3;
+
+/// A chat completion whose session has started.
+#[derive(Debug)]
+pub struct Chat {
+    pub(super) call: Call,
+    /// As the client has named it.
+    model: String,
+    /// In seconds since 1970.
+    created: u64,
+    /// Whether the client wants chunks.
+    pub is_streamed: bool,
+    /// Whether it wants the usage in a chunk of its own.
+    pub(super) has_usage_chunk: bool,
+    /// The step whose text is the answer, if that can be passed on while it is written.
+    pub(super) writer: Option<String>,
+    /// Whether the session's output is a message already.
+    is_message: bool,
+}
+
+impl OpenAi {
+    /// Checks a request for a chat completion, and starts its session. `len` is the size of its text.
+    pub async fn chat(self: &Arc<Self>, mut arrival: Arrival, mut body: Object, len: usize) -> Result<Chat> {
+        let model = take_model(&mut body)?;
+        let is_streamed = take(&mut body, "stream", "true or false")?.unwrap_or(false);
+        let has_usage_chunk = take_stream_options(&mut body, is_streamed)?;
+        take_labels(&mut body, &mut arrival)?;
+        let found = self.model(&arrival.tenant, &model).await?;
+        let (work, is_json) = match found {
+            Model::Role(role) => offload(len, || direct(&role, body))?,
+            Model::Workflow(name, declared) => ((WorkflowRef::Name(name), input(&declared, body)?), false),
+        };
+        let call = Call::start(self, arrival, work).await?;
+        let (row, definition) = call.session.read()?;
+        let last = definition.blocks.first().and_then(|block| block.nodes.last());
+        let agent = last.and_then(|node| match &self.specs.get(&definition, *node).ok()?.task {
+            Task::Agent(agent) if agent.tools.is_empty() => {
+                let name = definition.nodes.get(usize::from(*node))?.name.clone();
+                matches!(agent.output, Format::Text | Format::Message)
+                    .then(|| (name, agent.output == Format::Message))
+            }
+            _ => None,
+        });
+        let is_message = agent.as_ref().is_some_and(|(_, is_message)| *is_message);
+        // JSON is held back until it has been checked, as a stream cannot take anything back.
+        let writer = agent.map(|(name, _)| name).filter(|_| !is_json);
+        Ok(Chat {
+            call,
+            model,
+            created: row.created_at.as_millis() / 1_000,
+            is_streamed,
+            has_usage_chunk,
+            writer,
+            is_message,
+        })
+    }
+}
+
+impl Chat {
+    /// The id of its session.
+    #[must_use]
+    pub fn id(&self) -> SessionId {
+        self.call.session.id
+    }
+
+    /// Waits for the whole answer.
+    pub async fn completion(mut self) -> Result<Value> {
+        let row = self.call.completed().await?;
+        let (mut message, finish_reason) = self.message()?;
+        (message["role"], message["refusal"]) = ("assistant".into(), Value::Null);
+        let mut choice = json!({"index": 0, "logprobs": null, "finish_reason": finish_reason});
+        choice["message"] = message;
+        self.with_usage(self.envelope("chat.completion", vec![choice]), &row)
+    }
+
+    /// The `content` and `tool_calls` of the completed session, and its finish reason.
+    pub(super) fn message(&self) -> Result<(Value, Value)> {
+        let mut message = match self.call.session.output(limits::LARGE_VALUE_BYTES_MAX)? {
+            message @ Value::Object(_) if self.is_message => message,
+            text @ Value::String(_) => json!({"content": text}),
+            other => json!({"content": other.to_string()}),
+        };
+        // As in the stream of the session, with which it has to agree.
+        if let Value::String(content) = &mut message["content"] {
+            *content = self.call.openai.providers.redactor().redact(content);
+        }
+        let reason = message.as_object_mut().and_then(|message| message.shift_remove("finish_reason"));
+        Ok((message, reason.unwrap_or_else(|| "stop".into())))
+    }
+
+    pub(super) fn envelope(&self, object: &str, choices: Vec<Value>) -> Value {
+        let mut envelope = json!({"id": self.id().to_string(), "object": object, "created": self.created,
+            "model": self.model});
+        envelope["choices"] = choices.into();
+        envelope
+    }
+
+    pub(super) fn with_usage(&self, mut envelope: Value, row: &SessionRow) -> Result<Value> {
+        (envelope["usage"], envelope["orchestra"]) = self.call.usage(row)?;
+        Ok(envelope)
+    }
+}
+
+/// Returns whether the client asks for a chunk with the usage.
+fn take_stream_options(body: &mut Object, is_streamed: bool) -> Result<bool> {
+    let Some(mut options) = take::<Object>(body, "stream_options", "an object")? else { return Ok(false) };
+    if !is_streamed {
+        return Err(wrong("stream_options", "`stream: true` with it"));
+    }
+    let has_usage = take(&mut options, "include_usage", "true or false")?.unwrap_or(false);
+    match options.iter().find(|(_, value)| !matches!(value, Value::Null | Value::Bool(false))) {
+        Some((name, _)) => Err(refusal(InvalidParameter::unsupported(&format!("stream_options.{name}")))),
+        None => Ok(has_usage),
+    }
+}
+
+/// The workflow and input of a call of a role, and whether its answer is JSON.
+fn direct(role: &str, mut body: Object) -> Result<((WorkflowRef, Value), bool)> {
+    let is_kept = take(&mut body, "store", "true or false")?.unwrap_or(true);
+    let body = Value::Object(body);
+    // The leader reads it again. A mistake found here costs no session, and is named as a parameter.
+    let request = providers::parse_chat(body.clone()).map_err(refusal)?;
+    let is_checked = request.json || request.relay.is_some_and(|relay| !relay.strict_tools.is_empty());
+    let attempts = if is_checked { CHECKED_ATTEMPTS } else { 1 };
+    Ok((
+        (single_step("chat", &json!({"role": role, "request": "input"}), attempts, is_kept), body),
+        request.json,
+    ))
+}
+
+/// The input of a workflow. Each parameter is the input of the same name. The text of the last message is the input
+/// `prompt`, or, without an input `messages`, the only required one that is missing.
+fn input(declared: &Declared, mut body: Object) -> Result<Value> {
+    body.retain(|_, value| !value.is_null());
+    let schema = declared.inputs.schema();
+    let declares = |name: &str| schema["properties"].get(name).is_some();
+    let Some(required) = schema["required"].as_array() else {
+        // It declares no inputs, so nothing says that it reads any other parameter.
+        if let Some(name) = body.keys().find(|name| *name != "messages") {
+            return Err(refusal(InvalidParameter::unsupported(name)));
+        }
+        body.insert("prompt".to_owned(), last_text(&body, true)?.into());
+        return Ok(body.into());
+    };
+    let missing: Vec<&str> =
+        required.iter().filter_map(Value::as_str).filter(|name| !body.contains_key(*name)).collect();
+    let prompt = match missing[..] {
+        _ if declares("prompt") => Some("prompt"),
+        [only] if !declares("messages") => Some(only),
+        _ => None,
+    };
+    if let Some(name) = prompt.filter(|name| !body.contains_key(*name)) {
+        body.insert(name.to_owned(), last_text(&body, declares("messages"))?.into());
+        if !declares("messages") {
+            body.shift_remove("messages");
+        }
+    }
+    match body.keys().find(|name| !declares(name)) {
+        Some(name) => Err(refusal(InvalidParameter::unsupported(name))),
+        None => Ok(body.into()),
+    }
+}
+
+/// The text of the last message. Unless the workflow also gets the messages, they must have nothing else.
+fn last_text(body: &Object, gets_messages: bool) -> Result<String> {
+    let messages = body.get("messages").and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default();
+    let Some(last) = messages.last().filter(|last| last["role"] == "user") else {
+        return Err(wrong("messages", "a list that ends with a message of the user"));
+    };
+    let parts = last["content"].as_array().map(Vec::as_slice).unwrap_or_default();
+    let texts: Vec<&str> =
+        parts.iter().map(|part| &part["text"]).chain([&last["content"]]).filter_map(Value::as_str).collect();
+    if !gets_messages && (messages.len() > 1 || texts.len() != parts.len().max(1)) {
+        return Err(wrong(
+            "messages",
+            "a single message with text, because the workflow has no input `messages`",
+        ));
+    }
+    Ok(texts.join("\n\n"))
+}

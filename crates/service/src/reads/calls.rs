@@ -1,0 +1,197 @@
+//! What the models of a session were asked and have answered, from its events and their transcripts.
+
+use api::{
+    ApiError, Result, Text,
+    calls::{CALLS_PAGE_MAX, CallPage, CallsQuery, ModelCall, ToolUse, TriedModel},
+    sessions::Failure,
+};
+use bytes::Bytes;
+use engine::values::Values;
+use ids::{ScopeId, Seq, SessionId};
+use machine::{Event, EventData, Read, Report};
+use providers::{Redactor, Turn};
+use serde_json::{Value, json};
+
+use super::Reads;
+use crate::{
+    errors,
+    large_values::read_in_turn,
+    session_store::owned,
+    show::{self, PAGE_BYTES, TEXT_BYTES_MAX, shorten},
+};
+
+/// Maximum number of events that are looked at for a page.
+const PAGE_EVENTS_MAX: u64 = 10_000;
+
+impl Reads {
+    /// A page of the calls of a session's agents.
+    pub async fn calls(&self, tenant: &str, id: SessionId, query: CallsQuery) -> Result<CallPage> {
+        let group = self.shards.group_of(id)?;
+        self.shards.read(group).await?;
+        let (row, definition) = {
+            let latest = group.latest();
+            let owned = owned(&latest, tenant, id);
+            latest.check().map_err(errors::storage)?;
+            owned?
+        };
+        let (group, redactor) = (group.clone(), self.providers.redactor().clone());
+        // A transcript may have megabytes.
+        let reading = read_in_turn(move || -> Result<CallPage> {
+            let view = group.session_view(id);
+            let values = Values::new(&view, id, &definition);
+            let text_bytes_max = if query.full { usize::MAX } else { TEXT_BYTES_MAX };
+            let reader = Reader { view: &view, values, id, redactor, text_bytes_max, bytes: 0 };
+            let page = reader.page(&query, row.next_seq);
+            view.check().map_err(errors::storage)?;
+            page
+        });
+        let page = reading.await?;
+        self.store.until_durable(id).await?;
+        Ok(page)
+    }
+}
+
+/// Reads one page.
+struct Reader<'a, R> {
+    view: &'a R,
+    values: Values<'a, R>,
+    id: SessionId,
+    redactor: Redactor,
+    text_bytes_max: usize,
+    /// Size of what was read so far.
+    bytes: usize,
+}
+
+impl<R: Read> Reader<'_, R> {
+    fn page(mut self, query: &CallsQuery, end: Seq) -> Result<CallPage> {
+        let (mut calls, mut next) = (Vec::new(), query.from);
+        let (limit, until) =
+            (query.limit.clamp(1, CALLS_PAGE_MAX), end.0.min(next.saturating_add(PAGE_EVENTS_MAX)));
+        while next < until && calls.len() < limit && self.bytes < PAGE_BYTES {
+            let event = self.view.event(self.id, Seq(next)).ok_or_else(|| self.removed())?;
+            // The report of a memory step has only what an embedding cost.
+            let report =
+                event.data.report().filter(|report| !report.calls.is_empty() || report.cached.is_some());
+            if let Some(report) = report {
+                calls.push(self.call(&event, report)?);
+            }
+            next += 1;
+        }
+        Ok(CallPage { calls, next: (next < end.0).then_some(next) })
+    }
+
+    fn call(&mut self, event: &Event, report: &Report) -> Result<ModelCall> {
+        let mut transcript = match &report.transcript {
+            Some(stored) => serde_json::from_slice(&self.content(stored)?).unwrap_or_default(),
+            None => Value::Null,
+        };
+        shorten(&mut transcript, self.text_bytes_max);
+        let field = |name: &str| transcript[name].as_str().map(str::to_owned);
+        let (correction, reasoning, mut answer) = (field("correction"), field("reasoning"), field("answer"));
+        let (mut tool_calls, mut error) = (Vec::new(), None);
+        let mut step = event.step.map(|step| self.values.path(step)).unwrap_or_default();
+        let attempt = match &event.data {
+            EventData::StepCompleted { attempt, output, .. } => {
+                if let (None, Some(output)) = (&answer, output) {
+                    answer = Some(self.answer(output)?);
+                }
+                attempt.0
+            }
+            EventData::ResultSaved { saved, .. } => {
+                match &saved.result {
+                    Ok(output) => answer = Some(self.answer(output)?),
+                    Err(failure) => error = Some(show::to_failure(failure)),
+                }
+                if let Some(input) = saved.part.as_ref().and_then(|part| part.input.as_ref()) {
+                    let input = self.redactor.redact(&String::from_utf8_lossy(input));
+                    self.bytes += input.len();
+                    transcript =
+                        json!({"prompt": "", "messages": serde_json::from_str::<Value>(&input).ok()});
+                    shorten(&mut transcript, self.text_bytes_max);
+                }
+                step = format!("{step}/{}", saved.name);
+                1
+            }
+            EventData::ToolsCalled { attempt, answer: turn, first, .. } => {
+                let turn: Turn = serde_json::from_slice(&self.content(turn)?).unwrap_or_default();
+                answer = (!turn.text.is_empty()).then(|| self.shown(&turn.text));
+                tool_calls = self.tool_calls(&turn, *first);
+                attempt.0
+            }
+            EventData::StepFailed { attempt, failure, .. } => {
+                answer = report.unusable_answer().map(|text| self.shown(text));
+                error = Some(show::to_failure(failure));
+                attempt.0
+            }
+            _ => 0,
+        };
+        self.bytes += report.details_len();
+        let conversation = serde_json::from_value(transcript["conversation"].clone()).ok();
+        let request = transcript["prompt"].is_string().then_some(transcript);
+        Ok(ModelCall {
+            seq: event.seq.0,
+            at: Text(event.at),
+            step,
+            attempt,
+            has_transcript: report.transcript.is_some(),
+            request: request.and_then(|request| serde_json::from_value(request).ok()),
+            conversation,
+            correction,
+            reasoning,
+            answer,
+            tool_calls,
+            error,
+            models: report.calls.iter().map(|call| self.tried(call)).collect(),
+            from_cache: report.cached.is_some(),
+            usage: show::tokens(report),
+            cost_microusd: report.usage.cost_microusd,
+        })
+    }
+
+    /// An output as a text: a string itself, and anything else as JSON.
+    fn answer(&mut self, output: &Bytes) -> Result<String> {
+        let json = self.content(output)?;
+        let text: Option<String> = serde_json::from_slice(&json).ok();
+        Ok(self.shown(&text.unwrap_or_else(|| String::from_utf8_lossy(&json).into_owned())))
+    }
+
+    fn tool_calls(&mut self, turn: &Turn, first: ScopeId) -> Vec<ToolUse> {
+        let mut uses = Vec::with_capacity(turn.calls.len());
+        for (call, scope) in turn.calls.iter().zip((first.0..).map(ScopeId)) {
+            let result = self.values.finished_result(scope);
+            self.bytes += result.as_ref().map_or(0, |result| result.text.len());
+            uses.push(ToolUse {
+                tool: call.tool.clone(),
+                arguments: self.shown(&call.arguments),
+                failed: result.as_ref().is_some_and(|result| result.failed),
+                result: result.map(|result| self.shown(&result.text)),
+            });
+        }
+        uses
+    }
+
+    fn tried(&self, call: &machine::Call) -> TriedModel {
+        let answer = call.answer.as_deref().map(|text| self.shown(text));
+        TriedModel {
+            provider: call.provider.clone(),
+            model: call.model.clone(),
+            latency_ms: call.latency_ms,
+            error: call.failure.as_ref().map(|failure| Failure { answer, ..show::to_failure(failure) }),
+            adjustments: call.adjustments.clone(),
+        }
+    }
+
+    fn content(&mut self, stored: &Bytes) -> Result<Bytes> {
+        self.bytes += machine::value_len(stored);
+        self.view.content(stored).ok_or_else(|| self.removed())
+    }
+
+    /// A text of an event. Unlike the texts of transcripts, it was stored with whatever secrets it has.
+    fn shown(&self, text: &str) -> String {
+        machine::excerpt(&self.redactor.redact(text), self.text_bytes_max)
+    }
+
+    fn removed(&self) -> ApiError {
+        ApiError::not_found(format!("the calls of session {} any more", self.id))
+    }
+}

@@ -1,0 +1,335 @@
+//! Finding a page of sessions.
+//!
+//! The indexes of all shards are walked side by side, newest first, until the page is full or the time is up. Only
+//! those sessions are read whose [`Sketch`] may match. The search reads the latest rows instead of a snapshot, so each
+//! session is shown and filtered as it was at some moment of the request.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use api::{
+    Result,
+    cursor::{Place, Scan, cursor_of, page, parse_cursor},
+    sessions::{SessionPage, Summary},
+};
+use consensus::{Copied, Group};
+use futures_util::future::{join_all, try_join_all};
+use ids::{SessionId, StepId, Timestamp};
+use machine::{Durability, Key, Read, Row, SessionStatus, Sketch, Term};
+use tokio::{task::block_in_place, time::Instant};
+
+use super::{Filter, Reads};
+use crate::{errors, session_store::report_durability, show};
+
+/// Maximum sessions per page.
+const SESSIONS_PAGE_MAX: usize = 500;
+/// How long a request searches.
+const SEARCH_TIMEOUT: Duration = Duration::from_millis(800);
+/// Number of sessions that a request gets to consider, however busy the node is.
+const ENTRIES_MIN: usize = 10_000;
+/// Maximum number of entries that a shard scans, and of sessions that it reads, before another one has its turn.
+const TURN_ENTRIES_MAX: usize = 4_096;
+const TURN_READS_MAX: usize = 512;
+/// A shard with more pending steps or queued sessions is searched without their help.
+const LIVE_ROWS_MAX: usize = 20_000;
+/// Up to this many live sessions are read first, so that the walk can end with the last one that matches.
+const LIVE_READS_MAX: usize = 500;
+/// More live sessions than that are looked up only by a walk that has read this many sessions. Most pages of a busy
+/// shard are full long before.
+const READS_BEFORE_LOOKUP: usize = 1_024;
+
+/// A `geo` session on whose state a page depends, and when it last changed.
+type Dependency = (SessionId, Timestamp);
+
+impl Reads {
+    /// The tenant's sessions, newest first. Lists only the ids of those that still wait for another cluster.
+    pub async fn list(
+        &self,
+        tenant: &str,
+        page: (usize, Option<&str>),
+        filter: &Filter,
+        stale: bool,
+    ) -> Result<SessionPage> {
+        let (mut page, geo) = self.read_list(tenant, page, filter, stale).await?;
+        if stale {
+            return Ok(page);
+        }
+        let copied = geo
+            .into_iter()
+            .map(|(id, changed)| async move { (id, self.store.copied_in_time(id, changed).await) });
+        let copied: BTreeMap<SessionId, Copied> = join_all(copied).await.into_iter().collect();
+        page.sessions.retain_mut(|session| {
+            let copied = copied.get(&session.id.0).copied().unwrap_or(Copied::Confirmed);
+            report_durability(session, copied);
+            copied.may_proceed()
+        });
+        let pending = copied.iter().filter(|(_, copied)| !copied.may_proceed());
+        page.geo_pending = pending.map(|(id, _)| id.to_string()).collect();
+        Ok(page)
+    }
+
+    /// The tenant's sessions, newest first. Also returns the `geo` sessions on whose state the page depends. That
+    /// includes those which are left out for their state.
+    async fn read_list(
+        &self,
+        tenant: &str,
+        (limit, cursor): (usize, Option<&str>),
+        filter: &Filter,
+        stale: bool,
+    ) -> Result<(SessionPage, Vec<Dependency>)> {
+        let node = self.shards.node();
+        // Children are in the shard of their parent.
+        let is_searched = |group: &&Group| filter.parent.is_none_or(|parent| parent.shard() == group.shard());
+        let groups: Vec<&Group> = node.groups().values().filter(is_searched).collect();
+        let search = Search {
+            tenant,
+            filter,
+            sketch: filter.sketch(),
+            geo: Sketch::from_iter([Term::Geo]),
+            limit: limit.clamp(1, SESSIONS_PAGE_MAX),
+            after: cursor.map(parse_cursor).transpose()?,
+            now: node.clock().wall(),
+        };
+        if !stale {
+            try_join_all(groups.iter().map(|group| self.shards.read(group))).await?;
+        }
+        if filter.is_empty() { search.run(&groups) } else { block_in_place(|| search.run(&groups)) }
+    }
+}
+
+/// What a request looks for.
+struct Search<'a> {
+    tenant: &'a str,
+    filter: &'a Filter,
+    sketch: Sketch,
+    geo: Sketch,
+    limit: usize,
+    after: Option<Place>,
+    now: Timestamp,
+}
+
+/// How far the index of one shard has been searched.
+struct Walk<R> {
+    view: R,
+    /// The next sort key to consider; `None` at the end.
+    next: Option<Place>,
+    end: Key,
+    /// The last sort key that was considered.
+    reached: Option<Place>,
+    /// Number of entries to scan in the next turn.
+    batch: usize,
+    /// If known, the only sessions ahead that can have the wanted status.
+    live: Option<BTreeSet<SessionId>>,
+    /// Number of sessions that it reads before it tries once more to fill `live`; `None` if it will not.
+    reads_until_lookup: Option<usize>,
+    /// Whether the state of `geo` sessions may be unconfirmed, so that it is no reason to pass over them.
+    has_copies: bool,
+    found: Vec<(Place, Summary)>,
+    geo: Vec<(Place, Timestamp)>,
+}
+
+impl Search<'_> {
+    fn run(&self, groups: &[&Group]) -> Result<(SessionPage, Vec<Dependency>)> {
+        let deadline = Instant::now() + SEARCH_TIMEOUT;
+        let mut walks: Vec<_> =
+            groups.iter().map(|group| self.begin(group.latest(), group.has_copies())).collect();
+        let mut considered = 0;
+        // A page can only reach as far as the walk that is furthest behind.
+        while let Some(last) = (0..walks.len())
+            .filter(|&index| walks[index].next.is_some())
+            .min_by_key(|&index| walks[index].reached)
+        {
+            if let Some(reached) = walks[last].reached {
+                let found =
+                    walks.iter().map(|walk| walk.found.partition_point(|(sort_key, _)| *sort_key <= reached));
+                if found.sum::<usize>() > self.limit
+                    || (considered >= ENTRIES_MIN && Instant::now() >= deadline)
+                {
+                    break;
+                }
+            }
+            considered += self.advance(&mut walks[last]);
+        }
+        let (mut scans, mut geo) = (Vec::new(), Vec::new());
+        for walk in walks {
+            walk.view.check().map_err(errors::storage)?;
+            scans.push(Scan { found: walk.found, until: walk.next.and(walk.reached) });
+            geo.extend(walk.geo);
+        }
+        let (sessions, next) = page(scans, self.limit);
+        geo.retain(|(sort_key, _)| next.is_none_or(|next| *sort_key <= next));
+        let page = SessionPage { sessions, next_cursor: next.map(cursor_of), ..SessionPage::default() };
+        Ok((page, geo.into_iter().map(|((_, id), changed)| (id, changed)).collect()))
+    }
+
+    fn begin<R: Read>(&self, view: R, has_copies: bool) -> Walk<R> {
+        let Filter { mut since, mut until, parent, .. } = *self.filter;
+        // Children were started while their parent ran.
+        if let Some(parent) = parent.and_then(|id| view.session(id)).filter(|row| row.tenant == self.tenant) {
+            since = since.max(Some(parent.created_at));
+            until = until.into_iter().chain(parent.ended_at.map(|at| Timestamp(at.0 + 1))).min();
+        }
+        // The first sort key of the sessions that were started before a time.
+        let before = |at: Timestamp| (u64::MAX - at.0.saturating_sub(1), SessionId::default());
+        let next = until.map(before).max(self.after.map(successor)).unwrap_or_default();
+        let end = match since {
+            Some(since) => self.key(before(since)),
+            None => Key::ByTenant(format!("{}\0", self.tenant), 0, SessionId::default()),
+        };
+        let live = self.live_sessions(&view, next, LIVE_READS_MAX);
+        let (reads_until_lookup, batch) = (live.is_none().then_some(READS_BEFORE_LOOKUP), self.limit + 2);
+        Walk {
+            view,
+            next: Some(next),
+            end,
+            reached: None,
+            batch,
+            live,
+            reads_until_lookup,
+            has_copies,
+            found: Vec::new(),
+            geo: Vec::new(),
+        }
+    }
+
+    /// Takes a turn in one shard, and returns how many sessions it has considered.
+    fn advance(&self, walk: &mut Walk<impl Read>) -> usize {
+        if let (Some(0), Some(next)) = (walk.reads_until_lookup, walk.next) {
+            walk.live = self.live_sessions(&walk.view, next, LIVE_ROWS_MAX);
+            walk.reads_until_lookup = None;
+        }
+        let is_exhausted = !walk.has_copies && walk.live.as_ref().is_some_and(BTreeSet::is_empty);
+        let Some(from) = walk.next.take().filter(|_| !is_exhausted) else { return 0 };
+        let entries = walk.view.scan(&self.key(from), &walk.end, walk.batch);
+        let (scanned, mut considered, mut reads) = (entries.len(), 0, 0);
+        for (key, entry) in entries {
+            if walk.found.len() > self.limit || reads == TURN_READS_MAX {
+                break;
+            }
+            considered += 1;
+            let Key::ByTenant(_, age, id) = key else { continue };
+            walk.reached = Some((age, id));
+            let may_have = |wanted| !matches!(entry, Row::Sketch(sketch) if !sketch.may_contain(wanted));
+            let may_be_live = walk.live.as_mut().is_none_or(|live| live.remove(&id));
+            if may_have(self.sketch) && (may_be_live || (walk.has_copies && may_have(self.geo))) {
+                reads += 1;
+                self.read(walk, (age, id));
+            }
+        }
+        if considered < scanned || scanned == walk.batch {
+            walk.next = walk.reached.map(successor);
+        }
+        walk.reads_until_lookup = walk.reads_until_lookup.map(|left| left.saturating_sub(reads));
+        walk.batch = (2 * considered).clamp(1, TURN_ENTRIES_MAX);
+        considered
+    }
+
+    fn read(&self, walk: &mut Walk<impl Read>, sort_key @ (age, id): Place) {
+        let Some(row) = walk.view.session(id) else { return };
+        // Since its entry was read, the session may have been removed, and even another tenant may have taken its id.
+        let is_same = row.tenant == self.tenant && u64::MAX - row.created_at.0 == age;
+        if !is_same || !self.filter.matches_start(id, &row) {
+            return;
+        }
+        if row.durability == Durability::Geo {
+            walk.geo.push((sort_key, row.updated_at));
+        }
+        if self.filter.matches_state(&walk.view, id, &row, self.now) {
+            walk.found.push((sort_key, show::summary(id, row)));
+        }
+    }
+
+    /// The sessions that may have the wanted status, if that is not a final one and they have at most `rows_max` rows.
+    /// The sketches cannot tell, but a session that has not ended is either queued or has a pending step.
+    fn live_sessions(&self, view: &impl Read, from: Place, rows_max: usize) -> Option<BTreeSet<SessionId>> {
+        let status = self.filter.status?;
+        let (id, step) = (SessionId::default(), StepId::default());
+        let (first, end) = match status {
+            SessionStatus::Queued => (Key::Queued(id), Key::Lock(String::new(), String::new())),
+            _ if status.is_ended() => return None,
+            _ => (Key::Pending(id, step), Key::Listener(id, String::new(), step)),
+        };
+        let rows = Some(view.scan(&first, &end, rows_max + 1)).filter(|rows| rows.len() <= rows_max)?;
+        let session = |(key, _): (Key, Row)| match key {
+            Key::Queued(id) | Key::Pending(id, _) => Some(id),
+            _ => None,
+        };
+        let mut live: BTreeSet<SessionId> = rows.into_iter().filter_map(session).collect();
+        if live.len() <= LIVE_READS_MAX {
+            live.retain(|&id| {
+                let row = view.session(id).filter(|row| row.tenant == self.tenant && row.status == status);
+                row.is_some_and(|row| (u64::MAX - row.created_at.0, id) >= from)
+            });
+        }
+        Some(live)
+    }
+
+    fn key(&self, (age, id): Place) -> Key {
+        Key::ByTenant(self.tenant.to_owned(), age, id)
+    }
+}
+
+fn successor((age, id): Place) -> Place {
+    (age, id.successor())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::counting::Counting;
+
+    /// The number of running sessions that a search for a page of 20 finds, and the number of rows that it reads.
+    fn search(tables: &Counting) -> (usize, usize) {
+        let query = serde_json::from_value(json!({"status": "running"})).unwrap();
+        let filter = Filter::new(&query).unwrap();
+        let (sketch, geo) = (filter.sketch(), Sketch::from_iter([Term::Geo]));
+        let search =
+            Search { tenant: "t", filter: &filter, sketch, geo, limit: 20, after: None, now: Timestamp(0) };
+        let mut walk = search.begin(tables, false);
+        while walk.next.is_some() && walk.found.len() <= search.limit {
+            search.advance(&mut walk);
+        }
+        (walk.found.len(), tables.take_reads())
+    }
+
+    #[test]
+    fn a_page_of_running_sessions_costs_the_same_among_more_of_them() {
+        let mut tables = Counting::new();
+        tables.start("t", 0..1_000);
+        let among_few = search(&tables);
+        tables.start("t", 1_000..4_000);
+        assert_eq!((search(&tables), among_few.0), (among_few, 21));
+    }
+
+    #[test]
+    fn an_entry_whose_id_another_session_has_taken_since_is_left_out() {
+        let mut tables = Counting::new();
+        tables.start("t", 0..1);
+        tables.start("other", 1..2);
+        let filter = Filter::new(&serde_json::from_value(json!({})).unwrap()).unwrap();
+        let (sketch, now) = (filter.sketch(), Timestamp(0));
+        let search = Search { tenant: "t", filter: &filter, sketch, geo: sketch, limit: 9, after: None, now };
+        let mut walk = search.begin(&tables, false);
+        let [own, foreign] = [0, 1].map(crate::counting::id);
+        let age = |id| u64::MAX - (&tables).session(id).unwrap().created_at.0;
+        for sort_key in [(age(foreign), foreign), (age(own) + 1, own), (age(own), own)] {
+            search.read(&mut walk, sort_key);
+        }
+        assert_eq!(walk.found.iter().map(|(sort_key, _)| *sort_key).collect::<Vec<_>>(), [(age(own), own)]);
+    }
+
+    #[test]
+    fn a_long_walk_stops_reading_sessions_that_have_ended() {
+        let mut tables = Counting::new();
+        tables.start("t", 0..600);
+        tables.start("t", 600..6_600);
+        tables.end(600..6_600);
+        let (found, reads) = search(&tables);
+        // Each entry of the index counts once, and would count twice with its session.
+        assert!(found == 21 && reads < 12_000, "{found} sessions in {reads} rows");
+    }
+}

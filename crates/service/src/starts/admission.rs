@@ -1,0 +1,39 @@
+//! Whether there is room for a new session: the quotas of its tenant, the capacity of the node, and its budget.
+
+use api::{ApiError, Result};
+use machine::{Definition, Durability, OnExceeded, SessionLimits};
+
+use super::{Start, Starts};
+use crate::quotas::Reservation;
+
+impl Starts {
+    /// Reserves room for the session of a start. A repeated start needs none, as its session exists.
+    pub(super) fn admit_start(
+        &self,
+        tenant: &str,
+        start: &Start,
+        durability: Durability,
+    ) -> Result<Option<Reservation>> {
+        match self.admit(tenant, durability) {
+            Err(refused) if !self.is_retry(tenant, start) => Err(refused),
+            admitted => Ok(admitted.ok()),
+        }
+    }
+
+    /// Reserves room for a new session within the quotas of its tenant and the capacity of the node.
+    pub(crate) fn admit(&self, tenant: &str, durability: Durability) -> Result<Reservation> {
+        let reservation = self.quotas.admit_session(tenant)?;
+        self.capacity.admit(self.shards.node())?;
+        self.store.check_durability(durability)?;
+        Ok(reservation)
+    }
+}
+
+/// Checks what a client's budget says about reaching a limit.
+pub(crate) fn check_budget(limits: SessionLimits, definition: &Definition) -> Result<()> {
+    let policy = limits.on_exceeded.or(definition.limits.on_exceeded);
+    if limits.decide_within_ms > 0 && policy != Some(OnExceeded::Pause) {
+        return Err(ApiError::invalid("budget.decide_within_ms: it needs `on_exceeded` to be `pause`"));
+    }
+    Ok(())
+}

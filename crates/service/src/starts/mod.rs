@@ -1,0 +1,179 @@
+//! Starting sessions, and waiting for their end.
+//!
+//! A start gets a shard (`shard_choice.rs`), passes the rules of regions (`region.rs`), is admitted (`admission.rs`),
+//! and is proposed so that it takes effect once (`idempotency.rs`).
+//!
+//! It ends here as a command, which `consensus/src/group/batcher.rs` puts into a log entry.
+
+mod admission;
+mod begin;
+mod declared;
+mod ended;
+mod fingerprint;
+mod gate;
+mod idempotency;
+mod region;
+mod response;
+mod shard_choice;
+mod types;
+
+use std::sync::Arc;
+
+use api::{ApiError, Result};
+use consensus::Group;
+use engine::StepGate;
+use ids::{SessionId, TRACE_LABEL};
+use machine::{Command, Definition, Outcome, Read as _, Refusal, StartSession, limits};
+use offload::offload;
+use prometheus_client::metrics::counter::Counter;
+use tokio::sync::watch;
+
+pub(crate) use self::{admission::check_budget, gate::Gate};
+pub use self::{
+    begin::{Begin, BeginFields},
+    types::{Start, Started},
+};
+use self::{ended::Waiters, types::Committed};
+use crate::{
+    approvals::approvers,
+    capacity::Capacity,
+    large_values::{LargeValues, check_size},
+    quotas::Quotas,
+    session_store::SessionStore,
+    shards::Shards,
+    waits::WaitLimit,
+    workflows::{WorkflowRef, Workflows},
+};
+
+/// Starts the tenants' sessions. Starts that wait are woken by the tasks of [`Self::watch_ended`].
+pub struct Starts {
+    pub(crate) shards: Shards,
+    pub(crate) store: SessionStore,
+    pub(crate) workflows: Arc<Workflows>,
+    pub(crate) capacity: Arc<Capacity>,
+    pub(crate) quotas: Arc<Quotas>,
+    pub(crate) large_values: LargeValues,
+    /// Counts the sessions that are started through this node.
+    pub(crate) started: Counter,
+    pub(crate) waiters: Arc<Waiters>,
+    pub(crate) wait_limit: WaitLimit,
+    pub(crate) stopping: watch::Receiver<bool>,
+    /// The engines use it for as long as it is kept here.
+    pub(crate) _gate: Arc<dyn StepGate>,
+}
+
+impl Starts {
+    /// Starts a session, and waits up to `wait_ms` for its end. Every protocol starts sessions through this.
+    ///
+    /// `on_commit` gets the id before the wait, so that a request that fails later still belongs to the trace.
+    pub async fn start_and_wait(
+        &self,
+        tenant: &str,
+        mut start: Start,
+        wait_ms: u64,
+        on_commit: impl FnOnce(SessionId),
+    ) -> Result<Started> {
+        let permit = (wait_ms > 0).then(|| self.wait_limit.acquire(tenant)).transpose()?;
+        let committed = self.start(tenant, &mut start).await?;
+        // The request may hold the source of a workflow, and the wait may take an hour.
+        drop(start);
+        on_commit(committed.id);
+        self.count(&committed);
+        if permit.is_none() {
+            return Ok(self.response(committed));
+        }
+        self.respond_at_end(committed, wait_ms, permit).await
+    }
+
+    /// Starts a session, or finds the one that the same request started.
+    ///
+    /// What few starts need is boxed here and in the callees, because the future is copied several times.
+    async fn start(&self, tenant: &str, start: &mut Start) -> Result<Committed> {
+        if let Some(used) = self.used_key(tenant, start)? {
+            let session = Box::pin(self.repeated(tenant, used, start)).await?;
+            return Box::pin(self.committed(session, false, None)).await;
+        }
+        let (workflow, definition) = self.workflows.definition(tenant, &start.workflow).await?;
+        if matches!(start.workflow, WorkflowRef::Source(_)) {
+            self.workflows.check_policy(tenant, &definition)?;
+        }
+        // A built-in workflow has no misspelt roles, and its user may well leave some of them to `default`.
+        let warnings = self
+            .workflows
+            .roles
+            .check(&definition)
+            .filter(|_| workflow::builtin(&workflow) != Some(definition.source.as_str()));
+        let declared = self.declared_begin(&definition, start).await?;
+        let choice = self.choose_shard(tenant, start, declared.as_ref())?;
+        check_budget(start.limits, &definition)?;
+        if start.is_outside_home_region {
+            Box::pin(self.check_region(tenant, start, &definition, choice)).await?;
+        }
+        let prepared = offload(start.input.unparsed_len(), || {
+            self.prepare(tenant, choice.id, (workflow, &definition), declared.as_ref(), start).map(Arc::new)
+        })?;
+        check_size("the input", prepared.input.len())?;
+        let reservation = self.admit_start(tenant, start, prepared.durability)?;
+        let (session, created) = self.start_once(tenant, start, definition, prepared).await?;
+        drop(reservation);
+        self.committed(session, created, warnings).await
+    }
+
+    /// Builds the command that starts a session. Takes the input out of `start`.
+    ///
+    /// `begin` takes the place of `start.begin` if the workflow declares something.
+    pub(crate) fn prepare(
+        &self,
+        tenant: &str,
+        id: SessionId,
+        (workflow, definition): (String, &Definition),
+        begin: Option<&Begin>,
+        start: &mut Start,
+    ) -> Result<StartSession> {
+        let declared = self.workflows.declared(definition);
+        let input = declared.inputs.complete_payload(std::mem::take(&mut start.input));
+        let input = input.map_err(|error| ApiError::invalid(error.to_string()))?;
+        self.capacity.check_files(&input)?;
+        let input = input.into_text();
+        // In a copy: the labels of the starter and the trace are not part of the request's fingerprint.
+        let mut labels: Vec<(String, String)> = start.labels.clone().into_iter().collect();
+        labels.extend(approvers::starter_label(definition, &start.labels, start.starter.as_deref())?);
+        if let Some(trace) = start.trace
+            && labels.len() < limits::LABELS_MAX
+            && !labels.iter().any(|(key, _)| key == TRACE_LABEL)
+        {
+            labels.push((TRACE_LABEL.to_owned(), trace.to_string()));
+        }
+        Ok(StartSession {
+            session: id,
+            tenant: tenant.into(),
+            workflow,
+            definition: definition.hash,
+            limits: self.capacity.bounded(start.limits)?,
+            durability: start.durability.unwrap_or(declared.durability),
+            idempotency: self.idempotency(id, definition, &input, start)?,
+            input,
+            labels,
+            admission: begin.unwrap_or(&start.begin).admission(),
+        })
+    }
+
+    /// Proposes a command that starts a session, after its definition if the shard lacks that.
+    pub(crate) async fn propose_start(
+        &self,
+        group: &Group,
+        definition: Arc<Definition>,
+        command: Command,
+    ) -> Result<Outcome> {
+        if group.latest().definition(definition.hash).is_some() {
+            match self.shards.propose_any(group, command.clone()).await? {
+                // The definition has been removed meanwhile, as nothing referred to it.
+                Outcome::Refused(Refusal::UnknownDefinition(_)) => {}
+                Outcome::Refused(refusal) => return Err(refusal.into()),
+                outcome => return Ok(outcome),
+            }
+        }
+        Box::pin(self.workflows.put(group, definition)).await?;
+        Box::pin(self.shards.propose(group, command)).await
+    }
+}

@@ -1,0 +1,95 @@
+//! Steering sessions: signals, cancellations, deletions, retries and resumptions.
+
+mod resume;
+mod retry;
+
+use std::{sync::Arc, time::Duration};
+
+use api::Result;
+use ids::SessionId;
+use machine::{Command, Durability, Read as _, hash};
+use offload::offload;
+use workflow::payload::Payload;
+
+use crate::{
+    capacity::Capacity,
+    large_values::check_size,
+    quotas::Quotas,
+    session_store::{Request, SessionStore, fingerprint},
+    shards::Shards,
+    workflows::Workflows,
+};
+
+/// How often to check whether a session is gone.
+const REMOVAL_POLL: Duration = Duration::from_millis(5);
+
+/// Changes the course of sessions that exist.
+pub struct Steering {
+    pub(crate) shards: Shards,
+    pub(crate) store: SessionStore,
+    pub(crate) workflows: Arc<Workflows>,
+    pub(crate) capacity: Arc<Capacity>,
+    pub(crate) quotas: Arc<Quotas>,
+}
+
+impl Steering {
+    /// Sends a signal to a session.
+    pub async fn signal(
+        &self,
+        tenant: &str,
+        id: SessionId,
+        name: String,
+        payload: Payload,
+        key: Option<&str>,
+    ) -> Result<()> {
+        let group = self.store.check_owner(tenant, id).await?;
+        let payload = payload.into_text();
+        check_size("the payload", payload.len())?;
+        let text = key.map(|_| offload(payload.len(), || fingerprint::value(&payload)));
+        // A session may have stored an earlier copy of this signal under this id alone.
+        let signal = key.map_or_else(rand::random, |key| hash(&[tenant, "signal", key]));
+        let parts = ["signal", &name, text.as_deref().unwrap_or_default()];
+        let request = Request { tenant, key, parts: &parts };
+        let command = Command::Signal { session: id, name: name.clone(), payload, id: signal };
+        self.store.propose_once(group, id, &request, command).await
+    }
+
+    /// Cancels a session.
+    pub async fn cancel(&self, tenant: &str, id: SessionId, reason: String, key: Option<&str>) -> Result<()> {
+        let group = self.store.check_owner(tenant, id).await?;
+        let parts = ["cancel", &reason];
+        let request = Request { tenant, key, parts: &parts };
+        self.store
+            .propose_once(group, id, &request, Command::Cancel { session: id, reason: reason.clone() })
+            .await
+    }
+
+    /// Deletes a session that has ended, with everything about it.
+    pub async fn delete(&self, tenant: &str, id: SessionId) -> Result<()> {
+        let group = match self.store.check_owner(tenant, id).await {
+            Ok(group) => group,
+            Err(missing) => {
+                self.store.until_all_durable(self.shards.group_of(id)?).await?;
+                return Err(missing);
+            }
+        };
+        let row = || group.latest().session(id);
+        let is_geo = row().is_some_and(|row| row.durability == Durability::Geo);
+        if let Err(refused) = self.shards.propose(group, Command::Delete { session: id }).await {
+            // If the answer to an earlier attempt was lost, the session may be gone.
+            self.shards.read(group).await?;
+            if row().is_some() {
+                self.store.until_durable(id).await?;
+                return Err(refused);
+            }
+        }
+        // A large session is removed in several steps, whether anybody waits for them or not.
+        let removed = async {
+            while row().is_some() {
+                tokio::time::sleep(REMOVAL_POLL).await;
+            }
+        };
+        let _ = tokio::time::timeout(self.shards.election_timeout(), removed).await;
+        if is_geo { self.store.until_all_durable(group).await } else { Ok(()) }
+    }
+}

@@ -1,0 +1,94 @@
+//! Resumes sessions that have paused or failed at a limit.
+
+use api::{ApiError, Result, error};
+use ids::{Seq, SessionId};
+use machine::{Command, FailureClass, Feature, Read as _, Resume, SessionLimits};
+
+use super::Steering;
+use crate::session_store::{Request, owned};
+
+/// The limits that can be raised, by their names in the API.
+fn amounts(limits: &SessionLimits) -> [(&'static str, u64); 5] {
+    [
+        ("steps", limits.steps.into()),
+        ("iterations", limits.iterations.into()),
+        ("tokens", limits.tokens),
+        ("cost_microusd", limits.cost_microusd),
+        ("duration_ms", limits.duration_ms),
+    ]
+}
+
+impl Steering {
+    /// Lets a session go on that is paused or has failed at a limit, with `raise` added to its limits. `pause` names
+    /// the event of the pause or the failure that is meant.
+    pub async fn resume(
+        &self,
+        tenant: &str,
+        id: SessionId,
+        (raise, pause): (SessionLimits, Option<u64>),
+        key: Option<&str>,
+    ) -> Result<()> {
+        let group = self.store.check_owner(tenant, id).await?;
+        let numbers = amounts(&raise).map(|(_, amount)| amount.to_string()).join(" ");
+        let named = pause.map(|pause| pause.to_string()).unwrap_or_default();
+        let parts = ["resume", &numbers, &named];
+        let request = Request { tenant, key, parts: &parts };
+        self.shards.read(group).await?;
+        let (row, _) = owned(&group.latest(), tenant, id)?;
+        let has_failed = row.error.as_ref().is_some_and(|error| error.failure.class == FailureClass::Limit);
+        // A copy has one more event behind its failure.
+        let ends = |seq: &Seq| group.latest().event(id, *seq).is_some_and(|event| event.data.ends_session());
+        let failure = || (0..row.next_seq.0).rev().map(Seq).find(ends);
+        let present = row.paused().map(|paused| paused.event).or_else(|| has_failed.then(failure).flatten());
+        // What is added does not matter for the budget of the tenant or the parent: the machine says whom to ask.
+        let is_own = row
+            .paused()
+            .is_none_or(|paused| !paused.reason.is_tenant_budget() && !paused.reason.is_inherited());
+        let mut _reservation = None;
+        if let Some(present) = present.filter(|_| is_own && !request.was_applied(&group.latest(), id)) {
+            self.check_raise(&raise, row.limits, row.extended_ms)?;
+            if pause.is_none() && row.was_raised() {
+                let detail = format!(
+                    "the limits of session {id} have been raised before: to raise them again, name the pause {present}"
+                );
+                return Err(ApiError::new(error::ALREADY_DECIDED, detail));
+            }
+            if has_failed {
+                self.shards
+                    .check_level(group, Feature::RaisedRetries.level(), "resuming a failed session needs")
+                    .await?;
+                _reservation = Some(self.quotas.admit_session(tenant)?);
+            }
+        }
+        // A decision that has no number is meant for the pause of now, even if its command is delayed.
+        let pause = pause.map(Seq).or(present);
+        let resume = Resume { session: id, pause, raise, by: tenant.into() };
+        let Err(refused) =
+            self.store.propose_once(group, id, &request, Command::Resume(Box::new(resume))).await
+        else {
+            return Ok(());
+        };
+        let row = group.latest().session(id);
+        let was_resumed =
+            row.is_some_and(|row| row.tree.as_ref().is_some_and(|tree| tree.first_limits.is_some()));
+        if refused.code == error::NOT_PAUSED && was_resumed {
+            let detail =
+                format!("session {id} has already been resumed; nothing more was added to its limits");
+            return Err(ApiError::new(error::ALREADY_DECIDED, detail));
+        }
+        Err(refused)
+    }
+
+    fn check_raise(&self, raise: &SessionLimits, limits: SessionLimits, extended_ms: u64) -> Result<()> {
+        let mut pairs = amounts(raise).into_iter().zip(amounts(&limits));
+        if let Some(((name, _), _)) = pairs.find(|&((_, amount), (_, limit))| amount > 0 && limit == 0) {
+            return Err(ApiError::invalid(format!("raise.{name}: the session has no such limit")));
+        }
+        if raise.duration_ms > 0 {
+            let duration_ms =
+                limits.duration_ms.saturating_sub(extended_ms).saturating_add(raise.duration_ms);
+            self.capacity.bounded(SessionLimits { duration_ms, ..limits })?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,321 @@
+//! The stream of a session, whatever the protocol: what its agents and workers write, while they write it. The
+//! stream of its events is in `events.rs`.
+//!
+//! Any node serves it from two sources. Its own replica has the committed answers, which are the truth. The leader has
+//! the text of the work that goes on; without it, the stream only has less, or has it later.
+//!
+//! - **Invariant:** at `committed`, the text that the client has of an agent equals the answer in the log.
+//! - **Invariant:** the text of a dispatch comes after the items of all events that preceded its work.
+
+mod cursor;
+mod events;
+mod page;
+mod transcript;
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use api::{ApiError, Result, error, stream::StreamItem};
+use consensus::SessionWatch;
+use engine::values::Values;
+use futures_util::{Stream, TryStreamExt as _, stream};
+use ids::{Dispatch, Seq, SessionId, StepId};
+use machine::{Read, StepStatus};
+use proto::peer::{StreamPiece, StreamPoll};
+use providers::Redactor;
+use tokio::sync::watch;
+use workers::{StreamPermit, Workers};
+use workflow::SpecCache;
+
+pub use self::events::EventStream;
+use self::{
+    cursor::{Cursor, Shown},
+    page::Page,
+    transcript::{Closing, End, Transcript},
+};
+use crate::{
+    errors,
+    reads::Reads,
+    session_store::{SessionStore, owned},
+    shards::Shards,
+    waits::{WaitLimit, WaitPermit},
+};
+
+/// Pause after a leader has not answered, or another region has not confirmed an event.
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// Pause after the leader has sent only text of work that this node knows to be over.
+const STALE_PAUSE: Duration = Duration::from_millis(5);
+
+/// Opens streams of the text and of the events of sessions.
+pub struct Streams {
+    pub(crate) shards: Shards,
+    pub(crate) store: SessionStore,
+    pub(crate) reads: Arc<Reads>,
+    pub(crate) workers: Arc<Workers>,
+    pub(crate) specs: Arc<SpecCache>,
+    pub(crate) redactor: Redactor,
+    /// Limits the streams of events, together with the starts that wait.
+    pub(crate) wait_limit: WaitLimit,
+    /// Streams of tokens are counted apart. A client opens one beside its wait, and can do without it.
+    pub(crate) stream_limit: WaitLimit,
+    pub(crate) stopping: watch::Receiver<bool>,
+}
+
+impl std::fmt::Debug for Streams {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Streams").finish_non_exhaustive()
+    }
+}
+
+/// The items of a session's stream. It counts towards the limits of streams until it is dropped.
+#[derive(Debug)]
+pub struct SessionStream {
+    streams: Arc<Streams>,
+    tenant: String,
+    id: SessionId,
+    transcript: Transcript,
+    /// The events that are being turned into items.
+    page: Option<Page>,
+    /// The current dispatch of unfinished steps, for the events that name none.
+    dispatches: BTreeMap<StepId, Dispatch>,
+    /// Whether the stream began with the first event, so that all other steps are in their first dispatch.
+    is_from_start: bool,
+    updates: SessionWatch,
+    _permits: (WaitPermit, StreamPermit),
+}
+
+impl Streams {
+    /// Opens the stream of a session after the item with the id `after`, or at its beginning.
+    pub async fn stream(
+        self: &Arc<Self>,
+        tenant: String,
+        id: SessionId,
+        after: Option<&str>,
+    ) -> Result<SessionStream> {
+        let cursor =
+            after.filter(|after| !after.is_empty()).map_or_else(|| Some(Cursor::default()), Cursor::parse);
+        let invalid =
+            || ApiError::invalid("Last-Event-ID or after: expected the id of an item of this stream");
+        let mut transcript = Transcript { cursor: cursor.ok_or_else(invalid)?, items: Vec::new() };
+        let wait_permit = self.stream_limit.acquire(&tenant)?;
+        let updates = self.shards.group_of(id)?.effects().watch(id);
+        // This also shows whether the tenant has such a session.
+        let Cursor { next, hash, .. } = &transcript.cursor;
+        let previous = self.reads.events(&tenant, id, Seq(next.0.saturating_sub(1)), 1, true).await?;
+        if previous.events.iter().any(|event| event.hash.to_string().starts_with(hash.as_str())) {
+            // A session that was retried goes on after its end.
+            transcript.cursor.is_ended &= previous.ended;
+        } else {
+            transcript.cursor = Cursor::default();
+            transcript.push(StreamItem { reason: Some("takeover".into()), ..StreamItem::new("reset", None) });
+        }
+        let overloaded = |detail: String| ApiError {
+            retry_after_ms: Some(1_000),
+            ..ApiError::new(error::OVERLOADED, detail)
+        };
+        let permit = self.workers.streams().admit(id).map_err(overloaded)?;
+        Ok(SessionStream {
+            streams: Arc::clone(self),
+            tenant,
+            id,
+            page: None,
+            dispatches: transcript.cursor.shown.iter().map(|(step, shown)| (*step, shown.dispatch)).collect(),
+            is_from_start: transcript.cursor.next == Seq(0),
+            transcript,
+            updates,
+            _permits: (wait_permit, permit),
+        })
+    }
+}
+
+impl SessionStream {
+    /// Whether the session has ended, and the client already has all its items.
+    #[must_use]
+    pub fn is_done(&self) -> bool {
+        self.transcript.cursor.is_ended && self.transcript.items.is_empty()
+    }
+
+    /// Returns the items. An error is the last one. Nothing is read ahead, so a slow client holds only one batch.
+    pub fn items(self) -> impl Stream<Item = Result<StreamItem>> {
+        let batches = stream::try_unfold(self, |mut this| async move {
+            this.next_batch().await.map(|batch| batch.map(|batch| (batch, this)))
+        });
+        batches
+            .map_ok(|batch: Vec<StreamItem>| stream::iter(batch.into_iter().map(Ok::<_, ApiError>)))
+            .try_flatten()
+    }
+
+    async fn next_batch(&mut self) -> Result<Option<Vec<StreamItem>>> {
+        while self.transcript.items.is_empty() {
+            if self.transcript.cursor.is_ended {
+                return Ok(None);
+            }
+            if *self.streams.stopping.borrow() {
+                return Err(ApiError::stopping());
+            }
+            // Another cluster has taken over. The client resumes there.
+            if !self.streams.shards.group_of(self.id)?.is_owned() {
+                return Err(ApiError::standby());
+            }
+            if let Some(page) = self.page.take() {
+                self.transcribe(page).await?;
+                continue;
+            }
+            let page = self.read_page()?;
+            if page.last.is_none() && page.status.is_none() {
+                self.follow_leader().await?;
+                continue;
+            }
+            let durable = self.streams.store.until_durable(self.id).await;
+            match durable {
+                Ok(_) => self.page = Some(self.with_dispatches(page)),
+                Err(error) if error.code == error::NOT_COPIED => tokio::time::sleep(RETRY_PAUSE).await,
+                Err(error) => return Err(error),
+            }
+            // A long history may have no items, and must not keep the thread.
+            tokio::task::coop::consume_budget().await;
+        }
+        Ok(Some(std::mem::take(&mut self.transcript.items)))
+    }
+
+    fn read_page(&self) -> Result<Page> {
+        let rows = self.streams.shards.group_of(self.id)?.latest();
+        let page = self.streams.stream_page(&rows, (&self.tenant, self.id), self.transcript.cursor.next);
+        rows.check().map_err(errors::storage)?;
+        page
+    }
+
+    /// Adds the dispatches that events do not name. Each end of a dispatch raises it by one.
+    fn with_dispatches(&mut self, mut page: Page) -> Page {
+        let first = self.is_from_start.then_some(Dispatch(1));
+        for closing in &mut page.closings {
+            let known = self.dispatches.remove(&closing.step);
+            closing.dispatch = closing.dispatch.or(known).or(first);
+            if let Some(dispatch) = closing.dispatch.filter(|_| !matches!(closing.end, End::Completed(_))) {
+                self.dispatches.insert(closing.step, Dispatch(dispatch.0.saturating_add(1)));
+            }
+        }
+        page
+    }
+
+    /// Turns as many events of a page into items as one response of the leader allows.
+    async fn transcribe(&mut self, mut page: Page) -> Result<()> {
+        // The reasoning of a call that has failed would be discarded at once.
+        let wanted = |closing: &Closing| {
+            closing.dispatch.filter(|_| !closing.is_agent || !matches!(closing.end, End::Discarded(_)))
+        };
+        let position = |closing: &Closing| {
+            let empty = Shown { dispatch: wanted(closing)?, ..Shown::default() };
+            let shown = self.transcript.cursor.shown.get(&closing.step);
+            Some(
+                shown
+                    .filter(|shown| shown.dispatch == empty.dispatch)
+                    .unwrap_or(&empty)
+                    .position(closing.step),
+            )
+        };
+        let positions = page.closings.iter().filter_map(position).collect();
+        let poll = StreamPoll { session: self.id.to_string(), next_seq: 0, positions, is_final: true };
+        let response = if poll.positions.is_empty() {
+            None
+        } else {
+            self.streams.workers.poll_stream(self.id, poll).await
+        };
+        let (pieces, mut covered) =
+            response.map_or_else(|| (Vec::new(), u32::MAX), |rest| (rest.pieces, rest.covered.max(1)));
+        let mut pieces = pieces.into_iter().peekable();
+        while covered > 0
+            && let Some(closing) = page.closings.pop_front()
+        {
+            let dispatch = wanted(&closing);
+            covered -= u32::from(dispatch.is_some());
+            let rest = pieces.next_if(|piece| {
+                dispatch == Some(Dispatch(piece.dispatch)) && piece.step == closing.step.to_string()
+            });
+            self.transcript.close(&closing, rest.as_ref());
+        }
+        if !page.closings.is_empty() {
+            self.page = Some(page);
+            return Ok(());
+        }
+        if let Some((seq, digest)) = page.last {
+            self.transcript.cursor.pass(seq, digest);
+        }
+        self.reset_canceled(page.status.is_some())?;
+        if let Some(status) = page.status {
+            self.transcript.cursor.is_ended = true;
+            self.transcript
+                .push(StreamItem { status: Some(status.name().into()), ..StreamItem::new("ended", None) });
+        }
+        Ok(())
+    }
+
+    /// Discards the text of steps that have ended without an event of their own.
+    fn reset_canceled(&mut self, is_ended: bool) -> Result<()> {
+        let rows = self.streams.shards.group_of(self.id)?.latest();
+        let shown = self.transcript.cursor.shown.iter();
+        let over =
+            shown.filter(|(step, shown)| is_ended || !is_running(&rows, self.id, **step, shown.dispatch));
+        let over: Vec<StepId> = over.map(|(step, _)| *step).collect();
+        // Read last: a further event may be the one that has ended them.
+        let owned = owned(&rows, &self.tenant, self.id);
+        rows.check().map_err(errors::storage)?;
+        let (row, definition) = owned?;
+        if is_ended || row.next_seq == self.transcript.cursor.next {
+            let values = Values::new(&rows, self.id, &definition);
+            for step in over {
+                self.transcript.reset(step, &values.path(step), "canceled");
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits for text from the leader, or until there may be something else to do.
+    async fn follow_leader(&mut self) -> Result<()> {
+        let (streams, id) = (Arc::clone(&self.streams), self.id);
+        let (cursor, mut stopping) = (&self.transcript.cursor, streams.stopping.clone());
+        let (next, positions) =
+            (cursor.next, cursor.shown.iter().map(|(step, shown)| shown.position(*step)).collect());
+        let poll = StreamPoll { session: id.to_string(), next_seq: next.0, positions, is_final: false };
+        let mut leadership = streams.shards.group_of(id)?.leadership();
+        leadership.mark_unchanged();
+        let polled = async {
+            let response = streams.workers.poll_stream(id, poll).await;
+            if response.is_none() {
+                tokio::time::sleep(RETRY_PAUSE).await;
+            }
+            response.unwrap_or_default().pieces
+        };
+        let pieces = tokio::select! {
+            pieces = polled => pieces,
+            () = self.updates.appended(next) => return Ok(()),
+            Ok(()) = leadership.changed() => return Ok(()),
+            () = async { drop(stopping.wait_for(|stopping| *stopping).await) } => return Ok(()),
+        };
+        self.add_pieces(&pieces)?;
+        if !pieces.is_empty() && self.transcript.items.is_empty() {
+            tokio::time::sleep(STALE_PAUSE).await;
+        }
+        Ok(())
+    }
+
+    fn add_pieces(&mut self, pieces: &[StreamPiece]) -> Result<()> {
+        let rows = self.streams.shards.group_of(self.id)?.latest();
+        let (_, definition) = owned(&rows, &self.tenant, self.id)?;
+        let values = Values::new(&rows, self.id, &definition);
+        for piece in pieces {
+            let (Ok(step), dispatch) = (piece.step.parse::<StepId>(), Dispatch(piece.dispatch)) else {
+                continue;
+            };
+            // The client may already have the end of any other dispatch.
+            if is_running(&rows, self.id, step, dispatch) {
+                self.dispatches.insert(step, dispatch);
+                self.transcript.add_piece(step, &values.path(step), piece);
+            }
+        }
+        rows.check().map_err(errors::storage)
+    }
+}
+
+fn is_running(rows: &impl Read, session: SessionId, step: StepId, dispatch: Dispatch) -> bool {
+    rows.step(session, step).is_some_and(|row| row.status == StepStatus::Ready && row.dispatch == dispatch)
+}
