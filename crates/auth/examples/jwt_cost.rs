@@ -1,4 +1,5 @@
-//! Measures what it costs a node to authenticate a request: `make jwt-bench`. Fails if a known JWT misses its target.
+//! Measures what it costs a node to authenticate a request: `make bench NAME=jwt`.
+//! Fails if a known JWT misses its target.
 
 #![allow(clippy::print_stdout, reason = "the figures are its output")]
 

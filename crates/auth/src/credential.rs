@@ -21,7 +21,7 @@ pub fn digest(token: &str) -> Digest {
 /// The beginning of a digest in hexadecimal, which names a credential without revealing it.
 #[must_use]
 pub fn short_digest(digest: &Digest) -> String {
-    digest[..8].iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(&digest[..8])
 }
 
 /// What a credential says about its holder.

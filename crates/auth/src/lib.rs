@@ -1,6 +1,7 @@
 //! Who sends a request, what they may do, and how often.
 //!
 //! - **Invariant:** a request's tenant follows from its credential alone; without credentials there is one tenant.
+//! - **Invariant:** tokens are kept only as digests.
 //! - **Invariant:** why a credential is wrong goes to the log, and never to the client.
 
 mod certificates;

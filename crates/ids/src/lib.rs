@@ -2,6 +2,9 @@
 //!
 //! Every identifier has its own type, so that a shard cannot be passed as a region. Identifiers that users see
 //! carry a text prefix (`ses_`) and have a fixed width, so that text order equals byte order.
+//!
+//! A [`SessionId`] names the region and the shard that own the session. A minted one begins its unique part with a
+//! timestamp, which keeps the rows of active sessions close together; correctness does not depend on that.
 
 #![cfg_attr(not(test), no_std)]
 

@@ -20,7 +20,7 @@ use crate::{Congestion, Losses, Stream, transport};
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of connections that are being opened. Further ones are refused.
 const OPENING_MAX: usize = 1_024;
-/// The same for one client, so that it cannot keep others away.
+/// Maximum number of concurrent handshakes of one client, so that it cannot keep others away.
 const OPENING_PER_CLIENT: usize = 64;
 
 /// Listens on a UDP address. Must be called within a Tokio runtime. Returns the actual address, as the system may have

@@ -9,6 +9,7 @@ use std::{
     time::Duration,
 };
 
+use backon::{BackoffBuilder as _, ExponentialBuilder};
 use parking_lot::Mutex;
 use redis::{FromRedisValue, Pipeline, Value};
 use tokio::{
@@ -21,12 +22,15 @@ use crate::{
     connect::{Failure, Wire, connect, within},
 };
 
-/// Shortest pause before the next try to connect. It doubles from one to the next.
-const PAUSE_MIN: Duration = Duration::from_millis(50);
 /// Longest pause while Redis cannot be reached.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// Longest pause while connections fail soon after they were made. Each of them delays some callers.
-const UNSTABLE_PAUSE_MAX: Duration = Duration::from_secs(15);
+/// The pauses between tries to connect while Redis cannot be reached.
+const UNREACHABLE: ExponentialBuilder = ExponentialBuilder::new()
+    .with_min_delay(Duration::from_millis(50))
+    .with_max_delay(PAUSE_MAX)
+    .without_max_times();
+/// The pauses while connections fail soon after they were made. Each such connection delays some callers.
+const UNSTABLE: ExponentialBuilder = UNREACHABLE.with_max_delay(Duration::from_secs(15));
 /// A connection that has lasted this long was stable.
 const STABLE: Duration = Duration::from_secs(10);
 /// Interval between checks of a connection that nobody may be using.
@@ -86,10 +90,9 @@ pub(crate) async fn run(
     state: watch::Sender<State>,
     name: &'static str,
 ) {
-    let mut pause = PAUSE_MIN;
+    let (mut unreachable, mut unstable) = (UNREACHABLE.build(), UNSTABLE.build());
     loop {
-        let mut longest = PAUSE_MAX;
-        let error = match Connection::open(&options, &probe).await {
+        let (error, pause) = match Connection::open(&options, &probe).await {
             Ok((connection, failure)) => {
                 let Info { version, has_vectors, .. } = connection.info();
                 tracing::info!(connection = name, version, vector_sets = has_vectors, "connected to Redis");
@@ -97,13 +100,15 @@ pub(crate) async fn run(
                 let since = Instant::now();
                 let error = connection.watch(failure, options.timeout).await;
                 if since.elapsed() >= STABLE {
-                    pause = PAUSE_MIN;
-                } else {
-                    longest = UNSTABLE_PAUSE_MAX;
+                    (unreachable, unstable) = (UNREACHABLE.build(), UNSTABLE.build());
                 }
-                error
+                (error, unstable.next())
             }
-            Err(failure) => failure.to_string(),
+            Err(failure) => {
+                // A server that restarts again and again is still used soon after it is back.
+                unstable = UNSTABLE.build();
+                (failure.to_string(), unreachable.next())
+            }
         };
         let is_known = state.borrow().as_ref().is_err_and(|known| *known == error);
         if !is_known {
@@ -111,8 +116,7 @@ pub(crate) async fn run(
             drop(state.send_replace(Err(error)));
         }
         // Not all nodes at the same time.
-        time::sleep(pause.mul_f64(rand::random_range(0.5..1.0))).await;
-        pause = (pause * 2).min(longest);
+        time::sleep(pause.unwrap_or(PAUSE_MAX).mul_f64(rand::random_range(0.5..1.0))).await;
     }
 }
 

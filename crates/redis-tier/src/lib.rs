@@ -1,7 +1,8 @@
 //! Redis as storage that nodes share, and may lose at any moment.
 //!
 //! [`Redis::start`] returns at once and keeps a connection in the background. While there is none, values are not
-//! found and not stored, and nobody waits.
+//! found and not stored, and nobody waits. Any error, or three missing responses, end a connection. The next one is
+//! used once it has run the commands that it is needed for.
 //!
 //! - **Invariant:** no call takes longer than its deadline, whatever Redis does.
 //! - **Not here:** what the values mean.

@@ -3,7 +3,9 @@
 //! A setting names a [`Secret`]: a variable, a file, or an entry in Vault, AWS Secrets Manager or Google's Secret
 //! Manager. Like the environment, the stores belong to the process, so that whoever has a name can read its secret.
 //!
-//! - **Invariant:** only the first read of a secret waits for a store. No error and no `Debug` text has a value.
+//! - **Invariant:** only the first read of a secret waits for a store, and a node does that before it serves.
+//! - **Invariant:** the redactor knows a stored value before anybody can read it.
+//! - **Invariant:** no error and no `Debug` text has a value.
 //! - **Not here:** what a secret is sent to, and who may use it.
 
 mod error;

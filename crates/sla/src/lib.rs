@@ -12,6 +12,7 @@
 //! - [`export`] adds up the measurements of several regions.
 //! - [`alert`] evaluates alert rules.
 //! - [`metrics`] declares and encodes the metrics of nodes and routers.
+//! - **Invariant:** percentiles are merged from histograms, never averaged. Too little data is reported as such.
 //! - **Not here:** network, disk, clock. The owner of a recorder provides them.
 
 pub mod alert;

@@ -164,7 +164,7 @@ impl ObjectiveConfig {
                 return Err(fail(format!("target {other}: expected a share from 0 to 1")));
             }
             (_, toml::Value::String(text)) => {
-                parse_duration(text).ok_or_else(|| fail(format!("target {text:?}: {DURATION}")))?
+                positive_micros(text).ok_or_else(|| fail(format!("target {text:?}: {DURATION}")))?
             }
             (_, other) => return Err(fail(format!("target {other}: {DURATION}"))),
         };
@@ -179,13 +179,11 @@ impl ObjectiveConfig {
 
 pub(crate) const DURATION: &str = "expected a duration such as \"200ms\", \"30s\", \"5m\" or \"1h\"";
 
-/// Parses a duration to microseconds.
-pub(crate) fn parse_duration(text: &str) -> Option<f64> {
-    let units = [("ms", 1e3), ("s", 1e6), ("m", 6e7), ("h", 3.6e9)];
-    let (number, unit) =
-        units.into_iter().find_map(|(name, micros)| Some((text.strip_suffix(name)?, micros)))?;
-    let number: f64 = number.trim().parse().ok()?;
-    (number > 0.0 && number.is_finite()).then_some(number * unit)
+/// Parses a duration other than zero to microseconds.
+pub(crate) fn positive_micros(text: &str) -> Option<f64> {
+    workflow::duration(text)
+        .filter(|duration| !duration.is_zero())
+        .map(|duration| duration.as_micros() as f64)
 }
 
 impl Statistic {
@@ -296,6 +294,12 @@ mod tests {
     }
 
     #[test]
+    fn durations_keep_fractions_of_a_millisecond() {
+        let expected = [250.0, 9e7, 5e6, 8.64e10].map(Some);
+        assert_eq!(["0.25ms", "1.5m", "5 s", "1d"].map(positive_micros), expected);
+    }
+
+    #[test]
     fn invalid_objectives_are_rejected_with_what_was_expected() {
         let refused =
             |fields: &str| parse(&format!("[[objectives]]\nname = \"x\"\n{fields}")).unwrap_err().to_string();
@@ -305,6 +309,7 @@ mod tests {
         );
         assert!(refused(&format!("{duration}target = 5")).contains("expected a duration"));
         assert!(refused(&format!("{duration}target = \"5 parsecs\"")).contains("expected a duration"));
+        assert!(refused(&format!("{duration}target = \"0s\"")).contains("expected a duration"));
         assert!(refused(&format!("{duration}target = \"1s\"\nwindow = \"2h\"")).contains("24h"));
         assert!(refused("indicator = \"uptime\"\nstatistic = \"p95\"\ntarget = \"1s\"").contains("ratio"));
         assert!(refused("indicator = \"uptime\"\nstatistic = \"ratio\"\ntarget = 99.5").contains("0 to 1"));

@@ -34,7 +34,7 @@ pub fn resume(before: Option<Presence>, now: Timestamp) -> Presence {
     presence
 }
 
-/// The periods in which none of these nodes was up. A node of an earlier release has no presence, and counts as up.
+/// The periods in which none of these nodes was up. A node without a presence counts as up.
 ///
 /// A majority of the members at the time must have been among them. Otherwise the rest, which do not answer now or
 /// have been replaced, may have kept the cluster running.

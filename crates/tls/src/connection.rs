@@ -39,9 +39,8 @@ pub struct ClientCertificate {
 impl ClientCertificate {
     fn parse(certificate: &CertificateDer<'_>) -> Option<Self> {
         let described = names::describe(certificate).ok()?;
-        let hash = digest(&SHA256, certificate);
-        let digits: Vec<String> = hash.as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
-        Some(Self { names: described.names, fingerprint: digits.concat(), expires: described.expires })
+        let fingerprint = hex::encode(digest(&SHA256, certificate));
+        Some(Self { names: described.names, fingerprint, expires: described.expires })
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use backon::{BackoffBuilder as _, ExponentialBuilder};
 use parking_lot::{Condvar, Mutex};
 use tokio::time::Instant;
 
@@ -38,9 +39,13 @@ impl Entry {
 /// Runs as long as the process.
 pub(super) async fn run(clients: Arc<Clients>, stored: Stored, entry: Arc<Entry>) {
     let (options, redactor) = (&clients.context.options, &clients.context.redactor);
-    let (mut read_at, mut failure, mut delay) = (None::<Instant>, None::<Error>, Duration::ZERO);
+    let retries = ExponentialBuilder::new()
+        .with_min_delay(RETRY_DELAY_MIN)
+        .with_max_delay(options.refresh)
+        .without_max_times();
+    let (mut read_at, mut failure, mut backoff) = (None::<Instant>, None::<Error>, retries.build());
     loop {
-        match in_time(Box::pin(clients.fetch(&stored))).await {
+        let delay = match in_time(Box::pin(clients.fetch(&stored))).await {
             Ok(value) => {
                 // Before anybody can use it.
                 redactor.learn(&value);
@@ -48,7 +53,8 @@ pub(super) async fn run(clients: Arc<Clients>, stored: Stored, entry: Arc<Entry>
                 if failure.take().is_some() {
                     tracing::info!(secret = %stored, "a secret can be read again");
                 }
-                (read_at, delay) = (Some(Instant::now()), options.refresh);
+                (read_at, backoff) = (Some(Instant::now()), retries.build());
+                options.refresh
             }
             Err(cause) => {
                 let error = Error { message: redactor.redact(&format!("{stored}: {cause}")), ..cause };
@@ -60,10 +66,10 @@ pub(super) async fn run(clients: Arc<Clients>, stored: Stored, entry: Arc<Entry>
                 if failure.as_ref() != Some(&error) {
                     tracing::warn!(%error, uses_last_value = read_at.is_some(), "cannot read a secret; retrying");
                 }
-                delay = if failure.is_some() { delay * 2 } else { RETRY_DELAY_MIN }.min(options.refresh);
                 failure = Some(error);
+                backoff.next().unwrap_or(options.refresh)
             }
-        }
+        };
         entry.failure.lock().clone_from(&failure);
         // Nodes that started together should not ask together.
         tokio::time::sleep(delay.mul_f64(rand::random_range(0.8..1.0))).await;

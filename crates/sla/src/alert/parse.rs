@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::{Condition, Gauge, Metric, Rule, Severity, Unit};
 use crate::{
     Comparator, Error, Indicator, Kind, Objective, Statistic, Window,
-    objective::{DURATION, parse_duration},
+    objective::{DURATION, positive_micros},
 };
 
 /// Metrics of what the agents of a session use.
@@ -90,7 +90,8 @@ fn condition(text: &str) -> Result<(Condition, u64), String> {
                 })?);
             }
             ["for", duration] => {
-                let micros = parse_duration(duration).ok_or_else(|| format!("for {duration}: {DURATION}"))?;
+                let micros =
+                    positive_micros(duration).ok_or_else(|| format!("for {duration}: {DURATION}"))?;
                 hold_ms = to_u64(micros / 1e3);
             }
             _ => return Err(format!("{:?}: {FORM}", option.join(" "))),
@@ -98,7 +99,7 @@ fn condition(text: &str) -> Result<(Condition, u64), String> {
     }
     let mut metric = Metric::parse(written)?;
     let limit = match (metric.unit(), value.strip_suffix('%')) {
-        (Unit::Duration, _) => parse_duration(value),
+        (Unit::Duration, _) => positive_micros(value),
         (Unit::Share, Some(percent)) => percent.parse().ok().map(|percent: f64| percent / 100.0),
         (Unit::Share, None) => value.parse().ok(),
         (Unit::Number, _) => value.parse().ok(),

@@ -222,6 +222,10 @@ fn cases_of_risks<'a>() -> Vec<ThresholdCase<'a>> {
         (vec![("clock_offset_seconds{instance=\"a\"}", "0.5x30")], vec![]),
         (vec![("providers_down{instance=\"a\"}", "1x30")], vec!["provider down"]),
         (vec![("replicas_stopped{instance=\"a\"}", "1x30")], vec!["replica stopped"]),
+        (vec![("standbys_cut_off{instance=\"a\"}", "1x30")], vec!["standby cut off"]),
+        (vec![("standbys_diverged{instance=\"a\"}", "1x30")], vec!["standby diverged"]),
+        (vec![("partners_foreign{instance=\"a\"}", "1x30")], vec!["foreign partner"]),
+        (vec![("rival_owners{instance=\"a\"}", "1x30")], vec!["two owners"]),
         (vec![("shards_differing{instance=\"a\"}", "1x30")], vec!["replicas differ"]),
         (vec![("backup_damaged{instance=\"a\"}", "1x30")], vec!["backup damaged"]),
         (vec![("backup_unverified{instance=\"a\"}", "1x30")], vec!["backup not verified"]),
@@ -323,10 +327,6 @@ fn exported_thresholds_fire_beyond_their_limit_only() {
         (vec![("geo_degraded{instance=\"a\"}", "0x30")], vec![]),
         (vec![("stranded_tasks{instance=\"a\"}", "1x30")], vec!["stranded tasks"]),
         (vec![("old_dead_letters{instance=\"a\"}", "1x30")], vec!["old dead letters"]),
-        (vec![("standbys_cut_off{instance=\"a\"}", "1x30")], vec!["standby cut off"]),
-        (vec![("standbys_diverged{instance=\"a\"}", "1x30")], vec!["standby diverged"]),
-        (vec![("partners_foreign{instance=\"a\"}", "1x30")], vec!["foreign partner"]),
-        (vec![("rival_owners{instance=\"a\"}", "1x30")], vec!["two owners"]),
         (vec![("stranded_tasks{instance=\"a\"}", "0x30")], vec![]),
     ];
     let cases = [cases, cases_of_risks()].concat();
