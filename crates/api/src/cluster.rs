@@ -208,9 +208,7 @@ pub struct Drain {
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct Drained {
     /// Id of the node that received the request.
-    // Nodes of release 0.2 leave it out.
-    #[schemars(with = "u64")]
-    pub node: Option<u64>,
+    pub node: u64,
     /// Whether the node is draining.
     pub draining: bool,
     /// Number of shards that the node still leads.
@@ -255,7 +253,8 @@ pub struct Replicas {
     pub shards: Vec<ShardReplicas>,
     /// Nodes that did not respond.
     pub nodes_missing: Vec<u64>,
-    /// Nodes of an older release, which do not report their replicas.
+    /// Always empty.
+    // The command line of release 0.4 cannot read a response without it.
     pub nodes_older: Vec<u64>,
 }
 

@@ -83,7 +83,7 @@ pub struct Activity {
     /// Why the node is not ready; empty if it is.
     #[serde(default)]
     pub errors: Vec<String>,
-    /// Id of the node's cluster. This and all further fields are absent before release 0.4.
+    /// Id of the node's cluster.
     pub cluster: Option<String>,
     /// The release that the node runs.
     pub release: Option<String>,

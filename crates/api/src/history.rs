@@ -39,10 +39,7 @@ pub(crate) const ENDPOINTS: &[&dyn Describe] =
 /// Starts a session that continues another one.
 pub const FORK: Endpoint<(), ForkRequest, Continued> = Endpoint::new(Operation::ForkSession, |doc| {
     doc.summary("Fork a session: start a new one that continues from one of its events")
-        .description(
-            "It keeps all earlier results, the keys of its effects and its lock. Needs feature level 2, or 4 beyond \
-             10,000 events or 4 MiB.",
-        )
+        .description("It keeps all earlier results, the keys of its effects and its lock.")
         .idempotency_key()
         .response::<Started>(200, "The session that an earlier identical request created")
         .response::<Started>(201, "A new session");
@@ -59,8 +56,8 @@ pub const EXPORT: Endpoint<ReadQuery, (), ExportedSession> = Endpoint::new(Opera
 pub const IMPORT: Endpoint<(), ImportRequest, Continued> = Endpoint::new(Operation::ImportSession, |doc| {
     doc.summary("Import a session: start a new one that continues an exported one")
         .description(
-            "Needs the right `workflows.apply` too, and feature level 2. 409 if the original goes on in this \
-             cluster, or if another session has its lock.",
+            "Needs the right `workflows.apply` too. 409 if the original goes on in this cluster, or if another \
+             session has its lock.",
         )
         .response::<Started>(200, "The session that an earlier import of this history created")
         .response::<Started>(201, "A new session");
@@ -81,7 +78,7 @@ pub const EXPORT_PARTS: Endpoint<ReadQuery, (), ()> = Endpoint::new(Operation::E
 pub const BEGIN_IMPORT: Endpoint<(), BeginImportRequest, ImportProgress> =
     Endpoint::new(Operation::BeginImport, |doc| {
         doc.summary("Begin to import a session that was exported in parts")
-            .description("The import is removed if no part arrives for an hour. Needs feature level 4.")
+            .description("The import is removed if no part arrives for an hour.")
             .idempotency_key();
     });
 

@@ -2,11 +2,13 @@
 //!
 //! [`Operation`] is the table that says who may call what, where a router sends it, whether it is repeated and how it
 //! is measured. The module of each resource has the types of its requests and responses, and an [`Endpoint`] for each
-//! of its routes. Nodes, routers and the command line use these, and `openapi.json` is generated from them.
+//! of its routes. Nodes, routers and the command line use these, and `openapi.json` is generated from them. Paths come
+//! from the table, because a library that annotates handlers would repeat each method and path.
 //!
 //! - **Invariant:** every error returned to a client has a stable code, and contains no secret.
 //! - **Invariant:** a response of the previous release can be read, so a field that is added has a default.
-//! - **Not here:** Raft, RocksDB, or any I/O.
+//! - **Invariant:** HTTP and gRPC have the same fields, except where `tests/it/parity.rs` lists a difference.
+//! - **Not here:** any I/O. Neither this crate nor `edge`, `auth`, `dashboard` or `router` reaches Raft or RocksDB.
 
 pub mod approvals;
 pub mod audit;
@@ -38,7 +40,7 @@ pub mod router;
 pub mod schedules;
 pub mod sessions;
 pub mod sizes;
-pub mod slos;
+pub mod sla;
 pub mod spreadsheet;
 pub mod standby;
 pub mod status;

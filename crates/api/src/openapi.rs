@@ -9,7 +9,7 @@ use crate::{
     endpoint::{Describe, Schemas},
     events, health, history, keys, memory,
     operations::{Operation, Placement},
-    queues, router, schedules, sessions, slos, standby, stream, system, tenants, workflows,
+    queues, router, schedules, sessions, sla, standby, stream, system, tenants, workflows,
 };
 
 /// [`document`] as the text that nodes serve at `/openapi.json`. A test keeps the file of that name equal to it.
@@ -39,7 +39,7 @@ const RESOURCES: &[(&str, &[&dyn Describe])] = &[
     ("Tokens", crate::tokens::ENDPOINTS),
     ("Cache", cache::ENDPOINTS),
     ("Tests", crate::clock::ENDPOINTS),
-    ("Service levels", slos::ENDPOINTS),
+    ("Service levels", sla::ENDPOINTS),
     ("Clusters", cluster::ENDPOINTS),
     ("Encryption", keys::ENDPOINTS),
     ("Doctor", doctor::ENDPOINTS),

@@ -1,6 +1,6 @@
 //! How large requests may be, and the errors that name these limits.
 
-use machine::limits::{LARGE_VALUE_BYTES_MAX, VALUE_BYTES_MAX};
+use machine::limits::LARGE_VALUE_BYTES_MAX;
 
 use crate::{
     endpoint::BODY_BYTES_MAX,
@@ -31,15 +31,5 @@ pub fn too_large(what: &str, limit: usize) -> ApiError {
     if limit == LARGE_BODY_BYTES_MAX {
         detail = format!("{detail}, of which a value may have {LARGE_VALUE_BYTES_MAX}");
     }
-    ApiError::new(TOO_LARGE, detail)
-}
-
-/// Refuses `what` for exceeding a limit that a higher feature level raises.
-#[must_use]
-pub fn too_large_for_level(what: &str, limit: usize) -> ApiError {
-    let detail = format!(
-        "{what} exceeds the limit of {limit} bytes; `orchestra cluster finalize` raises the limit of a value from \
-         {VALUE_BYTES_MAX} to {LARGE_VALUE_BYTES_MAX} bytes"
-    );
     ApiError::new(TOO_LARGE, detail)
 }

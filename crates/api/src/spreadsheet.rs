@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::slos::{Outcome, ServiceLevels};
+use crate::sla::{Outcome, ServiceLevels};
 
 /// The media type of such a table.
 pub const MEDIA_TYPE: &str = "text/csv; charset=utf-8";

@@ -120,7 +120,7 @@ pub struct Standby {
     pub degraded: bool,
     /// This cluster's copy of every shard.
     pub shards: Vec<StandbyShard>,
-    /// The latest 50 changes of the owner since feature level 4, newest first.
+    /// The latest 50 changes of the owner, newest first.
     #[serde(default)]
     pub moves: Vec<Move>,
 }

@@ -1,5 +1,8 @@
 //! Listeners, connection limits and the first checks of a request, for nodes and routers.
 //!
+//! A start within a [`batch`], and a request within the gRPC call of a [`tunnel`], is treated as a request of its own,
+//! so neither needs rules of its own.
+//!
 //! - **Not here:** tokens, sessions, or anything else that only a node has.
 
 pub mod accept;

@@ -22,7 +22,6 @@ use axum::{
 };
 use edge::Json;
 use futures_util::future::join_all;
-use machine::Feature;
 use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -58,8 +57,7 @@ pub(crate) async fn change(
         responses.iter().map(|(region, _)| &*region.name).collect::<Vec<_>>().join(", "),
         missing.join(", "),
     );
-    let can_catch_up = request.plan().operation == Some(Operation::ApplyWorkflow)
-        && responses.iter().any(|(region, _)| region.has(Feature::WorkflowRevisions));
+    let can_catch_up = request.plan().operation == Operation::ApplyWorkflow;
     if responses.is_empty() || !missing.is_empty() && !can_catch_up {
         let done =
             if reached.is_empty() { String::new() } else { format!("; only {reached} has the change") };
@@ -183,7 +181,7 @@ async fn compare(router: &Shared, caller: &Caller) -> Result<(), ApiError> {
             Err(error) => result = Err(error),
         }
     }
-    for target in catalogs.iter().filter(|target| target.region.has(Feature::WorkflowRevisions)) {
+    for target in &catalogs {
         let is_added = router.topology.is_added(target.region);
         for (source, workflow) in lacking(target, &catalogs, is_added) {
             result = result.and(copy_workflow(router, caller, (source, target.region), workflow).await);

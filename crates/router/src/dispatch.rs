@@ -20,10 +20,10 @@ use crate::{
     callers::Caller,
     catalog,
     forward::{Outgoing, RETRY_TIMEOUT, has_code, is_unavailable},
-    levels, list, names,
+    list, names,
     plan::{Plan, Subject, Transport},
     regions::Region,
-    starts,
+    sla, starts,
     state::Shared,
     tokens,
 };
@@ -64,13 +64,12 @@ async fn within_scope(
     named: Option<&Arc<Region>>,
     request: &Outgoing,
 ) -> Result<Response, ApiError> {
-    use Operation::{GetWorkflow, ListWorkflows, SetSchedule, StartSession};
-    if matches!(request.plan().operation, Some(StartSession | GetWorkflow | ListWorkflows | SetSchedule))
-        || matches!(
-            request.plan().operation,
-            Some(Operation::CreateChatCompletion | Operation::ListModels | Operation::ServeMcp)
-        )
-    {
+    use Operation::{
+        CreateChatCompletion, GetWorkflow, ListModels, ListWorkflows, ServeMcp, SetSchedule, StartSession,
+    };
+    let needs_workflows =
+        [StartSession, GetWorkflow, ListWorkflows, SetSchedule, CreateChatCompletion, ListModels, ServeMcp];
+    if needs_workflows.contains(&request.plan().operation) {
         catalog::bring_up_to_date(router, caller).await;
     }
     let before = caller.regions();
@@ -100,16 +99,14 @@ async fn route(
         (Subject::Name(path), None) => Box::pin(names::send(router, caller, path, request)).await,
         (Subject::Other(Placement::Home), None) => send(router.scope(caller).home()).await,
         (Subject::Other(Placement::Everywhere), None) => match request.plan().operation {
-            Some(Operation::CreateToken) => Box::pin(tokens::create(router, caller, request)).await,
-            Some(Operation::RevokeToken) => Box::pin(tokens::in_all_regions(router, caller, request)).await,
+            Operation::CreateToken => Box::pin(tokens::create(router, caller, request)).await,
+            Operation::RevokeToken => Box::pin(tokens::in_all_regions(router, caller, request)).await,
             _ => Box::pin(catalog::change(router, caller, request)).await,
         },
         (Subject::Other(Placement::Merged), None) => match request.plan().operation {
-            Some(Operation::GetServiceLevels) => Box::pin(levels::report(router, caller, request)).await,
-            Some(Operation::GetServiceLevelSeries) => Box::pin(levels::series(router, caller, request)).await,
-            Some(Operation::GetServiceLevelHistory) => {
-                Box::pin(levels::history(router, caller, request)).await
-            }
+            Operation::GetServiceLevels => Box::pin(sla::report(router, caller, request)).await,
+            Operation::GetServiceLevelSeries => Box::pin(sla::series(router, caller, request)).await,
+            Operation::GetServiceLevelHistory => Box::pin(sla::history(router, caller, request)).await,
             _ => Box::pin(list::answer(router, caller, request)).await,
         },
         (Subject::Other(Placement::Nearest), None) => {

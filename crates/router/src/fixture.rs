@@ -10,7 +10,8 @@ use crate::{node::Node, regions::Region, topology::Topology};
 
 /// A node of an owner at this distance, with further fields of its answer.
 pub(crate) fn node(round_trip_ms: u64, fields: Value) -> Node {
-    let mut activity = json!({"role": "owner", "region": 0, "grpc_port": 1, "feature_level": 4});
+    let mut activity =
+        json!({"role": "owner", "state": "owner", "region": 0, "grpc_port": 1, "feature_level": 4});
     let Value::Object(fields) = fields else { panic!("expected an object") };
     activity.as_object_mut().unwrap().extend(fields);
     let acts = activity["role"] == "owner";

@@ -14,7 +14,6 @@ use axum::{
     response::Response,
 };
 use bytes::Bytes;
-use machine::Feature;
 use prometheus_client::metrics::counter::Counter;
 use reqwest::Client;
 use tokio::time::{Instant, sleep};
@@ -22,7 +21,6 @@ use tokio::time::{Instant, sleep};
 use crate::{
     calls::Calls,
     client::{Failure, cause},
-    grpc::is_call,
     plan::{KEY_HEADER, Plan, Source, Transport},
     regions::Region,
 };
@@ -72,27 +70,25 @@ pub(super) struct Outgoing {
     headers: HeaderMap,
     body: Bytes,
     plan: Plan,
-    /// The idempotency key that the router adds because the client has sent none.
-    key: Option<HeaderValue>,
 }
 
 impl Outgoing {
-    pub(super) fn from_http(parts: Parts, body: Bytes) -> Self {
-        Self::new(Plan::from_http(&parts, &body), parts, body)
+    pub(super) fn from_http(parts: Parts, body: Bytes) -> Result<Self, ApiError> {
+        Ok(Self::new(Plan::from_http(&parts, &body)?, parts, body))
     }
 
     pub(super) fn new(plan: Plan, parts: Parts, body: Bytes) -> Self {
         let Parts { method, uri, mut headers, .. } = parts;
         remove_own(&mut headers);
         let target = uri.path_and_query().map_or("/", |target| target.as_str()).to_owned();
-        let mut key = None;
-        if matches!(plan.retry, Retry::WithKey | Retry::WithKeyIfSupported)
+        // With a key, the router can repeat the request if the response is lost.
+        if plan.retry == Retry::WithKey
             && !headers.contains_key(KEY_HEADER)
+            && let Ok(key) = HeaderValue::from_str(&format!("router-{:032x}", rand::random::<u128>()))
         {
-            // With a key, the router can repeat the request if the response is lost.
-            key = HeaderValue::from_str(&format!("router-{:032x}", rand::random::<u128>())).ok();
+            headers.insert(KEY_HEADER, key);
         }
-        Self { method, target, headers, body, plan, key }
+        Self { method, target, headers, body, plan }
     }
 
     /// A request of the router itself, with a client's credential. The body, if any, is JSON or a workflow.
@@ -110,10 +106,10 @@ impl Outgoing {
             request = request.header(header::CONTENT_TYPE, *content_type);
         }
         let request = request.body(()).map_err(|error| ApiError::invalid(error.to_string()))?;
-        Ok(Self::from_http(request.into_parts().0, body.map(|(_, body)| body).unwrap_or_default()))
+        Self::from_http(request.into_parts().0, body.map(|(_, body)| body).unwrap_or_default())
     }
 
-    /// The same request with one of the headers that only routers send.
+    /// A copy of the request with one of the headers that only routers send.
     pub(super) fn with_header(&self, name: &'static str, value: impl Into<HeaderValue>) -> Self {
         let mut request = self.clone();
         request.headers.insert(name, value.into());
@@ -133,21 +129,17 @@ impl Outgoing {
         &self.plan
     }
 
-    /// Whether the second of two equal requests changes nothing at a node with this feature level.
-    fn is_repeatable(&self, feature_level: u32) -> bool {
+    /// Whether the second of two equal requests changes nothing.
+    fn is_repeatable(&self) -> bool {
         match self.plan.retry {
             Retry::Read | Retry::Idempotent | Retry::WithKey => true,
-            Retry::WithKeyIfSupported => Feature::RepeatableRequests.is_in(feature_level),
             Retry::WithClientKey | Retry::Never | Retry::Streamed => false,
         }
     }
 
     async fn attempt(&self, clients: &Clients, region: &Region, node: usize) -> Result<Response, Failure> {
         let _unanswered = region.count_request(node);
-        let (method, mut headers, body) = (self.method.clone(), self.headers.clone(), self.body.clone());
-        if let Some(key) = self.key.clone().filter(|_| self.is_repeatable(region.feature_level(node))) {
-            headers.insert(KEY_HEADER, key);
-        }
+        let (method, headers, body) = (self.method.clone(), self.headers.clone(), self.body.clone());
         if self.plan.transport != Transport::Http {
             let mut request = Request::new(Body::from(body));
             (*request.method_mut(), *request.headers_mut()) = (method, headers);
@@ -193,7 +185,7 @@ impl Outgoing {
         repeated: &Counter,
     ) -> Result<(Response, Option<usize>), ApiError> {
         let (mut is_unsent, mut began) = (true, Instant::now());
-        let is_read = self.plan.retry == Retry::Read;
+        let (is_read, is_repeatable) = (self.plan.retry == Retry::Read, self.is_repeatable());
         let (mut until, mut refused) = (began + RETRY_TIMEOUT, None);
         loop {
             if self.plan.source == Source::OwnerOrStandby
@@ -207,7 +199,7 @@ impl Outgoing {
             let Some(node) = node.filter(|_| Instant::now() < until) else {
                 return Err(if is_unsent { unavailable(region) } else { unknown("no node answers") });
             };
-            let (attempted, is_repeatable) = (Instant::now(), self.is_repeatable(region.feature_level(node)));
+            let attempted = Instant::now();
             let answered = tokio::select! {
                 answered = self.attempt(clients, region, node) => answered,
                 () = region.silent(node) => {
@@ -220,7 +212,8 @@ impl Outgoing {
                 until = began + RETRY_TIMEOUT;
             }
             match answered {
-                Ok(response) if is_of_standby(&response) => region.avoid(node),
+                // A standby has done nothing.
+                Ok(response) if has_code(&response, error::STANDBY) => region.avoid(node),
                 Ok(response) => {
                     let is_final = !is_unavailable(&response) || !is_repeatable;
                     if is_final || Instant::now() + PAUSE >= until {
@@ -260,7 +253,7 @@ impl Outgoing {
     }
 }
 
-/// Sends a request of any size to a node that takes requests. It cannot be repeated.
+/// Sends an HTTP request of any size to a node that takes requests. It cannot be repeated.
 pub(super) async fn stream(
     clients: &Clients,
     region: &Region,
@@ -271,26 +264,11 @@ pub(super) async fn stream(
     let _unanswered = region.count_request(node);
     let (mut parts, body) = request.into_parts();
     remove_own(&mut parts.headers);
-    let response = if is_call(&parts.headers) {
-        clients
-            .grpc
-            .send(region, node, Request::from_parts(parts, body), true)
-            .await
-            .map_err(|failure| failure.cause)
-    } else {
-        let target = parts.uri.path_and_query().map_or("/", |target| target.as_str());
-        let request = clients.http.request(parts.method, region.join(node, target)).headers(parts.headers);
-        let body = reqwest::Body::wrap_stream(body.into_data_stream());
-        request.body(body).send().await.map(from_node).map_err(|error| cause(&error))
-    };
-    response.map(|response| named(response, region)).map_err(|cause| ApiError::new(error::UNAVAILABLE, cause))
-}
-
-/// Whether the node's cluster does not own the sessions. It has done nothing.
-fn is_of_standby(response: &Response) -> bool {
-    has_code(response, error::STANDBY)
-        // Before release 0.4, errors over HTTP had their code only in the body.
-        || response.status() == StatusCode::MISDIRECTED_REQUEST && !response.headers().contains_key(headers::CODE)
+    let target = parts.uri.path_and_query().map_or("/", |target| target.as_str());
+    let request = clients.http.request(parts.method, region.join(node, target)).headers(parts.headers);
+    let response = request.body(reqwest::Body::wrap_stream(body.into_data_stream())).send().await;
+    let response = response.map_err(|error| ApiError::new(error::UNAVAILABLE, cause(&error)))?;
+    Ok(named(from_node(response), region))
 }
 
 pub(super) fn has_code(response: &Response, code: &error::Code) -> bool {
@@ -345,24 +323,19 @@ mod tests {
     fn requests_that_a_node_carries_out_once_are_repeated() {
         let outgoing = |method: Method, path: &str| {
             let request = Request::builder().method(method).uri(path).body(()).unwrap();
-            Outgoing::from_http(request.into_parts().0, Bytes::new())
+            Outgoing::from_http(request.into_parts().0, Bytes::new()).unwrap()
         };
-        let now = Feature::RepeatableRequests.level();
-        for (method, path) in [(Method::GET, "/v1/sessions/ses_1"), (Method::POST, "/v1/sessions")] {
-            assert!(outgoing(method, path).is_repeatable(now - 1), "{path}");
-        }
-        for path in ["/v1/sessions/ses_1/signal", "/v1/sessions/ses_1/approve?x=1"] {
+        assert!(outgoing(Method::GET, "/v1/sessions/ses_1").is_repeatable());
+        for path in ["/v1/sessions", "/v1/sessions/ses_1/signal", "/v1/sessions/ses_1/approve?x=1"] {
             let sent = outgoing(Method::POST, path);
-            assert!(sent.key.is_some() && sent.is_repeatable(now) && !sent.is_repeatable(now - 1), "{path}");
+            assert!(sent.headers.contains_key(KEY_HEADER) && sent.is_repeatable(), "{path}");
         }
         let write = Request::post("/v1/memory/notes/records").header(KEY_HEADER, "k").body(()).unwrap();
-        assert!(
-            !Outgoing::from_http(write.into_parts().0, Bytes::new()).is_repeatable(now),
-            "nodes ignore its key"
-        );
+        let write = Outgoing::from_http(write.into_parts().0, Bytes::new()).unwrap();
+        assert!(!write.is_repeatable(), "nodes ignore its key");
         for path in ["/v1/sessions/import", "/v1/backups", "/v1/memory/notes/records"] {
             let sent = outgoing(Method::POST, path);
-            assert!(sent.key.is_none() && !sent.is_repeatable(now), "{path}");
+            assert!(!sent.headers.contains_key(KEY_HEADER) && !sent.is_repeatable(), "{path}");
         }
     }
 }

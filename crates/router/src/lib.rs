@@ -5,11 +5,13 @@
 //! nothing: all routers come to the same decision, so any of them can be lost.
 //!
 //! A request passes through `routes`, `plan`, `dispatch`, `state` and `forward`, in this order. `dispatch` leaves each
-//! kind of placement to a module: `starts`, `names`, `catalog`, `list` and `levels`. They choose among the regions of
-//! `topology`.
+//! kind of placement to a module: `starts`, `names`, `catalog`, `list` and `sla`. They choose among the regions of
+//! `topology`. `relay` is a worker to the owner of each region that a real worker serves.
 //!
 //! - **Invariant:** the row in [`api::Operation`] decides where a request goes, whether it is repeated and how it is
-//!   measured. Only requests without a row are judged by their names.
+//!   measured. A request without a row is refused, so a new operation needs a new router.
+//! - **Invariant:** whatever a router asks of a node, it asks with the credential of a client's request, except for
+//!   health.
 //! - **Not here:** checks of tokens, Raft, or stored data.
 
 mod callers;
@@ -24,7 +26,6 @@ mod fixture;
 mod forward;
 mod grpc;
 mod latency;
-mod levels;
 mod list;
 mod metrics;
 mod moves;
@@ -36,13 +37,13 @@ mod regions;
 mod relay;
 mod routes;
 mod serve;
+mod sla;
 mod start_stream;
 mod starts;
 mod state;
 mod status;
 mod tokens;
 mod topology;
-mod unlisted;
 mod uploads;
 
 pub use metrics::metric_families;

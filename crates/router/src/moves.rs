@@ -51,7 +51,7 @@ pub(super) async fn fail_over(
         region.standby(|_| true).ok_or_else(|| conflict(format!("no standby of region {name} answers")))?
     };
     let response =
-        Outgoing::from_http(parts, body?).send_to(&of.clients, region, node, PROMOTE.route().path).await?;
+        Outgoing::from_http(parts, body?)?.send_to(&of.clients, region, node, PROMOTE.route().path).await?;
     if response.status().is_success() {
         region.expect_owner();
     }
@@ -74,7 +74,7 @@ pub(super) async fn drain(
     if !of.topology.regions.iter().any(runs_there) {
         return Err(ApiError::not_found(format!("a cluster with partner.location = {name:?}")));
     }
-    let (request, mut moved) = (Outgoing::from_http(parts, Bytes::from_static(b"{}")), Vec::new());
+    let (request, mut moved) = (Outgoing::from_http(parts, Bytes::from_static(b"{}"))?, Vec::new());
     for (region, successor) in of.topology.regions.iter().zip(successors) {
         let Some(node) = successor else { continue };
         let response = request.clone().send_to(&of.clients, region, node, PROMOTE.route().path).await?;

@@ -37,7 +37,7 @@ pub(crate) async fn send(
         return router.send(caller, only, request, RETRY_TIMEOUT).await;
     }
     let operation = request.plan().operation;
-    if !matches!(operation, Some(SetSchedule | PauseSchedule | ResumeSchedule | DeleteSchedule)) {
+    if !matches!(operation, SetSchedule | PauseSchedule | ResumeSchedule | DeleteSchedule) {
         return router.send(caller, locate(router, caller, path).await?, request, RETRY_TIMEOUT).await;
     }
     // Each copy of a schedule would fire by itself, so all of them are changed.
@@ -46,7 +46,7 @@ pub(crate) async fn send(
     let (first, others) = holders.split_first().unwrap_or((&regions[0], &[]));
     let response = router.send(caller, first, request, RETRY_TIMEOUT).await?;
     for region in others.iter().filter(|_| is_success(&response)).collect::<Vec<_>>() {
-        if operation == Some(SetSchedule) {
+        if operation == SetSchedule {
             let delete = Outgoing::own(Method::DELETE, path, caller.authorization.as_ref(), None)?;
             read_json::<IgnoredAny>(router.send(caller, region, &delete, RETRY_TIMEOUT).await?).await?;
             continue;

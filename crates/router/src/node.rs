@@ -24,7 +24,7 @@ pub(crate) struct Node {
     pub(crate) silent_since: Option<Instant>,
     pub(crate) round_trip: Duration,
     pub(crate) grpc_port: u16,
-    /// Of its cluster.
+    /// The feature level in effect in its cluster.
     pub(crate) feature_level: u32,
     /// Why it is not asked for anything.
     pub(crate) problem: Option<String>,

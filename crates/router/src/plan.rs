@@ -2,7 +2,7 @@
 
 use api::{
     error::{self, ApiError},
-    operations::{Operation, Placement, Policy, Retry, ServiceLevel, path_parameter},
+    operations::{Operation, Placement, Policy, Retry, Route, Rpc, ServiceLevel, path_parameter},
 };
 use axum::http::{HeaderName, request::Parts};
 use bytes::Bytes;
@@ -11,16 +11,14 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use prost::Message;
 use proto::api::GetSessionRequest;
 use serde::Deserialize;
-
-use crate::unlisted;
+use tonic::Status;
 
 pub(crate) const KEY_HEADER: HeaderName = HeaderName::from_static("idempotency-key");
 
 /// The decisions of a router about one request.
 #[derive(Debug, Clone)]
 pub(crate) struct Plan {
-    /// Its row, unless it is of a later release.
-    pub(crate) operation: Option<Operation>,
+    pub(crate) operation: Operation,
     pub(crate) subject: Subject,
     /// Never [`Retry::WithClientKey`], because the request has a key or has none.
     pub(crate) retry: Retry,
@@ -86,17 +84,15 @@ pub(crate) enum Source {
 }
 
 impl Plan {
-    pub(crate) fn from_http(request: &Parts, body: &[u8]) -> Self {
+    pub(crate) fn from_http(request: &Parts, body: &[u8]) -> Result<Self, ApiError> {
         let (method, path) = (&request.method, request.uri.path());
-        let operation = Operation::from_http(method, path);
-        let (mut policy, session) = match operation.and_then(Operation::http) {
-            Some(route) => (route.policy, path_parameter(path, "id")),
-            None => (unlisted::http_policy(method, path), unlisted::session_id(path)),
-        };
+        let row =
+            Operation::from_http(method, path).and_then(|operation| Some((operation, operation.http()?)));
+        let (operation, Route { mut policy, .. }) = row.ok_or_else(|| unknown_route(path))?;
         let key = request.headers.get(KEY_HEADER);
         let subject = match policy.region {
-            Placement::Session => session_subject(session),
-            Placement::Start if operation == Some(Operation::ServeMcp) => {
+            Placement::Session => session_subject(path_parameter(path, "id")),
+            Placement::Start if operation == Operation::ServeMcp => {
                 let keys = StartKeys {
                     lock: None,
                     idempotency: key.map(|key| Bytes::copy_from_slice(key.as_bytes())),
@@ -117,7 +113,7 @@ impl Plan {
                 id.map_or(Subject::Start(keys), Subject::Session)
             }
             // All routes of a name begin with the three segments of its own path.
-            Placement::Home if !operation.is_some_and(api::history::is_import) => {
+            Placement::Home if !api::history::is_import(operation) => {
                 Subject::Name(path.splitn(5, '/').take(4).collect::<Vec<_>>().join("/"))
             }
             placement => Subject::Other(placement),
@@ -125,19 +121,20 @@ impl Plan {
         let query = || request.uri.query().unwrap_or_default().split('&');
         let is_stale = policy.retry == Retry::Read && query().any(|pair| pair == "consistency=stale");
         let waits = query().any(|pair| pair.strip_prefix("wait_ms=").is_some_and(|ms| ms != "0"));
-        Self {
+        Ok(Self {
             operation,
             subject,
             retry: retry(policy, key.is_some()),
             transport: Transport::Http,
             source: if is_stale { Source::OwnerOrStandby } else { Source::Owner },
             service_level: if waits { ServiceLevel::Counted } else { policy.service_level },
-        }
+        })
     }
 
     /// Plans a gRPC call that has a single request message.
-    pub(crate) fn from_grpc(path: &str, message: &[u8]) -> Self {
-        let (operation, policy) = (Operation::from_grpc(path), grpc_policy(path));
+    pub(crate) fn from_grpc(path: &str, message: &[u8]) -> Result<Self, Status> {
+        let row = Operation::from_grpc(path).and_then(|operation| Some((operation, operation.grpc()?)));
+        let (operation, Rpc { policy, .. }) = row.ok_or_else(|| unknown_method(path))?;
         let first_field = || FirstField::decode(message).ok().map(|call| call.text);
         let subject = match policy.region {
             Placement::Session => session_subject(first_field().as_deref()),
@@ -153,7 +150,7 @@ impl Plan {
             service_level: policy.service_level,
         };
         match operation {
-            Some(Operation::StartSession) => {
+            Operation::StartSession => {
                 let start = StartCall::decode(message);
                 if !start.as_ref().is_ok_and(|start| start.wait_ms == 0) {
                     plan.service_level = ServiceLevel::Counted;
@@ -165,24 +162,26 @@ impl Plan {
                     [lock_key, idempotency_key].map(|key| (!key.is_empty()).then(|| Bytes::from(key)));
                 plan.subject = Subject::Start(StartKeys { lock, idempotency });
             }
-            Some(Operation::ListSessionEvents | Operation::StreamSession | Operation::ReadValue) => {
+            Operation::ListSessionEvents | Operation::StreamSession | Operation::ReadValue => {
                 plan.transport = Transport::DedicatedChannel
             }
-            Some(Operation::GetSession)
-                if GetSessionRequest::decode(message).is_ok_and(|call| call.stale) =>
-            {
+            Operation::GetSession if GetSessionRequest::decode(message).is_ok_and(|call| call.stale) => {
                 plan.source = Source::OwnerOrStandby;
             }
             _ => {}
         }
-        plan
+        Ok(plan)
     }
 }
 
-/// The policy of the gRPC method with this path.
-pub(crate) fn grpc_policy(path: &str) -> Policy {
-    let rpc = Operation::from_grpc(path).and_then(Operation::grpc);
-    rpc.map_or_else(|| unlisted::grpc_policy(path), |rpc| rpc.policy)
+/// Refuses a path that has no row. Nodes of a later release may have one, but only the row says where a request goes.
+pub(crate) fn unknown_route(path: &str) -> ApiError {
+    ApiError::not_found(format!("route {path}; if GET /openapi.json lists it, upgrade the router"))
+}
+
+/// Refuses a gRPC method that has no row.
+pub(crate) fn unknown_method(path: &str) -> Status {
+    Status::unimplemented(format!("there is no method {path}; if the nodes have it, upgrade the router"))
 }
 
 fn retry(policy: Policy, has_key: bool) -> Retry {
@@ -199,9 +198,8 @@ fn session_subject(id: Option<&str>) -> Subject {
 }
 
 /// The subject of a gRPC call about a schedule or a namespace. The route of the same operation tells which it is.
-fn name_subject(operation: Option<Operation>, name: Option<String>) -> Subject {
-    let collection =
-        operation.and_then(Operation::http).and_then(|route| Some(route.path.split_once('{')?.0));
+fn name_subject(operation: Operation, name: Option<String>) -> Subject {
+    let collection = operation.http().and_then(|route| Some(route.path.split_once('{')?.0));
     match collection.zip(name.filter(|name| !name.is_empty())) {
         Some((collection, name)) => Subject::Name(format!("{collection}{}", segment(&name))),
         None => Subject::Other(Placement::Home),
@@ -248,7 +246,7 @@ struct StartCall {
     wait_ms: u32,
 }
 
-/// All calls about a session or a name have it in the first field, so this also reads those of later releases.
+/// All calls about a session or a name have it in the first field.
 #[derive(Message)]
 struct FirstField {
     #[prost(string, tag = "1")]
@@ -264,13 +262,13 @@ mod tests {
     use super::*;
 
     fn grpc(operation: Operation, message: &impl Message) -> Plan {
-        Plan::from_grpc(operation.grpc().unwrap().path, &message.encode_to_vec())
+        Plan::from_grpc(operation.grpc().unwrap().path, &message.encode_to_vec()).unwrap()
     }
 
     fn subject(method: Method, path: &str, body: &str) -> Subject {
         let request =
             Request::builder().method(method).uri(path).header("idempotency-key", "k").body(()).unwrap();
-        Plan::from_http(&request.into_parts().0, body.as_bytes()).subject
+        Plan::from_http(&request.into_parts().0, body.as_bytes()).unwrap().subject
     }
 
     #[test]
@@ -280,7 +278,6 @@ mod tests {
         assert_eq!(subject(Method::GET, &format!("/v1/sessions/{id}"), ""), session);
         assert_eq!(subject(Method::POST, &format!("/v1/sessions/{id}/signal"), "{}"), session);
         assert_eq!(subject(Method::POST, "/v1/sessions", &format!("{{\"id\":\"{id}\"}}")), session);
-        assert_eq!(subject(Method::POST, &format!("/v1/sessions/{id}/unlisted"), "{}"), session);
         let call = SignalSessionRequest { id: text, name: "go".into(), ..Default::default() };
         assert_eq!(grpc(Operation::SignalSession, &call).subject, session);
     }
@@ -336,17 +333,30 @@ mod tests {
 
     #[test]
     fn requests_for_a_single_node_are_refused() {
-        for path in ["/v1/log", "/v1/backups/b/files/f", "/v1/backups/b/unlisted"] {
+        for path in ["/v1/log", "/v1/backups/b/files/f"] {
             let error = subject(Method::GET, path, "").check_path(path).unwrap_err();
             assert!(error.detail.contains("concerns a single node"), "{path}");
         }
     }
 
     #[test]
+    fn operations_without_a_row_are_refused_with_the_remedy() {
+        let (parts, ()) = Request::post("/v1/sessions/ses_1/hibernate").body(()).unwrap().into_parts();
+        let refusal = Plan::from_http(&parts, b"{}").unwrap_err();
+        assert!(
+            refusal.code == error::NOT_FOUND && refusal.detail.contains("upgrade the router"),
+            "{refusal:?}"
+        );
+        let refusal = Plan::from_grpc("/orchestra.v1.SessionService/HibernateSession", &[]).unwrap_err();
+        assert_eq!(refusal.code(), tonic::Code::Unimplemented);
+        assert!(refusal.message().contains("upgrade the router"), "{refusal:?}");
+    }
+
+    #[test]
     fn a_start_that_waits_for_its_session_is_not_timed() {
         for (wait_ms, expected) in [(0, ServiceLevel::Timed), (5, ServiceLevel::Counted)] {
             let request = Request::post(format!("/v1/sessions?wait_ms={wait_ms}")).body(()).unwrap();
-            assert_eq!(Plan::from_http(&request.into_parts().0, b"{}").service_level, expected);
+            assert_eq!(Plan::from_http(&request.into_parts().0, b"{}").unwrap().service_level, expected);
             let call = StartSessionRequest { wait_ms, ..Default::default() };
             assert_eq!(grpc(Operation::StartSession, &call).service_level, expected);
         }

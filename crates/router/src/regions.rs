@@ -21,7 +21,7 @@ use crate::{
 
 /// How often each node is asked whether it takes requests.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// The same while no node of its region does.
+/// How often a node is asked while no node of its region takes requests.
 const SEARCH_INTERVAL: Duration = Duration::from_millis(100);
 const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 /// A region that takes no requests for this long may have missed a change to all regions.
@@ -111,12 +111,6 @@ impl Region {
         owners.filter_map(|node| node.activity.as_ref()?.location.as_deref()).any(|owner| owner == location)
     }
 
-    /// Whether the owner has a feature.
-    pub(super) fn has(&self, feature: machine::Feature) -> bool {
-        let nodes = self.nodes.borrow();
-        acting(&nodes).any(|number| feature.is_in(nodes[number].feature_level))
-    }
-
     /// The least loaded node that takes requests.
     pub(super) fn acting(&self) -> Option<usize> {
         self.least_loaded(None)
@@ -143,7 +137,7 @@ impl Region {
         self.node_after(None, until).await
     }
 
-    /// Like [`Region::node`], for a request that a node may have `refused`.
+    /// Waits for a node that takes requests, and prefers any other to the one that has `refused` this request.
     pub(super) async fn node_after(&self, refused: Option<usize>, until: Instant) -> Option<usize> {
         let mut nodes = self.nodes.subscribe();
         loop {
@@ -234,11 +228,6 @@ impl Region {
     #[cfg(test)]
     pub(super) fn set_grpc_port(&self, node: usize, port: u16) {
         self.nodes.send_modify(|nodes| nodes[node].grpc_port = port);
-    }
-
-    /// The feature level in effect at a node.
-    pub(super) fn feature_level(&self, node: usize) -> u32 {
-        self.nodes.borrow()[node].feature_level
     }
 
     /// Number of nodes that take requests.

@@ -12,7 +12,7 @@ use api::{
 use axum::{
     Extension, Router,
     extract::{DefaultBodyLimit, Request, State},
-    http::{Extensions, HeaderValue, StatusCode, Uri, header, request::Parts},
+    http::{Extensions, HeaderValue, Method, StatusCode, Uri, header, request::Parts},
     middleware::{self, Next},
     response::{IntoResponse as _, Response},
     routing::{MethodFilter, MethodRouter, on, post},
@@ -34,7 +34,7 @@ use crate::{
     forward::{self, Outgoing, RETRY_TIMEOUT},
     grpc::{self, is_call},
     moves,
-    plan::{Plan, Subject, grpc_policy},
+    plan::{Plan, Subject, unknown_method, unknown_route},
     relay, start_stream,
     state::{Shared, read_json},
     status, uploads,
@@ -43,16 +43,19 @@ use crate::{
 pub(crate) fn routes(shared: Arc<Shared>, edge: Edge, secret: Option<HeaderValue>) -> Router {
     let (mut http, mut grpc) = (Router::new(), Router::new());
     for (operation, route) in Operation::routes() {
-        if let Some(handler) = own_handler(operation, &route) {
-            http = http.route(route.path, handler);
-        }
+        let Ok(method) = MethodFilter::try_from(route.method.clone()) else { continue };
+        let forwarded = || on(method, move |router, request| forward(router, operation, request));
+        http = http.route(route.path, own_handler(operation, &route).unwrap_or_else(forwarded));
     }
     let rpcs = Operation::ALL.iter().filter_map(|operation| operation.grpc());
     for service in rpcs.map(|rpc| rpc.service).collect::<BTreeSet<_>>() {
-        // Any method matches, because the nodes may have more of them than this release knows.
+        // Any method matches, so that an unknown one is refused with a status of gRPC.
         grpc = grpc.route(&format!("/{service}/{{method}}"), post(call));
     }
-    let http = http.fallback(forward).layer(middleware::from_fn_with_state(edge.clone(), origin::check));
+    let http = http
+        .fallback(not_found)
+        .method_not_allowed_fallback(method_not_allowed)
+        .layer(middleware::from_fn_with_state(edge.clone(), origin::check));
     let tunnel = Extension(
         http.clone().layer(DefaultBodyLimit::max(BODY_BYTES_MAX)).with_state::<()>(Arc::clone(&shared)),
     );
@@ -90,27 +93,40 @@ async fn refuse_pages(request: Request, next: Next) -> Response {
     ApiError::new(error::UNSUPPORTED_TYPE, detail).into_response()
 }
 
-async fn forward(State(router): State<Arc<Shared>>, request: Request) -> Result<Response, ApiError> {
-    let (parts, body) = request.into_parts();
-    let operation = Operation::from_http(&parts.method, parts.uri.path());
-    let (body, _reservation) = uploads::receive(&router, operation, &parts.headers, body).await?;
-    Ok(answer(&router, parts, body).await)
+async fn not_found(uri: Uri) -> ApiError {
+    unknown_route(uri.path())
 }
 
-async fn answer(router: &Arc<Shared>, parts: Parts, body: Bytes) -> Response {
-    let plan = offload(body.len(), || Plan::from_http(&parts, &body));
-    dispatch::answer(router, plan, parts, body).await
+async fn method_not_allowed(method: Method, uri: Uri) -> ApiError {
+    let detail =
+        format!("{} does not support {method}; if it does at the nodes, upgrade the router", uri.path());
+    ApiError::new(error::METHOD_NOT_ALLOWED, detail)
+}
+
+async fn forward(
+    State(router): State<Arc<Shared>>,
+    operation: Operation,
+    request: Request,
+) -> Result<Response, ApiError> {
+    let (parts, body) = request.into_parts();
+    let (body, _reservation) = uploads::receive(&router, operation, &parts.headers, body).await?;
+    answer(&router, parts, body).await
+}
+
+async fn answer(router: &Arc<Shared>, parts: Parts, body: Bytes) -> Result<Response, ApiError> {
+    let plan = offload(body.len(), || Plan::from_http(&parts, &body))?;
+    Ok(dispatch::answer(router, plan, parts, body).await)
 }
 
 /// Forwards each start of a batch to its own region.
 async fn start_batch(State(router): State<Arc<Shared>>, request: Request) -> Result<Response, ApiError> {
     let (batch, body) = request.into_parts();
-    let (router, operation) = (&router, Some(Operation::StartSessions));
+    let (router, operation) = (&router, Operation::StartSessions);
     let (body, _reservation) = uploads::receive(router, operation, &batch.headers, body).await?;
     let start_one = |headers, body| {
         let mut parts = batch.clone();
         (parts.uri, parts.headers) = (Uri::from_static(api::sessions::START.route().path), headers);
-        async move { Ok(answer(router, parts, body).await) }
+        answer(router, parts, body)
     };
     // Only nodes know the workflows.
     let declared_lock = |_, _| std::future::ready(None);
@@ -127,8 +143,10 @@ async fn call(State(router): State<Arc<Shared>>, request: Request) -> Response {
             let Ok(response) = WorkerServiceServer::new(relay::Workers(router)).oneshot(request).await;
             response.into_response()
         }
-        _ if grpc_policy(path).retry == Retry::Streamed => stream(State(router), request).await,
-        _ => Box::pin(single_message(router, request)).await,
+        Some(operation) => {
+            Box::pin(single_message(router, operation, request)).await.unwrap_or_else(Status::into_http)
+        }
+        None => unknown_method(path).into_http(),
     }
 }
 
@@ -137,7 +155,7 @@ async fn call_http(router: &Arc<Shared>, request: Request) -> Response {
     let (mut parts, body) = request.into_parts();
     let answer = async {
         let (body, _reservation) =
-            uploads::receive(router, Some(Operation::CallHttp), &parts.headers, body).await?;
+            uploads::receive(router, Operation::CallHttp, &parts.headers, body).await?;
         let call = CallHttpRequest::decode(grpc::message(&body))
             .map_err(|error| ApiError::invalid(error.to_string()))?;
         let routes = parts.extensions.remove::<Router>().unwrap_or_default();
@@ -147,36 +165,28 @@ async fn call_http(router: &Arc<Shared>, request: Request) -> Response {
 }
 
 /// Forwards a gRPC call that has a single request.
-async fn single_message(router: Arc<Shared>, request: Request) -> Response {
+async fn single_message(
+    router: Arc<Shared>,
+    operation: Operation,
+    request: Request,
+) -> Result<Response, Status> {
     let (parts, body) = request.into_parts();
-    let answer = async {
-        let operation = Operation::from_grpc(parts.uri.path());
-        let (body, _reservation) = uploads::receive(&router, operation, &parts.headers, body).await?;
-        if body.first().is_some_and(|is_compressed| *is_compressed != 0) {
-            return Err(ApiError::not_supported("a compressed message to a router"));
-        }
-        let plan = Plan::from_grpc(parts.uri.path(), &grpc::message(&body));
-        Ok(dispatch::answer(&router, plan, parts, body).await)
-    };
-    answer.await.unwrap_or_else(|error| Status::from(error).into_http())
+    let (body, _reservation) = uploads::receive(&router, operation, &parts.headers, body).await?;
+    if body.first().is_some_and(|is_compressed| *is_compressed != 0) {
+        return Err(ApiError::not_supported("a compressed message to a router").into());
+    }
+    let plan = Plan::from_grpc(parts.uri.path(), &grpc::message(&body))?;
+    Ok(dispatch::answer(&router, plan, parts, body).await)
 }
 
-/// Forwards what cannot be held in memory: imported sessions, and streams of later releases.
-async fn stream(State(router): State<Arc<Shared>>, request: Request) -> Response {
-    let (parts, body) = request.into_parts();
-    let is_call = is_call(&parts.headers);
-    let answer = async {
-        Subject::Other(Placement::Nearest).check_path(parts.uri.path())?;
-        let caller = router.callers.get(&parts.headers);
-        // This tells which regions the tenant may use. The request could not be repeated after a refusal.
-        catalog::bring_up_to_date(&router, &caller).await;
-        let region = router.topology.named(&parts.headers)?.unwrap_or_else(|| router.scope(&caller).home());
-        let request = Request::from_parts(parts, body);
-        forward::stream(&router.clients, region, request, Instant::now() + RETRY_TIMEOUT).await
-    };
-    let failed =
-        |error: ApiError| if is_call { Status::from(error).into_http() } else { error.into_response() };
-    answer.await.unwrap_or_else(failed)
+/// Forwards what cannot be held in memory: imported sessions.
+async fn stream(State(router): State<Arc<Shared>>, request: Request) -> Result<Response, ApiError> {
+    Subject::Other(Placement::Nearest).check_path(request.uri().path())?;
+    let caller = router.callers.get(request.headers());
+    // This tells which regions the tenant may use. The request could not be repeated after a refusal.
+    catalog::bring_up_to_date(&router, &caller).await;
+    let region = router.topology.named(request.headers())?.unwrap_or_else(|| router.scope(&caller).home());
+    forward::stream(&router.clients, region, request, Instant::now() + RETRY_TIMEOUT).await
 }
 
 async fn metrics(State(router): State<Arc<Shared>>) -> String {
@@ -212,7 +222,7 @@ async fn require_cluster_read(router: &Shared, parts: Parts) -> Result<(), ApiEr
         answering.extend(nodes.map(|(number, node)| (node.round_trip, region, number)));
     }
     answering.sort_by_key(|(round_trip, ..)| *round_trip);
-    let (request, path) = (Outgoing::from_http(parts, Bytes::new()), api::standby::GET.route().path);
+    let (request, path) = (Outgoing::from_http(parts, Bytes::new())?, api::standby::GET.route().path);
     let mut undecided = Ok(());
     for (_, region, node) in answering {
         let Ok(response) = request.clone().send_to(&router.clients, region, node, path).await else {
@@ -245,5 +255,13 @@ mod tests {
             let needs_handler = is_own || route.policy.retry == Retry::Streamed;
             assert_eq!(own_handler(operation, &route).is_some(), needs_handler, "{operation:?}");
         }
+    }
+
+    #[test]
+    fn every_streamed_call_has_a_handler() {
+        let is_streamed =
+            |operation: &&Operation| operation.grpc().is_some_and(|rpc| rpc.policy.retry == Retry::Streamed);
+        let streamed: Vec<_> = Operation::ALL.iter().filter(is_streamed).collect();
+        assert_eq!(streamed, [&Operation::StartSessions, &Operation::Work]);
     }
 }

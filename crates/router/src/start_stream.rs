@@ -177,7 +177,7 @@ impl Starts {
             let _reservation = Reservation::new(start.len())?;
             let (plan, body) =
                 offload(start.len(), move || (Plan::from_grpc(path, &start), grpc::frame(&start)));
-            let response = dispatch::answer(&router, plan, parts, body).await;
+            let response = dispatch::answer(&router, plan?, parts, body).await;
             grpc::read(response).await
         };
         let (abort, registration) = AbortHandle::new_pair();

@@ -8,7 +8,7 @@ use std::{
 use api::{
     health::Activity,
     router::{CopyStatus, RegionList, RegionStatus},
-    standby::{ClusterRole, CopyState},
+    standby::CopyState,
 };
 
 use crate::{
@@ -116,8 +116,7 @@ fn copy_status(nodes: &[&Node], latest_epoch: Option<u64>) -> CopyStatus {
         let behind_ms = answers().filter_map(|activity| activity.behind_ms).min();
         (answers().filter_map(|activity| activity.cut_off_ms).max(), behind_ms)
     };
-    // Nodes name their release since 0.4, and routers exist since 0.3.
-    let releases = answers().map(|activity| activity.release.clone().unwrap_or_else(|| "0.3".to_owned()));
+    let releases = answers().filter_map(|activity| activity.release.clone());
     CopyStatus {
         location: known().find_map(|activity| activity.location.clone()),
         state,
@@ -136,12 +135,7 @@ fn milliseconds(duration: Duration) -> u64 {
 
 /// The state of a node's copy. A node that is not ready, or has been replaced, is no use whatever it claims.
 fn state(activity: &Activity, latest_epoch: Option<u64>) -> CopyState {
-    let claimed = activity.state.clone().unwrap_or_else(|| match &activity.role {
-        role if *role == ClusterRole::OWNER => CopyState::OWNER,
-        role if *role == ClusterRole::STANDBY && activity.position.is_some() => CopyState::FOLLOWING,
-        role if *role == ClusterRole::STANDBY => CopyState::DIVERGED,
-        _ => CopyState::CHANGING,
-    });
+    let claimed = activity.state.clone().unwrap_or(CopyState::CHANGING);
     let is_replaced = claimed == CopyState::OWNER && Some(activity.epoch) < latest_epoch;
     let is_unready =
         [CopyState::OWNER, CopyState::FOLLOWING].contains(&claimed) && !activity.errors.is_empty();

@@ -68,14 +68,13 @@ impl Drop for Reservation {
 /// Reads the body of a request, within the limit of its operation.
 pub(crate) async fn receive(
     router: &Shared,
-    operation: Option<Operation>,
+    operation: Operation,
     headers: &HeaderMap,
     body: Body,
 ) -> Result<(Bytes, Reservation), ApiError> {
-    let limit =
-        if operation.is_some_and(sizes::carries_value) { LARGE_BODY_BYTES_MAX } else { BODY_BYTES_MAX };
+    let limit = if sizes::carries_value(operation) { LARGE_BODY_BYTES_MAX } else { BODY_BYTES_MAX };
     // Each start of a batch gets a copy of its input.
-    let copies = if operation == Some(Operation::StartSessions) { 2 } else { 1 };
+    let copies = if operation == Operation::StartSessions { 2 } else { 1 };
     let (is_grpc, mut expected) = (is_call(headers), declared_len(&body));
     let (mut upload, mut reservation) = (Upload::new(body, limit)?, Reservation::default());
     let mut is_checked = false;

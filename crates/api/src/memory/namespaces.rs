@@ -142,9 +142,8 @@ pub struct VerifiedMemory {
     /// Keys of up to 100 of them.
     pub wrong_keys: Vec<String>,
     /// Number of records that were compared. Searches have not yet written the vectors of the others to Redis. If
-    /// vectors belong in Redis and none can be compared, the request fails. Nodes of release 0.3 leave it out.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub compared: Option<u64>,
+    /// vectors belong in Redis and none can be compared, the request fails.
+    pub compared: u64,
     /// Why no vectors of the namespace belong in Redis, so that there was nothing to compare.
     pub skipped: Option<String>,
 }

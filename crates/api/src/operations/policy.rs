@@ -12,7 +12,7 @@ pub enum Surface {
 }
 
 impl Surface {
-    /// The surface of a request that has no row: a mistake, or an operation of a later release at a router.
+    /// The surface of a request that has no row.
     #[must_use]
     pub fn from_unknown_path(path: &str) -> Self {
         if path.starts_with("/v1/") || path.starts_with("/orchestra.v1.") {
@@ -61,8 +61,6 @@ pub enum Retry {
     Idempotent,
     /// Always, under an idempotency key that the router adds if the client has sent none.
     WithKey,
-    /// Like [`Self::WithKey`], once the node has [`machine::Feature::RepeatableRequests`].
-    WithKeyIfSupported,
     /// Only if the client has sent an idempotency key.
     WithClientKey,
     /// Never.

@@ -154,10 +154,10 @@ operations! {
     GetResultFile: Api, SessionsRead,
         http(GET "/v1/sessions/{id}/files/{*path}", Session, Read, Timed);
     SignalSession: Api, SessionsSignal,
-        http(POST "/v1/sessions/{id}/signal", Session, WithKeyIfSupported, Timed)
+        http(POST "/v1/sessions/{id}/signal", Session, WithKey, Timed)
         grpc(SessionService.SignalSession, Session, Never, Timed);
     ApproveStep: Api, SessionsApprove,
-        http(POST "/v1/sessions/{id}/approve", Session, WithKeyIfSupported, Timed)
+        http(POST "/v1/sessions/{id}/approve", Session, WithKey, Timed)
         grpc(SessionService.ApproveStep, Session, Never, Timed);
     GetApprovalValue: Api, SessionsRead,
         http(GET "/v1/sessions/{id}/approvals/{ref}", Session, Read, Timed);
@@ -165,16 +165,16 @@ operations! {
         http(GET "/v1/inbox", Merged, Read, Counted)
         grpc(SessionService.ListInbox, Merged, Read, Timed);
     CancelSession: Api, SessionsCancel,
-        http(POST "/v1/sessions/{id}/cancel", Session, WithKeyIfSupported, Timed)
+        http(POST "/v1/sessions/{id}/cancel", Session, WithKey, Timed)
         grpc(SessionService.CancelSession, Session, Never, Timed);
     ResumeSession: Api, SessionsResume,
-        http(POST "/v1/sessions/{id}/resume", Session, WithKeyIfSupported, Timed)
+        http(POST "/v1/sessions/{id}/resume", Session, WithKey, Timed)
         grpc(SessionService.ResumeSession, Session, Never, Timed);
     RetrySession: Api, SessionsRetry,
-        http(POST "/v1/sessions/{id}/retry", Session, WithKeyIfSupported, Timed)
+        http(POST "/v1/sessions/{id}/retry", Session, WithKey, Timed)
         grpc(SessionService.RetrySession, Session, Never, Timed);
     ForkSession: Api, SessionsFork,
-        http(POST "/v1/sessions/{id}/fork", Session, WithKeyIfSupported, Timed);
+        http(POST "/v1/sessions/{id}/fork", Session, WithKey, Timed);
     ExportSession: Api, SessionsExport,
         http(GET "/v1/sessions/{id}/history", Session, Read, Timed);
     ImportSession: Api, SessionsImport,

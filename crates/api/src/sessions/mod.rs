@@ -114,9 +114,7 @@ pub const CANCEL: Endpoint<(), CancelRequest, Done> = Endpoint::new(Operation::C
 /// Retries a failed session.
 pub const RETRY: Endpoint<(), RetryRequest, Done> = Endpoint::new(Operation::RetrySession, |doc| {
     doc.summary("Re-run the failed steps of a failed session")
-        .description(
-            "With a corrected workflow, completed steps keep their outputs. That needs feature level 4.",
-        )
+        .description("With a corrected workflow, completed steps keep their outputs.")
         .optional_body()
         .idempotency_key();
 });

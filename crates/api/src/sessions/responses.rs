@@ -246,7 +246,7 @@ pub struct PendingStep {
     /// Who may decide the approval. Absent if anybody with the right `sessions.approve` may.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub by: Option<Approvers>,
-    /// What is to be approved. Nodes of release 0.3 do not send it.
+    /// What is to be approved, if the step waits for an approval.
     #[serde(flatten)]
     pub shown: Option<Shown>,
     /// The path of the step.

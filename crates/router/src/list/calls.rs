@@ -19,9 +19,9 @@ fn page_size(limit: u32) -> usize {
 }
 
 /// The same request over HTTP, if the response of the call is made of its JSON.
-pub(super) fn http_target(operation: Option<Operation>, message: &[u8]) -> Result<Option<String>, ApiError> {
+pub(super) fn http_target(operation: Operation, message: &[u8]) -> Result<Option<String>, ApiError> {
     let (limit, mut query) = match operation {
-        Some(Operation::ListSessions) => {
+        Operation::ListSessions => {
             let request: messages::ListSessionsRequest = decode(message)?;
             let number = |number: Option<u64>| number.map(|number| number.to_string()).unwrap_or_default();
             let query = vec![
@@ -40,7 +40,7 @@ pub(super) fn http_target(operation: Option<Operation>, message: &[u8]) -> Resul
             ];
             (request.limit, query)
         }
-        Some(Operation::ListInbox) => {
+        Operation::ListInbox => {
             let messages::ListInboxRequest { limit, cursor } = decode(message)?;
             (limit, vec![("cursor", cursor)])
         }
@@ -49,12 +49,12 @@ pub(super) fn http_target(operation: Option<Operation>, message: &[u8]) -> Resul
     query.retain(|(_, value)| !value.is_empty());
     query.push(("limit", page_size(limit).to_string()));
     let query = serde_urlencoded::to_string(query).unwrap_or_default();
-    Ok(operation.and_then(Operation::http).map(|route| format!("{}?{query}", route.path)))
+    Ok(operation.http().map(|route| format!("{}?{query}", route.path)))
 }
 
 /// The response of a call of [`http_target`].
-pub(super) fn reply(operation: Option<Operation>, page: &Value) -> Response {
-    if operation == Some(Operation::ListInbox) {
+pub(super) fn reply(operation: Operation, page: &Value) -> Response {
+    if operation == Operation::ListInbox {
         return grpc::reply(&messages::ListInboxResponse { json: page.to_string() });
     }
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
@@ -77,7 +77,7 @@ pub(super) fn reply(operation: Option<Operation>, page: &Value) -> Response {
 
 /// Merges the responses to `ListSchedules` or `ListNamespaces`.
 pub(super) async fn merge_named(
-    operation: Option<Operation>,
+    operation: Operation,
     message: &[u8],
     gathered: Gathered<'_>,
 ) -> Result<Response, Status> {
@@ -86,7 +86,7 @@ pub(super) async fn merge_named(
         return Ok(refusal);
     }
     let cursor = |next: String| Some(next).filter(|next| !next.is_empty());
-    if operation == Some(Operation::ListSchedules) {
+    if operation == Operation::ListSchedules {
         let mut pages = Vec::new();
         for (region, response) in responses {
             let mut page: messages::ListSchedulesResponse = grpc::decode(response).await?;

@@ -66,8 +66,8 @@ async fn merge(gathered: Gathered<'_>, request: &Outgoing) -> Result<Value, ApiE
 }
 
 /// Merges the lists of regions, given with their names. `None` if one of them is no such list.
-fn merge_lists(operation: Option<Operation>, lists: Vec<(&str, Value)>, target: &str) -> Option<Value> {
-    match operation? {
+fn merge_lists(operation: Operation, lists: Vec<(&str, Value)>, target: &str) -> Option<Value> {
+    match operation {
         Operation::ListSchedules => named::merge_json(lists, "schedules", pages::limit(target)),
         Operation::ListMemory => named::merge_json(lists, "namespaces", pages::limit(target)),
         Operation::ListWorkers => totals::concatenate(lists, "workers"),
@@ -96,7 +96,7 @@ mod tests {
         for (operation, route) in
             Operation::routes().filter(|(_, route)| route.policy.region == Placement::Merged)
         {
-            let merged = merge_lists(Some(operation), Vec::new(), route.path);
+            let merged = merge_lists(operation, Vec::new(), route.path);
             assert!(merged.is_some() || levels.contains(&operation), "{}", route.path);
         }
     }

@@ -46,7 +46,7 @@ impl Link {
     ) -> Self {
         let (id, (sender, outgoing)) = (rand::random(), mpsc::channel(queue_len));
         let channel = router.clients.grpc.dedicated(region, node);
-        // What a node of any release takes whole is not split.
+        // What a node takes whole is not split.
         let split = |message: FromWorker| {
             stream::iter(offload(message.encoded_len(), || pieces::split(message, WHOLE_BYTES_MAX)))
         };

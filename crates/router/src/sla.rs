@@ -2,9 +2,9 @@
 
 use api::{
     error::{self, ApiError},
-    slos::{
-        self, HistoryQuery, Measurements, MeasurementsQuery, ObjectiveHistory, RegionLevels, ReportFormat,
-        ReportQuery, SeriesQuery, Trend, Verdict, parse_window,
+    sla::{
+        HistoryQuery, MEASUREMENTS, Measurements, MeasurementsQuery, ObjectiveHistory, RegionLevels,
+        ReportFormat, ReportQuery, SeriesQuery, Trend, Verdict, parse_window,
     },
     spreadsheet,
 };
@@ -24,7 +24,7 @@ use sla::{
 
 use crate::{
     callers::Caller,
-    forward::{ELECTION_TIMEOUT, Outgoing, RETRY_TIMEOUT},
+    forward::{ELECTION_TIMEOUT, Outgoing, unavailable},
     state::{Shared, read_json},
 };
 
@@ -56,7 +56,9 @@ pub(crate) async fn report(
     let Collected { total, regions, missing } = collected;
     let reports: Vec<_> =
         regions.into_iter().filter_map(|(name, region)| Some((name, region.report?))).collect();
-    let Some((_, first)) = reports.first() else { return of_one_region(router, caller, request).await };
+    let (_, first) = reports
+        .first()
+        .ok_or_else(|| ApiError::new(error::INTERNAL, "the regions have answered with no report"))?;
     let (mut merged, now) = (first.clone(), (router.clock)());
     merged.objectives = tokio::task::block_in_place(|| {
         total
@@ -77,7 +79,7 @@ pub(crate) async fn report(
         if format == Some(ReportFormat::Csv) {
             report.series.iter_mut().for_each(|series| series.region.clone_from(&region));
         }
-        health.add_region(&region, report.health.unwrap_or_default());
+        health.add_region(&region, report.health);
         merged.series.extend(report.series);
         merged.regions.push(RegionLevels {
             region,
@@ -85,7 +87,7 @@ pub(crate) async fn report(
             nodes_missing: report.nodes_missing,
         });
     }
-    merged.health = Some(health);
+    merged.health = health;
     Ok(match format {
         Some(ReportFormat::Csv) => {
             ([(header::CONTENT_TYPE, spreadsheet::MEDIA_TYPE)], merged.to_csv()).into_response()
@@ -108,9 +110,6 @@ pub(crate) async fn series(
     }
     let collected =
         collect(router, caller, &MeasurementsQuery { window, objective, indicator, tenant }).await?;
-    if collected.regions.is_empty() {
-        return of_one_region(router, caller, request).await;
-    }
     let (selection, window) = query.select(&collected.total.objectives)?;
     let trend = tokio::task::block_in_place(|| {
         let decode = |(name, region): &(String, Measurements)| {
@@ -139,26 +138,12 @@ pub(crate) async fn history(
         &MeasurementsQuery { window, objective: Some(name.clone()), ..MeasurementsQuery::default() },
     )
     .await?;
-    if collected.regions.is_empty() {
-        return of_one_region(router, caller, request).await;
-    }
     let Total { objectives, measured } = &collected.total;
     let objective = objectives.first().ok_or_else(|| ApiError::not_found(format!("objective {name:?}")))?;
     let mut history =
         ObjectiveHistory::new(objective, wanted.unwrap_or(objective.window), measured, (router.clock)());
     (history.nodes_missing, history.missing_regions) = (collected.nodes_missing(), collected.missing);
     Ok(Json(history).into_response())
-}
-
-/// The answer of a single region, for as long as none has release 0.4. It names all others as missing.
-async fn of_one_region(router: &Shared, caller: &Caller, request: &Outgoing) -> Result<Response, ApiError> {
-    let scope = router.scope(caller);
-    let nearest = scope.nearest();
-    let mut answer: serde_json::Map<_, _> =
-        read_json(router.send(caller, nearest, request, RETRY_TIMEOUT).await?).await?;
-    let others = scope.home_first().into_iter().filter(|region| region.number != nearest.number);
-    answer.insert("missing_regions".to_owned(), others.map(|region| region.name.clone()).collect());
-    Ok(Json(answer).into_response())
 }
 
 /// Adds the measurements of a region. `None` if they cannot be read.
@@ -171,9 +156,10 @@ fn query<T: DeserializeOwned>(request: &Outgoing) -> Result<T, ApiError> {
     serde_urlencoded::from_str(query).map_err(|error| ApiError::invalid(format!("query: {error}")))
 }
 
+/// Asks all regions of a caller for their measurements. Fails if none answers.
 async fn collect(router: &Shared, caller: &Caller, query: &MeasurementsQuery) -> Result<Collected, ApiError> {
     let query = serde_urlencoded::to_string(query).unwrap_or_default();
-    let target = format!("{}?{query}", slos::MEASUREMENTS.route().path);
+    let target = format!("{}?{query}", MEASUREMENTS.route().path);
     let request = Outgoing::own(Method::GET, &target, caller.authorization.as_ref(), None)?;
     let mut regions = router.scope(caller).home_first();
     regions.sort_by_key(|region| region.number);
@@ -187,12 +173,12 @@ async fn collect(router: &Shared, caller: &Caller, query: &MeasurementsQuery) ->
                 Some(()) => collected.regions.push((region.name.clone(), measurements)),
                 None => collected.missing.push(region.name.clone()),
             },
-            // Release 0.3 has no such route.
-            Err(error) if error.code == error::NOT_FOUND || error.code.status >= 500 => {
-                collected.missing.push(region.name.clone())
-            }
+            Err(error) if error.code.status >= 500 => collected.missing.push(region.name.clone()),
             Err(error) => return Err(error),
         }
+    }
+    if collected.regions.is_empty() {
+        return Err(unavailable(router.scope(caller).nearest()));
     }
     Ok(collected)
 }

@@ -185,9 +185,8 @@ pub struct ServiceLevels {
     pub at: Text<Timestamp>,
     /// The number of the region of the node or router that has answered.
     pub region: String,
-    /// Whether users suffer now, whatever the window. Nodes of release 0.3 do not send it.
-    #[serde(default)]
-    pub health: Option<Verdict>,
+    /// Whether users suffer now, whatever the window.
+    pub health: Verdict,
     /// The result of each objective.
     pub objectives: Vec<Outcome>,
     /// The window of `series`: the one that was asked for, or `1h`.
