@@ -1,5 +1,8 @@
 //! The dashboard: pages served by this node that use the public API. Nothing is loaded from elsewhere, and
 //! nothing else is called but the issuer at which users sign in.
+//!
+//! `ui/dist` is the committed bundle of `ui/src`, which is TypeScript and Preact with types that are generated from
+//! `openapi.json`. `ui-test` drives it in a browser.
 
 use api::ApiError;
 use axum::{
@@ -14,7 +17,7 @@ const POLICY_HEADER: HeaderName = HeaderName::from_static("content-security-poli
 const SETTINGS: &str = "settings.js";
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 
-/// `make ui` writes `ui/dist` from `ui/src`.
+/// `make generate` writes `ui/dist` from `ui/src`.
 const FILES: [(&str, &str, &str); 8] = [
     ("style.css", "text/css; charset=utf-8", include_str!("../ui/dist/style.css")),
     ("app.js", SCRIPT, include_str!("../ui/dist/app.js")),

@@ -6,7 +6,7 @@ import { basename } from 'node:path';
 import { build } from 'esbuild';
 import { compile } from 'json-schema-to-typescript';
 
-// Each library is a file of its own. It changes only with its version, and a page loads it when it needs it.
+// Each of these is a file of its own. It changes only with its version, and a page loads it when it needs it.
 const LIBRARIES = {
   'preact.js': {
     packages: ['preact', 'preact/hooks', 'preact/jsx-runtime'],
@@ -17,6 +17,8 @@ const LIBRARIES = {
   'dagre.js': { packages: ['@dagrejs/dagre'], contents: `export { Graph, layout } from '@dagrejs/dagre';` },
   'diff.js': { packages: ['diff'], contents: `export { diffLines } from 'diff';` },
 };
+// Small libraries that every page needs are part of app.js, which saves a request.
+const INLINED = ['eventsource-parser/stream'];
 const OPTIONS = { bundle: true, minify: true, format: 'esm', target: 'es2023', legalComments: 'none', write: false };
 
 const readJson = async (path) => JSON.parse(await readFile(path, 'utf8'));
@@ -26,6 +28,7 @@ const beside = {
   setup: ({ onResolve }) => {
     onResolve({ filter: /\/settings\.js$/ }, () => ({ path: './settings.js', external: true }));
     onResolve({ filter: /^[^.]/ }, ({ path }) => {
+      if (INLINED.includes(path)) return undefined;
       const [file] = Object.entries(LIBRARIES).find(([, { packages }]) => packages.includes(path)) ?? [];
       return file ? { path: `./${file}`, external: true } : { errors: [{ text: `add ${path} to LIBRARIES` }] };
     });
@@ -71,7 +74,7 @@ for (const name of new Set([...files.keys(), ...(await readdir('dist'))])) {
   const path = `dist/${name}`;
   if (files.get(name) === (await readFile(path, 'utf8').catch(() => null))) continue;
   if (process.argv.includes('--check')) {
-    console.error(`crates/dashboard/ui/${path} is out of date: run \`make ui\``);
+    console.error(`crates/dashboard/ui/${path} is out of date: run \`make generate\``);
     process.exitCode = 1;
   } else {
     await (files.has(name) ? writeFile(path, files.get(name)) : rm(path));

@@ -1,5 +1,6 @@
 // Calls to the API of the node that served this page.
 
+import { EventSourceParserStream } from 'eventsource-parser/stream';
 import type { CallerStatus } from './api.generated';
 import { parse, stringify } from './json';
 
@@ -36,7 +37,7 @@ export function setToken(value: string): void {
   sessionStorage.setItem(TOKEN, value);
 }
 
-// Like `setToken`, but the token is forgotten with the page.
+// Uses a token only until the page is closed or reloaded.
 export function holdToken(value: string): void {
   token = value;
   sessionStorage.removeItem(TOKEN);
@@ -59,7 +60,7 @@ async function request(url: string, init: RequestInit = {}): Promise<Response> {
   const headers = { ...init.headers, ...(token && { authorization: `Bearer ${token}` }) };
   // The path is made relative, because a proxy may serve the page below a prefix.
   const response = await fetch(url.replace(/^\//, ''), { ...init, headers });
-  throughRouter ||= response.headers.has('orchestra-nearest') || response.headers.has('orchestra-region');
+  throughRouter ||= response.headers.has('orchestra-nearest');
   if (response.ok) return response;
   const problem = await response.json().catch(() => ({}));
   throughRouter ||= problem.code === 'region_unavailable';
@@ -83,16 +84,13 @@ export async function getBlob(url: string): Promise<Blob> {
   return (await request(url)).blob();
 }
 
-// Asks for URLs instead of large values. A node of release 0.3 has no such values, and refuses that with status 400.
+// Asks for URLs instead of large values.
 export function getLinked<T>(base: string, parameters: Parameters, signal?: AbortSignal): Promise<T> {
-  return getExact<T>(withQuery(base, { ...parameters, links: true }), signal).catch((error) => {
-    if (!hasStatus(error, 400)) throw error;
-    return getExact<T>(withQuery(base, parameters), signal);
-  });
+  return getExact<T>(withQuery(base, { ...parameters, links: true }), signal);
 }
 
 // Whether a router serves this page, as far as responses have told. A router answers the probe by itself, and names the
-// nearest region. One of release 0.3 only names the region that has answered a forwarded request.
+// nearest region.
 export async function isRouted(): Promise<boolean> {
   probe ??= get('/health/live').catch(() => {});
   await probe;
@@ -139,23 +137,11 @@ export async function* messages(url: string, signal?: AbortSignal, position: Pos
   const { status, body } = await request(url, { headers, signal });
   position.isOver = status === 204;
   if (position.isOver || !body) return;
-  const reader = body.pipeThrough(new TextDecoderStream()).getReader();
-  let rest = '';
+  const reader = body.pipeThrough(new TextDecoderStream()).pipeThrough(new EventSourceParserStream()).getReader();
   for (;;) {
     const { value, done } = await reader.read();
     if (done) return;
-    const parts = (rest + value).split('\n\n');
-    rest = parts.pop() ?? '';
-    for (const part of parts) {
-      const lines = part.split('\n');
-      const field = (name: string) =>
-        lines
-          .find((line) => line.startsWith(name))
-          ?.slice(name.length)
-          .trim();
-      position.lastId = field('id:') ?? position.lastId;
-      const data = field('data:');
-      if (data !== undefined) yield data;
-    }
+    position.lastId = value.id ?? position.lastId;
+    yield value.data;
   }
 }

@@ -114,8 +114,7 @@ function ApprovalCard({ approval, decide, ...card }: CardProps & { approval: App
     >
       {prompt && <Prose text={prompt} />}
       {by && <Approvers {...by} />}
-      <Notice>{!digest && 'The node does not say what is to be approved: it runs an older release.'}</Notice>
-      {digest && (source ? <Large url={source} onWhole={onWhole} /> : <Json value={value} onWhole={onWhole} />)}
+      {source ? <Large url={source} onWhole={onWhole} /> : <Json value={value} onWhole={onWhole} />}
       {mode === 'edit' && (
         <Form
           submit="Approve the edited value"
@@ -142,7 +141,7 @@ function ApprovalCard({ approval, decide, ...card }: CardProps & { approval: App
           <Field label="Reason" name="reason" hint={tool && 'The model is told, and goes on.'} />
         </Form>
       )}
-      {!mode && digest && may('sessions.approve') && (
+      {!mode && may('sessions.approve') && (
         <div class="row">
           {/* The second click of a double click is no decision. */}
           {isRead && (

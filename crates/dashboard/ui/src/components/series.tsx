@@ -1,7 +1,7 @@
 // Measurements over time, as the pages of service levels, cost and workflows show them.
 
 import type { JSX } from 'preact';
-import { get, hasStatus, type Parameters, withQuery } from '../api';
+import { get, type Parameters, withQuery } from '../api';
 import type { Objective, Trend } from '../api.generated';
 import { count, ms, percent } from '../format';
 import { go, link } from '../location';
@@ -12,10 +12,6 @@ const WINDOWS = ['5m', '1h', '6h', '24h', '3d', '30d', 'month'];
 
 export const getSeries = ({ region, ...parameters }: Parameters, signal: AbortSignal): Promise<Trend> =>
   get<Trend>(withQuery('/v1/sla/series', parameters), signal, region ? String(region) : undefined);
-
-// For a page that is of use without the series, which a node of release 0.3 does not have.
-export const trySeries = (parameters: Parameters, signal: AbortSignal): Promise<Trend | null> =>
-  getSeries(parameters, signal).catch((error) => (hasStatus(error, 404) ? null : Promise.reject(error)));
 
 export const measure = ({ unit }: Pick<Objective, 'unit'>, value: number | null): string =>
   unit === 'share' ? percent(value) : ms(value);

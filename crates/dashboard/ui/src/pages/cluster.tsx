@@ -21,7 +21,7 @@ async function read(signal: AbortSignal) {
 function Tables({ cluster, replicas }: { cluster: Api.Cluster; replicas: Api.Replicas }): JSX.Element {
   const name = nodeNames(cluster);
   const shards = Object.entries(cluster.shards).map(([shard, status]) => ({ shard, ...status }));
-  const [missing, older] = [replicas.nodes_missing, replicas.nodes_older].map((nodes) => nodes.map(name).join(', '));
+  const missing = replicas.nodes_missing.map(name).join(', ');
   return (
     <>
       <Notice>{missing && `Nodes not responding: ${missing}`}</Notice>
@@ -70,9 +70,6 @@ function Tables({ cluster, replicas }: { cluster: Api.Cluster; replicas: Api.Rep
         />
       </Panel>
       <Panel title="Replicas">
-        <Notice tone="quiet">
-          {older && `Nodes of an older release, which do not report their replicas: ${older}`}
-        </Notice>
         <Table
           rows={replicas.shards.flatMap((shard) => shard.replicas.map((replica) => ({ ...shard, ...replica })))}
           columns={[

@@ -5,7 +5,7 @@ import { get, getLocal, may, withQuery } from '../api';
 import type * as Api from '../api.generated';
 import { toolOf } from '../components/decisions';
 import { Await, Head, missingRegions, Panel, Stat, Time, type Tone } from '../components/layout';
-import { Outcomes, objectiveLink, Percentiles, trySeries, Windows } from '../components/series';
+import { getSeries, Outcomes, objectiveLink, Percentiles, Windows } from '../components/series';
 import { findSessions, SessionTable } from '../components/sessions';
 import { Table } from '../components/table';
 import { count, ms, percent, plural, usd, words } from '../format';
@@ -129,7 +129,7 @@ function Health(): JSX.Element {
 
 function Traffic({ window }: { window: string }): JSX.Element {
   const loaded = useLoad(window, (signal) =>
-    Promise.all(['session_completion', 'agent_response'].map((indicator) => trySeries({ indicator, window }, signal))),
+    Promise.all(['session_completion', 'agent_response'].map((indicator) => getSeries({ indicator, window }, signal))),
   );
   return (
     <Await loaded={loaded}>

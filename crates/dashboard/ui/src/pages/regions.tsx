@@ -9,7 +9,7 @@ import { Table } from '../components/table';
 import { count, ms, plural } from '../format';
 import { useLoad } from '../load';
 
-// Only routers have these, so the description of a node's API lacks them. One of release 0.3 omits the optional ones.
+// Only routers have these, so the description of a node's API lacks them.
 type CopyState = NonNullable<Api.Activity['state']>;
 type Copy = {
   location: string | null;
@@ -30,16 +30,16 @@ type Region = {
   epoch: number | null;
   packet_loss_percent: number | null;
   round_trip_ms: number | null;
-  copies?: Copy[];
+  copies: Copy[];
 };
 type World = {
   here: string;
   regions: Region[];
-  latency?: Api.Objective | null;
-  home?: string | null;
-  witness?: Copy | null;
-  differing_machines?: string[];
-  problems?: string[];
+  latency: Api.Objective | null;
+  home: string | null;
+  witness: Copy | null;
+  differing_machines: string[];
+  problems: string[];
 };
 
 const TROUBLES: Partial<Record<CopyState, string>> = {
@@ -87,7 +87,7 @@ function CopyBox({ copy, role }: { copy: Copy; role?: string }): JSX.Element {
 }
 
 function RegionPicture({ region, isHome }: { region: Region; isHome: boolean }): JSX.Element {
-  const { name, copies: [owner, ...standbys] = [], packet_loss_percent: loss } = region;
+  const { name, copies: [owner, ...standbys], packet_loss_percent: loss } = region;
   const move = region.standby > 0 && may('cluster.manage') && (
     <Ask
       label={`Move ${name} to its standby`}
@@ -133,28 +133,26 @@ function RegionPicture({ region, isHome }: { region: Region; isHome: boolean }):
   );
 }
 
-function Verdict({ problems, differing_machines: differing = [], latency }: World): JSX.Element {
+function Verdict({ problems, differing_machines: differing, latency }: World): JSX.Element {
   return (
     <>
-      {problems && (
-        <section class={`panel health ${problems.length ? 'bad' : 'good'}`} aria-label="Problems">
-          <div class="line">
-            <h2>{problems.length ? 'No further region may be lost' : 'A further region could be lost'}</h2>
-            {latency && (
-              <span class="figures">
-                {latency.name} at this router: P95 {ms(latency.p95)}, target {ms(latency.target)}
-              </span>
-            )}
-          </div>
-          {problems.length > 0 && (
-            <ul>
-              {problems.map((text) => (
-                <li key={text}>{text}</li>
-              ))}
-            </ul>
+      <section class={`panel health ${problems.length ? 'bad' : 'good'}`} aria-label="Problems">
+        <div class="line">
+          <h2>{problems.length ? 'No further region may be lost' : 'A further region could be lost'}</h2>
+          {latency && (
+            <span class="figures">
+              {latency.name} at this router: P95 {ms(latency.p95)}, target {ms(latency.target)}
+            </span>
           )}
-        </section>
-      )}
+        </div>
+        {problems.length > 0 && (
+          <ul>
+            {problems.map((text) => (
+              <li key={text}>{text}</li>
+            ))}
+          </ul>
+        )}
+      </section>
       <Notice>
         {differing.length > 0 && `Machines whose world.toml differs from that of this router: ${differing.join(', ')}`}
       </Notice>

@@ -5,7 +5,7 @@ import { get, getExact, may, path, withQuery } from '../api';
 import type * as Api from '../api.generated';
 import { Graph } from '../components/graph';
 import { Await, Empty, Head, Panel, Tabs, Time } from '../components/layout';
-import { Outcomes, Percentiles, trySeries, Windows } from '../components/series';
+import { getSeries, Outcomes, Percentiles, Windows } from '../components/series';
 import { findSessions, SessionTable } from '../components/sessions';
 import { StartForm } from '../components/start';
 import { Table } from '../components/table';
@@ -30,7 +30,7 @@ export function Workflows({ query }: PageProps): JSX.Element {
   const window = query.get('window') || '24h';
   const loaded = useLoad(window, (signal) => {
     const byWorkflow = async (indicator: string) => {
-      const series = may('sla.read') ? await trySeries({ indicator, window, by: 'workflow' }, signal) : null;
+      const series = may('sla.read') ? await getSeries({ indicator, window, by: 'workflow' }, signal) : null;
       return new Map(series?.groups.map((group) => [group.name, group]));
     };
     return Promise.all([
@@ -96,7 +96,7 @@ function Statistics({ name: workflow, query }: PageProps): JSX.Element {
   const window = query.get('window') || '24h';
   const series = useLoad(
     window,
-    async (signal) => may('sla.read') && trySeries({ indicator: 'session_completion', window, workflow }, signal),
+    async (signal) => may('sla.read') && getSeries({ indicator: 'session_completion', window, workflow }, signal),
   );
   const latest = useLoad('', (signal) => findSessions({ workflow }, 10, signal));
   return (

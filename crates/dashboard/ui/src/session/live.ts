@@ -1,6 +1,6 @@
 // What the agents and workers of a running session write, as it arrives.
 
-import { hasStatus, messages, type Position, pause } from '../api';
+import { messages, type Position, pause } from '../api';
 import { refresh, whileVisible } from '../load';
 
 type Kind = 'reasoning' | 'text' | 'output';
@@ -49,12 +49,10 @@ export class LiveText {
     streams += 1;
     try {
       await whileVisible(this.signal, (signal) => this.read(signal));
-      this.isFollowing = false;
     } catch (error) {
-      // A node of release 0.3 has no stream, so it is not asked again.
-      this.isFollowing = hasStatus(error, 404);
-      if (!this.isFollowing && (error as Error).name !== 'AbortError') this.error = (error as Error).message;
+      if ((error as Error).name !== 'AbortError') this.error = (error as Error).message;
     }
+    this.isFollowing = false;
     streams -= 1;
     this.changed();
   }

@@ -2,7 +2,7 @@
 // being written.
 
 import { useEffect, useMemo, useState } from 'preact/hooks';
-import { get, getExact, getLinked, hasStatus, path, withQuery } from '../api';
+import { get, getExact, getLinked, path, withQuery } from '../api';
 import type * as Api from '../api.generated';
 import { keepReading } from '../load';
 import { LiveText } from './live';
@@ -151,20 +151,13 @@ export class SessionStore {
     const { signal } = this.closed;
     const [began, isFirst] = [Date.now(), this.steps.length === 0];
     let steps: Step[] = [];
-    try {
-      for (let cursor: string | null | undefined; cursor !== null; ) {
-        const limit = isFirst && !cursor ? FIRST_STEPS : null;
-        const page: Api.StepPage = await get(withQuery(`${this.url}/steps`, { cursor, limit }), signal);
-        steps = steps.concat(page.steps);
-        cursor = page.next_cursor;
-        [this.graph, this.now] = [page.graph, Date.parse(page.now)];
-        if (isFirst || !cursor) this.setSteps(steps);
-      }
-    } catch (error) {
-      // A region that still runs release 0.3 has the steps without their spans.
-      if (!hasStatus(error, 404)) throw error;
-      this.now = Date.now();
-      this.setSteps((await getLinked<Api.Session>(this.url, {}, signal)).steps);
+    for (let cursor: string | null | undefined; cursor !== null; ) {
+      const limit = isFirst && !cursor ? FIRST_STEPS : null;
+      const page: Api.StepPage = await get(withQuery(`${this.url}/steps`, { cursor, limit }), signal);
+      steps = steps.concat(page.steps);
+      cursor = page.next_cursor;
+      [this.graph, this.now] = [page.graph, Date.parse(page.now)];
+      if (isFirst || !cursor) this.setSteps(steps);
     }
     this.stepsDue = Date.now() + STEPS_REST * Math.max(0, Date.now() - began - 250);
   }
