@@ -19,12 +19,5 @@ cd "$here"
 "$tools/bin/ruff" check --no-cache .
 "$tools/bin/ruff" format --no-cache --check .
 "$tools/bin/mypy" --cache-dir=/dev/null
-"$tools/bin/python" tests/test_parts.py
-"$tools/bin/python" tests/test_options.py
-"$tools/bin/python" tests/test_values.py
-"$tools/bin/python" tests/test_protocol.py
-"$tools/bin/python" tests/test_sdk.py
-"$tools/bin/python" tests/test_agents.py
-ORCHESTRA_BINARY=$BINARY "$tools/bin/python" -B -m pytest -q -p no:cacheprovider tests/test_api.py
-"$tools/bin/python" tests/test_regions.py
-PATH="$tools/bin:$(dirname "$BINARY"):$PATH" "$here/../../../docs/run-blocks.sh" README.md
+ORCHESTRA_BINARY=$BINARY PYTHONDONTWRITEBYTECODE=1 ../isolated.sh "$tools/bin/python" -m pytest -q -p no:cacheprovider
+PATH="$tools/bin:$(dirname "$BINARY"):$PATH" ../isolated.sh "$here/../../../docs/run-blocks.sh" README.md

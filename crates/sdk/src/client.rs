@@ -20,6 +20,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use backon::{BackoffBuilder as _, ExponentialBuilder};
 use proto::api::{
     ApproveStepRequest, CallHttpRequest, CancelSessionRequest, Event, ReadValueRequest, SessionError,
     SignalSessionRequest, StartSessionRequest, StartSessionResponse, StreamEventsRequest, StreamItem,
@@ -36,7 +37,11 @@ use crate::starter::Starter;
 const WAIT_MS: u32 = 60_000;
 /// For how long a request is repeated while its node is unavailable or overloaded.
 const RETRY_TIME: Duration = Duration::from_secs(30);
-const BACKOFF_MIN: Duration = Duration::from_millis(50);
+/// The pauses between those requests, before their jitter.
+const BACKOFF: ExponentialBuilder = ExponentialBuilder::new()
+    .with_min_delay(Duration::from_millis(50))
+    .with_max_delay(BACKOFF_MAX)
+    .without_max_times();
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
 
 /// Why a call has failed.
@@ -80,7 +85,7 @@ impl Error {
     }
 }
 
-/// A client of a node or a router of release 0.4 or later. Its clones share one stream of starts.
+/// A client of a node or a router. Its clones share one stream of starts.
 #[derive(Debug, Clone)]
 pub struct Client(Arc<Starter>);
 
@@ -91,7 +96,7 @@ impl Client {
         Self(Arc::new(Starter::new(channel)))
     }
 
-    /// The same for a cluster that requires a bearer token.
+    /// Uses a channel to the gRPC port of a cluster that requires a bearer token.
     ///
     /// # Errors
     ///
@@ -323,7 +328,7 @@ fn random_key() -> String {
 
 /// Repeats a request while its node is unavailable or overloaded.
 async fn repeat<T, F: Future<Output = tonic::Result<T>>>(send: impl Fn() -> F) -> Result<T, Error> {
-    let (mut backoff, mut failed_at) = (BACKOFF_MIN, None);
+    let (mut backoff, mut failed_at) = (BACKOFF.build(), None);
     loop {
         let status = match send().await {
             Ok(response) => return Ok(response),
@@ -331,7 +336,8 @@ async fn repeat<T, F: Future<Output = tonic::Result<T>>>(send: impl Fn() -> F) -
         };
         let advice =
             status.metadata().get("retry-after").and_then(|seconds| seconds.to_str().ok()?.parse().ok());
-        let pause = advice.map_or_else(|| backoff.mul_f64(rand::random_range(0.5..1.0)), Duration::from_secs);
+        let delay = backoff.next().unwrap_or(BACKOFF_MAX).mul_f64(rand::random_range(0.5..1.0));
+        let pause = advice.map_or(delay, Duration::from_secs);
         // An error of the transport has a source.
         let is_passing = status.code() == Code::Unavailable
             || advice.is_some()
@@ -342,6 +348,5 @@ async fn repeat<T, F: Future<Output = tonic::Result<T>>>(send: impl Fn() -> F) -
             return Err(status.into());
         }
         sleep(pause).await;
-        backoff = (backoff * 2).min(BACKOFF_MAX);
     }
 }

@@ -1,7 +1,8 @@
 //! Rust SDK of Orchestra.
 //!
 //! A [`client::Client`] starts, follows and steers sessions, and [`api`] has the generated clients for all calls.
-//! [`worker::run`] executes the `task` steps of workflows:
+//! [`worker::run`] executes the `task` steps of workflows. A worker keeps an outcome until the cluster has recorded it,
+//! and presents its unfinished tasks when it connects again:
 //!
 //! ```no_run
 //! use sdk::worker::{self, Failure, Options, Task};

@@ -64,7 +64,7 @@ pub struct Starter {
 }
 
 impl Starter {
-    /// Uses a channel to a node, or to a router of release 0.4 or later.
+    /// Uses a channel to a node or a router.
     #[must_use]
     pub fn new(channel: Channel) -> Self {
         let client = SessionServiceClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX);

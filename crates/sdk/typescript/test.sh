@@ -9,9 +9,9 @@ tools=$(realpath -m "${TOOLS:?a directory for packages}")
 cd "$here"
 npm ci --silent
 npm run --silent check
-npm test --silent
+../isolated.sh npm test --silent
 mkdir -p "$tools"
 package=$(npm pack --silent --pack-destination "$tools")
 # Programs find packages in the directories above them.
 npm install --silent --no-save --prefix "$tools" "$tools/$package"
-TMPDIR="$tools" PATH="$(dirname "$BINARY"):$PATH" "$here/../../../docs/run-blocks.sh" README.md
+TMPDIR="$tools" PATH="$(dirname "$BINARY"):$PATH" ../isolated.sh "$here/../../../docs/run-blocks.sh" README.md

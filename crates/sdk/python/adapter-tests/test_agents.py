@@ -102,8 +102,9 @@ def test_an_agent_that_has_been_in_a_handler_works_outside_of_one(framework, ven
 
 
 def test_the_page_of_the_manual(framework, node, client, vendor, tmp_path):
-    page = (GUIDES / f"{framework.replace('_', '-')}.md").read_text()
-    code = re.search(r"```python\n(.*?)```", page, re.DOTALL)[1]
+    page = (GUIDES / "frameworks.md").read_text()
+    blocks = re.findall(r"```python\n(.*?)```", page, re.DOTALL)
+    (code,) = [code for code in blocks if f"orchestra.adapters.{framework} " in code]
     assert len(code.splitlines()) < 25
     (tmp_path / "worker.py").write_text(code.replace("http://127.0.0.1:7101", node.url))
     vendor.script = [[refund("7")]]

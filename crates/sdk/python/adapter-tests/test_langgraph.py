@@ -172,8 +172,9 @@ def test_the_store_searches_the_fields_that_are_indexed(client):
 
 
 def test_the_page_of_the_manual(node, capsys):
-    page = (Path(__file__).parents[4] / "docs/guides/langgraph.md").read_text()
-    code = re.search(r"```python\n(.*?)```", page, re.DOTALL)[1]
+    page = (Path(__file__).parents[4] / "docs/guides/frameworks.md").read_text()
+    blocks = re.findall(r"```python\n(.*?)```", page, re.DOTALL)
+    (code,) = [code for code in blocks if "orchestra.adapters.langgraph " in code]
     assert len(code.splitlines()) < 25
     for _ in range(2):
         exec(code.replace("http://127.0.0.1:7101", node.url), {})

@@ -196,7 +196,3 @@ class ThreeNodes(Nodes):
 
         await asyncio.wait_for(follow(), LIMIT)
         self.assertEqual((committed, await self.output(session)), (["ask", "again"], [*map(text.get, committed)]))
-
-
-if __name__ == "__main__":
-    unittest.main()

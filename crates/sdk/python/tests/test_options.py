@@ -168,12 +168,11 @@ class Options(unittest.TestCase):
             store = Store()
             self.assertEqual((finish(handler, store), "tool#2" in store.names), (1, by_name))
 
-    def test_an_old_node_is_asked_for_nothing_that_it_would_ignore(self):
+    def test_a_second_signal_beside_the_first_is_refused_by_default(self):
         async def both(task):
             await asyncio.gather(task.signal("x"), task.signal("y"))
 
         self.assertEqual(finish(both)["code"], "concurrent_waits")
-        self.assertEqual(finish(lambda task: task.ask("?"))["code"], "not_supported")
 
     def test_a_part_has_retries_of_its_own(self):
         def attempts(error, retry):
@@ -204,7 +203,6 @@ class Questions(unittest.TestCase):
 
     def test_a_decision_holds_only_for_the_prompt_and_the_value_that_were_shown(self):
         async def handler(task):
-            task._parts._is_extended = True
             return (await task.ask("Pay?", 900)).value
 
         for other in (
@@ -223,7 +221,3 @@ class Questions(unittest.TestCase):
         self.assertEqual(finish(handler, Store(("ask", self.decided("approve", 900)))), 900)
         store = Store(("ask", self.decided("reject", None, shown=900)))
         self.assertEqual((finish(handler, store)["code"], store.names), ("decision_ignored", ["ask"]))
-
-
-if __name__ == "__main__":
-    unittest.main()

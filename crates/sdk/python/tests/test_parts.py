@@ -70,13 +70,13 @@ class Store:
         worker = Worker("http://127.0.0.1:1")
         worker.task("q")(handler)
         outcome = await parts.handle(lambda: worker._call(task))
-        if wait := outcome.get("wait"):
-            end = {"output_json": json.dumps(wait["signal"])} if wait["signal"] else {"elapsed": True}
+        for wait in outcome.get("waits", {"waits": []})["waits"]:
+            end = {"output_json": json.dumps(wait["signal"])} if "signal" in wait else {"elapsed": True}
             self.append(message("SavedResult")(name=wait["name"], **end))
         return outcome
 
     async def finish(self, handler):
-        while "wait" in (outcome := await self.once(handler)):
+        while "waits" in (outcome := await self.once(handler)):
             assert self.runs < 100
         return outcome["failure"] if "failure" in outcome else json.loads(outcome["output_json"])
 
@@ -613,7 +613,3 @@ class Properties(unittest.TestCase):
         self.assertEqual((finish(interrupted.handle, store), interrupted.faults), (expected, []))
         if not any(kind in repr(program) for kind in ("fail", "race")):
             self.assertEqual(interrupted.calls, {})
-
-
-if __name__ == "__main__":
-    unittest.main()

@@ -1,4 +1,4 @@
-"""Tests against scripted servers: connections that break at a chosen moment, and nodes of release 0.3."""
+"""Tests against scripted servers, whose connections break at a chosen moment."""
 
 import asyncio
 import json
@@ -8,7 +8,7 @@ import grpc
 import grpc.aio
 from test_sdk import LIMIT
 
-from orchestra import Budget, Client, Error, Resources, TaskFailed, Worker
+from orchestra import Client, Resources, TaskFailed, Worker
 from orchestra.cache import Cache
 from orchestra.connection import message
 
@@ -126,14 +126,14 @@ class Workers(Scripted):
 
         self.addAsyncCleanup(stop)
 
-    async def accept(self, previous=None, large_values=True):
+    async def accept(self, previous=None):
         if previous:
             previous.broken.set()
         node = await asyncio.wait_for(self.connections.get(), LIMIT)
         self.addCleanup(node.broken.set)
         hello = await node.receive("hello")
         self.assertEqual((hello.large_values, hello.in_hand), (True, ["1"] if previous else []))
-        await node.send(welcome={"lease_ms": 10_000, "large_values": large_values})
+        await node.send(welcome={"lease_ms": 10_000, "large_values": True})
         return node
 
     async def test_a_task_goes_on_wherever_its_connection_breaks(self):
@@ -163,7 +163,7 @@ class Workers(Scripted):
         save = await node.receive("save")
         self.assertEqual((save.after, len(save.results[0].output_json)), (3, 2 * PIECE + 2))
         await node.send(saved={"task": "1", "journal": {"key": "key", "mark": "abcd"}})
-        wait = (await node.receive("outcome")).wait
+        (wait,) = (await node.receive("outcome")).waits.waits
         await node.send(recorded="1")
 
         again = {"id": "2", "saved": [{"name": wait.name, "elapsed": True}], "journal": page("abcde", 4, 5)[1]}
@@ -171,32 +171,13 @@ class Workers(Scripted):
         self.assertEqual((await node.receive("output")).text, "all done")
         self.assertEqual(json.loads((await node.receive("outcome")).output_json), [list("abc"), 2 * PIECE, True])
 
-    async def test_an_old_node_is_sent_no_large_value(self):
-        async def handler(task):
-            text = "x" * task.input["size"]
-            return await task.run("part", lambda: text) if task.input["part"] else text
-
-        await self.start(handler)
-        node = await self.accept(large_values=False)
-        limit, refused = (256 << 10) - 2, "output_too_large"
-        for size, part, code in [(limit, False, ""), (limit + 1, False, refused), (5 * PIECE, True, refused)]:
-            await node.send(
-                task={"id": str(size), "queue": "q", "input_json": json.dumps({"size": size, "part": part})}
-            )
-            outcome = await node.receive("outcome")
-            self.assertEqual((outcome.task, outcome.failure.code), (str(size), code))
-            await node.send(recorded=outcome.task)
-
 
 class Clients(Scripted):
-    async def client(self, *nodes):
-        """A client of nodes with these functions. One that yields is a stream."""
-        urls = []
-        for functions in nodes:
-            kinds = {"StreamSession": "unary_stream", "StreamEvents": "unary_stream", "ReadValue": "unary_stream"}
-            methods = {name: (kinds.get(name, "unary_unary"), f"{name}Request", f) for name, f in functions.items()}
-            urls.append(await self.serve("SessionService", **methods))
-        client = Client(*urls)
+    async def client(self, functions):
+        """A client of a node with these functions. One that yields is a stream."""
+        kinds = {"StreamSession": "unary_stream", "StreamEvents": "unary_stream", "ReadValue": "unary_stream"}
+        methods = {name: (kinds.get(name, "unary_unary"), f"{name}Request", f) for name, f in functions.items()}
+        client = Client(await self.serve("SessionService", **methods))
         self.addAsyncCleanup(client.close)
         return client
 
@@ -217,7 +198,7 @@ class Clients(Scripted):
             if not request.after:
                 await context.abort(UNAVAILABLE, "the node is stopping")
 
-        client = await self.client({}, {"StreamSession": stream, "GetSession": self.get})
+        client = await self.client({"StreamSession": stream, "GetSession": self.get})
         items = [(item.type, item.offset, item.text, item.status) async for item in client.stream("s")]
         self.assertEqual(items, [("delta", 0, "x", None)] * 2 + [("ended", None, "", "completed")])
         self.assertEqual(([item async for item in client.stream("s", after="3")], asked), ([], ["", "1", "2", "3"]))
@@ -241,7 +222,7 @@ class Clients(Scripted):
 
         client = await self.client({"GetSession": self.get, "ReadValue": read, "StreamEvents": events})
         self.assertIsNone((await client.get("s", large_values=False)).output)
-        ended = await client.wait("s")
+        ended = await client.get("s")
         self.assertEqual((ended.output, ended.details), ("é out", {"events": 1, "input": "é in", "output": "é out"}))
         seen = [event.data async for event in client.events("s")]
         self.assertEqual(seen, [{"name": "n", "output": "é kept", "error": None}])
@@ -252,31 +233,5 @@ class Clients(Scripted):
             listed, following = {0: ([1], 5), 5: ([], 9), 9: ([2], None)}[getattr(request, "from")]
             return message("ListSessionCallsResponse")(json=json.dumps({"calls": listed, "next": following}))
 
-        client = await self.client({}, {"ListSessionCalls": calls})
+        client = await self.client({"ListSessionCalls": calls})
         self.assertEqual([call async for call in client.calls("s")], [1, 2])
-
-    async def test_an_old_node_gets_no_request_that_it_would_misread(self):
-        retried = []
-
-        async def retry(request, context):
-            retried.append(request.latest)
-            return message("RetrySessionResponse")()
-
-        client = await self.client(*[{"GetSession": self.get, "RetrySession": retry}] * 2)
-        for call in (
-            client.retry("s", latest=True),
-            client.start("w", budget=Budget(steps=1, on_exceeded="pause")),
-            client.resume("s", steps=1),
-            anext(client.stream("s")),
-            anext(client.calls("s")),
-        ):
-            with self.assertRaisesRegex(Error, "release 0.4") as refused:
-                await call
-            self.assertEqual(refused.exception.code, "not_supported")
-        await client.retry("s")
-        self.assertEqual((retried, await client.children("s")), ([False], []))
-        self.assertEqual((await client.get("s")).details["output_url"], "out")
-
-
-if __name__ == "__main__":
-    unittest.main()

@@ -124,10 +124,6 @@ class Scripted(unittest.IsolatedAsyncioTestCase):
         )
         self.assertEqual(script.resumed, [(0, ""), (2, "b"), (0, "")])
 
-        script = Script(streams=[[lost], *rest])
-        self.assertEqual((await (await self.client(script)).wait("ses_1", LIMIT)).status, "completed")
-        self.assertEqual(script.resumed, [(1, ""), (2, "b"), (0, "")])
-
 
 class Routers(unittest.TestCase):
     def serve(self, name: str, config: str, *command: str) -> None:
@@ -172,7 +168,3 @@ class Routers(unittest.TestCase):
 
         for name, router in routers.items():
             self.assertEqual(asyncio.run(start(router)), {f"ses_0{numbers[name]}"})
-
-
-if __name__ == "__main__":
-    unittest.main()

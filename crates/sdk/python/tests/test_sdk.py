@@ -538,7 +538,3 @@ class Tests(unittest.IsolatedAsyncioTestCase):
         for urls in [(), ("127.0.0.1:7101",)]:
             with self.assertRaisesRegex(ValueError, "http://127.0.0.1:7101"):
                 Client(*urls)
-
-
-if __name__ == "__main__":
-    unittest.main()

@@ -154,7 +154,3 @@ class Streams(unittest.TestCase):
         self.assertTrue(output.close())
         output.write("late")
         self.assertEqual((output.take(), len(announced)), ("c", 2))
-
-
-if __name__ == "__main__":
-    unittest.main()

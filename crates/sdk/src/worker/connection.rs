@@ -2,6 +2,7 @@
 
 use std::{future::Future, panic::AssertUnwindSafe, sync::Arc, time::Duration};
 
+use backon::{BackoffBuilder as _, ExponentialBuilder};
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use hashbrown::{HashMap, HashSet};
 use parking_lot::Mutex;
@@ -28,8 +29,11 @@ use super::{
     endpoint::endpoint,
 };
 
-/// Initial backoff between attempts to connect. It doubles after every failure.
-const BACKOFF_MIN: Duration = Duration::from_millis(50);
+/// The pauses between attempts to connect, before their jitter.
+const BACKOFF: ExponentialBuilder = ExponentialBuilder::new()
+    .with_min_delay(Duration::from_millis(50))
+    .with_max_delay(BACKOFF_MAX)
+    .without_max_times();
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
 /// Capacity of the queue of outgoing messages.
 const OUTGOING_LEN: usize = 1024;
@@ -53,8 +57,6 @@ pub(super) struct Worker<H> {
     cache: Arc<Mutex<Cache>>,
     /// The long message that is arriving.
     joiner: Joiner,
-    /// Whether the node understands pieces.
-    takes_pieces: bool,
     sender: mpsc::Sender<HandlerMessage>,
     messages: mpsc::Receiver<HandlerMessage>,
     /// Whether the worker was asked to stop.
@@ -103,7 +105,6 @@ where
             unfetched: HashMap::new(),
             cache: Arc::default(),
             joiner: Joiner::default(),
-            takes_pieces: false,
             sender,
             messages,
             leaving: false,
@@ -115,7 +116,7 @@ where
 
     pub(super) async fn run(mut self, stop: impl Future<Output = ()>) -> Result<(), Error> {
         tokio::pin!(stop);
-        let (mut backoff, mut next) = (BACKOFF_MIN, rand::random_range(0..self.endpoints.len()));
+        let (mut backoff, mut next) = (BACKOFF.build(), rand::random_range(0..self.endpoints.len()));
         // A node may be lost at the moment when the worker takes leave of it. Without work left, no other is needed.
         while !self.is_finished() {
             let began = Instant::now();
@@ -123,13 +124,13 @@ where
             let end = self.connection(&endpoint, stop.as_mut()).await?;
             next = next.wrapping_add(1);
             match end {
-                End::Closed => backoff = BACKOFF_MIN,
+                End::Closed => backoff = BACKOFF.build(),
                 End::Broken => {
                     if began.elapsed() > BACKOFF_MAX {
-                        backoff = BACKOFF_MIN;
+                        backoff = BACKOFF.build();
                     }
-                    tokio::time::sleep(backoff.mul_f64(rand::random_range(0.5..1.0))).await;
-                    backoff = (backoff * 2).min(BACKOFF_MAX);
+                    let pause = backoff.next().unwrap_or(BACKOFF_MAX);
+                    tokio::time::sleep(pause.mul_f64(rand::random_range(0.5..1.0))).await;
                 }
             }
         }
@@ -159,9 +160,8 @@ where
         let results = self.unsaved.values().map(|(save, _)| from_worker::Message::Save(save.clone()));
         let fetches = self.unfetched.values().map(|(fetch, _)| from_worker::Message::Fetch(fetch.clone()));
         let repeated: Vec<_> = outcomes.chain(results).chain(fetches).collect();
-        (self.joiner, self.takes_pieces) = (Joiner::default(), welcome.large_values);
+        self.joiner = Joiner::default();
         for repeated in repeated {
-            let repeated = self.fitted(repeated);
             if send.send(message(repeated)).await.is_err() {
                 return Ok(End::Broken);
             }
@@ -199,7 +199,6 @@ where
                     let outgoing = batch.drain(..).filter_map(|message| self.outgoing(message));
                     let outgoing: Vec<_> = outgoing.collect();
                     for outgoing in outgoing {
-                        let outgoing = self.fitted(outgoing);
                         if send.send(message(outgoing)).await.is_err() {
                             return Ok(End::Broken);
                         }
@@ -247,21 +246,6 @@ where
                 None
             }
         }
-    }
-
-    /// Fails a task whose message is too long for a node of an earlier release, which would end the connection.
-    fn fitted(&self, message: from_worker::Message) -> from_worker::Message {
-        if self.takes_pieces || message.encoded_len() <= PIECE_BYTES_MAX {
-            return message;
-        }
-        let (from_worker::Message::Outcome(Outcome { task, .. })
-        | from_worker::Message::Save(Save { task, .. })) = &message
-        else {
-            return message;
-        };
-        let problem = "a value of more than 256 KiB needs release 0.4, and `orchestra cluster finalize`";
-        let result = Some(Failure::permanent("output_too_large", problem.to_owned()).into_outcome());
-        from_worker::Message::Outcome(Outcome { task: task.clone(), result })
     }
 
     /// Whether the worker was asked to stop and has nothing left to do or to report.
@@ -380,7 +364,6 @@ where
                     let _ = reply.send(refused);
                 }
             }
-            // A task whose results could not be sent has its outcome recorded while its handler waits.
             to_worker::Message::Recorded(id) | to_worker::Message::Revoked(id) => {
                 self.unfetched.remove(&id);
                 self.unrecorded.remove(&id);
@@ -404,8 +387,7 @@ where
             return;
         }
         let timeout = (task.timeout_ms > 0).then(|| Duration::from_millis(task.timeout_ms));
-        let parts = Parts::new(id.clone(), task.saved, timeout, self.sender.clone());
-        let parts = Arc::new(parts.at_level(task.feature_level));
+        let parts = Arc::new(Parts::new(id.clone(), task.saved, timeout, self.sender.clone()));
         let input_json = task.input_json;
         let mut task = Box::new(Task {
             id: task.id,

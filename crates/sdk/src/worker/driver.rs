@@ -26,8 +26,6 @@ use super::{
 
 /// A turn ends after this many polls even if the handler keeps waking itself.
 const TURN_POLLS_MAX: usize = 64;
-/// The feature level that brought several waits at once, and the details of parts.
-const WAITS_LEVEL: u32 = 4;
 
 tokio::task_local! {
     /// The address of the [`Parts`] whose handler is being polled, and the scope within it.
@@ -42,8 +40,6 @@ pub(super) struct Parts {
     pub(super) sender: mpsc::Sender<HandlerMessage>,
     /// Number of the results that came with the task.
     count: usize,
-    /// Whether the cluster takes several waits at once, and the details of parts.
-    pub(super) has_waits: bool,
     replay: Mutex<Replay>,
     pub(super) output: Mutex<super::output::Unsent>,
 }
@@ -107,15 +103,9 @@ impl Parts {
             task,
             sender,
             count: saved.len(),
-            has_waits: false,
             replay: Mutex::new(Replay::new(saved, timeout)),
             output: Mutex::default(),
         }
-    }
-
-    /// Uses what a cluster at this feature level offers.
-    pub(super) fn at_level(self, level: u32) -> Self {
-        Self { has_waits: level >= WAITS_LEVEL, ..self }
     }
 
     /// Runs a handler until it returns, or until the outcome no longer depends on it.
@@ -266,7 +256,7 @@ impl Parts {
 
     /// Sets what is saved beside the result of a part.
     pub(super) fn describe(&self, call: usize, part: Option<Part>, failure_json: String) {
-        if self.has_waits && (part.is_some() || !failure_json.is_empty()) {
+        if part.is_some() || !failure_json.is_empty() {
             self.replay.lock().calls[call].details = Some(Box::new((part, failure_json)));
         }
     }
@@ -322,20 +312,19 @@ impl Parts {
         pending().await
     }
 
-    /// Has the worker give the task back. Returns only if that is impossible.
-    pub(super) async fn give_back(&self, name: &str, outcome: Outcome) -> Failure {
-        let other = self.change(|replay| {
-            let other = replay.wait.as_ref().map(|(other, _)| other.clone());
-            replay.wait.get_or_insert_with(|| (name.to_owned(), outcome));
-            other
+    /// Has the worker give the task back with a new input. Returns only if another branch has asked for that already.
+    pub(super) async fn renew(&self, input_json: String) -> Failure {
+        let is_first = self.change(|replay| {
+            let is_first = replay.renewal.is_none();
+            replay.renewal.get_or_insert(input_json);
+            is_first
         });
-        if let Some(other) = other {
-            let message =
-                format!("the handler waits for {other:?} already; it can wait for one thing at a time");
-            return Failure::permanent("concurrent_waits", message);
+        if !is_first {
+            let message = "another branch of the handler renews the task already";
+            return Failure::permanent("concurrent_waits", message.into());
         }
-        // The future is dropped if the handler needs the wait no longer.
-        let _waiting = OnDrop(|| self.change(|replay| replay.wait = None));
+        // The future is dropped if the handler needs the renewal no longer.
+        let _waiting = OnDrop(|| self.change(|replay| replay.renewal = None));
         pending().await
     }
 }

@@ -96,7 +96,7 @@ impl From<Failure> for TaskFailure {
 pub struct DetailedFailure {
     /// The failure.
     pub failure: Failure,
-    /// Saved with it, unless it has more than 64 KiB as JSON or the cluster is below feature level 4.
+    /// Saved with it, unless it has more than 64 KiB as JSON.
     pub data: Option<Value>,
 }
 

@@ -1,6 +1,6 @@
 //! The saved results of a task, and the names under which calls find them.
 //!
-//! `docs/decisions/named-parts-instead-of-numbered-operations.md` has the rules, which all SDKs share.
+//! `crates/sdk/REPLAY.md` has the rules, which all SDKs share.
 
 use std::collections::VecDeque;
 

@@ -112,8 +112,7 @@ pub struct Task {
     pub input: Value,
     /// Key that external side effects should carry. The same in all attempts, retries, forks and imports.
     pub idempotency_key: String,
-    /// Parent of the task's spans in the trace of the session, as W3C Trace Context. Empty if the node runs
-    /// release 0.1.
+    /// Parent of the task's spans in the trace of the session, as W3C Trace Context.
     pub traceparent: String,
     /// Time limit of the attempt; `None` for no limit.
     pub timeout: Option<Duration>,

@@ -3,7 +3,7 @@
 use std::{fmt::Debug, future::Future};
 
 use futures_util::TryFutureExt as _;
-use proto::api::{self, ModelUsage, outcome::Result as Outcome, saved_result::Result as Saved};
+use proto::api::{self, ModelUsage, saved_result::Result as Saved};
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 use tokio::time::Instant;
@@ -92,7 +92,7 @@ impl Task {
         self.run_part(Part::new(name), work).err_into::<Failure>()
     }
 
-    /// Like [`Task::run`], for a part that says what it is, or whose failure has data.
+    /// Runs a part that says what it is, or whose failure has data. The rules of [`Task::run`] apply.
     ///
     /// ```
     /// # use {sdk::{api::ModelUsage, worker::{Failure, Part, Task}}, serde_json::{Value, json}};
@@ -138,8 +138,7 @@ impl Task {
                 Ok(Ok((json, output))) => (Saved::OutputJson(json), String::new(), Ok(output)),
                 Ok(Err(refusal)) => return self.parts.refuse(refusal).await,
                 Err(DetailedFailure { failure, data }) => {
-                    let (failure, json) =
-                        (failure.truncated(), detail(data.as_ref().filter(|_| self.parts.has_waits)));
+                    let (failure, json) = (failure.truncated(), detail(data.as_ref()));
                     let data = serde_json::from_str(&json).ok();
                     (Saved::Failure(failure.clone().into()), json, Err(DetailedFailure { failure, data }))
                 }
@@ -151,7 +150,7 @@ impl Task {
     }
 
     /// Reports what a call of a model has used. It is saved with the part whose function makes this call, and then
-    /// counts for budgets and service levels. Below feature level 4, it is dropped.
+    /// counts for budgets and service levels.
     ///
     /// # Errors
     ///
@@ -203,13 +202,13 @@ impl Task {
     ///
     /// # Errors
     ///
-    /// Returns only if the input has more than 64 MiB as JSON, this is inside a part, or the handler waits for
-    /// something in a cluster below feature level 4.
+    /// Returns only if the input has more than 64 MiB as JSON, this is inside a part, or another branch renews the
+    /// task already.
     pub async fn renew(&self, input: &Value) -> Result<Value, Failure> {
         self.parts.check_wait("renew")?;
         match input.to_string() {
             json if json.len() > OUTPUT_BYTES_MAX => Err(Failure::too_large("the new input", json.len())),
-            json => Err(self.parts.give_back("renew", Outcome::RenewJson(json)).await),
+            json => Err(self.parts.renew(json).await),
         }
     }
 }

@@ -106,7 +106,8 @@ pub(super) struct Call {
     /// What is saved beside the result of a part: its description, and the data of its failure.
     pub(super) details: Option<Box<(Option<Part>, String)>>,
     is_part: bool,
-    /// The turn in which it was made, and the cause of that. `None` in a task that the handler has spawned.
+    /// The poll of the handler that made this call, and what woke that poll. `None` in a task that the handler has
+    /// spawned.
     turn: Option<(u64, Cause)>,
     /// The call of the same name before it, if their order matters.
     previous: Option<usize>,
@@ -150,9 +151,9 @@ pub(super) struct Replay {
     /// Parts that have finished in this run: those whose results are not saved yet, and those whose are.
     finished: VecDeque<(usize, Saved)>,
     recorded: VecDeque<usize>,
-    /// The name of the wait, and the outcome with which the worker gives the task back.
-    pub(super) wait: Option<(String, Outcome)>,
-    /// From feature level 4 on, the waits are here instead, by their calls.
+    /// The input with which the task is to start over, as JSON. It takes precedence over the waits.
+    pub(super) renewal: Option<String>,
+    /// The waits for which the worker gives the task back, by their calls.
     pub(super) waits: BTreeMap<usize, Awaited>,
     /// Ends the task, whatever the handler does.
     pub(super) refusal: Option<Failure>,
@@ -323,8 +324,8 @@ impl Replay {
         if self.running > 0 || !self.active.is_empty() {
             return Step::Pause(self.stalled_since.map(|since| since + self.patience));
         }
-        let outcome = match &self.wait {
-            Some((_, outcome)) => outcome.clone(),
+        let outcome = match &self.renewal {
+            Some(input_json) => Outcome::RenewJson(input_json.clone()),
             None if self.waits.is_empty() => return Step::Pause(None),
             None => Outcome::Waits(TaskWaits { waits: self.waits.values().cloned().collect() }),
         };

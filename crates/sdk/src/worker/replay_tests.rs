@@ -6,7 +6,9 @@ use futures_util::{
     FutureExt as _,
     future::{LocalBoxFuture, join_all},
 };
-use proto::api::{SavedResult, outcome::Result as Ended, saved_result::Result as Saved};
+use proto::api::{
+    SavedResult, TaskWaits, awaited::Event, outcome::Result as Ended, saved_result::Result as Saved,
+};
 use serde_json::json;
 use tokio::{
     sync::mpsc,
@@ -87,11 +89,14 @@ impl Store {
             match ended {
                 Ok(result) => return result,
                 Err(Ended::Failure(failure)) => return Err(failure.into()),
-                Err(Ended::Wait(wait)) if wait.signal.is_empty() => {
-                    self.append(wait.name, Some(Saved::Elapsed(true)))
-                }
-                Err(Ended::Wait(wait)) => {
-                    self.append(wait.name, Some(Saved::OutputJson(json!(wait.signal).to_string())))
+                Err(Ended::Waits(TaskWaits { waits })) => {
+                    for wait in waits {
+                        let result = match wait.event {
+                            Some(Event::Signal(signal)) => Saved::OutputJson(json!(signal).to_string()),
+                            _ => Saved::Elapsed(true),
+                        };
+                        self.append(wait.name, Some(result));
+                    }
                 }
                 Err(other) => panic!("{other:?}"),
             }
@@ -289,7 +294,6 @@ fn generate(dice: &Dice, depth: u32, may_wait: bool) -> Program {
         3 if may_wait => Program::Signal,
         6 => Program::Nested(name, Box::new(inner(false))),
         7 | 8 => Program::Steps((0..2 + dice.roll(3)).map(|_| inner(may_wait)).collect()),
-        // One thing at a time can be waited for.
         9 => Program::Branches((0..2 + dice.roll(2)).map(|index| inner(may_wait && index == 1)).collect()),
         10 => Program::Race(Box::new([inner(false), inner(false)])),
         _ => Program::Part(name),

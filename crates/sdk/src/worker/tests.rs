@@ -7,8 +7,8 @@ use std::{
 };
 
 use proto::api::{
-    FromWorker, Saved, SavedResult, TaskWait, ToWorker, Welcome, from_worker, outcome, saved_result,
-    to_worker,
+    Awaited, FromWorker, Saved, SavedResult, TaskWaits, ToWorker, Welcome, from_worker, outcome,
+    saved_result, to_worker,
     worker_service_server::{WorkerService, WorkerServiceServer},
 };
 use serde_json::json;
@@ -182,8 +182,8 @@ async fn results_are_sent_again_until_they_are_saved() {
     assert_eq!(connection.next().await, from_worker::Message::Save(expected));
     connection.send(to_worker::Message::Saved(Saved { task: "t1".into(), ..Saved::default() })).await;
     let from_worker::Message::Outcome(outcome) = connection.next().await else { panic!("no outcome") };
-    let wait = TaskWait { name: "sleep".into(), signal: String::new(), for_ms: 2 };
-    assert_eq!(outcome.result, Some(outcome::Result::Wait(wait)));
+    let wait = Awaited { name: "sleep".into(), for_ms: 2, event: None };
+    assert_eq!(outcome.result, Some(outcome::Result::Waits(TaskWaits { waits: vec![wait] })));
 
     let over = SavedResult {
         name: "sleep".into(),
@@ -197,7 +197,7 @@ async fn results_are_sent_again_until_they_are_saved() {
 }
 
 #[tokio::test]
-async fn handlers_can_wait_for_one_thing_while_others_go_on() {
+async fn handlers_can_wait_while_their_parts_go_on() {
     let mut node = Node::start().await;
     let handler = async |task: Task| {
         let work = async {
@@ -215,7 +215,7 @@ async fn handlers_can_wait_for_one_thing_while_others_go_on() {
     };
     let worker = tokio::spawn(run(options(&node.url), handler, pending()));
     let (mut connection, _) = node.accept().await;
-    for (id, input) in [("t1", "once"), ("t2", "twice")] {
+    for (id, input, expected) in [("t1", "once", &["go"][..]), ("t2", "twice", &["go", "sleep"][..])] {
         connection
             .send(to_worker::Message::Task(proto::api::Task {
                 id: id.into(),
@@ -229,13 +229,8 @@ async fn handlers_can_wait_for_one_thing_while_others_go_on() {
             connection.send(to_worker::Message::Saved(Saved { task: id.into(), ..Saved::default() })).await;
         }
         let from_worker::Message::Outcome(outcome) = connection.next().await else { panic!("no outcome") };
-        match outcome.result.unwrap() {
-            outcome::Result::Wait(wait) => assert_eq!((id, wait.signal.as_str()), ("t1", "go")),
-            outcome::Result::Failure(failure) => {
-                assert_eq!((id, failure.code.as_str()), ("t2", "concurrent_waits"))
-            }
-            other => panic!("{other:?}"),
-        }
+        let Some(outcome::Result::Waits(TaskWaits { waits })) = outcome.result else { panic!("{outcome:?}") };
+        assert_eq!(waits.iter().map(|wait| wait.name.as_str()).collect::<Vec<_>>(), expected);
         connection.send(to_worker::Message::Recorded(id.into())).await;
     }
     worker.abort();

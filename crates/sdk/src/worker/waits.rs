@@ -5,10 +5,7 @@
 
 use std::{future::Future, time::Duration};
 
-use proto::api::{
-    Awaited, ChildCall, Question, TaskWait, awaited::Event, outcome::Result as Outcome,
-    saved_result::Result as Saved,
-};
+use proto::api::{Awaited, ChildCall, Question, awaited::Event, saved_result::Result as Saved};
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Map, Value};
 
@@ -101,7 +98,7 @@ impl Task {
     ///
     /// # Errors
     ///
-    /// This is inside a part, or the handler waits for something else in a cluster below feature level 4.
+    /// This is inside a part.
     pub fn sleep(&self, duration: Duration) -> impl Future<Output = Result<(), Failure>> {
         let call = self.parts.call("sleep", Kind::Sleep);
         async move {
@@ -126,7 +123,7 @@ impl Task {
     ///
     /// # Errors
     ///
-    /// This is inside a part, or the handler waits for something else in a cluster below feature level 4.
+    /// This is inside a part.
     pub fn signal(
         &self,
         name: &str,
@@ -150,7 +147,7 @@ impl Task {
     ///
     /// # Errors
     ///
-    /// This is inside a part, the value has more than 64 MiB as JSON, or the cluster is below feature level 4.
+    /// This is inside a part, or the value has more than 64 MiB as JSON.
     pub fn ask(
         &self,
         prompt: &str,
@@ -234,20 +231,9 @@ impl Task {
         let millis =
             |timeout: Duration| u64::try_from(timeout.as_micros().div_ceil(1000)).unwrap_or(u64::MAX).max(1);
         let (name, for_ms) = (self.parts.stored_name(call), timeout.map_or(0, millis));
-        let signal = match event {
-            Some(large) if large.encoded_len() > OUTPUT_BYTES_MAX => {
-                return Err(Failure::too_large(&format!("the value of {name:?}"), large.encoded_len()));
-            }
-            event if self.parts.has_waits => {
-                return self.parts.add_wait(call, Awaited { name, for_ms, event }).await;
-            }
-            None => String::new(),
-            Some(Event::Signal(signal)) => signal,
-            Some(Event::Child(_) | Event::Question(_)) => {
-                let message = "children and questions need release 0.4, and `orchestra cluster finalize`";
-                return Err(Failure::permanent("not_supported", message.into()));
-            }
-        };
-        Err(self.parts.give_back(&name.clone(), Outcome::Wait(TaskWait { name, signal, for_ms })).await)
+        if let Some(len) = event.as_ref().map(Event::encoded_len).filter(|len| *len > OUTPUT_BYTES_MAX) {
+            return Err(Failure::too_large(&format!("the value of {name:?}"), len));
+        }
+        self.parts.add_wait(call, Awaited { name, for_ms, event }).await
     }
 }

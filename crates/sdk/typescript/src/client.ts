@@ -120,23 +120,18 @@ export class Client {
   async #result(first: Partial<messages.StartSessionResponse> & { id: string }, signal?: AbortSignal): Promise<Value> {
     const { id } = first;
     let found = first;
-    try {
-      while (!hasEnded(found)) {
-        const soonest = Date.now() + WAIT_MIN_MS;
-        found = await this.#nodes.wait({ id, wait_ms: WAIT_MS }, signal);
-        // A node that is stopping responds early.
-        if (!hasEnded(found) && Date.now() < soonest) await pause(WAIT_MIN_MS, signal);
-      }
-    } catch (error) {
-      if (!hasCode(error, "unimplemented")) throw error;
+    while (!hasEnded(found)) {
+      const soonest = Date.now() + WAIT_MIN_MS;
+      found = await this.#nodes.wait({ id, wait_ms: WAIT_MS }, signal);
+      // A node that is stopping responds early.
+      if (!hasEnded(found) && Date.now() < soonest) await pause(WAIT_MIN_MS, signal);
     }
     const text = found.output_json;
     if (text) return isLong(text) ? parseInSlices(text) : parse(text);
     if (found.error) throw new SessionFailed(id, found.status === "canceled" ? "canceled" : "failed", found.error);
-    // The output is large, or the node runs release 0.3.
-    const { status, output, error, details } = await this.wait(id, { signal });
+    // The response has left out a large output.
+    const { status, output, error } = await this.wait(id, { signal });
     if (status !== "completed") throw new SessionFailed(id, status === "canceled" ? status : "failed", error);
-    if (details.output_url) throw refusal("unimplemented", `release 0.3 serves this output at ${details.output_url}`);
     return output;
   }
 
@@ -222,14 +217,8 @@ export class Client {
       pieces = [];
       return [{ id: session, url: holder[link] }];
     };
-    try {
-      for await (const { data } of this.#nodes.follow("ReadValue", { request, isOver: () => true }, options.signal)) {
-        pieces.push(data);
-      }
-    } catch (error) {
-      // Release 0.3 serves the URL over HTTP only.
-      if (hasCode(error, "unimplemented")) return;
-      throw error;
+    for await (const { data } of this.#nodes.follow("ReadValue", { request, isOver: () => true }, options.signal)) {
+      pieces.push(data);
     }
     holder[name] = await parseInSlices(Buffer.concat(pieces.splice(0)).toString());
     delete holder[link];
@@ -337,7 +326,7 @@ export class Client {
   async children(session: string, options: { signal?: AbortSignal } = {}): Promise<string[]> {
     const polling = { signal: options.signal, largeValues: false };
     const ids = new Set<string>();
-    // This also keeps the request from a node of release 0.3, which would list all sessions.
+    // A list alone would not tell a session without children from one that does not exist.
     if (!(await this.get(session, polling)).children) return [];
     for await (const page of this.#nodes.pages("ListSessions", { parent: session, limit: 500 }, options.signal)) {
       for (const { id } of page.sessions) ids.add(id);
@@ -353,11 +342,7 @@ export class Client {
   ): AsyncGenerator<documents.SessionSummary> {
     const request = toMessage<messages.ListSessionsRequest>("ListSessionsRequest", filter);
     for await (const page of this.#nodes.pages("ListSessions", { ...request, limit: 500 }, options.signal)) {
-      for (const { json } of page.sessions) {
-        const session: documents.SessionSummary = parse(json);
-        // Release 0.3 ignores that filter.
-        if (!filter.parent || session.parent === filter.parent) yield session;
-      }
+      for (const { json } of page.sessions) yield parse(json);
     }
   }
 

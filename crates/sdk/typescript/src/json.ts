@@ -6,7 +6,7 @@ import { breathe, isOverdue } from "./pace.js";
 
 /** Maximum size of a value as JSON. The cluster accepts no more. */
 export const VALUE_BYTES_MAX = 64 << 20;
-/** The same for a node of release 0.3. Values up to this size are written without a pause. */
+/** Values up to this size are written without a pause. */
 export const SMALL_BYTES_MAX = 256 << 10;
 /** Ends a value whose getters make up a new level each time. Far more than the cluster accepts. */
 const DEPTH_MAX = 2_000;

@@ -23,8 +23,6 @@ export class Link {
   /** The long message that is arriving. */
   #joined?: Buffer;
   #received = 0;
-  /** Whether the node has said that it understands pieces and journals. */
-  takesLargeValues = false;
 
   /** `drained` is called when the link is no longer congested. */
   constructor(connection: Connection, metadata: Metadata, drained: () => void) {
@@ -51,7 +49,7 @@ export class Link {
   send(message: Draft<FromWorker>): void {
     const encoded = WORK.requestSerialize(message);
     const total = encoded.length;
-    if (total <= PIECE_BYTES_MAX || !this.takesLargeValues) {
+    if (total <= PIECE_BYTES_MAX) {
       this.#outbox.send(encoded);
       return;
     }

@@ -1,4 +1,4 @@
-/** The names under which results are stored. All SDKs make the same ones: see `docs/decisions/named-parts-*.md`. */
+/** The names under which results are stored. All SDKs make the same ones: see `crates/sdk/REPLAY.md`. */
 
 import { cut, TaskFailed } from "./failure.js";
 import type { Kind } from "./journal.js";

@@ -21,7 +21,7 @@ const RETRYABLE = [status.UNAVAILABLE, status.RESOURCE_EXHAUSTED, status.DEADLIN
 const UPLOAD_RATE_MIN = 256;
 
 /** The fields of requests that decide how they are sent. */
-type Fields = Request<"StartSession"> & Request<"RetrySession"> & { payload_json?: string; value_json?: string };
+type Fields = Request<"StartSession"> & { payload_json?: string; value_json?: string };
 
 type List = "ListSessions" | "ListSchedules" | "ListNamespaces" | "ListRecords";
 
@@ -45,8 +45,6 @@ export class Nodes {
   readonly #urls: string[];
   readonly #connector: Connector;
   readonly #connections = new Map<string, Connection>();
-  /** Connections to nodes that are known to be of release 0.4 or later. */
-  readonly #recent = new WeakSet<Connection>();
   readonly #starts = new Map<Connection, Starts>();
   readonly #closed = new AbortController();
   #current = 0;
@@ -70,7 +68,7 @@ export class Nodes {
   async start(request: Request<"StartSession">, given?: string, abort?: AbortSignal): Promise<StartSessionResponse> {
     const key = given || new NearestKey(this.#nearest);
     const signal = this.#signal(abort);
-    const retry = new Retry(signal, this.#urls.length, request.wait_ms);
+    const retry = new Retry(signal, request.wait_ms);
     for (let isFirst = true; ; isFirst = false) {
       const [url, connection] = this.#connection();
       let isSent = false;
@@ -81,7 +79,6 @@ export class Nodes {
       };
       try {
         await reach(connection, url);
-        await this.#checkRelease(connection, request, signal);
         isSent = true;
         request.idempotency_key = String(key);
         // Only the response to a call of its own says which region is the nearest.
@@ -120,7 +117,7 @@ export class Nodes {
   ): AsyncGenerator<Response<Name>> {
     const signal = this.#signal(given);
     const { path, requestSerialize, responseDeserialize } = method(name);
-    let retry = new Retry(signal, this.#urls.length);
+    let retry = new Retry(signal);
     for (;;) {
       const began = Date.now();
       const [url, connection] = this.#connection();
@@ -137,7 +134,7 @@ export class Nodes {
         cancel = () => stream.cancel();
         signal.addEventListener("abort", cancel);
         for await (const message of stream as AsyncIterable<Response<Name>>) {
-          retry = new Retry(signal, this.#urls.length);
+          retry = new Retry(signal);
           yield message;
         }
         if (await following.isOver()) return;
@@ -146,7 +143,7 @@ export class Nodes {
         await pause(PAUSE_MIN_MS, signal);
       } catch (error) {
         // It was open, however long ago the last message was.
-        if (Date.now() - began > CONNECTED_AFTER_MS) retry = new Retry(signal, this.#urls.length);
+        if (Date.now() - began > CONNECTED_AFTER_MS) retry = new Retry(signal);
         await retry.pause(error);
         this.#leave(url);
       } finally {
@@ -186,13 +183,12 @@ export class Nodes {
     options: CallOptions<Name> = {},
   ): Promise<Response<Name>> {
     const signal = this.#signal(options.signal);
-    const retry = new Retry(signal, this.#urls.length, (request as Fields).wait_ms);
+    const retry = new Retry(signal, (request as Fields).wait_ms);
     for (;;) {
       const [url, connection] = this.#connection();
       let isSent = false;
       try {
         await reach(connection, url);
-        await this.#checkRelease(connection, request as Fields, signal);
         isSent = true;
         const response = await this.#send(connection, name, request, signal);
         options.check?.(response);
@@ -216,21 +212,6 @@ export class Nodes {
       yield page;
       cursor = page.next_cursor;
     } while (cursor);
-  }
-
-  /** Fails if the request has a field that the node would ignore, because it runs release 0.3. */
-  async #checkRelease(connection: Connection, request: Fields, signal: AbortSignal): Promise<void> {
-    const { id, budget, workflow_source, latest } = request;
-    const isNew = budget?.on_exceeded || budget?.decide_within_ms || workflow_source || latest;
-    // A router passes a request about a session on, so its answer for one says nothing about another.
-    if (!isNew || (!id && this.#recent.has(connection))) return;
-    try {
-      await this.#send(connection, "ListSessionCalls", { id, limit: 1 }, signal);
-    } catch (error) {
-      const { code } = error as Partial<ServiceError>;
-      if (id || code === undefined || ![status.INVALID_ARGUMENT, status.NOT_FOUND].includes(code)) throw error;
-    }
-    this.#recent.add(connection);
   }
 
   /** Calls a method once. `received` gets the initial and the trailing metadata of the response. */
@@ -280,12 +261,9 @@ class Retry {
   readonly #until: number;
   readonly #signal: AbortSignal;
   #pause = PAUSE_MIN_MS;
-  /** How many more nodes may know a method that one did not. */
-  #others: number;
 
-  constructor(signal: AbortSignal, nodes: number, waitMs = 0) {
+  constructor(signal: AbortSignal, waitMs = 0) {
     this.#until = Date.now() + RETRY_TIMEOUT_MS + waitMs;
-    this.#others = nodes - 1;
     this.#signal = signal;
   }
 
@@ -296,10 +274,6 @@ class Retry {
     // Not from the cluster.
     if (code === undefined || !(code in status)) throw error;
     if (header(metadata, "orchestra-grpc-port")) throw refusal("wrong_port", String(details));
-    if (code === status.UNIMPLEMENTED && !header(metadata, "orchestra-code")) {
-      if (this.#others-- > 0) return;
-      throw refusal("unimplemented", "the node does not know this request, which needs a later release");
-    }
     const asked = Number(metadata?.get("retry-after")[0] ?? 0) * 1_000;
     const ms = Math.max(this.#pause, asked);
     const isRetryable = mayHaveEffect ? code === status.RESOURCE_EXHAUSTED : RETRYABLE.includes(code);

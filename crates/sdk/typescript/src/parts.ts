@@ -2,7 +2,7 @@
  * One run of a handler: its parts, their saved results, and the waits between them.
  *
  * A single loop hands results to the handler, one in each turn and in the order in which they are saved. So a run that
- * replays takes the same way as the first. `docs/decisions/named-parts-*.md` has the rules, which all SDKs share.
+ * replays takes the same way as the first. `crates/sdk/REPLAY.md` has the rules, which all SDKs share.
  */
 
 import { setImmediate } from "node:timers";
@@ -23,7 +23,7 @@ import { batches, replay } from "./results.js";
 import { retrying } from "./retry.js";
 import { isLong, parseInSlices } from "./slices.js";
 import type { PartOptions, Usage } from "./task.js";
-import { type Awaiting, NEEDS_LEVEL, type Wait, Waits } from "./waits.js";
+import { type Awaiting, type Wait, Waits } from "./waits.js";
 
 /** A handler that waits is given up once nothing else has happened for this long. */
 const SETTLE_MS = 10;
@@ -42,8 +42,6 @@ export interface Host {
   readonly timeout?: number;
   /** How long running parts may delay the outcome, in milliseconds. */
   readonly grace: number;
-  /** Whether the cluster has feature level 4: several waits, children, questions, and details with results. */
-  readonly isLevel4?: boolean;
   /** Whether sleeps and signals may be pending side by side. */
   readonly concurrentWaits?: boolean;
 }
@@ -99,7 +97,7 @@ export class Parts {
   readonly #finished: Finished[] = [];
   /** Delivered failures, which count only if the handler goes on after them. */
   #failures: Finished[] = [];
-  readonly #waits: Waits;
+  readonly #waits = new Waits();
   /** The promises of waits, with their calls unless they have a result. */
   readonly #promised = new WeakMap<Promise<unknown>, Call | undefined>();
   readonly #groups = new Map<string, number>();
@@ -118,7 +116,6 @@ export class Parts {
   constructor(saved: readonly SavedResult[], host: Host) {
     this.#host = host;
     this.#journal = new Journal(saved);
-    this.#waits = new Waits(host.isLevel4);
     this.#count = saved.length;
     this.#long = saved.filter((result) => isLong(result.output_json));
     this.#patience = this.#fullPatience;
@@ -192,13 +189,11 @@ export class Parts {
   wait(kind: Exclude<Kind, "run">, describe: () => [string, Awaiting | undefined]): Promise<unknown> {
     let made: { promise?: Promise<unknown>; call?: Call };
     try {
-      const isOld = kind === "sleep" || kind === "signal";
-      if (!isOld) this.#needLevel4(kind);
       const [name, awaited] = describe();
       // It may be withdrawn before anybody looks at it.
       if (awaited instanceof Promise) awaited.catch(() => {});
-      const { isLevel4, concurrentWaits } = this.#host;
-      const isShared = isLevel4 && (!isOld || concurrentWaits || this.#scope() !== this.#root);
+      const waitsAlone = kind === "sleep" || kind === "signal";
+      const isShared = !waitsAlone || this.#host.concurrentWaits || this.#scope() !== this.#root;
       made = this.#call(name, kind, awaited && { awaited, isShared });
     } catch (error) {
       made = { promise: Promise.reject(error) };
@@ -223,7 +218,6 @@ export class Parts {
     if (entries.length === 0 || entries.some(([, promise]) => !this.#promised.has(promise))) {
       throw new TypeError("waitAny: expected at least one promise of `sleep`, `signal`, `call` or `ask`, and no other");
     }
-    this.#needLevel4("waitAny");
     const current = () => new Set(entries.flatMap(([, promise]) => this.#promised.get(promise) ?? []));
     for (const call of current()) call.isShared = true;
     try {
@@ -262,13 +256,6 @@ export class Parts {
     const part = this.#owners.get(this.#scope());
     if (!part) throw new TypeError("reportUsage: call it inside the part that calls the model, so that it counts once");
     part.report.add(usage);
-  }
-
-  /** Ends the task: a framework would hand this error to its model, and nobody else would see it. */
-  #needLevel4(what: string): void {
-    if (this.#host.isLevel4) return;
-    const error = new TaskFailed(`for \`task.${what}\`, ${NEEDS_LEVEL}`, { code: "not_supported", permanent: true });
-    this.#fatally(this.#scope(), thrower(error));
   }
 
   /** Takes a call. Without a saved result and without an `action`, it is over at once. */
@@ -376,23 +363,21 @@ export class Parts {
 
   async #work(call: Call, work: () => unknown, options: PartOptions): Promise<void> {
     const { stored: name } = call;
-    const { isLevel4 } = this.#host;
     const scope: Scope = { order: this.order, prefix: innerPrefix(name), latest: new Map() };
     const report = new Report(options);
     this.#owners.set(scope, { call, options, report });
-    const part = () => (isLevel4 ? report.finish() : null);
     let finished: Finished;
     try {
       const output = await scopes.run(scope, work);
       const text = this.#fatally(scope, () => encode(output, `the result of ${JSON.stringify(name)}`));
       const output_json =
         typeof text === "string" ? text : await text.catch((error) => this.#fatally(scope, thrower(error)));
-      finished = { call, result: { name, output_json, failure_json: "", part: part() } };
+      finished = { call, result: { name, output_json, failure_json: "", part: report.finish() } };
       if (isLong(output_json)) this.#parsed.set(finished.result, await parseInSlices(output_json));
     } catch (error) {
       const failed = failure(error, "failed");
-      const failure_json = isLevel4 ? failureData(error, options.raises) : "";
-      const result = { name, failure: withoutStack(failed), failure_json, part: part() };
+      const failure_json = failureData(error, options.raises);
+      const result = { name, failure: withoutStack(failed), failure_json, part: report.finish() };
       const isSaved = isAnyOf(error, options.unsaved);
       const fail = thrower(isSaved ? error : raised(failed, failure_json, options.raises, error));
       finished = { call, result, fail, isSaved };

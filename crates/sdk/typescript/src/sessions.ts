@@ -101,7 +101,7 @@ export interface RetryOptions {
 export interface Session<Output = unknown> {
   id: string;
   status: "queued" | "running" | "waiting" | "completed" | "failed" | "canceled";
-  /** Output of a completed session. A node of release 0.3 gives only `details.output_url` for one above 8 MiB. */
+  /** Output of a completed session. */
   output: Output;
   /** Why it failed. */
   error?: documents.Failure;

@@ -33,7 +33,6 @@ export class Starts {
   #open?: Open;
   #tag = 0;
   #periodEnd = 0;
-  #isSupported = true;
 
   constructor(connection: Connection, metadata: Metadata) {
     this.#connection = connection;
@@ -51,7 +50,7 @@ export class Starts {
     const fits = request.wait
       ? this.#open?.outbox.batcher
       : (request.start?.input_json?.length ?? 0) <= INPUT_LENGTH_MAX;
-    if (!fits || !this.#isSupported || this.#pending.size >= PENDING_MAX) return undefined;
+    if (!fits || this.#pending.size >= PENDING_MAX) return undefined;
     const tag = ++this.#tag;
     const encoded = STARTS.requestSerialize({ ...request, tag });
     this.#open ??= this.#connect();
@@ -73,12 +72,12 @@ export class Starts {
     }
   }
 
-  /** Ends the stream. What is unanswered fails with the error, or needs a call of its own if there is none. */
-  close(error?: unknown): void {
+  /** Ends the stream. What is unanswered fails with the error. */
+  close(error: unknown): void {
     clearTimeout(this.#open?.idle);
     this.#open?.stream.cancel();
     this.#open = undefined;
-    for (const { resolve, reject } of this.#pending.values()) error ? reject(error) : resolve();
+    for (const { reject } of this.#pending.values()) reject(error);
     this.#pending.clear();
   }
 
@@ -96,7 +95,7 @@ export class Starts {
       this.#open = undefined;
       stream.end();
     }, IDLE_MS);
-    const lose = (error?: Error) => this.#open?.stream === stream && this.close(error);
+    const lose = (error: Error) => this.#open?.stream === stream && this.close(error);
     stream.on("metadata", (metadata: Metadata) => {
       if (header(metadata, "orchestra-batches"))
         outbox.batcher = (messages) => messages.flatMap((message) => asField(BATCH, [message]));
@@ -105,11 +104,7 @@ export class Starts {
       for (const response of received.batch.length > 0 ? received.batch : [received]) this.#answer(response);
       if (this.#pending.size === 0 && this.#open?.stream === stream) idle.refresh();
     });
-    stream.on("error", (error: Error & { code: status }) => {
-      // A router of release 0.3 has no such stream.
-      this.#isSupported &&= error.code !== status.UNIMPLEMENTED;
-      lose(this.#isSupported ? error : undefined);
-    });
+    stream.on("error", lose);
     stream.on("status", ({ code }) => {
       // Its last responses may not have been read yet.
       if (code === status.OK)

@@ -6,8 +6,6 @@ import type { Awaited, Outcome } from "./generated/messages.js";
 import type { Scope } from "./order.js";
 import { type Answer, thrower } from "./promises.js";
 
-export const NEEDS_LEVEL = "the cluster needs release 0.4 and `orchestra cluster finalize`";
-
 /** A promise while a large value is written. */
 export type Awaiting = Draft<Awaited> | Promise<Draft<Awaited>>;
 
@@ -24,17 +22,12 @@ export interface Wait {
 
 export class Waits {
   readonly pending = new Set<Wait>();
-  readonly #isLevel4: boolean;
-
-  constructor(isLevel4 = false) {
-    this.#isLevel4 = isLevel4;
-  }
 
   begin(wait: Wait): void {
     // The loser of a `Promise.race` would go on waiting, and take a signal that is meant for a later call.
     const rival = wait.isShared ? undefined : [...this.pending].find(({ isShared }) => !isShared);
     if (rival) {
-      const remedy = this.#isLevel4 ? "use `task.waitAny`, or the worker's `concurrentWaits`" : NEEDS_LEVEL;
+      const remedy = "use `task.waitAny`, or the worker's `concurrentWaits`";
       const message = `the handler waits for ${rival.stored} already; to wait for several things, ${remedy}`;
       wait.answer(thrower(new TaskFailed(message, { code: "concurrent_waits", permanent: true })));
     } else {
@@ -47,6 +40,6 @@ export class Waits {
     if (renewal) return { renew_json: renewal.renew_json };
     const named = async ({ awaited, stored }: Wait) => ({ ...(await awaited), name: stored });
     const waits = await Promise.all([...this.pending].map(named));
-    return this.#isLevel4 ? { waits: { waits } } : { wait: waits[0] };
+    return { waits: { waits } };
   }
 }

@@ -18,7 +18,7 @@ import { cut, explain, failure, TaskFailed } from "./failure.js";
 import { Refused, WrongPort } from "./generated/errors.js";
 import type * as messages from "./generated/messages.js";
 import { callHandler } from "./handler.js";
-import { parse, SMALL_BYTES_MAX, type Value } from "./json.js";
+import { parse, type Value } from "./json.js";
 import { Link } from "./link.js";
 import { required } from "./names.js";
 import { Unsent } from "./output.js";
@@ -41,11 +41,6 @@ const LOG_INTERVAL_MS = 30_000;
 const GRACE_MS = 20_000;
 const SIGNALS = ["SIGINT", "SIGTERM"] as const;
 const REFUSED = [status.INVALID_ARGUMENT, status.PERMISSION_DENIED, status.UNAUTHENTICATED, status.UNIMPLEMENTED];
-const NEEDS_UPGRADE: messages.TaskFailure = {
-  code: "output_too_large",
-  message: "a value of more than 256 KiB needs release 0.4, and `orchestra cluster finalize`",
-  permanent: true,
-};
 
 type Outcome = Draft<messages.Outcome>;
 type Answer = Partial<messages.Saved | messages.Fetched>;
@@ -234,13 +229,12 @@ export class Worker {
     this.#log(`connected to ${url}`);
     this.#quietUntil.clear();
     this.#learn(url, welcome.endpoints);
-    link.takesLargeValues = welcome.large_values;
     if (welcome.batches) link.useBatches();
     this.#link = link;
     this.#sendOutputs();
     // What was on its way to the last node may not have arrived.
-    for (const outcome of this.#unrecorded.values()) this.#sendOutcome(outcome);
-    for (const request of this.#unanswered.values()) this.#sendRequest(request);
+    for (const outcome of this.#unrecorded.values()) this.#send({ outcome });
+    for (const { message } of this.#unanswered.values()) this.#send(message);
     if (this.#isLeaving) this.#send({ leaving: {} });
     this.#checkFinished();
   }
@@ -248,35 +242,6 @@ export class Worker {
   /** Without a connection, the next one sends what matters. */
   #send(message: Draft<messages.FromWorker>): void {
     this.#link?.send(message);
-  }
-
-  /** Whether one of the values is too large for the node, which runs an earlier release and might hang up. */
-  #needsUpgrade(values: (string | undefined)[]): boolean {
-    if (!this.#link || this.#link.takesLargeValues) return false;
-    return values.some((value) => Buffer.byteLength(value ?? "") > SMALL_BYTES_MAX);
-  }
-
-  #sendOutcome(outcome: Outcome): void {
-    const isRefused = this.#needsUpgrade([outcome.output_json, outcome.renew_json]);
-    this.#send({ outcome: isRefused ? { task: outcome.task, failure: NEEDS_UPGRADE } : outcome });
-  }
-
-  #sendRequest({ message, answer }: Request): void {
-    const results = message.save?.results ?? [];
-    if (this.#needsUpgrade(results.map((result) => result.output_json))) {
-      answer({ refused: NEEDS_UPGRADE });
-    } else if (message.fetch && this.#link?.takesLargeValues === false) {
-      // It would never be answered. The next attempt comes with all its results.
-      answer({
-        refused: {
-          code: "journal_unavailable",
-          message: "the worker has moved to an earlier release",
-          permanent: false,
-        },
-      });
-    } else {
-      this.#send(message);
-    }
   }
 
   #output(task: string, text: string): void {
@@ -365,7 +330,7 @@ export class Worker {
         abort = () => reject(canceled.reason);
         canceled.addEventListener("abort", abort);
         this.#unanswered.set(task, { message, answer });
-        this.#sendRequest({ message, answer });
+        this.#send(message);
       });
     } finally {
       canceled.removeEventListener("abort", abort);
@@ -402,7 +367,6 @@ export class Worker {
         canceled,
         timeout: assigned.timeout_ms || undefined,
         grace: this.#grace,
-        isLevel4: assigned.feature_level >= 4,
         concurrentWaits: this.#concurrentWaits,
       });
       ending = await callHandler(this.#handlers.get(queue) as Handler, assigned, parts, {
@@ -420,7 +384,7 @@ export class Worker {
     if (outcome.output_json || outcome.renew_json) this.#cache.forget(id);
     this.#unrecorded.set(id, outcome);
     this.#sendOutput(id);
-    this.#sendOutcome(outcome);
+    this.#send({ outcome });
     const explanation = "error" in ending && explain(ending.error);
     if (explanation) log(`failed: ${explanation}`);
     if (parts?.hasAbandoned) controller.abort();

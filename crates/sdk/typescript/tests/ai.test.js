@@ -230,7 +230,7 @@ test("outside of a handler an agent is as it was, and options from there are ref
 });
 
 test("the program in the guide runs", async (t) => {
-  const guide = readFileSync(new URL("../../../../docs/guides/vercel-ai.md", import.meta.url), "utf8");
+  const guide = readFileSync(new URL("../../../../docs/guides/frameworks.md", import.meta.url), "utf8");
   const [, program] = /```js\n(.*?)```/s.exec(guide);
   const provider = `
     import { scripted, told } from "./models.js";

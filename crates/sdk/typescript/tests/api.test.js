@@ -6,7 +6,6 @@ import { Client, currentTask, errors, OrchestraError, SessionFailed, TaskFailed,
 import { TestNode } from "orchestra-sdk/testing";
 import { z } from "zod";
 import { milliseconds } from "../dist/duration.js";
-import { simulate } from "./simulation.js";
 import { limited, questionsOf, testNode } from "./support.js";
 
 const node = await testNode();
@@ -196,11 +195,6 @@ test("a part is tried again, keeps the class of its error, or passes it unsaved"
   await session.result(limited());
   assert.deepEqual(runs, Array(2).fill([[true, "poor", 3], true, "at last", true, true]));
   assert.deepEqual(calls, ["kept", "plain", "flaky", "flaky", "flaky", "final", "unsaved", "unsaved"]);
-});
-
-test("below feature level 4, a handler is told what it needs", async () => {
-  const { failure } = await simulate((task) => task.wait("ask", () => ["ask", {}]).catch(() => "hidden"));
-  assert.deepEqual([failure.code, /release 0\.4/.test(failure.message)], ["not_supported", true]);
 });
 
 test("durations have units", () => {

@@ -1,4 +1,4 @@
-// The SDK against scripted nodes, for what real ones do only after faults, or in an earlier release.
+// The SDK against scripted nodes, for what real ones do only after faults.
 
 import assert from "node:assert/strict";
 import { EventEmitter, on } from "node:events";
@@ -25,8 +25,8 @@ async function scripted(t, handlers) {
   return `http://127.0.0.1:${port}`;
 }
 
-async function clientOf(t, ...nodes) {
-  const client = new Client(await Promise.all(nodes.map((handlers) => scripted(t, handlers))));
+async function clientOf(t, handlers) {
+  const client = new Client(await scripted(t, handlers));
   t.after(() => client.close());
   return client;
 }
@@ -35,7 +35,7 @@ const json = (value) => (_, answer) => answer(null, { json: JSON.stringify(value
 const lose = (call) => call.emit("error", { code: status.UNAVAILABLE, details: "the node is stopping" });
 
 /** Runs a worker. Returns a function that waits for its next connection, and greets it. */
-async function workerOf(t, handler, welcome = { large_values: true }) {
+async function workerOf(t, handler) {
   const calls = new EventEmitter();
   const arrivals = on(calls, "call", limited());
   let [latest, running, isOver] = [];
@@ -73,7 +73,7 @@ async function workerOf(t, handler, welcome = { large_values: true }) {
       return outcome;
     };
     node.hello = (await node.receive()).hello;
-    call.write({ welcome: { lease_ms: 100, ...welcome } });
+    call.write({ welcome: { lease_ms: 100, large_values: true } });
     return node;
   };
 }
@@ -95,17 +95,6 @@ test("long messages travel in pieces, and begin again with a new connection", as
   assert.deepEqual(JSON.parse(output_json), [input, { memoryBytes: 2 ** 33, cpus: 0.5 }]);
 });
 
-test("a node of release 0.3 is sent no large value", async (t) => {
-  const large = "x".repeat(300_000);
-  const handlers = [() => large, (task) => task.run("part", () => large).catch(() => 1), (task) => task.renew(large)];
-  const node = await (await workerOf(t, (task) => handlers[task.id](task), {}))();
-  for (const id of handlers.keys()) {
-    node.call.write({ task: { id: String(id), queue: "q" } });
-    const { failure } = await node.outcome();
-    assert.deepEqual([failure.code, failure.permanent], ["output_too_large", true]);
-  }
-});
-
 test("a fetch is repeated after a lost connection, and what is saved is kept", async (t) => {
   const connected = await workerOf(t, async (task) => {
     const results = [];
@@ -125,7 +114,7 @@ test("a fetch is repeated after a lost connection, and what is saved is kept", a
   assert.equal((await node.receive()).save.after, 2);
   node.call.write({ saved: { task: "1", journal: { key: "k", mark: "c" } } });
   const woken = [
-    { name: (await node.outcome()).wait.name, elapsed: true },
+    { name: (await node.outcome()).waits.waits[0].name, elapsed: true },
     { mark: "d", earlier: 3, earlier_mark: "c" },
   ];
   assign(node, "2", ...woken);
@@ -228,21 +217,14 @@ test("a value is read in the place of its URL, from its beginning after a lost n
   await assert.rejects(client.signal("s", "go", "x".repeat(64 * MIB)), { code: "too_large" });
 });
 
-test("a node of release 0.3 is not asked for what it would ignore", async (t) => {
-  const client = await clientOf(t, {
-    GetSession: json({ id: "s", status: "completed", output: null, output_url: "out" }),
-    RetrySession: (_, answer) => answer(null, {}),
-    StartSession: (_, answer) => answer(null, { id: "s" }),
-  });
-  await assert.rejects(client.retry("s", { latest: true }), { code: "unimplemented" });
-  await assert.rejects(client.start("w", 1, { budget: { onExceeded: "pause" } }), { code: "unimplemented" });
+test("a budget is checked before it is sent", async (t) => {
+  const client = await clientOf(t, { StartSession: (_, answer) => answer(null, { id: "s" }) });
   await assert.rejects(client.start("w", 1, { budget: { cost: 1 } }), /cost: expected one of/);
   await assert.rejects(client.start("w", 1, { budget: { tokens: -1 } }), RangeError);
   assert.equal(await client.start("w", 1, { budget: { tokens: 1 } }), "s");
-  assert.deepEqual([(await client.get("s")).details.output_url, await client.children("s")], ["out", []]);
 });
 
-test("a stream resumes at a node that has streams, and resets take text back", async (t) => {
+test("a stream resumes behind its last item, and resets take text back", async (t) => {
   const delta = (step, text, kind = "text") => ({ type: "delta", step, dispatch: 1, kind, offset: 0, text });
   const items = [
     delta("gone", "lost"),
@@ -267,7 +249,7 @@ test("a stream resumes at a node that has streams, and resets take text back", a
     else call.end();
   };
   const GetSession = json({ status: "completed" });
-  const client = await clientOf(t, { GetSession }, { GetSession, StreamSession });
+  const client = await clientOf(t, { GetSession, StreamSession });
   const [seen, texts] = [[], new StreamText()];
   for await (const item of client.stream("s", limited())) {
     seen.push(item);

@@ -36,6 +36,10 @@ async function scripted(t, { starts = [], streams = [], before = [] }) {
       metadata.set("orchestra-code", code);
       answer({ code: status.UNAVAILABLE, details: code, metadata });
     },
+    // As a router does, this makes the client repeat each start as a call of its own.
+    StartSessions(call) {
+      call.on("data", ({ tag }) => call.write({ tag, error: { code: "wrong_region" } })).on("end", () => call.end());
+    },
     GetSession(_, answer) {
       const session = streams.length ? { status: "running", events: 1 } : { status: "completed", events: 2 };
       answer(null, { json: JSON.stringify(session) });

@@ -33,9 +33,10 @@ export async function simulate(handler, { journal = [], attempts = 1, isLost = (
     if ("error" in ending) {
       const failed = failure(ending.error);
       if (failed.permanent || attempt++ === attempts) return { failure: failed, journal };
-    } else if (ending.outcome.wait) {
-      const { name, signal } = ending.outcome.wait;
-      journal.push(signal ? output(name, signal) : { name, elapsed: true });
+    } else if (ending.outcome.waits) {
+      for (const { name, signal } of ending.outcome.waits.waits) {
+        journal.push(signal ? output(name, signal) : { name, elapsed: true });
+      }
     } else {
       return { output: JSON.parse(ending.outcome.output_json), journal };
     }

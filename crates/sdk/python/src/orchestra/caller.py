@@ -16,7 +16,6 @@ import grpc.aio
 
 from . import wire
 from .connection import Connector, Error, bind, check_process, check_urls, close, message
-from .errors import NotSupported
 from .messages import encode, to_fields
 from .nearest import NearestKey, header
 from .starter import Request, Starter, rpc_error
@@ -36,18 +35,6 @@ CONNECTED_AFTER = 5.0
 _PAGE_LEN = 100
 _RETRYABLE_HTTP = (421, 429, 503, 507)
 _RETRYABLE = (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.RESOURCE_EXHAUSTED, grpc.StatusCode.DEADLINE_EXCEEDED)
-
-
-class OldRelease(NotSupported):
-    """The nodes run a release that lacks a feature."""
-
-
-def old_release(feature: str) -> OldRelease:
-    return OldRelease("not_supported", f"{feature} needs nodes of release 0.4 or later")
-
-
-def is_unknown_method(error: grpc.aio.AioRpcError) -> bool:
-    return bool(error.code() == grpc.StatusCode.UNIMPLEMENTED)
 
 
 def _was_cut_off(error: grpc.aio.AioRpcError, began: float) -> bool:
@@ -91,8 +78,6 @@ class Caller:
         self._current = 0
         # The region that a router has last named as the nearest.
         self._nearest = ""
-        # The URLs of nodes that are known to run release 0.4 or later.
-        self._upgraded: set[str] = set()
 
     async def close(self) -> None:
         """Closes all connections."""
@@ -103,9 +88,7 @@ class Caller:
             else:
                 await link.close()
 
-    async def _start(
-        self, request: wire.StartSessionRequest, key: str | NearestKey, feature: str
-    ) -> wire.StartSessionResponse:
+    async def _start(self, request: wire.StartSessionRequest, key: str | NearestKey) -> wire.StartSessionResponse:
         """Repeats a start as `_call` would, and follows routers to the nearest region."""
         timeout = _timeout(request) + request.wait_ms / 1000
         pause, until = PAUSE_MIN, 0.0 if request.wait_ms else time.monotonic() + timeout
@@ -113,7 +96,6 @@ class Caller:
             began, node = time.monotonic(), self._current
             request.idempotency_key = str(key)
             try:
-                await self._check_release(node, feature)
                 return await self._start_or_wait(node, "StartSession", request, timeout)
             except grpc.aio.AioRpcError as error:
                 nearest = self._learn_nearest(error.initial_metadata(), error.trailing_metadata())
@@ -126,13 +108,13 @@ class Caller:
                 self._leave(node)
 
     async def _wait_once(self, session: str, seconds: float) -> wire.StartSessionResponse:
-        """Waits for the end of a session, but no longer than this. Raises `OldRelease` if the nodes cannot."""
+        """Waits for the end of a session, but no longer than this."""
         request = wire.WaitSessionRequest(id=session, wait_ms=math.ceil(seconds * 1000))
 
         def attempt(node: int) -> Awaitable[wire.StartSessionResponse]:
             return self._start_or_wait(node, "WaitSession", request, RETRY_TIMEOUT + seconds)
 
-        return await self._repeat(attempt, None, "waiting in one call")
+        return await self._repeat(attempt, None)
 
     async def _start_or_wait(self, node: int, name: str, request: Request, timeout: float) -> wire.StartSessionResponse:
         link = await self._link(node)
@@ -149,14 +131,12 @@ class Caller:
             self._nearest = nearest
         return nearest
 
-    async def _call(self, name: str, /, *, feature: str = "", **fields: Any) -> Any:
-        """Calls a method. Every request that changes something has a key, so a repetition has no further effect.
-        `feature` names what the request has that release 0.3 lacks, if anything."""
+    async def _call(self, name: str, /, **fields: Any) -> Any:
+        """Calls a method. Every request that changes something has a key, so a repetition has no further effect."""
         request = message(f"{name}Request")(**fields)
         timeout = _timeout(request) + fields.get("wait_ms", 0) / 1000
 
         async def attempt(node: int) -> Any:
-            await self._check_release(node, feature, fields.get("id", ""))
             method = await self._method(node, name)
             return await method(request, metadata=self._connector.metadata, timeout=timeout)
 
@@ -195,7 +175,7 @@ class Caller:
             )
             raise rpc_error(status, problem.get("detail", f"HTTP status {response.status}"), *trailers)
 
-        return await from_json(await self._repeat(attempt, _timeout(request), f"{verb} {path}") or "null")
+        return await from_json(await self._repeat(attempt, _timeout(request)) or "null")
 
     async def _read_value(self, session: str, url: str) -> Any:
         """Reads a value that a response has left out."""
@@ -208,13 +188,11 @@ class Caller:
             finally:
                 stream.cancel()
 
-        return await from_json(await self._repeat(attempt, None, "reading a large value"))
+        return await from_json(await self._repeat(attempt, None))
 
-    async def _repeat(self, attempt: Callable[[int], Awaitable[_T]], timeout: float | None, feature: str = "") -> _T:
-        """Makes attempts at one node after the other. Without `timeout`, the time counts from the first failure.
-        `feature` names a method that only some nodes have during an upgrade."""
+    async def _repeat(self, attempt: Callable[[int], Awaitable[_T]], timeout: float | None) -> _T:
+        """Makes attempts at one node after the other. Without `timeout`, the time counts from the first failure."""
         pause, until = PAUSE_MIN, timeout and time.monotonic() + timeout
-        asked, has_met_old = set(), False
         while True:
             began, node = time.monotonic(), self._current
             try:
@@ -222,30 +200,8 @@ class Caller:
             except grpc.aio.AioRpcError as error:
                 if not until or (timeout is None and _was_cut_off(error, began)):
                     until = time.monotonic() + RETRY_TIMEOUT
-                asked.add(self._url(node))
-                if feature and is_unknown_method(error):
-                    has_met_old = True
-                else:
-                    pause = await self._retry(error, pause, until)
+                pause = await self._retry(error, pause, until)
                 self._leave(node)
-                if has_met_old and asked.issuperset(self._urls):
-                    raise old_release(feature) from None
-
-    async def _check_release(self, node: int, feature: str, session: str = "") -> None:
-        """Refuses a feature of level 4 at a node of release 0.3, which would ignore its fields and do something else.
-        Nodes do not name their release over gRPC, so this asks for a method that came with 0.4."""
-        if not feature or self._url(node) in self._upgraded:
-            return
-        method = await self._method(node, "ListSessionCalls")
-        request = message("ListSessionCallsRequest")(id=session, limit=1)
-        try:
-            await method(request, metadata=self._connector.metadata, timeout=RETRY_TIMEOUT)
-        except grpc.aio.AioRpcError as error:
-            if is_unknown_method(error):
-                raise old_release(feature) from None
-            if error.code() in _RETRYABLE:
-                raise
-        self._upgraded.add(self._url(node))
 
     def _url(self, node: int) -> str:
         return self._urls[node % len(self._urls)]

@@ -32,10 +32,7 @@ class Catalog(Caller):
         self, *, status: str = "", workflow: str = "", label: str = "", parent: str = ""
     ) -> AsyncGenerator[Session, None]:
         """The sessions of your tenant, newest first, without their steps and values. `label` is `key=value`."""
-        feature = "a list of children" if parent else ""
-        async for page in self._pages(
-            "ListSessions", feature=feature, status=status, workflow=workflow, label=label, parent=parent
-        ):
+        async for page in self._pages("ListSessions", status=status, workflow=workflow, label=label, parent=parent):
             for found in page.sessions:
                 yield await read_session(found)
 

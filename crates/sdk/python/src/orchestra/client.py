@@ -17,7 +17,7 @@ import grpc
 import grpc.aio
 
 from . import http_types, types, wire
-from .caller import CONNECTED_AFTER, PAUSE_MIN, RETRY_TIMEOUT, OldRelease, is_unknown_method, old_release
+from .caller import CONNECTED_AFTER, PAUSE_MIN, RETRY_TIMEOUT
 from .catalog import Catalog
 from .connection import Error, message
 from .durations import Duration, to_seconds
@@ -29,7 +29,7 @@ from .sessions import ENDED, Budget, SessionFailed, limit_fields, read_session
 from .sessions import Event as Event
 from .sessions import Session as Session
 from .starter import rpc_error
-from .starts import Start, StartOptions, new_feature, start_request
+from .starts import Start, StartOptions, start_request
 from .stream import Printer, StreamItem
 from .values import from_json
 
@@ -95,7 +95,7 @@ class Client(Catalog):
     ) -> wire.StartSessionResponse:
         request = await start_request(workflow, input, options)
         request.wait_ms = math.ceil(wait * 1000)
-        return await self._start(request, options.get("key") or NearestKey(self._nearest), new_feature(options))
+        return await self._start(request, options.get("key") or NearestKey(self._nearest))
 
     async def submit(self, workflow: str = "", input: object = None, **options: Unpack[StartOptions]) -> SessionHandle:
         """Like :meth:`start`, but returns a handle."""
@@ -154,15 +154,9 @@ class Client(Catalog):
         return min(max(deadline - time.monotonic(), 0.001), self._wait_seconds_max)
 
     async def _await_end(self, session: str) -> wire.StartSessionResponse:
-        try:
-            while (ended := await self._wait_once(session, self._wait_seconds_max)).status not in ENDED:
-                pass
-            return ended
-        except OldRelease:
-            while not (found := await self.get(session, large_values=False)).has_ended:
-                async for _ in self.events(session, after=found.details["events"] - 1, large_values=False):
-                    pass
-            return wire.StartSessionResponse(id=session, status=found.status)
+        while (ended := await self._wait_once(session, self._wait_seconds_max)).status not in ENDED:
+            pass
+        return ended
 
     async def _output(self, ended: wire.StartSessionResponse, returns: type[Returned] | None) -> Returned:
         if ended.HasField("error"):
@@ -192,10 +186,8 @@ class Client(Catalog):
         details: Any = found.details
         for name in ("input", "output"):
             if url := details.get(f"{name}_url"):
-                # Release 0.3 serves an output of more than 8 MiB only over HTTP.
-                with contextlib.suppress(OldRelease):
-                    details[name] = await self._read_value(found.id, url)
-                    del details[f"{name}_url"]
+                details[name] = await self._read_value(found.id, url)
+                del details[f"{name}_url"]
         return Session(found.id, found.status, found.details.get("output"), found.error, found.details)
 
     async def wait(self, session: str, timeout: Duration | None = None) -> Session:
@@ -281,7 +273,6 @@ class Client(Catalog):
         """
         pause, until = PAUSE_MIN, time.monotonic() + RETRY_TIMEOUT
         given = after
-        old: set[str] = set()
         while True:
             began, node = time.monotonic(), self._current
             method = await self._method(node, "StreamSession")
@@ -304,13 +295,8 @@ class Client(Catalog):
                 items.cancel()
             if time.monotonic() - began > CONNECTED_AFTER:
                 # It was open, however long ago the last item was.
-                pause, until, old = PAUSE_MIN, time.monotonic() + RETRY_TIMEOUT, set()
-            if is_unknown_method(error):
-                old.add(self._url(node))
-                if old.issuperset(self._urls):
-                    raise old_release("the stream of a session")
-            else:
-                pause = await self._retry(error, pause, until)
+                pause, until = PAUSE_MIN, time.monotonic() + RETRY_TIMEOUT
+            pause = await self._retry(error, pause, until)
             self._leave(node)
 
     async def print_stream(
@@ -337,7 +323,7 @@ class Client(Catalog):
             return await method(request, metadata=self._connector.metadata, timeout=None if full else RETRY_TIMEOUT)
 
         while True:
-            page = await from_json((await self._repeat(attempt, None, "reading calls")).json)
+            page = await from_json((await self._repeat(attempt, None)).json)
             for call in page["calls"]:
                 yield call
             if page["next"] is None:
@@ -346,7 +332,7 @@ class Client(Catalog):
 
     async def children(self, session: str) -> list[str]:
         """The ids of the children that a session has started, newest first."""
-        # Release 0.3 has no children, and would list all sessions instead.
+        # A list alone would not tell a session without children from one that does not exist.
         if not (await self.get(session, large_values=False)).children:
             return []
         return [child.id async for page in self._pages("ListSessions", parent=session) for child in page.sessions]
@@ -380,7 +366,7 @@ class Client(Catalog):
 
     async def _decide(self, session: str, step: str, reason: str, digest: str, **decision: str) -> None:
         fields = {"reason": reason, "digest": digest, "idempotency_key": uuid.uuid4().hex, **decision}
-        await self._call("ApproveStep", feature="a digest" if digest else "", id=session, step=step, **fields)
+        await self._call("ApproveStep", id=session, step=step, **fields)
 
     async def cancel(self, session: str, reason: str = "") -> None:
         """Cancels a session."""
@@ -404,7 +390,7 @@ class Client(Catalog):
         """
         more = Budget(steps=steps, iterations=iterations, tokens=tokens, cost_usd=cost_usd, duration=duration)
         fields = {"raise": limit_fields(more), "pause": pause, "idempotency_key": uuid.uuid4().hex}
-        await self._call("ResumeSession", feature="resuming a session", id=session, **fields)
+        await self._call("ResumeSession", id=session, **fields)
 
     async def retry(self, session: str, *, workflow_source: str | None = None, latest: bool = False) -> None:
         """Runs the failed steps of a failed session again. What has completed is kept.
@@ -416,7 +402,6 @@ class Client(Catalog):
             raise ValueError("workflow_source is empty: expected the source of a workflow, or None")
         await self._call(
             "RetrySession",
-            feature="a corrected workflow" if workflow_source or latest else "",
             id=session,
             workflow_source=workflow_source,
             latest=latest,

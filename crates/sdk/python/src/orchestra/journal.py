@@ -1,6 +1,6 @@
 """The saved results of a task, and which call each belongs to.
 
-`docs/decisions/named-parts-instead-of-numbered-operations.md` has the rules, which all SDKs share.
+`crates/sdk/REPLAY.md` has the rules, which all SDKs share.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ class Call:
     is_part: bool
     may_pass_unsaved: bool = False
     waits_alone: bool = False
-    """Whether it is a wait that release 0.3 had, and refused beside another."""
+    """Whether it is refused beside another such wait, unless the worker has `concurrent_waits`."""
     stored: str = ""
     stem: str = ""
     number: int = 1

@@ -61,7 +61,7 @@ def unpack(failed: TaskFailed, data_json: str, raises: Exceptions) -> BaseExcept
     if isinstance(data, dict) and _KEY in data:
         packed = data[_KEY]
     elif data is None and named_class(failed):
-        # Below feature level 4, a failure has no data, but still its class and its text.
+        # A failure that was saved without data still has its class and its text.
         packed = {"classes": [named_class(failed)], "args": [str(failed).partition(": ")[2]], "attributes": {}}
     else:
         if data is not None:

@@ -23,8 +23,6 @@ _log = logging.getLogger("orchestra")
 
 # Seconds that a handler has to end by itself once its outcome is decided: after a wait of its own, and otherwise.
 _CLEANUP, _CLEANUP_BRANCH = 10.0, 1.0
-# From this feature level on, a node takes several waits at once, and what describes a result.
-_EXTENDED_LEVEL = 4
 
 Work = Callable[[], Awaitable[Any]]
 
@@ -39,12 +37,10 @@ class Parts:
         send: Send,
         what: str,
         timeout: float | None,
-        level: int = 0,
         concurrent_waits: bool = False,
     ) -> None:
         self._what = what
         self._has_concurrent_waits = concurrent_waits
-        self._is_extended = level >= _EXTENDED_LEVEL
         self._loop = asyncio.get_running_loop()
         self._began = self._loop.time()
         self._pump = Pump(task, journal, send, what, timeout)
@@ -247,14 +243,13 @@ class Parts:
             if is_interrupt(error) or isinstance(error, part.unsaved):
                 raise
             result = describe(error, "failed", handled, kept.keeps_type(error, part.raises))
-            if self._is_extended:
-                result["failure_json"] = kept.pack(error, part.raises)
+            result["failure_json"] = kept.pack(error, part.raises)
             return result, error
         else:
             result = {"output_json": await self._encode(call, output, is_typed)}
             return result, None
         finally:
-            if self._is_extended and (part.kind or input_json or inner.usages):
+            if part.kind or input_json or inner.usages:
                 duration_ms = round((self._loop.time() - began) * 1000)
                 self._describe(result, {"kind": part.kind, "input_json": input_json, "duration_ms": duration_ms}, inner)
             del self._pump.running[call]
@@ -295,21 +290,15 @@ class Parts:
         # While a large value is encoded, the task must not be given back without this wait, which would close it.
         self._pump.running[call] = asyncio.current_task()
         try:
-            awaited = await wait.awaited(call.stored)
+            return await wait.awaited(call.stored)
         finally:
             del self._pump.running[call]
             self._pump.wake()
-        if self._is_extended:
-            return awaited
-        if wait.event in ("child", "question"):
-            text = f"a {wait.event} of a task needs nodes of release 0.4, and `orchestra cluster finalize`"
-            raise TaskFailed(text, code="not_supported", permanent=True)
-        return {"wait": {"signal": "", **awaited}}
 
     async def _give_back(self, call: Call, outcome: Result) -> NoReturn:
         """Ends the handler with this outcome, once its running parts are finished."""
         waits, task = self._pump.waits, asyncio.current_task()
-        if not self._is_extended or (call.waits_alone and not self._has_concurrent_waits):
+        if call.waits_alone and not self._has_concurrent_waits:
             self._check_alone(call)
         waits[call] = outcome
         self._cleanup = _CLEANUP if task is self._pump.root.branches.task else _CLEANUP_BRANCH
@@ -326,8 +315,8 @@ class Parts:
 
     def _check_alone(self, call: Call) -> None:
         for other in self._pump.waits:
-            if other.is_awaited and (other.waits_alone or not self._is_extended):
-                how = "`wait_any`, or `Worker(concurrent_waits=True)`" if self._is_extended else "feature level 4"
+            if other.is_awaited and other.waits_alone:
+                how = "`wait_any`, or `Worker(concurrent_waits=True)`"
                 text = f"the handler waits for {other.name!r} already; to also wait for {call.name!r}, it needs {how}"
                 raise TaskFailed(text, code="concurrent_waits", permanent=True)
 

@@ -337,8 +337,8 @@ class Pump:
         if not self.root.branches.are_idle():
             await asyncio.sleep(_SETTLE)
         waits = {call: wait for call, wait in self.waits.items() if call.is_awaited}
-        alone = next((wait for wait in waits.values() if "renew_json" in wait or "wait" in wait), None)
-        outcome = alone or {"waits": {"waits": list(waits.values())}}
+        renewal = next((wait for wait in waits.values() if "renew_json" in wait), None)
+        outcome = renewal or {"waits": {"waits": list(waits.values())}}
         if not self._changed.is_set():
             await self._save(self._take_failures(self.root), before_wait="renew_json" not in outcome)
         # Otherwise a branch has done something meanwhile.

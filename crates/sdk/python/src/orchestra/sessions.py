@@ -22,7 +22,7 @@ class Session:
     status: str
     """queued, running, waiting, completed, failed or canceled."""
     output: Any
-    """Output of a completed session. Only at a node of release 0.3, it is `None` above 8 MiB."""
+    """Output of a completed session."""
     error: http_types.Failure | None
     """Why it failed: `class`, `code` and `message`."""
     details: http_types.Session

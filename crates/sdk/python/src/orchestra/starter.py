@@ -25,7 +25,7 @@ _IDLE = 5.0
 # A request is a call of its own if none has been for so many seconds. So a client with few requests opens no stream,
 # and a busy one keeps learning from routers which region is the nearest.
 _CALL_INTERVAL = 1.0
-# For so many seconds, a node that has not taken the stream is not asked again. It may be upgraded meanwhile.
+# For so many seconds, a node that has not taken the stream is not asked again.
 _REFUSAL_PAUSE = 60.0
 _CLOSE_TIMEOUT = 0.25
 _STATUSES = {status.value[0]: status for status in grpc.StatusCode}

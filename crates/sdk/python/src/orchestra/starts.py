@@ -72,10 +72,3 @@ async def start_request(workflow: str, input: object, options: StartOptions) -> 
         durability=options.get("durability"),
         budget=budget and budget_fields(budget),
     )
-
-
-def new_feature(options: StartOptions) -> str:
-    """Names what a start has that release 0.3 would ignore, if anything."""
-    budget = options.get("budget")
-    asks = budget is not None and (budget.on_exceeded or budget.decide_within)
-    return "a budget with `on_exceeded` or `decide_within`" if asks else ""

@@ -87,7 +87,7 @@ class Task:
 
     def report_usage(self, usage: Usage) -> None:
         """Reports what a call of a model has used, from inside the part that has made it. It counts once, towards
-        budgets and service levels, even if the part then fails. Below feature level 4, it is not counted."""
+        budgets and service levels, even if the part then fails."""
         self._parts.report_usage(usage)
 
     def progress(self, text: str) -> None:

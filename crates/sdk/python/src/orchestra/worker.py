@@ -46,8 +46,6 @@ _stoppable: set[Worker] = set()
 
 # The cluster keeps no more of a progress report.
 _PROGRESS_BYTES_MAX = 1024
-# The largest value that a node of release 0.3 takes.
-_OLD_VALUE_BYTES_MAX = 256 << 10
 # More saved results than this are indexed in a thread.
 _FEW_RESULTS_MAX = 4096
 # Pauses between attempts to connect, in seconds. They double after every failure.
@@ -270,29 +268,8 @@ class Worker:
             if welcome.batches and len(messages) > 1:
                 messages = [wire.FromWorker(batch={"messages": messages})]
             for sent in messages:
-                encoded = sent.SerializeToString()
-                if welcome.large_values:
-                    for piece in pieces.split(encoded):
-                        await stream.write(piece)
-                elif len(encoded) <= _OLD_VALUE_BYTES_MAX or not self._refuse_large(sent):
-                    await stream.write(encoded)
-
-    def _refuse_large(self, sent: wire.FromWorker) -> bool:
-        """Fails the task of a message if it has a value that the node cannot take. Returns whether it has."""
-        texts = [sent.outcome.output_json, sent.outcome.renew_json, *(saved.output_json for saved in sent.save.results)]
-        size = max(len(text.encode()) for text in texts)
-        if size <= _OLD_VALUE_BYTES_MAX:
-            return False
-        text = (
-            f"a result has {size} bytes as JSON, the limit is {_OLD_VALUE_BYTES_MAX}; "
-            "more needs nodes of release 0.4, and `orchestra cluster finalize`"
-        )
-        refused = {"code": "output_too_large", "message": text, "permanent": True}
-        if sent.HasField("save"):
-            self._answer(wire.Saved(task=sent.save.task, refused=refused))
-        elif sent.outcome.task in self._unrecorded:
-            self._report(wire.FromWorker(outcome={"task": sent.outcome.task, "failure": refused}))
-        return True
+                for piece in pieces.split(sent.SerializeToString()):
+                    await stream.write(piece)
 
     async def _receive(self, stream: Any, url: str) -> None:
         joiner = pieces.Joiner()
@@ -412,7 +389,7 @@ class Worker:
         journal = Journal(saved) if has_few else await processes.in_thread("index", lambda: Journal(saved))
         input = await from_json(assigned.input_json or "null")
         timeout = assigned.timeout_ms / 1000 or None
-        parts = Parts(assigned.id, journal, self._save, what, timeout, assigned.feature_level, self._concurrent_waits)
+        parts = Parts(assigned.id, journal, self._save, what, timeout, self._concurrent_waits)
         task = Task(
             id=assigned.id,
             session=assigned.session,

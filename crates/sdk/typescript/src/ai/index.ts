@@ -1,4 +1,4 @@
-/** Makes agents of the Vercel AI SDK durable. `docs/guides/vercel-ai.md` describes it. */
+/** Makes agents of the Vercel AI SDK durable. `docs/guides/frameworks.md` describes it. */
 
 import { type LanguageModel, ToolLoopAgent, type ToolLoopAgentSettings, type ToolSet } from "ai";
 import type { Duration } from "../duration.js";

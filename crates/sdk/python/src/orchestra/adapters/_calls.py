@@ -17,7 +17,6 @@ import genai_prices
 from genai_prices.data_snapshot import get_snapshot
 from pydantic_core import to_jsonable_python
 
-from ..failure import TaskFailed
 from ..options import Part, Usage
 from ..task import Task, current_task
 from ..values import small_json
@@ -115,10 +114,6 @@ def recording_task() -> Task | None:
 
 async def record(task: Task, part: Part, work: Work) -> Any:
     """Runs a part whose exceptions keep their type, because frameworks retry and fall back by that."""
-    if not task._parts._is_extended:
-        # Budgets would miss the usage, and frameworks the attributes of saved exceptions.
-        text = "the adapters for agent frameworks need nodes of release 0.4, and `orchestra cluster finalize`"
-        raise TaskFailed(text, code="not_supported", permanent=True)
     return await task.run(replace(part, raises=(Exception,)), _Opaque(work).run)
 
 
