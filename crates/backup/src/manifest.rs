@@ -6,7 +6,7 @@ use crate::Signature;
 
 /// The newest format version of manifests, which encrypted backups have. Newer ones are rejected.
 pub const FORMAT: u32 = 2;
-/// Format version of backups that are not encrypted, so that release 0.3 restores them.
+/// Format version of backups that are not encrypted.
 pub const PLAIN_FORMAT: u32 = 1;
 
 /// Contents of a backup. Later versions may add fields within the same format; unknown ones are ignored.

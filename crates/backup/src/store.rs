@@ -2,7 +2,6 @@
 
 use std::{
     collections::{HashMap, HashSet},
-    fmt::Write as _,
     path::{Path, PathBuf},
     sync::{
         Arc,
@@ -371,7 +370,7 @@ impl Store {
             pace.take(part.len()).await;
             upload.put(part).await?;
         }
-        Ok((length, hex(&sha256.finalize())))
+        Ok((length, hex::encode(sha256.finalize())))
     }
 
     /// Downloads a file into a new local one, and verifies its checksum.
@@ -418,7 +417,7 @@ impl Store {
 }
 
 fn check_sum(file: &File, sha256: &[u8]) -> Result<(), Error> {
-    let found = hex(sha256);
+    let found = hex::encode(sha256);
     if found != file.sha256 {
         let reason = format!("its SHA-256 is {found}, expected {}", file.sha256);
         return Err(Error::Damaged { path: file.path.clone(), reason });
@@ -436,12 +435,4 @@ fn verification_path(cluster: &str) -> String {
 
 fn begun_path(id: &str) -> String {
     format!("backups/{id}/{BEGUN}")
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().fold(String::with_capacity(64), |mut text, byte| {
-        // Writing into a string does not fail.
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
 }

@@ -9,6 +9,16 @@
 //!   commands of an entry with a wrong position.
 //! - **Invariant:** a full disk is never reported to Raft, which stops a shard for good on any storage error. Applying
 //!   entries, installing a snapshot and computing a digest wait for space. The log and views stay readable meanwhile.
+//! - **Invariant:** each effect reaches a new leader either through the tables or through its channel, never both.
+//! - **Invariant:** a leader that is cut off refuses commands after five heartbeats. Requests in flight end as unknown
+//!   within twenty.
+//! - **Invariant:** a failed assertion stops one replica. The node reports it, and its other shards continue.
+//! - **Invariant:** a replica that may have lost votes or entries is silent until every other voter has said what it
+//!   knows.
+//! - **Invariant:** a node answers no peer of another cluster, no message for another node, and no older start of a
+//!   node.
+//! - **Invariant:** a shard with old data has no engine and takes no other command until its feature level
+//!   [is raised](Group::is_gated).
 //! - **Not here:** HTTP, model providers. This is the only crate that uses openraft.
 
 pub mod backup;

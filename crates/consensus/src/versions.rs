@@ -1,15 +1,20 @@
 //! Feature levels: which ones the nodes of a cluster support, and which one is in effect. They allow a
 //! cluster to be upgraded node by node.
 //!
-//! A release supports the feature levels from [`MACHINE_VERSION_OLDEST`] to [`MACHINE_VERSION`]. Nodes of two
-//! releases run together at a level that both support, and each can be downgraded to the older release until
-//! a newer level is finalized. From then on, nodes that do not support that level are rejected.
+//! Nodes of two releases run together at a level that both support, and each can be downgraded to the older release
+//! until a newer level is finalized. From then on, nodes that do not support that level are rejected.
+//!
+//! A shard below [`MACHINE_VERSION_MIN`] is [gated](Group::is_gated) until `server` has raised it.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use futures_util::future::join_all;
 use ids::{NodeId, Position, ShardId};
-use machine::{Command, MACHINE_VERSION, MACHINE_VERSION_OLDEST, Outcome, Read as _};
+use machine::{Command, MACHINE_VERSION, MACHINE_VERSION_FIRST, MACHINE_VERSION_MIN, Outcome, Read as _};
 use parking_lot::Mutex;
 use proto::peer::{self, Empty, request, response};
 use tokio::time::Instant;
@@ -40,8 +45,7 @@ impl Release {
     }
 
     pub(crate) fn from_status(status: &peer::Greeted) -> Self {
-        // Release 0.1 reports neither.
-        Self { version: status.version.clone(), machine_version: status.machine_version.max(1) }
+        Self { version: status.version.clone(), machine_version: status.machine_version }
     }
 }
 
@@ -50,21 +54,32 @@ pub(crate) type Releases = Arc<Mutex<BTreeMap<NodeId, Release>>>;
 
 /// The node cannot take part, as its release does not support the feature level in effect.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "feature level {level} is in effect, but release {} supports {MACHINE_VERSION_OLDEST} to \
-     {MACHINE_VERSION}: start {} one",
-    env!("CARGO_PKG_VERSION"),
-    if *level > MACHINE_VERSION { "a newer" } else { "an older" }
-)]
-pub struct Unsupported {
-    /// The feature level in effect.
-    pub level: u32,
+pub enum Unsupported {
+    /// The level is that of a later release.
+    #[error(
+        "feature level {0} is in effect, but release {release} supports up to {MACHINE_VERSION}: start a newer one",
+        release = env!("CARGO_PKG_VERSION")
+    )]
+    Newer(u32),
+    /// A new node has found a cluster whose nodes may be too old to apply its entries.
+    #[error(
+        "the cluster is at feature level {0}, but a new node needs {MACHINE_VERSION_MIN}: first upgrade its nodes, \
+         and those of its owner if it is a standby"
+    )]
+    Outdated(u32),
 }
 
-/// Checks that this release supports a feature level.
+/// Checks that this release can apply the entries of a feature level.
 pub(crate) fn check(level: u32) -> Result<(), Unsupported> {
-    let is_supported = (MACHINE_VERSION_OLDEST..=MACHINE_VERSION).contains(&level);
-    if is_supported { Ok(()) } else { Err(Unsupported { level }) }
+    if level <= MACHINE_VERSION { Ok(()) } else { Err(Unsupported::Newer(level)) }
+}
+
+/// Checks that a new node can join a cluster. One that is being founded still reports the first level.
+pub(crate) fn check_joining(level: u32) -> Result<(), Unsupported> {
+    if level < MACHINE_VERSION_MIN && level != MACHINE_VERSION_FIRST {
+        return Err(Unsupported::Outdated(level));
+    }
+    check(level)
 }
 
 /// The newest feature level in effect in any shard.
@@ -150,6 +165,29 @@ impl Node {
         self.groups().values().filter(is_founding).map(Group::shard)
     }
 
+    /// The shards that [are gated](Group::is_gated).
+    pub fn gated_shards(&self) -> impl Iterator<Item = ShardId> {
+        self.groups().values().filter(|group| group.is_gated()).map(Group::shard)
+    }
+
+    /// Asks nodes for their releases. Those that do not respond are missing from the result.
+    pub async fn ask_releases(&self, nodes: &BTreeSet<NodeId>) -> BTreeMap<NodeId, Release> {
+        let requests = nodes.iter().copied().map(|node| async move {
+            if node == self.identity().node {
+                return Some((node, Release::this()));
+            }
+            match self
+                .links()
+                .control(node, ShardId(0), request::Body::Greet(Empty {}), REQUEST_TIMEOUT)
+                .await
+            {
+                Ok(response::Body::Greeted(status)) => Some((node, Release::from_status(&status))),
+                _ => None,
+            }
+        });
+        join_all(requests).await.into_iter().flatten().collect()
+    }
+
     /// The release of every node, as far as this one knows.
     #[must_use]
     pub fn releases(&self) -> BTreeMap<NodeId, Release> {
@@ -176,28 +214,18 @@ impl Node {
         if self.is_joining() {
             return Err(FinalizeError::Joining);
         }
-        let (me, links) = (self.identity().node, self.links());
         let confirmed = self.confirmed_members().await?.into_keys();
         // Nodes whose admission is not committed yet count too.
         let members = self.groups().values().flat_map(|group| group.members().into_keys()).chain(confirmed);
-        let others: std::collections::BTreeSet<NodeId> = members.filter(|node| *node != me).collect();
-        let requests = others.into_iter().map(|node| async move {
-            match links.control(node, ShardId(0), request::Body::Greet(Empty {}), REQUEST_TIMEOUT).await {
-                Ok(response::Body::Greeted(status)) => {
-                    (node, Some(Release::from_status(&status).machine_version))
-                }
-                _ => (node, None),
-            }
-        });
-        let responses = join_all(requests).await;
-        let nodes = |matches: fn(Option<u32>) -> bool| -> Vec<NodeId> {
-            responses.iter().filter(|(_, supported)| matches(*supported)).map(|(node, _)| *node).collect()
-        };
-        let unreachable = nodes(|supported| supported.is_none());
+        let members: BTreeSet<NodeId> = members.collect();
+        let releases = self.ask_releases(&members).await;
+        let unreachable: Vec<NodeId> =
+            members.into_iter().filter(|node| !releases.contains_key(node)).collect();
         if !unreachable.is_empty() {
             return Err(FinalizeError::Unreachable { nodes: unreachable });
         }
-        let older = nodes(|supported| supported.is_some_and(|supported| supported < MACHINE_VERSION));
+        let older = releases.iter().filter(|(_, release)| release.machine_version < MACHINE_VERSION);
+        let older: Vec<NodeId> = older.map(|(node, _)| *node).collect();
         if !older.is_empty() {
             return Err(FinalizeError::Older { nodes: older });
         }
@@ -234,12 +262,16 @@ mod tests {
 
     #[test]
     fn unsupported_feature_levels_are_rejected() {
-        assert!(check(MACHINE_VERSION_OLDEST).is_ok() && check(MACHINE_VERSION).is_ok());
+        assert!(check(MACHINE_VERSION_FIRST).is_ok() && check(MACHINE_VERSION).is_ok());
         assert!(
             check(MACHINE_VERSION + 1).is_err_and(|error| error.to_string().ends_with("start a newer one"))
         );
-        assert!(
-            check(MACHINE_VERSION_OLDEST - 1).is_err_and(|error| error.to_string().ends_with("an older one"))
-        );
+    }
+
+    #[test]
+    fn a_new_node_joins_no_outdated_cluster() {
+        let joins =
+            [0, 1, 2, 3, 4, MACHINE_VERSION, MACHINE_VERSION + 1].map(|level| check_joining(level).is_ok());
+        assert_eq!(joins, [false, true, false, false, true, true, false]);
     }
 }

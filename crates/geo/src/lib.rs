@@ -17,6 +17,9 @@
 //! - **Invariant:** of three clusters, every later owner has what another cluster had applied when the owner
 //!   acknowledged it.
 //! - **Not here:** connections, storage.
+//!
+//! The tests run the clusters and their witness in virtual time, with lost and late messages, one-way cuts and paused
+//! machines. They also break each rule in turn, to show that this is noticed.
 
 mod lease;
 mod stall;

@@ -2,6 +2,8 @@
 //! types.
 //!
 //! - **Invariant:** an entry's bytes are kept as received, never decoded and re-encoded.
+//! - **Invariant:** stored bytes keep their meaning. `tests/it/testdata/` pins those of every row, command, event and
+//!   outcome.
 //! - **Not here:** storage, networking.
 
 mod admission;

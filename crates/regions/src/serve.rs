@@ -9,7 +9,7 @@ use edge::{
 };
 use futures_util::{Stream, StreamExt as _, future::join_all, stream};
 use ids::{Epoch, Position, ShardId};
-use machine::{Feature, Lineage, MoveCause, Succession};
+use machine::{Lineage, MoveCause, Succession};
 use proto::peer::{
     ClockReading, CopyRequest, DescribeRequest, DescribeResponse, FollowRequest, FollowResponse,
     HandOverRequest, HandOverResponse, ProgressRequest, ProgressResponse, SnapshotPart, describe_response,
@@ -25,7 +25,7 @@ use crate::{
     handle::Regions,
     link::{Ancestry, MESSAGE_BYTES_MAX, WAITING_INTERVAL, admit, compare, from_cluster, millis, to_cluster},
     moves::succession,
-    shards::{begin_all, check_level},
+    shards::begin_all,
 };
 
 /// Longest time between two messages of a stream.
@@ -122,8 +122,9 @@ impl PartnerService for Service {
                 partner.until_permitted(node).await?;
             }
             self.catch_up().await?;
-            for group in node.groups().values() {
-                check_level(node, group, Feature::Standbys.level(), "a standby needs").await?;
+            // A shard names its owner only under the rules of a later level.
+            if node.gated_shards().next().is_some() {
+                return Err(Status::unavailable("the feature level of this cluster is being raised"));
             }
             self.name_owner().await?;
         }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use api::error::{ApiError, OVERLOADED, UNAVAILABLE, WRITES_STOPPED};
-use consensus::{Group, Node, ProposeError, RequestError, Standing};
+use consensus::{Group, Node, ProposeError, Standing};
 use futures_util::future::join_all;
 use ids::Epoch;
 use machine::Succession;
@@ -44,17 +44,7 @@ async fn begin(group: &Group, owner: u128, epoch: Epoch, succession: &Succession
     }
 }
 
-/// Refuses a request that the shard's feature level does not include. `what` begins the error.
-pub(crate) async fn check_level(node: &Node, group: &Group, needed: u32, what: &str) -> Result<(), ApiError> {
-    match node.reaches_level(group, needed).await {
-        Ok(true) => Ok(()),
-        Ok(false) => Err(ApiError::needs_level(what)),
-        Err(RequestError::Rejected(error)) => Err(rejected(error)),
-        Err(error) => Err(ApiError::new(UNAVAILABLE, error.to_string())),
-    }
-}
-
-/// The same errors as `service` returns. The two cannot share this function, because `api` does not know Raft.
+/// The error of the API for a rejected proposal. `service` has such a function too, because `api` does not know Raft.
 fn rejected(error: ProposeError) -> ApiError {
     let (code, detail, retry_after_ms) = match error {
         ProposeError::Overloaded { retry_after_ms } => (OVERLOADED, error.to_string(), retry_after_ms),

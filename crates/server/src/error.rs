@@ -40,6 +40,15 @@ pub enum StartError {
     /// The other cluster could not be copied.
     #[error(transparent)]
     Standby(#[from] regions::CopyError),
+    /// The data has to be raised to a feature level that another node of the cluster cannot apply.
+    #[error(
+        "{nodes}: a release before 0.4 cannot run beside this one. Stop all nodes and start them with this release, \
+         or first upgrade the cluster to 0.4, node by node"
+    )]
+    OldPeers {
+        /// Their names and releases.
+        nodes: String,
+    },
     /// The entries that wait for the audit log cannot be read.
     #[error("audit-spool in the data directory: {0}")]
     Audit(std::io::Error),

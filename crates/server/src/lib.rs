@@ -3,6 +3,7 @@
 //! [`Server::start`] turns a [`Config`] into a running node.
 //!
 //! - **Invariant:** no other crate knows the configuration file. They take plain options.
+//! - **Invariant:** the state is flushed only once the last handle of the node is back, so nothing writes after it.
 //! - **Not here:** anything that a request does. It enters in `gateway`, and is carried out in `service`.
 
 pub mod config;

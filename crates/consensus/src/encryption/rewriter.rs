@@ -9,6 +9,7 @@ use std::{
     time::Duration,
 };
 
+use backon::{BackoffBuilder as _, ExponentialBuilder};
 use keyring::{KeyId, Ring};
 use storage::{LogDb, LogOptions, Pace, Rewrite, StateDb, Work};
 
@@ -59,14 +60,21 @@ pub(crate) struct Rewriter {
 impl Rewriter {
     pub(crate) async fn run(self) {
         let interval = self.options.rotate_every.map_or(CHECK_INTERVAL, |every| every.min(CHECK_INTERVAL));
-        let mut pause = interval;
+        let backoff = ExponentialBuilder::new()
+            .with_min_delay(2 * interval)
+            .with_max_delay(PAUSE_MAX)
+            .without_max_times();
+        let mut pauses = backoff.build();
         loop {
             let problem = self.attempt().await;
             *self.keys.progress.lock() = Progress { values: None, problem: problem.clone() };
-            pause = if problem.is_some() { (2 * pause).min(PAUSE_MAX) } else { interval };
-            if let Some(problem) = problem {
+            let pause = if let Some(problem) = problem {
                 tracing::warn!(problem, "cannot move all values to a new data key; retrying");
-            }
+                pauses.next().unwrap_or(PAUSE_MAX)
+            } else {
+                pauses = backoff.build();
+                interval
+            };
             let _ = tokio::time::timeout(pause, self.keys.rotated.notified()).await;
         }
     }

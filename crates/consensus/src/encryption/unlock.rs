@@ -4,7 +4,7 @@ use std::{path::Path, sync::Arc};
 
 use ids::ShardId;
 use keyring::{Masters, Ring};
-use machine::{Feature, Read as _};
+use machine::Read as _;
 use storage::{Directory, SetAside, StateDb};
 
 use super::Keys;
@@ -77,12 +77,12 @@ pub(crate) async fn unlock(
     Ok(Some(Arc::new(keys)))
 }
 
-/// Refuses while the previous release may still have to open the directory.
+/// Refuses data that has yet to pass the gate: if that refuses the node, its old release may have to open it again.
 fn check_level(directory: &Directory) -> Result<(), Error> {
     let state = StateDb::open_read_only(&directory.path().join("state"), OPTIONS)?;
     let shards = (0..directory.identity().shards).map(ShardId);
     let level = shards.map(|shard| state.latest(shard).shard().machine_version).max().unwrap_or(0);
-    if Feature::Encryption.is_in(level) { Ok(()) } else { Err(Error::NotFinalized { level }) }
+    if level >= machine::MACHINE_VERSION_MIN { Ok(()) } else { Err(Error::NotFinalized { level }) }
 }
 
 async fn former_ring(path: &Path, masters: &Masters, now: u64) -> Result<Arc<Ring>, storage::Error> {

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use ids::{Digest, SessionId};
 use machine::{
-    Chunk, Command, Feature, Key, Outcome, Read as _, Refusal, Resolution, Split, Value, chunk_digest,
-    is_chunked, limits,
+    Chunk, Command, Key, Outcome, Read as _, Refusal, Resolution, Split, Value, chunk_digest, is_chunked,
+    limits,
 };
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -26,9 +26,6 @@ const RETRY_HEARTBEATS: u32 = 30;
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// How often a value is sent if its chunks keep being removed before its command arrives.
 const ATTEMPTS_MAX: usize = 3;
-/// Size in bytes above which a command is refused here while the feature level has no chunks. The machine accepts none
-/// that is nearly as large, and it should not pass through the log to be refused.
-const UNCHUNKED_BYTES_MAX: usize = 4 << 20;
 
 /// How commands reach the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,7 +42,7 @@ pub enum StoreError {
     /// The shard does not take commands now.
     #[error(transparent)]
     Rejected(#[from] ProposeError),
-    /// It is too large, perhaps only for the feature level in effect.
+    /// It is too large.
     #[error("the shard refuses the value: {0:?}")]
     Refused(Refusal),
 }
@@ -85,9 +82,8 @@ impl Group {
         if text.len() <= limits::VALUE_BYTES_MAX {
             return Ok(text);
         }
-        let limit = self.value_bytes_max(Route::Leader).await?;
-        if text.len() > limit {
-            return Err(too_large("value", limit));
+        if text.len() > limits::LARGE_VALUE_BYTES_MAX {
+            return Err(too_large("value", limits::LARGE_VALUE_BYTES_MAX));
         }
         let mut stored = Box::pin(self.store_texts(Route::Leader, vec![text], None)).await?;
         Ok(stored.pop().unwrap_or_default())
@@ -101,10 +97,6 @@ impl Group {
     pub async fn put_chunk(&self, text: Bytes) -> Result<Digest, StoreError> {
         if text.len() > limits::CHUNK_BYTES_MAX {
             return Err(too_large("chunk", limits::CHUNK_BYTES_MAX));
-        }
-        // Nodes of an earlier release could not read the command.
-        if self.value_bytes_max(Route::Leader).await? == limits::VALUE_BYTES_MAX {
-            return Err(too_large("value", limits::VALUE_BYTES_MAX));
         }
         let (digest, chunk) = blocking(move || (chunk_digest(&text), Chunk::new(text))).await?;
         Box::pin(self.replicate(Route::Leader, Command::PutChunk(chunk))).await?;
@@ -154,10 +146,7 @@ impl Group {
         });
         let (what, is_list) = describe(&command);
         let total: usize = texts.iter().map(Bytes::len).sum();
-        let limit = self.value_bytes_max(route).await?;
-        if limit == limits::VALUE_BYTES_MAX {
-            return if total <= UNCHUNKED_BYTES_MAX { Ok(command) } else { Err(too_large(what, limit)) };
-        }
+        let limit = limits::LARGE_VALUE_BYTES_MAX;
         if (is_list && total > limit) || texts.iter().any(|text| text.len() > limit) {
             return Err(too_large(what, limit));
         }
@@ -167,16 +156,6 @@ impl Group {
             *value = stored;
         }
         Ok(command)
-    }
-
-    /// The limit of a value at the feature level in effect.
-    async fn value_bytes_max(&self, route: Route) -> Result<usize, StoreError> {
-        let is_known = self.latest().shard().has(Feature::LargeValues);
-        if !is_known {
-            // The first entry of a new shard sets its feature level. Also, this replica may lag behind.
-            Box::pin(self.replicate(route, Command::FireTimers)).await?;
-        }
-        Ok(self.latest().shard().value_bytes_max())
     }
 
     /// Replicates the chunks of texts, except those that `holder` holds. Returns the stored form of each text.

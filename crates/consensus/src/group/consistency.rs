@@ -94,10 +94,10 @@ impl ConsistencyCheck {
         peer::Compared { position: self.position.0, digests: digests.collect(), voters }
     }
 
-    /// Reads a message. `voters` is the current number of voters, used if the message does not include one.
+    /// Reads a message.
     #[must_use]
-    pub fn from_message(message: peer::Compared, voters: usize) -> Self {
-        let voters = usize::try_from(message.voters).ok().filter(|voters| *voters > 0).unwrap_or(voters);
+    pub fn from_message(message: peer::Compared) -> Self {
+        let voters = usize::try_from(message.voters).unwrap_or(usize::MAX);
         let digests = message.digests.into_iter();
         let parse_digest = |(node, digest): (u64, Bytes)| Some((NodeId(node), parse(&digest)?));
         Self::new(Position(message.position), digests.filter_map(parse_digest).collect(), voters)
@@ -144,9 +144,7 @@ impl Group {
                 let body = request::Body::Compare(peer::Empty {});
                 let timeout = DIGEST_TIMEOUT * 2;
                 match self.links.forward(leader?, self.shard, body, timeout).await {
-                    Ok(response::Body::Compared(compared)) => {
-                        Some(ConsistencyCheck::from_message(compared, self.voters().len()))
-                    }
+                    Ok(response::Body::Compared(compared)) => Some(ConsistencyCheck::from_message(compared)),
                     _ => None,
                 }
             }

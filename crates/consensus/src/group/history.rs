@@ -8,7 +8,7 @@ use std::{cmp::Ordering, io, sync::Arc};
 
 use bytes::Bytes;
 use ids::{Epoch, Position, Timestamp};
-use machine::{Command, Feature, Lineage, Read as _, ShardRow, Succession};
+use machine::{Command, Lineage, Read as _, ShardRow, Succession};
 use openraft::EntryPayload;
 use proto::peer::SnapshotPart;
 use record::{Entry, chain};
@@ -248,7 +248,7 @@ impl Group {
     }
 
     fn epoch_command(&self, owner: u128, epoch: Epoch, succession: &Succession) -> Command {
-        let succession = self.latest().shard().has(Feature::Tenures).then(|| Box::new(succession.clone()));
+        let succession = self.latest().shard().has_level_4().then(|| Box::new(succession.clone()));
         Command::BeginEpoch { owner, epoch, succession }
     }
 }

@@ -64,7 +64,8 @@ pub(crate) async fn follow(
                 Some(leader) if leader == node.0 && metrics.state.is_leader() && ready => {
                     let term = metrics.current_term;
                     // An entry that changes the owner is applied before it appears in the metrics.
-                    if machine.is_owned() && permission.covers(machine.epoch(), clock.boot()) {
+                    let may_act = machine.is_owned() && permission.covers(machine.epoch(), clock.boot());
+                    if may_act && !machine.is_outdated() {
                         Leadership::Here { term }
                     } else {
                         Leadership::Standby { term }

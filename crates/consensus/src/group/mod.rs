@@ -60,7 +60,8 @@ pub enum Leadership {
         /// The leader's term.
         term: u64,
     },
-    /// This node leads, but another cluster owns the shard, or may: only that cluster's entries are applied.
+    /// This node leads, but another cluster owns the shard, or may: only that cluster's entries are applied. Also
+    /// while the shard [is gated](Group::is_gated).
     Standby {
         /// The leader's term.
         term: u64,
@@ -220,6 +221,28 @@ impl Group {
         self.machine.is_owned()
     }
 
+    /// Whether this replica has data below [`machine::MACHINE_VERSION_MIN`].
+    #[must_use]
+    pub fn is_outdated(&self) -> bool {
+        self.machine.is_outdated()
+    }
+
+    /// Whether this cluster has yet to raise the shard to [`machine::MACHINE_VERSION_MIN`]. Until it has, the shard
+    /// takes only `Finalize` and `BeginEpoch`, and this node does not act as its leader.
+    #[must_use]
+    pub fn is_gated(&self) -> bool {
+        self.is_outdated() && self.is_owned()
+    }
+
+    /// Refuses a command that the old rules of a gated shard might apply differently than its proposer expects.
+    fn check_gate(&self, command: &Command) -> Result<(), ProposeError> {
+        if self.is_gated() && !matches!(command, Command::Finalize { .. } | Command::BeginEpoch { .. }) {
+            // Callers wait this out like an election.
+            return Err(ProposeError::NotLeader { leader: None });
+        }
+        Ok(())
+    }
+
     /// Who leads, as a receiver that is notified of changes.
     #[must_use]
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
@@ -278,6 +301,8 @@ impl Group {
             }
             Leadership::Elsewhere { leader } => leader.ok_or(ProposeError::NotLeader { leader })?,
         };
+        // A leader of the previous release has no gate.
+        self.check_gate(&command)?;
         let (outcome, index) = Box::pin(self.links.propose(leader, self.shard, &command)).await?;
         // So that the caller's next read on this node sees the result.
         // The command is committed, even if this replica stops.
@@ -339,6 +364,7 @@ impl Group {
         if let Some(reason) = stopped {
             return Err(ProposeError::WritesStopped { reason });
         }
+        self.check_gate(&command)?;
         if mutants::is_on(Mutant::AcknowledgeEarly)
             && let Some(outcome) = self.acknowledge_early(&command)
         {

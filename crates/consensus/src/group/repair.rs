@@ -254,7 +254,7 @@ impl Group {
             };
             tokio::task::spawn_blocking(discard).await??;
             LogStore::new(self.log.clone()).clear().await?;
-            self.machine.update_ownership();
+            self.machine.reload_row();
         }
         // openraft stores a vote only by granting it. This log is never too short for that, and nobody gets the reply.
         let furthest = records::to_log_id(raft::LogId { term: u64::MAX, node: 0, index: 0 });

@@ -131,10 +131,9 @@ impl Service {
         let start =
             start.map_err(|_| Status::invalid_argument("the start of the sender is missing or malformed"))?;
         let in_effect = versions::in_effect(&self.groups.read());
-        // Release 0.1 does not report it.
-        let supported: u32 = text(header::MACHINE_VERSION).parse().unwrap_or(1);
+        let supported: u32 = text(header::MACHINE_VERSION).parse().unwrap_or_default();
         if supported < in_effect {
-            // Release 0.1 reports errors with this code to its operator.
+            // The caller reports errors with this code to its operator.
             return Err(Status::already_exists(format!(
                 "node {from} runs an older release, which supports feature level {supported}, but level \
                  {in_effect} is in effect: upgrade it to release {}",

@@ -33,7 +33,7 @@ pub(crate) type JoinFailure = Arc<Mutex<Option<String>>>;
 pub async fn discover_once(seeds: &[String], tls: Option<&Tls>) -> Result<Option<Identity>, Unsupported> {
     let requests = seeds.iter().map(|seed| query_seed(seed, tls));
     let found = futures_util::future::join_all(requests).await.into_iter().find_map(Result::ok);
-    found.map(|(identity, in_effect)| versions::check(in_effect).map(|()| identity)).transpose()
+    found.map(|(identity, in_effect)| versions::check_joining(in_effect).map(|()| identity)).transpose()
 }
 
 /// Asks the seeds which cluster they belong to, until a member responds. Returns an identity for a new node
@@ -51,7 +51,7 @@ pub async fn discover(seeds: &[String], tls: Option<&Tls>) -> Result<Identity, U
         let mut responses: FuturesUnordered<_> = responses.collect();
         while let Some((seed, response)) = responses.next().await {
             match response {
-                Ok((identity, in_effect)) => return versions::check(in_effect).map(|()| identity),
+                Ok((identity, in_effect)) => return versions::check_joining(in_effect).map(|()| identity),
                 Err(status) => reasons.push(format!("{seed}: {}", status.message())),
             }
         }
@@ -78,7 +78,7 @@ async fn query_seed(seed: &str, tls: Option<&Tls>) -> Result<(Identity, u32), to
         shards: u16::try_from(response.shards).map_err(|_| malformed())?,
         joined: true,
     };
-    Ok((identity, response.machine_version.max(1)))
+    Ok((identity, response.machine_version))
 }
 
 /// Generates an id that no node had before: 48 random bits, so that JSON numbers represent it exactly.

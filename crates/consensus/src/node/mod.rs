@@ -127,10 +127,10 @@ pub enum Error {
     /// The data is at a feature level that this release does not support.
     #[error(transparent)]
     Unsupported(#[from] Unsupported),
-    /// Encrypting the data would keep the previous release from opening it.
+    /// The data is too old to be encrypted.
     #[error(
         "encryption needs feature level 4, but the data of this node is at level {level}: start it without \
-         [encryption], run `orchestra cluster finalize`, and stop it gracefully"
+         [encryption], wait until it is ready, and stop it gracefully"
     )]
     NotFinalized {
         /// The feature level in effect.

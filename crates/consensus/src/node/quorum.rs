@@ -4,7 +4,6 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use ids::{NodeId, ShardId};
-use machine::Feature;
 use parking_lot::Mutex;
 use proto::peer::{self, Greeted};
 use tokio::time::Instant;
@@ -43,13 +42,9 @@ impl Quorums {
     /// Records the quorum ages that a node reports for the shards that it leads.
     pub(crate) fn record(&self, node: NodeId, status: &Greeted) {
         let mut known = self.0.lock();
-        let reports_ages = Feature::QuorumAges.is_in(status.machine_version);
         for (shard, known) in known.iter_mut().filter(|(_, known)| known.node == node) {
-            let led = status.led.iter().find(|led| led.shard == u32::from(shard.0));
-            let age = led.map(|led| Duration::from_millis(led.quorum_age_ms));
-            // Older releases do not report it: for them, any response counts as proof of a quorum.
-            if let Some(age) = age.or_else(|| (!reports_ages).then_some(Duration::ZERO)) {
-                known.reported = Some((age, Instant::now()));
+            if let Some(led) = status.led.iter().find(|led| led.shard == u32::from(shard.0)) {
+                known.reported = Some((Duration::from_millis(led.quorum_age_ms), Instant::now()));
             }
         }
     }

@@ -2,8 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use ids::{Position, ShardId};
-use machine::Read as _;
+use ids::ShardId;
 
 use super::{Error, Node, disk};
 use crate::{
@@ -13,12 +12,7 @@ use crate::{
         start::{Halted, Host, StartError},
     },
     raft::{LogStore, records},
-    versions,
 };
-
-/// The first feature level at which all peers answer a damaged replica, and no release without repairs can take over
-/// its directory.
-const REPAIR_LEVEL: u32 = 4;
 
 /// The error of a node that cannot start without a replica.
 fn beyond_repair(shard: ShardId, reason: &str) -> Error {
@@ -69,7 +63,7 @@ impl Node {
         let unreadable = damaged().filter(|(_, damage)| damage.is_unreadable).count();
         // The readable replicas tell who the other nodes are. A node without any still serves its intact shards.
         let is_hopeless = unreadable == self.groups.len() || (is_alone && !incomplete.is_empty());
-        if is_hopeless || versions::in_effect(&self.groups) < REPAIR_LEVEL {
+        if is_hopeless {
             return Err(beyond_repair(shard, &damage.reason));
         }
         Ok(())
@@ -92,10 +86,6 @@ impl Node {
             }
         }
         let Some((first, reason)) = lost_end else { return Ok(reasons) };
-        let is_older = |shard: ShardId| {
-            let row = self.state.latest(shard).shard();
-            row.position > Position::default() && row.machine_version < REPAIR_LEVEL
-        };
         // Only a repair removes the marks below. A node without peers could not start even once its log is back.
         let is_alone = |shard: ShardId| {
             let record = self.state.applied(shard).ok().flatten();
@@ -104,7 +94,7 @@ impl Node {
                 stored.membership().nodes().map(|(node, _)| *node).eq([host.identity.node.0])
             })
         };
-        if shards.clone().any(is_older) || shards.clone().all(is_alone) {
+        if shards.clone().all(is_alone) {
             return Err(beyond_repair(first, &reason));
         }
         // Before Raft starts, which may move the end of a log. The shard that shows the loss comes last, so that an

@@ -205,9 +205,8 @@ impl Client {
             .map_err(|_| unreachable(&"timed out opening the stream of entries"))?
             .map_err(|status| unreachable(&status.message()))?;
         let supported = responses.metadata().get(crate::net::header::MACHINE_VERSION);
-        // Release 0.1 does not report it.
-        let supported = supported.and_then(|supported| supported.to_str().ok()?.parse().ok()).unwrap_or(1);
-        if self.state.latest(self.shard).shard().machine_version > supported {
+        let supported: Option<u32> = supported.and_then(|supported| supported.to_str().ok()?.parse().ok());
+        if supported < Some(self.state.latest(self.shard).shard().machine_version) {
             return Err(unreachable(&"the release of the peer is too old to apply entries of this shard"));
         }
         let responses = responses.into_inner();

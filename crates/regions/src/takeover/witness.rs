@@ -5,7 +5,7 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 use consensus::{Leadership, Node};
 use geo::Claim;
 use ids::Epoch;
-use machine::{Command, Feature, Key, Read as _, Row};
+use machine::{Command, Key, Read as _, Row};
 use parking_lot::Mutex;
 use proto::peer::{
     ConsentRequest, ConsentResponse, consent_request,
@@ -20,7 +20,6 @@ use crate::{
     handle::Regions,
     link::{admit, to_cluster},
     partner::TERMS,
-    shards::check_level,
 };
 
 /// Maximum number of sets of clusters that a witness serves.
@@ -86,7 +85,6 @@ impl Witness {
         };
         let Some(ownership) = rules.decide(now, known, claimant, claim) else { return Ok(None) };
         if Some(ownership) != known {
-            check_level(node, group, Feature::Standbys.level(), "a witness needs").await?;
             let record = Command::RecordOwnership { of: of.to_owned(), ownership };
             group.propose_here(record).await.map_err(|error| unavailable(&error))?;
         }

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use service::ArchiveMode;
 
 /// The archive, which gets each ended session when its retention is over. Configure every node alike: the leader of a
-/// shard archives its sessions. Needs feature level 4.
+/// shard archives its sessions.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, default)]

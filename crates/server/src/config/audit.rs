@@ -9,7 +9,7 @@ use telemetry::audit::{FileSink, HttpsSink, Sink};
 
 const KEY_BYTES_MIN: usize = 32;
 
-/// The audit log. Give every node of a cluster, and of its standbys, the same keys. Needs feature level 4.
+/// The audit log. Give every node of a cluster, and of its standbys, the same keys.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]

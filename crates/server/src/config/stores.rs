@@ -121,7 +121,7 @@ impl Default for SecretStores {
 }
 
 impl SecretStores {
-    /// Whether nothing is set. The table is left out then, because release 0.3 refuses it.
+    /// Whether nothing is set.
     pub(super) fn is_default(&self) -> bool {
         *self == Self::default()
     }

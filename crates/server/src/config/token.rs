@@ -75,16 +75,11 @@ impl Token {
 
     /// The value of `token_sha256`.
     pub(crate) fn digest(&self) -> Result<Option<Digest>, String> {
-        let Some(hex) = &self.token_sha256 else { return Ok(None) };
-        // The value is not quoted, as it may be the token by mistake.
-        let invalid = || "token_sha256: expected 64 hexadecimal digits, as `sha256sum` prints".to_owned();
+        let Some(digits) = &self.token_sha256 else { return Ok(None) };
         let mut digest = Digest::default();
-        if hex.len() != 2 * digest.len() || !hex.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-            return Err(invalid());
-        }
-        for (place, byte) in digest.iter_mut().enumerate() {
-            *byte = u8::from_str_radix(&hex[2 * place..2 * place + 2], 16).map_err(|_| invalid())?;
-        }
+        // The value is not quoted, as it may be the token by mistake.
+        hex::decode_to_slice(digits, &mut digest)
+            .map_err(|_| "token_sha256: expected 64 hexadecimal digits, as `sha256sum` prints".to_owned())?;
         if digest == auth::digest("") {
             return Err("token_sha256: this is the SHA-256 of an empty text".to_owned());
         }

@@ -8,6 +8,7 @@ mod listeners;
 mod parts;
 mod rejoin;
 mod requests;
+mod upgrade;
 mod upkeep;
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
@@ -20,7 +21,7 @@ use edge::{
 use gateway::{Gateway, http};
 use providers::{Redactor, simulated};
 use regions::Partner;
-use service::sessions::SkippingClock;
+use service::SkippingClock;
 use telemetry::{Logs, Metrics, ModelObserver, NodeObserver, alerts::Notifier};
 use tls::Tls;
 use tokio::{sync::watch, task::JoinHandle, time::Instant};
@@ -62,7 +63,8 @@ impl Server {
     ///
     /// # Errors
     ///
-    /// The configuration, an address, a secret or the data directory is unusable; the error says how to fix it.
+    /// The configuration, an address, a secret or the data directory is unusable, or a peer runs a release before 0.4.
+    /// The error says how to fix it.
     pub async fn start(
         config: Config,
         redactor: Redactor,
@@ -76,19 +78,33 @@ impl Server {
             return Ok(None);
         }
         let drain = Duration::from_secs(config.node.drain_seconds);
-        let Some(server) = Self::launch(config, redactor, logs, cancel, on_wait).await? else {
+        let Some(mut server) = Self::launch(config, redactor, logs, cancel, on_wait).await? else {
             return Ok(None);
         };
         let clock = server.gateway.node.clock();
         secrets::set_clock(move || clock.wall().0);
-        on_wait("waiting for every shard to have a leader");
         // The last nodes of a cluster that the others have left never get a leader.
-        let led = server.restart.run_until_cancelled(until_led(&server.gateway.node));
-        if cancel.run_until_cancelled(led).await.is_none() {
-            server.stop(drain).await;
-            return Ok(None);
-        }
-        Ok(Some(server))
+        let restart = server.restart.clone();
+        let serving = restart.run_until_cancelled(Box::pin(server.until_serving(on_wait)));
+        let stopped = match cancel.run_until_cancelled(serving).await {
+            Some(None | Some(Ok(()))) => return Ok(Some(server)),
+            Some(Some(Err(error))) => Err(error),
+            None => Ok(None),
+        };
+        server.stop(drain).await;
+        stopped
+    }
+
+    /// Waits until old data has passed the gate, and every shard has a leader.
+    async fn until_serving(&mut self, on_wait: fn(&str)) -> Result<(), StartError> {
+        let node = &self.gateway.node;
+        upgrade::pass(node, on_wait).await?;
+        self.listeners.push(tokio::spawn(upgrade::complete(Arc::clone(node))));
+        // Only now, because the release of a node that the gate refuses could not read what this stores.
+        self.listeners.push(self.gateway.slos.attend(node));
+        on_wait("waiting for every shard to have a leader");
+        until_led(node).await;
+        Ok(())
     }
 
     /// Opens the data directory and begins to serve. Returns `None` if cancelled before a new node has a cluster.
@@ -176,9 +192,8 @@ impl Server {
         tasks.push(serve_grpc(grpc_listener, tls.clone(), grpc_gate, Arc::clone(&gateway))?);
         let serve_partner = |streams| gateway.regions.clone().serve_quic(streams, config.http.limits());
         tasks.extend(quic.map(serve_partner).map(tokio::spawn));
-        let mut listeners = gateway.sessions.watch_ended(&gateway.metrics.sessions_ended);
+        let mut listeners = gateway.sessions.starts.watch_ended(&gateway.metrics.sessions_ended);
         listeners.extend([guard_task, reloading.detach()]);
-        listeners.push(gateway.slos.attend(&gateway.node));
         let slos = Arc::clone(&gateway.slos);
         listeners.extend(gateway.regions.start(move |at, age| slos.record_recovery_point(at, age)));
         let restart = CancellationToken::new();
@@ -242,7 +257,7 @@ impl Server {
         }
         self.gateway.node.drain().await;
         let left = drain.saturating_sub(began.elapsed());
-        let _ = tokio::time::timeout(left, self.gateway.sessions.finish_attended()).await;
+        let _ = tokio::time::timeout(left, self.gateway.sessions.attended.finish()).await;
         self.stop.send_replace(true);
         for task in self.tasks {
             let abort = task.abort_handle();

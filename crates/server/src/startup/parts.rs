@@ -34,7 +34,7 @@ pub(super) struct Foundation<'a> {
     pub(super) traces: Option<Arc<Traces>>,
     pub(super) logs: Logs,
     pub(super) grpc_port: u16,
-    pub(super) skipping_clock: Option<Arc<sessions::SkippingClock>>,
+    pub(super) skipping_clock: Option<Arc<service::SkippingClock>>,
     pub(super) stopping: watch::Receiver<bool>,
 }
 
@@ -86,7 +86,7 @@ pub(super) fn gateway(
         services,
         options,
     ));
-    let schedules = Arc::new(Schedules::new(shards.clone(), Arc::clone(&sessions)));
+    let schedules = Arc::new(Schedules::new(shards.clone(), Arc::clone(&sessions.starts)));
     let memory = AgentMemory::new(
         shards.clone(),
         Arc::clone(&services.memory),
@@ -158,7 +158,7 @@ pub(super) fn gateway(
     }
 }
 
-pub(super) fn clock(skipping: Option<Arc<sessions::SkippingClock>>) -> Arc<dyn consensus::Clock> {
+pub(super) fn clock(skipping: Option<Arc<service::SkippingClock>>) -> Arc<dyn consensus::Clock> {
     match skipping {
         Some(clock) => clock,
         None => Arc::new(consensus::SystemClock),

@@ -8,12 +8,12 @@ use std::{
     io,
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering},
     },
     time::Duration,
 };
 
-use ::machine::{Command, Read as _};
+use ::machine::{Command, MACHINE_VERSION_MIN, Read as _, ShardRow};
 use futures_util::{Stream, StreamExt as _};
 use ids::{Epoch, Position, ShardId};
 use openraft::{
@@ -62,6 +62,8 @@ pub struct StateMachine {
     is_owned: Arc<AtomicBool>,
     /// Whether another cluster could.
     epoch: Arc<AtomicU64>,
+    /// The feature level in effect, up to [`MACHINE_VERSION_MIN`] at least; 0 before the first entry.
+    level: Arc<AtomicU32>,
     effects: Effects,
     observer: Arc<dyn Observer>,
     applied: Arc<Mutex<Applied>>,
@@ -123,6 +125,7 @@ impl StateMachine {
             cluster,
             is_owned: Arc::new(AtomicBool::new(row.is_owned_by(cluster))),
             epoch: Arc::new(AtomicU64::new(row.epoch.0)),
+            level: Arc::new(AtomicU32::new(known_level(&row))),
             effects,
             observer,
             flushed: Arc::new(Mutex::new(applied.clone())),
@@ -157,8 +160,15 @@ impl StateMachine {
         Epoch(self.epoch.load(Ordering::SeqCst))
     }
 
-    pub(crate) fn update_ownership(&self) {
+    /// Whether this replica has applied entries, and is below [`MACHINE_VERSION_MIN`].
+    pub(crate) fn is_outdated(&self) -> bool {
+        (1..MACHINE_VERSION_MIN).contains(&self.level.load(Ordering::SeqCst))
+    }
+
+    /// Reads the owner, the epoch and the feature level from the shard's row again.
+    pub(crate) fn reload_row(&self) {
         let row = self.db.latest(self.shard).shard();
+        self.level.store(known_level(&row), Ordering::SeqCst);
         self.epoch.store(row.epoch.0, Ordering::SeqCst);
         let is_owned = row.is_owned_by(self.cluster);
         if self.is_owned.swap(is_owned, Ordering::SeqCst) != is_owned {
@@ -305,8 +315,8 @@ impl StateMachine {
             committed => committed,
         })?;
         self.retry_until_written(written)?;
-        if begins_epoch {
-            self.update_ownership();
+        if begins_epoch || self.level.load(Ordering::SeqCst) < MACHINE_VERSION_MIN {
+            self.reload_row();
         }
         self.set_applied(applied);
         Ok(replies)
@@ -331,6 +341,11 @@ impl StateMachine {
         }
         Ok(())
     }
+}
+
+/// The feature level of a shard; 0 while it has no entries, since the first one may set any.
+fn known_level(row: &ShardRow) -> u32 {
+    if row.position == Position::default() { 0 } else { row.machine_version }
 }
 
 fn next_index(applied: &Applied) -> u64 {

@@ -62,7 +62,7 @@ impl StateMachine {
         let applied = Applied { id: meta.last_log_id, membership: Arc::new(meta.last_membership.clone()) };
         *self.flushed.lock() = applied.clone();
         *self.captured.lock() = None;
-        self.update_ownership();
+        self.reload_row();
         self.set_applied(applied);
         let in_effect = self.db.latest(self.shard).shard().machine_version;
         versions::check(in_effect).map_err(|error| self.stop_permanently(error.to_string()))
