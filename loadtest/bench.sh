@@ -36,11 +36,11 @@ case ${1:-} in
   peers) ## Runs the same agent on Orchestra and Restate, and updates the comparison in docs/benchmarks.md.
     build_optimized
     server=$(deploy/dev/peers.sh "$target")
-    loadtest/isolated.sh "$programs/loadtest" peers --restate "$server" --directory "$target" --write docs/benchmarks.md
+    deploy/dev/isolated.sh "$programs/loadtest" peers --restate "$server" --directory "$target" --write docs/benchmarks.md
     ;;
   scale) ## Measures what a step of that agent costs, by shards and by nodes.
     build_optimized
-    loadtest/isolated.sh "$programs/loadtest" scale --directory "$target"
+    deploy/dev/isolated.sh "$programs/loadtest" scale --directory "$target"
     ;;
   sdks) ## Compares the Python and TypeScript SDKs with Restate's: BINARY_UNDER_TEST=a finished program, QUICK=1.
     [ -n "${BINARY_UNDER_TEST:-}" ] || make --no-print-directory release

@@ -13,6 +13,10 @@
 //! | `../mutants/` | deliberate bugs, each with the test that has to notice it |
 //!
 //! - **Invariant:** a run whose faults had no effect fails.
+//!
+//! Every run checks that nothing acknowledged is lost, that reads and writes are linearizable, that replicas agree, and
+//! that a client which retries succeeds in time. The heads of `cluster/agents/`, `cluster/retention/` and `world/` list
+//! their further checks. If a fault or a final read times out, a run checks only for lost or reordered writes.
 
 mod acknowledged;
 pub mod api;

@@ -25,17 +25,16 @@ known=
 [ "$source" = "$root" ] || known=$(for page in $(pages_with_blocks); do fingerprint "$page"; done)
 mapfile -t pages < <(cd "$source" && pages_with_blocks | grep -F -- "${1:-}" | sort)
 [ ${#pages[@]} -gt 0 ] || { echo "error: no page with sh blocks has \"${1:-}\" in its path" >&2; exit 1; }
-deploy/dev/setup.sh docs
+deploy/dev/setup.sh testing
 python=$(deploy/dev/python.sh docs grpcio==1.86.1 protobuf==7.37.1)
 export PATH=$python:$PATH PYTHONPATH=$PWD/crates/sdk/python/src PYTHONDONTWRITEBYTECODE=1
 cd "$source"
 run_page() {
-  local began=$SECONDS log status=0 verdict=passed namespaces=(--net)
+  local began=$SECONDS log status=0 verdict=passed
   # Not a pipe, which a process that a page leaves behind would hold open.
   log=$(mktemp)
   # All pages use the default ports, so each has a network of its own.
-  [ "$(id -u)" -eq 0 ] || namespaces+=(--map-root-user)
-  if ! unshare "${namespaces[@]}" sh -c "ip link set lo up && docs/run-blocks.sh '$1'" </dev/null >"$log" 2>&1; then
+  if ! "$root/deploy/dev/isolated.sh" docs/run-blocks.sh "$1" </dev/null >"$log" 2>&1; then
     cat "$log"
     status=1 verdict=FAILED
   fi
@@ -43,6 +42,7 @@ run_page() {
   printf '%s %4d s  %s\n' "$verdict" $((SECONDS - began)) "$1"
   return $status
 }
+export root
 export -f run_page
 for page in "${pages[@]}"; do
   [[ -n $known && $known == *"$(fingerprint "$page")"* ]] || echo "$page"

@@ -2,7 +2,7 @@
 # Installs missing build dependencies. An argument adds more: `testing` for the tests, `browser` for the dashboard
 # tests, `peers` for the comparison with Restate, `release` for the binary to ship, `python` for tools from PyPI,
 # `lint` for shellcheck and npm. Does nothing if everything is installed.
-# `dist` and `dist-test` add what those targets need, `docs` what the pages of the manual need, and `ci` rsync.
+# `dist` and `dist-test` add what those targets need, and `ci` rsync.
 set -euo pipefail
 
 missing=()
@@ -25,14 +25,13 @@ if [ "${1:-}" = testing ]; then
   command -v promtool >/dev/null && command -v prometheus >/dev/null || missing+=(prometheus)
   # Redis, without a service that runs all the time.
   command -v redis-check-rdb >/dev/null && command -v redis-cli >/dev/null || missing+=(redis-tools)
+  # For networks of their own.
+  command -v ip >/dev/null || missing+=(iproute2)
   # For the TypeScript SDK.
   command -v npm >/dev/null || missing+=(nodejs npm)
 fi
 if [ "${1:-}" = testing ] || [ "${1:-}" = python ]; then
   python3 -c 'import venv, ensurepip' 2>/dev/null || missing+=(python3-venv)
-fi
-if [ "${1:-}" = docs ]; then
-  command -v ip >/dev/null || missing+=(iproute2)
 fi
 if [ "${1:-}" = ci ]; then
   command -v rsync >/dev/null || missing+=(rsync)

@@ -1,6 +1,8 @@
 #!/usr/bin/env bash
-# Builds every package from one program, into `packages` in the target directory. docs/install.md lists them.
+# Builds every package from one program, into `packages` in the target directory. docs/install.md says how to install them.
 # PROGRAM: a finished program of this checkout, which is packed as it is. By default, makes a plain release build.
+# BASE: a Debian image to use instead of making one with debootstrap. DEBIAN_MIRROR: the mirror for debootstrap.
+# DEBFULLNAME, DEBEMAIL: the maintainer of the .deb.
 set -euo pipefail
 given=${PROGRAM:+$(realpath -e "$PROGRAM")}
 cd "$(dirname "$0")/../.."

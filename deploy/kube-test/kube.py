@@ -98,7 +98,7 @@ class Namespace:
         run(*command, "--values", "-", *flags, stdin=json.dumps(values))
 
     def create_secrets(self, hosts: list[str], tokens: list[str]) -> None:
-        """Creates orchestra-tls and orchestra-tokens, as docs/operate/kubernetes.md does."""
+        """Creates orchestra-tls and orchestra-tokens, as deploy/kubernetes/kustomization.yaml does."""
         with tempfile.TemporaryDirectory() as certs:
             run(os.environ["BINARY"], "certs", "dev", "--out", certs, *(f"--host={host}" for host in hosts))
             names = {"tls.crt": "node.pem", "tls.key": "node.key", "ca.crt": "ca.pem"}

@@ -1,6 +1,7 @@
 """Chat calls to a vendor that answers at once: directly, through Orchestra and through LiteLLM's proxy, in alternation.
 
-The vendor and the client do little more than copy bytes, so that they leave the cores to the proxies.
+The vendor and the client do little more than copy bytes, so that they leave the cores to the proxies. Both proxies
+check a key. The node syncs two commits a call; LiteLLM has a worker for each core, and stores nothing.
 """
 
 from __future__ import annotations

@@ -1,4 +1,10 @@
-"""Compares the Python and TypeScript SDKs with Restate's: the same handler and clients, in alternation."""
+"""Compares the Python and TypeScript SDKs with Restate's: the same handler and clients, in alternation.
+
+The handler has three parts, each of which returns the session's input. It is one process, and 256 clients, or one for
+the latency, are another. Orchestra's share a stream; Restate's post over kept-alive HTTP/1.1 connections. Each round
+starts new processes without data, so it ends before compaction costs much. The targets apply to the geometric mean of
+the rounds' ratios.
+"""
 
 from __future__ import annotations
 

@@ -16,5 +16,5 @@ ln -sfn "$PWD/crates/sdk/typescript" "$modules/orchestra-sdk"
 cp loadtest/sdks/roles.mjs "$modules/.."
 
 export PYTHONPATH=$PWD/crates/sdk/python/src:$PWD/crates/testkit/python
-exec loadtest/isolated.sh "$python/python" -B loadtest/sdks/bench.py --orchestra "$program" --restate "$restate" \
+exec deploy/dev/isolated.sh "$python/python" -B loadtest/sdks/bench.py --orchestra "$program" --restate "$restate" \
   --roles "$modules/../roles.mjs" --directory "$target" "$@"

@@ -1,5 +1,9 @@
 //! Benchmarks of large values on one node: the time, memory and disk space that they take, and what they do to small
 //! sessions.
+//!
+//! A value is 16 MiB of random text, which the node can neither compress nor pack. Starts over HTTP alternate with
+//! writing and syncing the same bytes to a new file. Memory is the peak of a new node after its first value, less what
+//! it had before. Small sessions run at 500 a second, first alone, and then beside ten values a second.
 
 use std::{fs::File, io::Write as _, path::Path, sync::Arc, time::Duration};
 

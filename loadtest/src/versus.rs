@@ -2,6 +2,9 @@
 //!
 //! The speed of a shared machine drifts by more than most changes gain. So the clusters of all builds run at once and
 //! take short turns. Each turn has the same number of calls, so that their databases grow alike.
+//!
+//! Take at least twelve rounds, name the same build twice to see the noise, and check the idle and stolen processor
+//! time: a busy host can decide a verdict.
 
 use std::{
     path::{Path, PathBuf},

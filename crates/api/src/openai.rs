@@ -18,7 +18,13 @@ pub type Object = Map<String, Value>;
 /// Answers a chat.
 pub const CHAT: Endpoint<(), Object, Object> = Endpoint::new(Operation::CreateChatCompletion, |doc| {
     doc.summary("Answer a chat with a role, a model or a workflow, as OpenAI's chat completions do")
-        .description("Each call is a session. A parameter that would have no effect is refused.")
+        .description(
+            "Each call is a session. Accepted are `model`, `messages`, `max_tokens`, `max_completion_tokens`, \
+             `temperature`, `reasoning_effort`, `top_p`, `stop`, `seed`, `presence_penalty`, `frequency_penalty`, \
+             `tools`, `tool_choice`, `parallel_tool_calls`, `response_format`, `stream`, \
+             `stream_options.include_usage`, `user`, `safety_identifier`, `metadata` and `store`. A parameter that \
+             would have no effect is refused.",
+        )
         .idempotency_key()
         .response::<Object>(200, "The completion, or its chunks")
         .media::<String>(200, "text/event-stream")
@@ -27,7 +33,10 @@ pub const CHAT: Endpoint<(), Object, Object> = Endpoint::new(Operation::CreateCh
 
 /// Turns texts into vectors.
 pub const EMBED: Endpoint<(), Object, Object> = Endpoint::new(Operation::CreateEmbeddings, |doc| {
-    doc.summary("Turn texts into vectors, as OpenAI's embeddings do").idempotency_key().errors::<ErrorBody>();
+    doc.summary("Turn texts into vectors, as OpenAI's embeddings do")
+        .description("It takes texts, not token numbers.")
+        .idempotency_key()
+        .errors::<ErrorBody>();
 });
 
 /// Lists the names that `model` may have.

@@ -74,7 +74,10 @@ impl ClusterRole {
     }
 }
 
-/// What a cluster's copy of the sessions is worth.
+/// The state of a cluster's copy of the sessions. `owner` takes requests; `following` applies what the owner commits;
+/// `changing` is starting, joining or between two roles; `cut_off` hears nothing from the owner; `diverged` has entries
+/// that the owner lacks, or lacks some that it no longer has; `foreign` holds another history; `rival` is one of two
+/// owners; `unreachable` does not answer the router.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(extend("enum" = [
     "owner", "following", "changing", "cut_off", "diverged", "foreign", "rival", "unreachable"

@@ -35,7 +35,7 @@ cd "$PREVIOUS_SOURCE/crates/sdk/typescript"
 npm ci --silent --prefer-offline --no-audit
 node --test --test-reporter=spec
 
-echo "--- the pages of its manual that \`make docs-test\` does not cover"
+echo "--- the pages of its manual that \`make suite NAME=docs\` does not cover"
 # This page starts the release before it. Its successor rehearses the upgrade to this release.
 rm "$PREVIOUS_SOURCE/docs/operate/upgrade.md"
 mkdir "$work/bin"

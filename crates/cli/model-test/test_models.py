@@ -1,4 +1,4 @@
-"""Sessions on a real model server with small models: `make model-test`.
+"""Sessions on a real model server with small models: `make suite NAME=models`.
 
 BINARY is the program, and MODELS what `deploy/dev/models.sh` prints. At temperature 0, the model gets these questions
 right. Each role is one of Ollama's wire formats.

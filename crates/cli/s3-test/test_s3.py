@@ -1,4 +1,4 @@
-"""Backup, restore and archive on a real S3 server, which checks signatures: `make s3-test`.
+"""Backup, restore and archive on a real S3 server, which checks signatures: `make suite NAME=s3`.
 
 BINARY is the program, and WEED what `deploy/dev/seaweedfs.sh` prints. Everything listens on loopback only.
 """

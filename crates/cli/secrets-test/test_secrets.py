@@ -1,4 +1,4 @@
-"""Nodes whose secrets and master keys are in a real Vault and in moto, which imitates AWS: `make secrets-test`.
+"""Nodes whose secrets and master keys are in a real Vault and in moto, which imitates AWS: `make suite NAME=secrets`.
 
 BINARY is the program, and PROGRAMS what `deploy/dev/secret-stores.sh` prints. Everything listens on loopback only, and
 every program has dummy keys and explicit endpoints, so that none looks for credentials elsewhere.

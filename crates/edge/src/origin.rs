@@ -175,12 +175,14 @@ fn check_type(request: &Request) -> Result<(), ApiError> {
     let fits = match essence.as_deref() {
         Some("application/json" | "application/x-ndjson") => true,
         Some("application/yaml" | "application/x-yaml" | "text/yaml") => is_workflow,
+        // HTTP libraries name no type for a text, and one parser reads both formats of workflows.
+        None => is_workflow,
         // Simple tools send this type by default. A browser that does so also sends one of these headers.
         Some("application/x-www-form-urlencoded") => {
             let of_browser = [header::ORIGIN.as_str(), header::REFERER.as_str(), "sec-fetch-site", "cookie"];
             of_browser.iter().all(|name| !headers.contains_key(*name))
         }
-        Some(_) | None => false,
+        Some(_) => false,
     };
     if fits {
         return Ok(());
@@ -325,7 +327,6 @@ mod tests {
             ("/v1/sessions", None, false),
             ("/v1/sessions", form, true),
             ("/v1/workflows", Some("text/plain"), false),
-            ("/v1/workflows", None, false),
         ] {
             assert_eq!(post(path, of, browser), Some(415), "{path} {of:?}");
         }

@@ -18,6 +18,10 @@
 //!   acknowledged it.
 //! - **Not here:** connections, storage.
 //!
+//! Raft groups with voters in every region would need one protocol only. But every commit would take a round trip
+//! between regions, elections would take seconds, and no region could go on alone. With the standbys' consent in place
+//! of a witness, each would have to remember in every shard whom it has promised not to replace.
+//!
 //! The tests run the clusters and their witness in virtual time, with lost and late messages, one-way cuts and paused
 //! machines. They also break each rule in turn, to show that this is noticed.
 

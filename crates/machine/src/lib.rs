@@ -16,6 +16,10 @@
 //!   `ImportSession` visit all of it.
 //! - **Not here:** I/O, clocks, randomness, serialization formats, hash maps, threads.
 //!
+//! An assertion that failed here would fail on every replica, and again at each start. So invariants about sessions are
+//! debug assertions, which all tests run with. `storage` and `consensus` assert in release builds too, because a
+//! violation there stops only one replica.
+//!
 //! `apply.rs` passes each command to its file: those about a session are in `session/`, and the kinds of step in
 //! `steps/`. `row/` and `tables.rs` define all that is stored. The golden scripts in `testdata/` and the random
 //! commands of `tests/it/properties.rs` check the invariants.

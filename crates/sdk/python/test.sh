@@ -14,10 +14,11 @@ if [ "$(cat "$tools/installed" 2>/dev/null)" != "$packages" ]; then
   echo "$packages" > "$tools/installed"
 fi
 "$tools/bin/pip" install --quiet --disable-pip-version-check "$here"
+isolated=$here/../../../deploy/dev/isolated.sh
 cd "$here"
 "$tools/bin/python" generate.py --check
 "$tools/bin/ruff" check --no-cache .
 "$tools/bin/ruff" format --no-cache --check .
 "$tools/bin/mypy" --cache-dir=/dev/null
-ORCHESTRA_BINARY=$BINARY PYTHONDONTWRITEBYTECODE=1 ../isolated.sh "$tools/bin/python" -m pytest -q -p no:cacheprovider
-PATH="$tools/bin:$(dirname "$BINARY"):$PATH" ../isolated.sh "$here/../../../docs/run-blocks.sh" README.md
+ORCHESTRA_BINARY=$BINARY PYTHONDONTWRITEBYTECODE=1 "$isolated" "$tools/bin/python" -m pytest -q -p no:cacheprovider
+PATH="$tools/bin:$(dirname "$BINARY"):$PATH" "$isolated" "$here/../../../docs/run-blocks.sh" README.md

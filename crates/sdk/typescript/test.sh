@@ -6,12 +6,13 @@ here=$(cd "$(dirname "$0")" && pwd)
 export BINARY
 BINARY=$(realpath "${BINARY:?the orchestra program}")
 tools=$(realpath -m "${TOOLS:?a directory for packages}")
+isolated=$here/../../../deploy/dev/isolated.sh
 cd "$here"
 npm ci --silent
 npm run --silent check
-../isolated.sh npm test --silent
+"$isolated" npm test --silent
 mkdir -p "$tools"
 package=$(npm pack --silent --pack-destination "$tools")
 # Programs find packages in the directories above them.
 npm install --silent --no-save --prefix "$tools" "$tools/$package"
-TMPDIR="$tools" PATH="$(dirname "$BINARY"):$PATH" ../isolated.sh "$here/../../../docs/run-blocks.sh" README.md
+TMPDIR="$tools" PATH="$(dirname "$BINARY"):$PATH" "$isolated" "$here/../../../docs/run-blocks.sh" README.md

@@ -1,4 +1,4 @@
-# docs/operate/kubernetes.md explains how to install and operate this chart. values.schema.json refuses unknown keys.
+# docs/operate/deploy.md explains how to install and operate this chart. values.schema.json refuses unknown keys.
 
 image:
   # There is no published image: build it, and push it to a registry of your own.
@@ -9,7 +9,8 @@ image:
   # Names of Secrets.
   pullSecrets: []
 
-# Number of nodes. Change it with `helm upgrade`, which removes nodes from the cluster before their pods stop.
+# Number of nodes. Change it with `helm upgrade`, which removes nodes from the cluster before their pods stop. That has
+# 280 seconds; if they run out, repeat the upgrade. The volumes of removed nodes stay until you delete their claims.
 replicas: 3
 
 # The configuration of the nodes, as TOML: --set-file config=orchestra.toml.
@@ -24,6 +25,7 @@ files: {}
 env: {}
 
 # Variables of the nodes that come from existing Secrets. The chart generates each token that is not listed here.
+# After you change such a Secret, run `kubectl rollout restart statefulset,deployment`.
 #   OPENAI_API_KEY: {name: vendors, key: openai}
 secretEnv: {}
 
@@ -113,6 +115,7 @@ workerDefaults:
     maxReplicas: 10
     cpuPercent: 70
     # Also follow orchestra_queue_desired_workers, which an adapter must serve as an external metric.
+    # For the Prometheus Adapter: metricsQuery: max(<<.Series>>{<<.LabelMatchers>>}).
     desiredWorkers: true
   env: {}
   secretEnv: {}
@@ -125,7 +128,10 @@ workerDefaults:
   serviceAccountName: ""
 
 # One region of a world, instead of one cluster: a pod runs `orchestra up` for each host of the region.
-# The file replaces config, hosts, replicas and routers. It needs tls.secretName, and all its tokens in secretEnv.
+# The file replaces config, hosts, replicas and routers. It needs tls.secretName, and all its tokens in secretEnv. A
+# region's certificate names all its hosts. Workers need a token with only the role `worker`, and the ServiceMonitor one
+# with only `metrics`. If the load balancers cannot mix TCP and UDP, set transport = "tcp" in [world]. A host that runs
+# only the witness needs a machine outside the chart.
 world:
   # --set-file world.file=world.toml
   file: ""

@@ -1,4 +1,8 @@
 //! Load definitions: `loadtest/scenarios/*.toml`, or a user's file.
+//!
+//! With `rate` instead of `clients`, the duration of a session counts from the moment it was due, so a stall counts for
+//! every session that should have started meanwhile. A run fails if a session fails, if its second half differs from
+//! the first by more than `drift_max`, or if the cluster reports an objective as breached.
 
 use std::{fmt::Write as _, path::Path};
 

@@ -35,7 +35,7 @@ const ORDER: [Subject; 4] = [Subject::NoRemoval, Subject::OneNode, Subject::Rest
 #[derive(Debug, Args)]
 pub(crate) struct PeersArgs {
     /// Restate's server, from `deploy/dev/peers.sh`. It looks for updates, unless this command runs in
-    /// `loadtest/isolated.sh`.
+    /// `deploy/dev/isolated.sh`.
     #[arg(long)]
     restate: Option<PathBuf>,
     /// Directory for data, on a real file system, not one in memory.

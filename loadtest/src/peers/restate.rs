@@ -1,4 +1,6 @@
 //! The work on Restate: one node, and a handler in this process that has the agent's loop.
+//!
+//! Each call is in `ctx.run`. The cleaner runs every 5 s instead of hourly, so that Restate removes sessions too.
 
 use std::{
     net::SocketAddr,

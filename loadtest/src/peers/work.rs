@@ -2,6 +2,9 @@
 //!
 //! Each text follows from the numbers of its session and its page, and begins with them, as in `#7.3#`. So the vendor
 //! and the clients can check what they receive without keeping anything.
+//!
+//! Every tool result has 4 KiB of random words, which compress about as well as prose. One session in a hundred has 1
+//! MiB in its input, which the model is not sent.
 
 use std::sync::LazyLock;
 

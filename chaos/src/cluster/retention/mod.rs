@@ -9,6 +9,10 @@
 //! | in the end no node has any of them, and each of these things has happened | this file |
 //!
 //! A takeover may undo whatever a client saw of a `local` session. Meanwhile, only the first line holds for those.
+//!
+//! Retention is checked by the shard's clock, so a removal that is early by less than the time between two reads can go
+//! unnoticed. An id is used again only if every change was answered at its first attempt, because a late copy of a
+//! start would create another session.
 
 mod content;
 mod lane;

@@ -78,7 +78,8 @@ pub(crate) struct SetArgs {
     /// up for them.
     #[arg(long)]
     skip_missed: bool,
-    /// End the schedule once it has started this many sessions, counted from its creation. Default: no end.
+    /// End the schedule once it has started this many sessions, counted from its creation. Default: no end. Skipped
+    /// slots do not count.
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     max_runs: Option<u64>,
     /// Give the settings that you do not name their defaults, and remove other labels and the budget.

@@ -100,8 +100,9 @@ pub(crate) struct StartArgs {
     /// --lock-limit begin within any such time.
     #[arg(long, value_name = "DURATION", value_parser = duration, requires = "lock_key")]
     lock_hold: Option<u64>,
-    /// What to do while the lock is held: wait for it, refuse to start, or cancel the previous session that was
-    /// started with `replace` or `replace_queued`; the latter only if that has not begun. With --delay, it debounces.
+    /// What to do while the lock is held: wait for it, refuse to start, or cancel the previous session that was started
+    /// with `replace` or `replace_queued`; the latter only if that has not begun. With --delay, it debounces. `refuse`
+    /// cannot be combined with a delay.
     #[arg(long, value_parser = ["wait", "refuse", "replace", "replace_queued"], requires = "lock_key")]
     if_locked: Option<String>,
     /// Who goes first among those that wait for a lock or a worker. Each level is worth a minute of waiting.

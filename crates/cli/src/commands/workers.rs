@@ -62,7 +62,7 @@ pub(crate) enum Command {
         #[arg(required_unless_present = "remove")]
         limit: Option<u32>,
         /// Also hand out no more than this number of tasks within any such time: 1s to 24h. Without it, a limit keeps
-        /// its period; 0s removes that.
+        /// its period; 0s removes that. Each period may last 0.25 s longer.
         #[arg(long, value_name = "DURATION", value_parser = duration, conflicts_with = "remove")]
         per: Option<u64>,
         /// Remove the limit.

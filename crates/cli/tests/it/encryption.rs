@@ -232,7 +232,7 @@ fn number_from_env(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().unwrap())
 }
 
-/// `make key-rotation` runs this with 100 moments of each rotation.
+/// `make chaos NAME=key-rotation` runs this with 100 moments of each rotation.
 #[tokio::test(flavor = "multi_thread")]
 async fn kill_9_during_either_rotation_loses_nothing() {
     let moments = number_from_env("ROTATION_KILLS").unwrap_or(2);

@@ -1,5 +1,5 @@
 //! The clients against imitations on loopback. Each test gives its stores a URL, dummy credentials and an environment
-//! of their own, so that none looks for credentials elsewhere. `make secrets-test` runs a real Vault and moto.
+//! of their own, so that none looks for credentials elsewhere. `make suite NAME=secrets` runs a real Vault and moto.
 
 use axum::http::{HeaderMap, StatusCode, Uri};
 use base64::{

@@ -23,7 +23,8 @@ pub struct Tls {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub peers: Vec<String>,
     /// Revocation lists for the certificates of peers: one of each authority, intermediate ones included. Not for
-    /// routers.
+    /// routers. Lists must be of version 2, for which `openssl ca` needs a `crlnumber` file. Nothing is fetched, and a
+    /// list still counts after its `nextUpdate`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub crl: Option<PathBuf>,
     /// The oldest version of TLS that clients and peers may use. Default: `1.2`.

@@ -106,7 +106,7 @@ pub struct Issuer {
 pub struct Claims {
     /// The claim with the tenant.
     pub tenant: String,
-    /// The claim with roles, groups or scopes: a list, or words separated by spaces.
+    /// The claim with roles, groups or scopes: a list, or one text. Only `scope` and `scp` are split at spaces.
     pub roles: String,
     /// The claim that says who holds the token. Choose one that the holder cannot change.
     pub subject: String,

@@ -97,8 +97,9 @@ pub use world::{Holders, Machine, WITNESS_TOKEN_VARIABLE, World};
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, default)]
 pub struct Config {
-    /// Presets for a size of deployment, 1 to 4: backups, uptime, memory and retention of logs. Explicit settings
-    /// win over them.
+    /// Presets for a size of deployment, 1 to 4: backups, uptime, memory and retention of logs. Explicit settings win
+    /// over them. Tiers 1 to 4 expect 1, 3, 3 and 5 nodes, of 2, 8, 16 and 16 GiB and 2, 4, 8 and 8 cores each, and aim
+    /// at a restore within no set time, 4 hours, 1 hour and 15 minutes.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(test, schemars(with = "Option<u8>"))]
     pub tier: Option<Tier>,

@@ -50,7 +50,8 @@ pub struct Provider {
     /// Whether its answers are simulated; every result is then marked as such. Default: false.
     #[serde(default)]
     pub simulated: bool,
-    /// Further fields of every request for an answer, such as `top_p`. What a step sets has precedence.
+    /// Further fields of every request for an answer, such as `top_p`. What a step sets has precedence. Fields that
+    /// would replace the conversation or change how an answer is read, such as `stream`, are refused.
     #[serde(default, skip_serializing_if = "Map::is_empty")]
     pub body: Map<String, Value>,
     /// Further headers of every request.

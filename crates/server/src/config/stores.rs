@@ -20,7 +20,7 @@ pub struct SecretStores {
     pub refresh_seconds: u64,
     /// How long the last value of a secret stays in use while its store is unavailable.
     pub stale_seconds: u64,
-    /// HashiCorp Vault.
+    /// HashiCorp Vault. If a mount has slashes, end it with two in a reference: `secret://vault/teams/kv//app#key`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub vault: Option<Vault>,
     /// AWS Secrets Manager and KMS. The credentials are the same as for backups in S3.

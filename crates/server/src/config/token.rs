@@ -31,7 +31,8 @@ pub struct Token {
     /// Whether it may change, drain and back up the cluster, which affects all tenants. Default: false.
     #[serde(default)]
     pub admin: bool,
-    /// Whether it has the role `metrics`, and so may read `/metrics`, which covers all tenants. Default: false.
+    /// Whether it has the role `metrics`, and so may read `/metrics`, which covers all tenants. Default: false. Without
+    /// `roles`, it can do nothing else.
     #[serde(default)]
     pub metrics: bool,
 }

@@ -25,7 +25,8 @@ pub struct Traces {
     /// Naming scheme for the spans of steps. Default: `orchestra`.
     pub span_names: SpanNames,
     /// Whether the spans of model calls have the request and the answer, for all tenants. Calls without a transcript
-    /// never do. Default: false.
+    /// never do. Default: false. The attributes are `gen_ai.system_instructions`, `gen_ai.input.messages` and
+    /// `gen_ai.output.messages`.
     pub content: bool,
 }
 
