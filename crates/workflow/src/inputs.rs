@@ -8,6 +8,7 @@ use serde_json::{Map, Value, json};
 
 use crate::{
     admission::{Admission, DeclaredAdmission},
+    builtin::BUILTIN,
     diagnostics::Diagnostics,
     document,
     duration::duration_ms,
@@ -88,6 +89,8 @@ impl fmt::Display for Type {
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Inputs {
     declared: Option<BTreeMap<String, Input>>,
+    /// Whether inputs that are not declared are passed on instead of refused.
+    takes_others: bool,
 }
 
 /// An input.
@@ -159,7 +162,12 @@ impl Inputs {
                 return Err(Mismatch(format!("input: expected an object with {names}; found {found}")));
             }
         };
-        if let Some(name) = given.keys().find(|name| !inputs.contains_key(*name)) {
+        // An unknown name may be the misspelling of one that is missing.
+        let is_complete =
+            inputs.iter().all(|(name, input)| input.default.is_some() || given.contains_key(name));
+        if !(self.takes_others && is_complete)
+            && let Some(name) = given.keys().find(|name| !inputs.contains_key(*name))
+        {
             let known = inputs.keys().map(String::as_str);
             return Err(Mismatch(format!("input: {}", unknown("input", name, known))));
         }
@@ -280,7 +288,10 @@ pub fn declared(source: &str) -> Declared {
         let description = input.description.map(|text| text.value);
         (name, Input { kind: input.kind, default: input.default, description })
     };
-    let inputs = Inputs { declared: inputs.map(|inputs| inputs.into_iter().map(input).collect()) };
+    // The built-in workflows take further inputs, such as a ticket's number. The language has no field for that.
+    let takes_others = BUILTIN.iter().any(|(_, builtin)| *builtin == source);
+    let inputs =
+        Inputs { declared: inputs.map(|inputs| inputs.into_iter().map(input).collect()), takes_others };
     let fields = Fields::of(&tree, "a workflow", reader);
     let admission = fields.map(|mut fields| Admission::read(&mut fields)).unwrap_or_default();
     let hold_ms = admission.hold().and_then(|hold| duration_ms(&hold.value)).unwrap_or_default();
@@ -352,6 +363,17 @@ steps:
         assert!(crate::compile("w", &geo).is_ok());
         let error = crate::compile("w", &geo.replace("geo", "global")).unwrap_err();
         assert!(error[0].message.contains("expected one of local, geo"), "{error}");
+    }
+
+    #[test]
+    fn the_built_in_workflow_takes_further_inputs() {
+        let inputs = declared(crate::builtin("code").unwrap()).inputs;
+        let completed = json!({"task": "t", "ticket": 7, "approve": false, "files": []});
+        assert_eq!(inputs.complete(json!({"task": "t", "ticket": 7})), Ok(completed));
+        let error = |given| inputs.complete(given).unwrap_err().to_string();
+        assert_eq!(error(json!({"tsk": "t"})), "input: unknown input `tsk` (did you mean `task`?)");
+        assert_eq!(error(json!({"task": 1, "ticket": 7})), "input.task: expected a string, found 1");
+        assert!(declared(SOURCE).inputs.complete(json!({"task": "t", "ticket": 7})).is_err());
     }
 
     #[test]
