@@ -26,7 +26,7 @@ struct Upgraded {
     _vendor: simulated::Server,
 }
 
-fn unpack(version: &str) -> tempfile::TempDir {
+pub(crate) fn unpack(version: &str) -> tempfile::TempDir {
     let temp = tempfile::tempdir().unwrap();
     let archive = format!("tests/fixtures/data-{version}.tar.gz");
     let archive = Path::new(&std::env::var("CARGO_MANIFEST_DIR").unwrap()).join(archive);
@@ -106,6 +106,12 @@ impl Upgraded {
         assert_eq!(finalized["feature_level"], machine::MACHINE_VERSION, "{}", self.version);
     }
 
+    /// Reads every row.
+    async fn verify(&self) {
+        let verified = self.post("/v1/cluster/verify", &json!({"scrub": true})).await;
+        assert_eq!(verified["equal"], true, "{}: {verified}", self.version);
+    }
+
     /// The `key`, `request` and `session` of every start that had an idempotency key.
     fn starts(&self) -> Vec<Value> {
         let lines = std::fs::read_to_string(self.temp.path().join("starts.jsonl")).unwrap();
@@ -120,7 +126,7 @@ impl Upgraded {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn data_of_every_release_opens_and_its_sessions_continue() {
-    for (version, level) in RELEASES {
+    for (version, _) in RELEASES {
         let node = Upgraded::open(version).await;
         let name = if version == "0.1.0" { "kept" } else { "fixture" };
         let sessions = node.get("/v1/sessions?limit=100").await["sessions"].as_array().unwrap().clone();
@@ -138,8 +144,10 @@ async fn data_of_every_release_opens_and_its_sessions_continue() {
             let n = node.get(&format!("/v1/sessions/{id}")).await["input"]["n"].as_i64().unwrap();
             assert_eq!(node.output(id).await, json!([2 + n, 4 + n]), "{version}");
         }
-        assert_eq!(node.get("/v1/cluster").await["feature_level"], level, "{version}: not finalized yet");
+        assert_eq!(node.get("/v1/cluster").await["feature_level"], 4, "{version}: not finalized yet");
+        node.verify().await;
         node.finalize().await;
+        node.verify().await;
     }
 }
 
@@ -153,7 +161,7 @@ async fn what_a_release_stored_works_before_finalize() {
     for (version, level) in releases_with_everything() {
         let node = Upgraded::open(version).await;
         everything_works(&node, level).await;
-        assert_eq!(node.get("/v1/cluster").await["feature_level"], level, "{version}");
+        assert_eq!(node.get("/v1/cluster").await["feature_level"], 4, "{version}");
         // What has ended meanwhile keeps its key, and does not come back to the inbox.
         node.finalize().await;
         repeated_starts_find_their_sessions(&node).await;
@@ -168,63 +176,6 @@ async fn what_a_release_stored_works_after_finalize() {
         node.finalize().await;
         everything_works(&node, level).await;
     }
-}
-
-/// A node of release 0.3 may lead the shard until then, and would end a schedule whose pattern it cannot read.
-#[tokio::test(flavor = "multi_thread")]
-async fn new_cron_spellings_are_stored_only_after_finalize() {
-    let node = Upgraded::open("0.3.0").await;
-    let set = async || -> Value {
-        let request = node.client.put(format!("{}/v1/schedules/spelt", node.node.url()));
-        let schedule = json!({"cron": "5/20 22-2 29 february *", "workflow": "code", "input": {"task": "t"}});
-        request.json(&schedule).send().await.unwrap().json().await.unwrap()
-    };
-    let before = set().await;
-    assert_eq!(before["cron"], "5-59/20 22-23,0-2 29 FEB *", "{before}");
-    node.finalize().await;
-    let after = set().await;
-    assert_eq!(
-        (&after["cron"], &after["next_slot"]),
-        (&json!("5/20 22-2 29 february *"), &before["next_slot"])
-    );
-}
-
-/// A node of release 0.3 may have a replica until then, and could apply none of this.
-#[tokio::test(flavor = "multi_thread")]
-async fn what_needs_level_4_is_refused_until_finalize() {
-    let node = Upgraded::open("0.3.0").await;
-    let workflow = |value: &str| json!({"name": "w", "steps": [{"id": "a", "value": value}]});
-    let start = |bytes: usize| json!({"workflow": workflow("1"), "input": "x".repeat(bytes)});
-    let failing = json!({"workflow": workflow("input - 1"), "input": "x"});
-    let failed = node.post("/v1/sessions?wait_ms=60000", &failing).await;
-    let retry = format!("/v1/sessions/{}/retry", failed["id"].as_str().unwrap());
-    let requests = [
-        ("/v1/sessions", start(300 << 10)),
-        ("/v1/sessions", start(2 << 20)),
-        ("/v1/sessions", json!({"workflow": workflow("1"), "budget": {"steps": 5, "on_exceeded": "pause"}})),
-        (retry.as_str(), json!({"workflow_source": workflow("input").to_string()})),
-    ];
-    for (path, body) in &requests {
-        let (status, refused) = node.send(path, None, body).await;
-        assert!(
-            !status.is_success() && refused.to_string().contains("cluster finalize"),
-            "{path}: {refused}"
-        );
-    }
-
-    let handler = |_: Task| std::future::ready(Ok::<_, Failure>(json!("x".repeat(2 << 20))));
-    tokio::spawn(worker::run(node.worker_options(&["long"]), handler, std::future::pending()));
-    let task = json!({"queue": "long"});
-    let ended = node.post("/v1/sessions?wait_ms=60000", &task).await;
-    let session = node.get(&format!("/v1/sessions/{}", ended["id"].as_str().unwrap())).await;
-    assert_eq!(session["error"]["code"], "output_too_large");
-
-    node.finalize().await;
-    for (path, body) in &requests {
-        node.post(path, body).await;
-    }
-    let ended = node.post("/v1/sessions?wait_ms=60000", &task).await;
-    assert_eq!(ended["output"].as_str().map(str::len), Some(2 << 20));
 }
 
 /// A node of release 0.4 may have a replica until then, and would leave the session failed.
@@ -244,6 +195,17 @@ async fn the_limits_of_a_failed_session_are_raised_only_after_finalize() {
     assert_eq!(node.output(id).await, 2);
 }
 
+/// A node of release 0.4 may have a replica until then, and would read `1.5m` as no duration.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_duration_with_a_fraction_is_stored_only_after_finalize() {
+    let node = Upgraded::open("0.3.0").await;
+    let start = json!({"workflow": {"name": "w", "steps": [{"id": "a", "wait": {"for": "1.5m"}}]}});
+    let (status, refused) = node.send("/v1/sessions", None, &start).await;
+    assert!(!status.is_success() && refused.to_string().contains("cluster finalize"), "{refused}");
+    node.finalize().await;
+    node.post("/v1/sessions", &start).await;
+}
+
 async fn everything_works(node: &Upgraded, level: u32) {
     approvals_are_listed_and_decided(node).await;
     repeated_starts_find_their_sessions(node).await;
@@ -259,8 +221,7 @@ async fn everything_works(node: &Upgraded, level: u32) {
         a_running_task_keeps_its_key(node).await;
         failed_sessions_are_copied_and_retried(node).await;
     }
-    let verified = node.post("/v1/cluster/verify", &json!({"scrub": true})).await;
-    assert_eq!(verified["equal"], true, "{}: {verified}", node.version);
+    node.verify().await;
 }
 
 /// No request shows how rows are stored, so the other tests would pass on data without these.
