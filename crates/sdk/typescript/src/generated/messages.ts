@@ -490,7 +490,7 @@ export interface StartSessionResponse {
    * decision.
    */
   durability: string;
-  /** Why the session has failed or was canceled. Only set if the call waited, and not by releases before 0.4. */
+  /** Why the session has failed or was canceled. Only set if the call waited. */
   error?: SessionError | null;
 }
 
@@ -820,7 +820,7 @@ export interface RetrySessionRequest {
   id: string;
   /** Optional; makes the call safe to repeat. */
   idempotency_key: string;
-  /** Optional: the source of a corrected workflow to go on with. Needs feature level 4. */
+  /** Optional: the source of a corrected workflow to go on with. */
   workflow_source: string;
   /** Instead of a source: the latest version that was applied under the name of the session's workflow. */
   latest: boolean;
@@ -892,13 +892,10 @@ export interface FromWorker {
   save?: Save;
   /**
    * How many tasks the worker takes at once from now on: at least 1, and at most the capacity in its hello.
-   * Routers use this to divide a worker among regions. Nodes before release 0.4 ignore it.
+   * Routers use this to divide a worker among regions.
    */
   capacity?: number;
-  /**
-   * Text for those who watch the session. Send it before the outcome, and never again. Nodes before release
-   * 0.4 ignore it.
-   */
+  /** Text for those who watch the session. Send it before the outcome, and never again. */
   output?: TaskOutput;
   /** A piece of a long `FromWorker`. Only after a welcome with `large_values`. It also counts as a heartbeat. */
   piece?: Piece;
@@ -1017,7 +1014,7 @@ export interface Outcome {
    * most 64 MiB.
    */
   renew_json?: string;
-  /** Like `wait`, until at least one of several things has happened. Needs a `Task.feature_level` of 4. */
+  /** Like `wait`, until at least one of several things has happened. */
   waits?: TaskWaits;
 }
 
@@ -1048,13 +1045,10 @@ export interface Welcome {
   reconnect_ms: number;
   /**
    * gRPC addresses of the cluster's nodes, as host:port. A worker that loses its node connects to another one
-   * of them. Empty at a router, and if the node runs a release before 0.3.
+   * of them. Empty at a router.
    */
   endpoints: string[];
-  /**
-   * The node understands `Piece` and `Fetch`. Below feature level 4, it still refuses values of more than 256
-   * KiB.
-   */
+  /** The node understands `Piece` and `Fetch`. */
   large_values: boolean;
   /** The node understands `WorkerBatch`. */
   batches: boolean;
@@ -1088,10 +1082,7 @@ export interface Task {
   journal?: Journal | null;
   /** What the step declares that it needs, if it does. */
   resources?: Resources | null;
-  /**
-   * The feature level of the task's cluster, or 0 if the node runs a release before 0.4. From level 4 on, the
-   * worker may use `Outcome.waits`, `SavedResult.part` and `SavedResult.failure_json`.
-   */
+  /** The feature level of the task's cluster: at least 4. */
   feature_level: number;
 }
 
@@ -1106,10 +1097,7 @@ export interface Save {
   task: string;
   /** Number of results that the worker knows to be saved: those that came with the task, and its own. */
   after: number;
-  /**
-   * They count towards the size of the session. Below feature level 4, all results of a task have at most 1
-   * MiB.
-   */
+  /** They count towards the size of the session. */
   results: SavedResult[];
 }
 
