@@ -74,6 +74,8 @@ interface Finished {
   readonly fail?: () => never;
   /** Also for an error that is not to be saved. */
   isSaved?: boolean;
+  /** Whether a branch has gone on from its error to another call, after the part around it had failed. */
+  hasSequel?: boolean;
 }
 
 export class Parts {
@@ -441,7 +443,15 @@ export class Parts {
     if (!next.isSaved && next.fail) this.#failures.push(next);
     else if (!next.isSaved) await this.#saveOutputs();
     this.#finished.shift();
-    await this.#deliver(() => next.call.answer(next.fail ?? (() => this.#value(next.result))));
+    const { scope } = next.call;
+    let [hadFailed, requested] = [false, 0];
+    await this.#deliver(() => {
+      // Within the turn, because a timer may make a call before that begins.
+      [hadFailed, requested] = [this.#failed.has(scope), this.#requested.length];
+      next.call.answer(next.fail ?? (() => this.#value(next.result)));
+    });
+    // The number of that call depends on this delivery, so the next attempt has to repeat it.
+    next.hasSequel = hadFailed && this.#requested.slice(requested).some((call) => call.scope === scope);
     return true;
   }
 
@@ -517,7 +527,7 @@ export class Parts {
   async #save(next: SavedResult[], isBeforeWait = false): Promise<void> {
     // A handler that has ended has not gone on, nor has a part that has failed: the next attempt tries these again.
     const goesOn = (scope: Scope) => (scope === this.#root ? !this.#ending : !this.#failed.has(scope));
-    const failures = this.#failures.splice(0).filter(({ call }) => goesOn(call.scope));
+    const failures = this.#failures.splice(0).filter(({ call, hasSequel }) => hasSequel || goesOn(call.scope));
     if (failures.length + next.length === 0 && !isBeforeWait) return;
     const results = [...this.#journal.takeFormat(), ...failures.map(({ result }) => result), ...next];
     for (const batch of batches(results)) {

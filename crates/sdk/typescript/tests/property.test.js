@@ -122,3 +122,10 @@ test("generated handlers give the result of an uninterrupted run", async (t) => 
   };
   await Promise.all(Array.from({ length: 20 }, lane));
 });
+
+test("a branch that goes on from an error after its part has failed keeps its place in the next attempt", async () => {
+  const program = generate(random(153763815));
+  const [{ all }] = program.at(-1).inner;
+  assert.ok(all.flat().some(({ fails }) => fails === "once") && all.flat().some(({ fails }) => fails === "always"));
+  await check(153763815);
+});
