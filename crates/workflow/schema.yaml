@@ -924,7 +924,7 @@ definitions:
     type: [string, number, boolean]
 
   duration:
-    description: A number with a unit, such as 500ms, 30s, 1.5m, 2h or 7d.
+    description: One number with one unit, such as 500ms, 90s, 1.5m, 2h or 7d.
     type: string
     pattern: "^[0-9]+(\\.[0-9]+)?(ms|s|m|h|d)$"
 

@@ -8,10 +8,9 @@ use workflow::Use;
 
 use crate::job::Job;
 
-/// Checks that a tenant may use a queue or a workflow. `used` is not called for a tenant that may use all.
-pub(crate) fn check_policy(job: &Job, tenant: &str, used: impl FnOnce() -> Use) -> Result<(), Failure> {
-    let tools = &job.context.services.tools;
-    if tools.policy().restricts(tenant) { tools.permit(tenant, &used()).map_err(failure) } else { Ok(()) }
+/// Checks that a tenant may use something, such as a queue or a workflow.
+pub(crate) fn check_policy(job: &Job, tenant: &str, used: &Use) -> Result<(), Failure> {
+    job.context.services.tools.permit(tenant, used).map_err(failure)
 }
 
 /// Who makes the step's HTTP requests and MCP calls; `None` if they are no longer needed.

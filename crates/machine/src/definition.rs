@@ -143,7 +143,8 @@ impl NodeKind {
     }
 
     /// Whether it may change another system, so that a retry must not run it again once it has completed.
-    pub(crate) const fn changes_other_systems(&self) -> bool {
+    #[must_use]
+    pub const fn changes_other_systems(&self) -> bool {
         match self {
             Self::Task { .. } | Self::Call | Self::Child => true,
             Self::Work

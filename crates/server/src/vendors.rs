@@ -6,7 +6,7 @@ use edge::listeners::ListenError;
 use memory::{BilledFuture, EmbedError, EmbedFuture, Embedder};
 use providers::{
     BreakerOptions, HttpOptions, HttpProvider, Link, Price, Prices, PromptCacheTtl, ProviderOptions,
-    Redactor, Router, RouterOptions, Secret, SharedStore, Wire, simulated,
+    Redactor, Router, RouterOptions, Secret, SharedStore, simulated,
 };
 use redis_tier::Redis;
 use service::{EncryptedStore, SharedAnswers};
@@ -81,13 +81,7 @@ pub(crate) fn router(
     for (name, provider) in configured {
         let settings = provider.settings();
         let options = HttpOptions {
-            wire: match provider.wire {
-                config::Wire::Openai => Wire::OpenAi,
-                config::Wire::Responses => Wire::Responses,
-                config::Wire::Anthropic => Wire::Anthropic,
-                config::Wire::Gemini => Wire::Gemini,
-                config::Wire::Ollama => Wire::Ollama,
-            },
+            wire: provider.wire.into(),
             base_url: provider.base_url,
             api_key: provider.api_key_env.as_deref().map(Secret::from_env),
             connect_timeout: Duration::from_millis(provider.connect_timeout_ms),

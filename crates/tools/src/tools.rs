@@ -87,7 +87,12 @@ impl Tools {
     ///
     /// `policy_violation`.
     pub fn permit(&self, tenant: &str, used: &Use) -> Result<(), Error> {
-        let kind = if matches!(used, Use::Workflow(_)) { "child" } else { "task" };
+        let kind = match used {
+            Use::Workflow(_) => "child",
+            Use::Queue(_) => "task",
+            Use::Origin(_) | Use::Secret { .. } => "http",
+            Use::McpTool { .. } => "mcp",
+        };
         let permitted = self.policy.permit(tenant, used).map_err(Error::policy_violation);
         permitted.inspect_err(|error| self.count([kind, error.code], Duration::ZERO))
     }

@@ -4,7 +4,7 @@ use std::pin::pin;
 
 use bytes::Bytes;
 use machine::{Failure, Pause, Resolution};
-use tools::{Body, HttpRequest};
+use tools::{Body, Caller, HttpRequest};
 use workflow::{HttpCall, McpCall};
 
 use super::task;
@@ -17,32 +17,36 @@ use crate::{
 };
 
 pub(super) async fn send_http(job: &Job, call: &HttpCall, permit: &mut Permit<'_>) -> Result<Plan, Failure> {
-    let reused = task::reuse_call(job)?;
-    if let Some(plan) = reused {
-        return Ok(plan);
-    }
-    let Some(caller) = outbound::caller(job)? else { return Ok(Plan::Gone) };
-    let _room = permit.enter(caller.tenant.clone(), Line::Calls, || {}).await;
-    let Some(request) = http_request(job, call).await? else { return Ok(Plan::Gone) };
-    permit.released_if_pending(pin!(job.begin_call())).await;
-    let output = permit.released(pin!(job.context.services.tools.http(&caller, request))).await;
-    Ok(call_outcome(output))
+    let tools = &job.context.services.tools;
+    let send = |caller, request| async move { tools.http(&caller, request).await };
+    run_call(job, permit, http_request(job, call), send).await
 }
 
 pub(super) async fn call_mcp(job: &Job, call: &McpCall, permit: &mut Permit<'_>) -> Result<Plan, Failure> {
+    let tools = &job.context.services.tools;
+    let send =
+        |caller, arguments| async move { tools.mcp(&caller, &call.server, &call.tool, arguments).await };
+    run_call(job, permit, texts::parsed(job, &call.arguments, "invalid_request"), send).await
+}
+
+/// Makes a call under the step's key, within its tenant's line, and so that a change of leader waits for it.
+///
+/// `request` gives `None` if the step is no longer needed.
+async fn run_call<Request, Sent: Future<Output = Result<Bytes, tools::Error>>>(
+    job: &Job,
+    permit: &mut Permit<'_>,
+    request: impl Future<Output = Result<Option<Request>, Failure>>,
+    send: impl FnOnce(Caller, Request) -> Sent,
+) -> Result<Plan, Failure> {
     let reused = task::reuse_call(job)?;
     if let Some(plan) = reused {
         return Ok(plan);
     }
     let Some(caller) = outbound::caller(job)? else { return Ok(Plan::Gone) };
     let _room = permit.enter(caller.tenant.clone(), Line::Calls, || {}).await;
-    let Some(arguments) = texts::parsed(job, &call.arguments, "invalid_request").await? else {
-        return Ok(Plan::Gone);
-    };
-    let tools = &job.context.services.tools;
+    let Some(request) = request.await? else { return Ok(Plan::Gone) };
     permit.released_if_pending(pin!(job.begin_call())).await;
-    let output = permit.released(pin!(tools.mcp(&caller, &call.server, &call.tool, arguments))).await;
-    Ok(call_outcome(output))
+    Ok(call_outcome(permit.released(pin!(send(caller, request))).await))
 }
 
 async fn http_request<'a>(job: &Job, call: &'a HttpCall) -> Result<Option<HttpRequest<'a>>, Failure> {

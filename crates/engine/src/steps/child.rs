@@ -105,7 +105,7 @@ pub(super) async fn run_child(
         Some((Some(_), _)) => return Ok(Plan::Resolved(Resolution::Entered)),
         Some((None, origin)) => origin,
     };
-    outbound::check_policy(job, &origin.tenant, || Use::Workflow(workflow.to_owned()))?;
+    outbound::check_policy(job, &origin.tenant, &Use::Workflow(workflow.to_owned()))?;
     let (definition, declared) =
         permit.released(pin!(catalog::find_workflow(job, &origin.tenant, workflow))).await?;
     origin.check(workflow, &declared)?;

@@ -124,7 +124,7 @@ async fn plan_with(job: &Job, info: StepInfo, permit: &mut Permit<'_>) -> Result
         }
     }
     if let (NodeKind::Task { queue }, Some(task)) = (&node.kind, &task) {
-        outbound::check_policy(job, &task.tenant, || Use::Queue(queue.clone()))?;
+        outbound::check_policy(job, &task.tenant, &Use::Queue(queue.clone()))?;
     }
     Ok(match &spec.task {
         // On the heap, as only few steps need the space.

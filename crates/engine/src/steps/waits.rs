@@ -159,10 +159,10 @@ async fn find_callee(
 ) -> Result<(Arc<Definition>, Arc<Declared>), Failure> {
     let ChildCall { workflow, queue, .. } = call;
     if queue.is_empty() {
-        outbound::check_policy(job, tenant, || Use::Workflow(workflow.clone()))?;
+        outbound::check_policy(job, tenant, &Use::Workflow(workflow.clone()))?;
         return catalog::find_workflow(job, tenant, workflow).await;
     }
-    outbound::check_policy(job, tenant, || Use::Queue(queue.clone()))?;
+    outbound::check_policy(job, tenant, &Use::Queue(queue.clone()))?;
     let definition = job.context.services.specs.compile("task", &workflow::task(queue)).map_err(|_| {
         permanent("invalid_queue", format!("{queue:?} is no name of a queue: use letters, digits, _ and -"))
     })?;

@@ -79,8 +79,9 @@ impl Wire {
                 Self::Gemini => ("x-goog-api-key", key.to_owned()),
             });
         }
-        if self == Self::Anthropic {
-            headers.push(("anthropic-version", anthropic::VERSION.to_owned()));
+        match self {
+            Self::Anthropic => headers.push(("anthropic-version", anthropic::VERSION.to_owned())),
+            Self::OpenAi | Self::Responses | Self::Gemini | Self::Ollama => {}
         }
         headers
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Provider, Wire};
+use super::Provider;
 
 /// Agent memory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,8 +40,8 @@ impl Memory {
         };
         match providers.get(name) {
             None => Err(format!("memory.embed: {name:?} names no configured provider")),
-            Some(provider) if provider.wire == Wire::Anthropic => {
-                Err(format!("memory.embed: {name:?} has no embeddings, as its wire format is anthropic"))
+            Some(provider) if !providers::Wire::from(provider.wire).has_embeddings() => {
+                Err(format!("memory.embed: {name:?} has no embeddings in its wire format"))
             }
             Some(_) => Ok(()),
         }

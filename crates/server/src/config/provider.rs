@@ -171,6 +171,18 @@ pub enum Wire {
     Ollama,
 }
 
+impl From<Wire> for providers::Wire {
+    fn from(wire: Wire) -> Self {
+        match wire {
+            Wire::Openai => Self::OpenAi,
+            Wire::Responses => Self::Responses,
+            Wire::Anthropic => Self::Anthropic,
+            Wire::Gemini => Self::Gemini,
+            Wire::Ollama => Self::Ollama,
+        }
+    }
+}
+
 /// Price of a model's tokens.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]

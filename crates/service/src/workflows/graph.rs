@@ -3,7 +3,7 @@
 use api::workflows::GraphNode;
 use ids::{ScopeId, StepId};
 use machine::{Definition, NodeKind};
-use workflow::{Spec, SpecCache, Task};
+use workflow::{SpecCache, Task};
 
 /// The nodes of a definition, in the order of their numbers.
 pub(crate) fn graph(specs: &SpecCache, definition: &Definition) -> Vec<GraphNode> {
@@ -54,19 +54,33 @@ pub(crate) fn kind(specs: &SpecCache, definition: &Definition, step: StepId) -> 
         NodeKind::Agent { .. } => "agent",
         NodeKind::Memory => "memory",
         NodeKind::Child => "child",
-        NodeKind::Work => match specs.get(definition, step.node).as_deref() {
-            Ok(Spec { task: Task::Agent(_), .. }) => "agent",
-            _ => "value",
-        },
-        NodeKind::Call => match specs.get(definition, step.node).as_deref() {
-            Ok(Spec { task: Task::Mcp(_), .. }) => "mcp",
-            _ => "http",
-        },
+        NodeKind::Work | NodeKind::Call => {
+            specs.get(definition, step.node).map_or("unknown", |spec| task_kind(&spec.task))
+        }
         NodeKind::Task { .. } => "task",
         NodeKind::Branch { .. } => "branch",
         NodeKind::Fork { .. } => "fork",
         NodeKind::Map { .. } => "map",
         NodeKind::Loop { .. } => "loop",
         NodeKind::Wait(_) => "wait",
+    }
+}
+
+/// The kind of a step whose node alone does not tell it.
+const fn task_kind(task: &Task) -> &'static str {
+    match task {
+        Task::Agent(_) => "agent",
+        Task::Http(_) => "http",
+        Task::Mcp(_) => "mcp",
+        Task::Memory(_) => "memory",
+        Task::Child { .. } => "child",
+        Task::External(_) => "task",
+        Task::Value(_)
+        | Task::Template(_)
+        | Task::Branch(_)
+        | Task::Map(_)
+        | Task::Batches { .. }
+        | Task::Loop(_)
+        | Task::Nothing => "value",
     }
 }

@@ -352,6 +352,7 @@ impl Compiler<'_> {
         }
         let Some(action) = &step.action else { return };
         let (kind, task) = action.compile(self, scope, depth);
+        debug_assert_eq!(kind.changes_other_systems(), changes_other_systems(&task), "{kind:?}");
         // The steps of a child have had their attempts, and another child would pay for all of them again.
         let attempts_max = if kind == NodeKind::Child { 1 } else { self.default_retry.attempts_max };
         let default_retry = Retry { attempts_max, ..self.default_retry };
@@ -429,6 +430,22 @@ impl Compiler<'_> {
             self.diagnostics.add(text.at, message);
             default
         })
+    }
+}
+
+/// Whether a retry must not run a completed step again. The machine reads that from the [`NodeKind`], which must agree.
+const fn changes_other_systems(task: &Task) -> bool {
+    match task {
+        Task::External(_) | Task::Child { .. } | Task::Http(_) | Task::Mcp(_) => true,
+        Task::Agent(_)
+        | Task::Value(_)
+        | Task::Template(_)
+        | Task::Branch(_)
+        | Task::Map(_)
+        | Task::Batches { .. }
+        | Task::Loop(_)
+        | Task::Memory(_)
+        | Task::Nothing => false,
     }
 }
 

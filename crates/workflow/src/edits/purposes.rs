@@ -123,12 +123,12 @@ fn results<'a>(definition: &Definition, step: u16, fields: &[&'a str]) -> Vec<(u
 
 /// The templates of a step that have this purpose.
 fn strict_texts(task: &Task, purpose: Purpose) -> Vec<&String> {
-    match (task, purpose) {
-        (Task::Http(call), Purpose::Request) => {
+    match task {
+        Task::Http(call) if matches!(purpose, Purpose::Request) => {
             let fields = call.query.iter().chain(&call.headers).map(|(_, value)| value);
             call.url.values.iter().chain(fields).collect()
         }
-        (Task::Memory(memory), Purpose::Name) => {
+        Task::Memory(memory) if matches!(purpose, Purpose::Name) => {
             let key = match &memory.operation {
                 MemoryOperation::Write { key, .. } => key.as_ref(),
                 MemoryOperation::Read(key)
@@ -137,7 +137,19 @@ fn strict_texts(task: &Task, purpose: Purpose) -> Vec<&String> {
             };
             key.into_iter().chain([&memory.namespace]).collect()
         }
-        _ => Vec::new(),
+        Task::Http(_)
+        | Task::Memory(_)
+        | Task::Agent(_)
+        | Task::External(_)
+        | Task::Value(_)
+        | Task::Template(_)
+        | Task::Branch(_)
+        | Task::Map(_)
+        | Task::Batches { .. }
+        | Task::Loop(_)
+        | Task::Child { .. }
+        | Task::Mcp(_)
+        | Task::Nothing => Vec::new(),
     }
 }
 

@@ -38,6 +38,11 @@ impl Read for Toolset {
             match kinds[..] {
                 ["mcp"] => tools.extend(mcp_tools(entry, reader).unwrap_or_default()),
                 ["http"] => tools.extend(http_tool(entry, reader)),
+                [_] if fields.has("approve") => {
+                    let message = "`approve` is only for `http` and `mcp` tools; this one needs `steps` that begin \
+                         with a `value` and a `wait: {approval: …}`";
+                    reader.diagnostics.add(entry.at, message);
+                }
                 [] | [_] => tools.extend(Tool::read(entry, reader)),
                 _ => {
                     let message = format!("{ONE_KIND}; found `{}`", kinds.join("` and `"));

@@ -170,6 +170,7 @@ steps:
             "steps: [], task: {queue: orders}",
             "a tool must have either `task` or `steps`",
         ),
+        ("task: {queue: orders}", "approve: always, task: {queue: orders}", "`approve` is only for `http`"),
         ("type: object, properties", "type: string, properties", "a JSON Schema with `type: object`"),
         ("type: number", "type: nmber", "invalid JSON Schema"),
         ("role: support", "role: support, turns: 1", "turns must be between 2 and 1000"),

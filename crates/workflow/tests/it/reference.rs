@@ -9,7 +9,7 @@ const HEAD: &str = "\
 
 This page has every field of a workflow, and the codes with which steps fail. A failure is permanent unless its row says
 that it is retried. The [guide](../guides/workflows.md) has examples, and `orchestra workflows schema` prints the same
-fields as a JSON Schema.";
+fields as a JSON Schema. Files are UTF-8, or UTF-16 with a byte order mark.";
 
 #[test]
 fn the_reference_of_workflows_is_up_to_date() {
