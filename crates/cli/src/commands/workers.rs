@@ -1,6 +1,7 @@
 //! `workers` and `run-worker`.
 
 use std::{
+    io::IsTerminal as _,
     ops::RangeInclusive,
     process::ExitCode,
     sync::{Arc, OnceLock},
@@ -258,6 +259,7 @@ pub(crate) async fn run_worker(args: RunWorkerArgs) -> anyhow::Result<ExitCode> 
     tracing_subscriber::fmt()
         .fmt_fields(crate::log::EscapedFields)
         .with_writer(std::io::stderr)
+        .with_ansi(std::io::stderr().is_terminal())
         .with_target(false)
         .init();
     line(format!("worker {} serves {}", options.name, options.queues.join(", ")));
