@@ -1,4 +1,4 @@
-# `make` lists the targets. Only `fix` and `generate` edit files.
+# `make` lists the targets. Only `fix`, `generate` and `bench NAME=peers` edit files.
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
 SECONDS ?= 120
@@ -46,7 +46,7 @@ fix: ## Formats the code.
 	deploy/dev/lint.sh --fix
 
 generate: ## Writes the references, the SDKs' types, the dashboard's bundle and the Kubernetes manifest. Needs micromamba.
-	@deploy/dev/setup.sh lint
+	@deploy/dev/setup.sh generate
 	UPDATE_EXPECT=1 cargo test --locked --workspace --tests the_reference_
 	python3 crates/sdk/python/generate.py
 	cd crates/sdk/typescript && npm ci --silent --ignore-scripts && node generate.js
@@ -57,7 +57,7 @@ generate: ## Writes the references, the SDKs' types, the dashboard's bundle and 
 ci-full: ## Runs every part of CI. `.ci/run` skips those whose files are as they were when they last passed.
 	.ci/run --full
 
-suite: ## Tests with programs other than ours, such as a browser: NAME=docs ONLY=part-of-a-name. Without NAME, lists them.
+suite: ## Tests with programs other than ours, such as a browser: NAME=docs. Without NAME, lists them.
 	@deploy/dev/suite.sh $(NAME)
 
 chaos: ## Injects faults: NAME=cluster SEED=n. Without NAME, lists the runs.

@@ -51,7 +51,7 @@ case ${1:-} in
         ${OTHER:+--other-release "$OTHER"}
     done
     ;;
-  takeovers) ## Simulates takeovers between regions in virtual time, with 10,000 seeds.
+  takeovers) ## Simulates takeovers between regions in virtual time, with 10,000 fixed seeds.
     SEEDS=10000 cargo test --locked -p geo --test it -- --nocapture
     ;;
   majority) ## Destroys the majority of a cluster under load and recovers the rest, with 20 seeds.

@@ -39,6 +39,7 @@ case ${1:-} in
     deploy/dev/isolated.sh "$programs/loadtest" peers --restate "$server" --directory "$target" --write docs/benchmarks.md
     ;;
   scale) ## Measures what a step of that agent costs, by shards and by nodes.
+    deploy/dev/setup.sh peers
     build_optimized
     deploy/dev/isolated.sh "$programs/loadtest" scale --directory "$target"
     ;;

@@ -2,7 +2,7 @@
 # Installs missing build dependencies. An argument adds more: `testing` for the tests, `browser` for the dashboard
 # tests, `peers` for the comparison with Restate, `release` for the binary to ship, `python` for tools from PyPI,
 # `lint` for shellcheck and npm. Does nothing if everything is installed.
-# `dist` and `dist-test` add what those targets need, and `ci` rsync.
+# `generate`, `dist` and `dist-test` add what those targets need, and `ci` rsync.
 set -euo pipefail
 
 missing=()
@@ -36,7 +36,11 @@ fi
 if [ "${1:-}" = ci ]; then
   command -v rsync >/dev/null || missing+=(rsync)
 fi
-if [ "${1:-}" = lint ]; then
+if [[ ${1:-} =~ ^(ci|generate)$ ]] && ! command -v micromamba >/dev/null; then
+  echo "error: this needs programs from conda-forge: install micromamba, then run it again" >&2
+  exit 1
+fi
+if [ "${1:-}" = lint ] || [ "${1:-}" = generate ]; then
   command -v shellcheck >/dev/null || missing+=(shellcheck)
   command -v npm >/dev/null || missing+=(nodejs npm)
 fi

@@ -137,8 +137,8 @@ class Tour:
 
     def _run(self, command: str, *statuses: int, url: str = "") -> str:
         words, environment = shlex.split(command), ENVIRONMENT | {"ORCHESTRA_URL": url or self._owner.url}
-        # This command reads the rows itself, which needs a program that knows their feature level.
-        program = self._server if command.startswith("backup verify") else self._client
+        # These commands read stored records themselves, which needs a program that knows their feature level.
+        program = self._server if command.startswith(("backup verify", "import ")) else self._client
         ended = subprocess.run(
             [program, *words], cwd=self._directory, env=environment, capture_output=True, text=True, timeout=LIMIT
         )
