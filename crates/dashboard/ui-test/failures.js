@@ -72,7 +72,7 @@ async function checkChildren(page, { call, visit }) {
   await until('the retry of the child', async () => (await seqsOf(call, left, 'session_retried')).length === 1);
 }
 
-async function checkLimits(page, { call, visit, sound, refused }) {
+async function checkLimits(page, { call, visit, sound }) {
   const { id, error } = await run(call, 'thrifty');
   assert.equal(error.code, 'limit_tokens');
   await visit(page, `/sessions/${id}`);
@@ -87,10 +87,10 @@ async function checkLimits(page, { call, visit, sound, refused }) {
   assert.equal(other.error.code, 'malformed_output');
   await visit(page, `/sessions/${other.id}`);
   await click(page, 'Retry', 'retry');
-  await refused(409);
+  // The retry calls nothing, and fails at the limit.
   await page.getByLabel('Add tokens').fill('5000');
   await click(page, 'Resume', 'resume');
-  await until('another attempt', async () => (await seqsOf(call, other.id, 'step_failed')).length === 2);
+  await until('another attempt', async () => (await seqsOf(call, other.id, 'step_failed')).length === 3);
 }
 
 export async function checkFailures(shop) {

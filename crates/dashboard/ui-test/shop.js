@@ -79,7 +79,8 @@ function reply(messages) {
     return { text: `Your order ${order} has left our warehouse and arrives on Thursday.` };
   if (results.length === 1)
     return { text: 'A broken pole is our fault, so I will refund the tent.', call: ['refund', { order, amount: 189 }] };
-  const { amount } = JSON.parse(results[1]);
+  // A line about an edit may come first.
+  const { amount } = JSON.parse(results[1].split('\n').at(-1));
   return { text: `I am sorry about the pole. We have refunded $${amount}, and you can keep the tent.` };
 }
 

@@ -87,7 +87,11 @@ function CopyBox({ copy, role }: { copy: Copy; role?: string }): JSX.Element {
 }
 
 function RegionPicture({ region, isHome }: { region: Region; isHome: boolean }): JSX.Element {
-  const { name, copies: [owner, ...standbys], packet_loss_percent: loss } = region;
+  const {
+    name,
+    copies: [owner, ...standbys],
+    packet_loss_percent: loss,
+  } = region;
   const move = region.standby > 0 && may('cluster.manage') && (
     <Ask
       label={`Move ${name} to its standby`}

@@ -1,7 +1,6 @@
 // The page of a session. What a reader came for is first: why it has failed, or what it needs from a person.
 
 import type { JSX } from 'preact';
-import { useState } from 'preact/hooks';
 import { get, getLinked, may, path, post } from '../api';
 import type * as Api from '../api.generated';
 import { Decisions, RaiseForm } from '../components/decisions';
@@ -83,17 +82,10 @@ function forkPoint({ events, steps }: SessionStore, end: SessionEvent): number |
 
 function Failure({ store, session, error }: Props & { error: Api.Failure }): JSX.Element {
   const newer = useLoad(session.definition, (signal) => hasNewerVersion(session, signal));
-  // A session that has failed for another reason can be at a limit too, which only the refusal of a retry tells.
-  const [isExceeded, setExceeded] = useState(false);
-  const reasons = SPENDING.filter((reason) => isExceeded || error.code === `limit_${reason}`);
+  const reasons = SPENDING.filter((reason) => error.code === `limit_${reason}`);
   const isAtLimit = reasons.length > 0;
   const end = endOf(store, session);
   const forkAt = end && !isAtLimit ? forkPoint(store, end) : undefined;
-  const retry = () =>
-    post(`${store.url}/retry`, {}).catch((refusal) => {
-      if (refusal.code !== 'still_exceeded') throw refusal;
-      setExceeded(true);
-    });
   const mayRetry = may('sessions.retry');
   return (
     <section class="panel cause" aria-label="Cause">
@@ -105,7 +97,7 @@ function Failure({ store, session, error }: Props & { error: Api.Failure }): JSX
       )}
       <div class="row">
         {mayRetry && !isAtLimit && (
-          <Act primary action={retry}>
+          <Act primary action={() => post(`${store.url}/retry`, {})}>
             Retry
           </Act>
         )}
