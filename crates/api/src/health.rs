@@ -101,7 +101,7 @@ pub struct Activity {
     /// Whether the node keeps changes that its cluster had acknowledged and the next owner never received.
     #[serde(default)]
     pub has_orphans: bool,
-    /// When the region was founded, in microseconds since 1970; null if that was before release 0.4.
+    /// When the region was founded, in microseconds since 1970; null if its data does not record that.
     pub founded_us: Option<u64>,
     /// When its first session started, in microseconds since 1970; null until then, and whenever `founded_us` is.
     pub first_start_us: Option<u64>,

@@ -106,7 +106,7 @@ pub struct Workflow {
     /// Number of this version. Absent if it is built in.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<u32>,
-    /// The latest 20 versions, newest first. Those that were replaced before release 0.4 are missing.
+    /// The latest 20 versions, newest first, as far as they were recorded.
     #[serde(default)]
     pub versions: Vec<WorkflowVersion>,
     /// The inputs that it declares; null if it takes any JSON.
