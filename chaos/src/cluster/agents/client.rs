@@ -35,6 +35,11 @@ impl Answer {
         ensure!(self.status.is_success(), "{self}");
         Ok(serde_json::from_str(&self.text)?)
     }
+
+    /// Whether it is an error with this code.
+    pub(in crate::cluster) fn has_code(&self, code: &str) -> bool {
+        serde_json::from_str::<Value>(&self.text).is_ok_and(|problem| problem["code"] == code)
+    }
 }
 
 impl fmt::Display for Answer {

@@ -157,6 +157,10 @@ impl Lane {
     async fn start(&mut self, body: &Value) -> anyhow::Result<()> {
         // A region that has taken over may have yet to get the workflow.
         let answer = self.write((Method::POST, "/v1/sessions"), &[404], |request| request.json(body)).await?;
+        // A router repeats a start under its own key, which outlives the session if that expires in between.
+        if !answer.is_prompt && answer.has_code("idempotency_key_reused") {
+            return Ok(());
+        }
         ensure!(answer.status != StatusCode::CONFLICT, Undone(format!("its start is refused: {answer}")));
         answer.json().map(drop)
     }
