@@ -15,7 +15,7 @@ use machine::{Definition, SessionLimits, SessionRow};
 use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::{
-    sync::watch,
+    sync::{RwLock, watch},
     time::{Instant, sleep, sleep_until},
 };
 use workflow::Exposure;
@@ -47,6 +47,9 @@ pub struct AttendedSessions {
     pub(crate) stopping: watch::Receiver<bool>,
     /// The sessions that the end of their request at this node would cancel.
     pub(crate) cancelable: Mutex<BTreeSet<SessionId>>,
+    /// Set once the node stops. A start holds the read lock until its session is in `cancelable`, because the leader
+    /// may call a model before this node learns of the commit.
+    pub(crate) is_finishing: RwLock<bool>,
 }
 
 impl std::fmt::Debug for AttendedSessions {
@@ -108,19 +111,25 @@ impl AttendedSessions {
         };
         // In a task of its own, so that a client that leaves during the commit leaves a session that is canceled.
         let starting = tokio::spawn(async move {
+            let is_finishing = sessions.is_finishing.read().await;
+            if *is_finishing {
+                return Err(ApiError::stopping());
+            }
             let id = sessions.starts.start_and_wait(&tenant, start, 0, drop).await?.id;
             let updates = sessions.shards.group_of(id)?.effects().watch(id);
             if cancels {
                 sessions.cancelable.lock().insert(id);
             }
+            drop(is_finishing);
             Ok(Attended { sessions, tenant, id, cancels, updates, _permit: permit })
         });
         starting.await.map_err(|_| ApiError::stopping())?
     }
 
     /// Waits for the requests under way whose sessions other nodes run. A stop would cancel these, and their clients
-    /// would pay for them again.
+    /// would pay for them again. Later requests are refused before they start anything.
     pub async fn finish(&self) {
+        *self.is_finishing.write().await = true;
         let runs_elsewhere = |id: SessionId| {
             let leadership = self.shards.group_of(id).map(|group| group.current_leadership());
             matches!(leadership, Ok(Leadership::Elsewhere { .. }))

@@ -116,6 +116,7 @@ impl Sessions {
             wait_limit,
             stopping,
             cancelable: Mutex::default(),
+            is_finishing: false.into(),
         });
         let openai = Arc::new(OpenAi {
             shards: shards.clone(),
