@@ -1,12 +1,16 @@
 //! The steps before a handler, whatever the protocol: authenticate once, apply the rate limits, authorize.
 
-use std::{net::IpAddr, sync::Arc};
+use std::{net::IpAddr, sync::Arc, time::Duration};
 
-use api::{ApiError, Operation, REGION_HEADER, Result, Right, error, operations::Surface};
+use api::{
+    ApiError, Operation, REGION_HEADER, Result, Right, error,
+    operations::{ServiceLevel, Surface},
+};
 use auth::{Authenticated, BucketStates, Failure, Principal};
 use axum::http::{Extensions, HeaderMap, HeaderName, HeaderValue, Request};
 use ids::{SessionId, TraceContext};
 use machine::Revision;
+use tokio::time::Instant;
 
 use crate::state::Gateway;
 
@@ -14,9 +18,36 @@ use crate::state::Gateway;
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct TracedSession(pub(crate) SessionId, pub(crate) Option<TraceContext>);
 
-/// Marks a response that waited for a session to end: its duration says nothing about the API.
+/// Marks a response that waited for a session, and says since when. What follows depends on the session, so neither its
+/// duration nor its outcome says anything about the API.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Waited;
+pub(crate) struct Waited(Instant);
+
+impl Waited {
+    /// The request's start is committed, and its wait begins.
+    pub(crate) fn from_now() -> Self {
+        Self(Instant::now())
+    }
+}
+
+/// What a request that arrived at `arrived` adds to the API's latency: its duration, and whether it failed.
+pub(crate) fn latency(
+    service_level: ServiceLevel,
+    arrived: Instant,
+    waited: Option<Waited>,
+    failed: bool,
+) -> Option<(Duration, bool)> {
+    match (waited, service_level) {
+        (Some(Waited(since)), _) => Some((since.duration_since(arrived), false)),
+        (None, ServiceLevel::Timed | ServiceLevel::TimedStart) => Some((arrived.elapsed(), failed)),
+        (None, ServiceLevel::Counted | ServiceLevel::Unmeasured) => None,
+    }
+}
+
+/// The time that a router has spent on a request before it arrived. `None` if its latency is not this node's to count.
+pub(crate) fn routed_latency(headers: &HeaderMap) -> Option<Duration> {
+    api::headers::routed_latency(headers.get(api::headers::ELAPSED).map(HeaderValue::as_bytes))
+}
 
 /// The sender of a request, and the rules that apply to it.
 pub(crate) struct Admission {
@@ -136,4 +167,22 @@ pub(crate) fn revision(headers: &HeaderMap) -> Result<Option<Revision>> {
     };
     let copied = number(api::headers::COPIED_REVISION)?.map(Revision::Copy);
     Ok(copied.or(number(api::headers::REVISION)?.map(Revision::New)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_request_that_waits_is_timed_until_its_wait_begins() {
+        let (arrived, commit) = (Instant::now(), Duration::from_millis(7));
+        for level in [ServiceLevel::Timed, ServiceLevel::TimedStart, ServiceLevel::Counted] {
+            assert_eq!(latency(level, arrived, Some(Waited(arrived + commit)), true), Some((commit, false)));
+        }
+        assert_eq!(
+            latency(ServiceLevel::TimedStart, arrived, None, true).map(|(_, failed)| failed),
+            Some(true)
+        );
+        assert_eq!(latency(ServiceLevel::Counted, arrived, None, false), None);
+    }
 }

@@ -72,8 +72,10 @@ pub enum Retry {
 /// How a request counts towards the service levels of the API.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ServiceLevel {
-    /// Its duration and outcome count, unless it asks to wait for a session.
+    /// Its duration and outcome count. If it asks to wait for a session, only a node counts them, up to the wait.
     Timed,
+    /// It starts a session and always waits for it, so only its start counts, at a node.
+    TimedStart,
     /// It appears only in the metrics of requests.
     Counted,
     /// It is not recorded.

@@ -118,7 +118,7 @@ fn rules(operation: Operation) -> String {
         Placement::Router => "answered by the router; nodes do not have it".to_owned(),
     };
     let mut rules = format!("- Right: {right}.\n- At a router: {routing}.");
-    if policy.service_level == ServiceLevel::Timed {
+    if matches!(policy.service_level, ServiceLevel::Timed | ServiceLevel::TimedStart) {
         rules += "\n- Counts towards the service levels of the API.";
     }
     if let Some(rpc) = operation.grpc() {

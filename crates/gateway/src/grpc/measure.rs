@@ -1,8 +1,11 @@
 //! Measures duration and outcome of gRPC calls.
 
-use std::sync::{
-    Arc, OnceLock,
-    atomic::{AtomicBool, Ordering},
+use std::{
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
 };
 
 use api::{
@@ -16,7 +19,7 @@ use tonic::Code;
 
 use super::{HttpRequest, HttpResponse};
 use crate::{
-    pipeline::{TracedSession, Waited},
+    pipeline::{TracedSession, Waited, latency, routed_latency},
     state::Gateway,
 };
 
@@ -30,6 +33,8 @@ pub(super) struct Call {
     /// Whether a handler was reached.
     pub(super) reached: AtomicBool,
     session: OnceLock<TracedSession>,
+    /// Set if the call waits for a session that it has started.
+    pub(super) waited: OnceLock<Waited>,
 }
 
 impl Call {
@@ -45,8 +50,8 @@ pub(super) struct Outcome<'a> {
     pub(super) code: Code,
     /// The stable code of its error.
     pub(super) error: Option<&'a str>,
-    /// Whether it counts towards the service levels of the API.
-    pub(super) is_timed: bool,
+    /// How it counts towards the service levels of the API.
+    pub(super) service_level: ServiceLevel,
 }
 
 /// The measurement of a running call.
@@ -55,24 +60,29 @@ pub(super) struct Measurement<'a> {
     tenant: &'a str,
     began: Timestamp,
     started: Instant,
+    /// See [`routed_latency`].
+    routed: Option<Duration>,
 }
 
 impl<'a> Measurement<'a> {
     pub(super) fn begin(gateway: &'a Gateway, tenant: &'a str) -> Self {
-        Self { gateway, tenant, began: gateway.node.clock().wall(), started: Instant::now() }
+        let began = gateway.node.clock().wall();
+        Self { gateway, tenant, began, started: Instant::now(), routed: Some(Duration::ZERO) }
     }
 
     /// Records the call in metrics, service levels and its session's trace.
     pub(super) fn end(self, method: String, call: &Call, outcome: &Outcome<'_>) {
-        let (Self { gateway, tenant, began, started }, code) = (self, outcome.code);
+        let (Self { gateway, tenant, began, started, routed }, code) = (self, outcome.code);
         let clock = gateway.node.clock();
         // The same errors that have a status of 500 or above over HTTP.
         let failed = matches!(code, Code::Unknown | Code::Internal | Code::Unavailable | Code::DataLoss)
             || outcome.error == Some(error::WRITES_STOPPED.name);
-        if outcome.is_timed {
-            let took = started.elapsed();
+        let waited = call.waited.get().copied();
+        if let Some((took, failed)) = latency(outcome.service_level, started, waited, failed) {
             gateway.metrics.call_seconds.observe(took.as_secs_f64());
-            gateway.slos.record_response(tenant, clock.wall(), took, failed);
+            if let Some(routed) = routed {
+                gateway.slos.record_response(tenant, clock.wall(), routed.saturating_add(took), failed);
+            }
         }
         // A client that may not see a session must leave no span in its trace.
         if let Some(traces) =
@@ -114,20 +124,20 @@ impl<'a> MeasuredCall<'a> {
         }
         let call = Arc::new(Call::default());
         request.extensions_mut().insert(Arc::clone(&call));
-        Some(Self { measurement: Measurement::begin(gateway, tenant), call, method, service_level })
+        let measurement =
+            Measurement { routed: routed_latency(request.headers()), ..Measurement::begin(gateway, tenant) };
+        Some(Self { measurement, call, method, service_level })
     }
 
     pub(super) fn end(self, response: &HttpResponse) {
         // A failed call has no body, so its status is in the response head.
         let header = |name: &str| response.headers().get(name).and_then(|value| value.to_str().ok());
         let code = header("grpc-status").and_then(|code| code.parse().ok()).map_or(Code::Ok, Code::from_i32);
-        let is_timed =
-            self.service_level == ServiceLevel::Timed && response.extensions().get::<Waited>().is_none();
         let method = if self.call.reached.load(Ordering::Relaxed) { self.method } else { NO_METHOD };
         self.measurement.end(
             method.to_owned(),
             &self.call,
-            &Outcome { code, error: header("orchestra-code"), is_timed },
+            &Outcome { code, error: header("orchestra-code"), service_level: self.service_level },
         );
     }
 }

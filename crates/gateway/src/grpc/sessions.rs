@@ -27,7 +27,7 @@ use super::{
     services::remote_address,
     starts, workflows,
 };
-use crate::{pipeline::Waited, rights};
+use crate::rights;
 
 #[tonic::async_trait]
 impl SessionService for Service {
@@ -39,7 +39,7 @@ impl SessionService for Service {
         let trace = request.metadata().get(TRACE_LABEL).and_then(|value| value.to_str().ok()?.parse().ok());
         let call: Arc<Call> = request.extensions().get().cloned().unwrap_or_default();
         let is_outside_home_region = request.metadata().contains_key(::api::headers::AWAY);
-        let (started, permit) = starts::start(
+        let (started, _permit) = starts::start(
             &self.gateway,
             &caller,
             request.into_inner(),
@@ -47,11 +47,7 @@ impl SessionService for Service {
             &call,
         )
         .await?;
-        let mut response = Response::new(started);
-        if permit.is_some() {
-            response.extensions_mut().insert(Waited);
-        }
-        Ok(response)
+        Ok(Response::new(started))
     }
 
     type StartSessionsStream = BoxStream<'static, Result<api::StartSessionsResponse, Status>>;

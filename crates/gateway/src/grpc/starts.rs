@@ -2,7 +2,7 @@
 
 use std::{net::IpAddr, sync::Arc};
 
-use api::{ApiError, Right, error, grpc_code, sessions::parse_id};
+use api::{ApiError, Right, error, grpc_code, operations::ServiceLevel, sessions::parse_id};
 use auth::Principal;
 use edge::accept;
 use futures_util::{
@@ -34,7 +34,7 @@ use super::{
     measure::{Call, Measurement, Outcome},
     services::client_address,
 };
-use crate::{decoding, rights, state::Gateway};
+use crate::{decoding, pipeline::Waited, rights, state::Gateway};
 
 /// The streaming method, which names its starts in metrics and traces.
 pub(super) const METHOD: &str = "StartSessions";
@@ -56,7 +56,7 @@ pub(super) async fn start(
 ) -> Result<Started, ApiError> {
     // The message of a streamed start was not charged when it arrived.
     decoding::charge(request.workflow_source.len())?;
-    let wait_ms = request.wait_ms.into();
+    let wait_ms = u64::from(request.wait_ms);
     let start = Start {
         is_outside_home_region,
         starter: rights::starter(gateway, caller),
@@ -65,6 +65,9 @@ pub(super) async fn start(
     let on_commit = |id| {
         decoding::release();
         call.set_session(id, trace);
+        if wait_ms > 0 {
+            call.waited.get_or_init(Waited::from_now);
+        }
     };
     let started = gateway.sessions.starts.start_and_wait(&caller.tenant, start, wait_ms, on_commit).await?;
     Ok(to_response(started))
@@ -276,7 +279,8 @@ fn finish(
         Ok((started, permit)) => (Code::Ok, None, StartResult::Started(started), permit),
         Err(error) => (grpc_code(&error), Some(error.code.name), StartResult::Error(to_error(error)), None),
     };
-    measurement.end(METHOD.to_owned(), call, &Outcome { code, error, is_timed: permit.is_none() });
+    let service_level = if permit.is_none() { ServiceLevel::Timed } else { ServiceLevel::Counted };
+    measurement.end(METHOD.to_owned(), call, &Outcome { code, error, service_level });
     (StartSessionsResponse { tag, result: Some(result), batch: Vec::new() }, permit)
 }
 

@@ -22,7 +22,7 @@ use crate::{
     audit::{Protocol, Trail},
     caller::{Ending, WhileValid, authenticate},
     decoding::{self, Metered},
-    pipeline::{Admission, TracedSession, Waited},
+    pipeline::{Admission, TracedSession, Waited, latency, routed_latency},
     state::Gateway,
 };
 
@@ -36,6 +36,7 @@ pub(super) async fn admit_and_measure(
         return wrong_port(gateway.grpc_port);
     }
     let (began, started) = (gateway.node.clock().wall(), Instant::now());
+    let routed = routed_latency(request.headers());
     let route = request.extensions().get::<MatchedPath>().map_or("none", MatchedPath::as_str).to_owned();
     // The row follows from the matched route, so it is that of the handler however the path is spelt.
     let operation = Operation::from_http(request.method(), &route);
@@ -77,8 +78,10 @@ pub(super) async fn admit_and_measure(
     let (ended, took) = (gateway.node.clock().wall(), started.elapsed());
     let (tenant, status) = (admission.tenant().unwrap_or_default(), response.status().as_u16());
     gateway.metrics.request_seconds.observe(took.as_secs_f64());
-    if service_level == ServiceLevel::Timed && response.extensions().get::<Waited>().is_none() {
-        gateway.slos.record_response(tenant, ended, took, status >= 500);
+    let waited = response.extensions().get::<Waited>().copied();
+    if let Some(((took, failed), routed)) = latency(service_level, started, waited, status >= 500).zip(routed)
+    {
+        gateway.slos.record_response(tenant, ended, routed.saturating_add(took), failed);
     }
     if let Some(traces) = gateway.traces.as_ref().filter(|_| method == "POST") {
         let names_session = policy.is_some_and(|policy| policy.region == Placement::Session);

@@ -19,7 +19,11 @@ use super::{
     attended::{arrival, event_stream},
     parse,
 };
-use crate::{decoding, pipeline::TracedSession, state::Gateway};
+use crate::{
+    decoding,
+    pipeline::{TracedSession, Waited},
+    state::Gateway,
+};
 
 type Reply<T = Response> = Result<T, Error>;
 
@@ -33,12 +37,12 @@ pub(super) async fn chat(
     let trace = arrival.trace;
     let chat = gateway.sessions.openai.chat(arrival, body, len).await?;
     decoding::release();
-    let id = chat.id();
+    let (id, waited) = (chat.id(), Waited::from_now());
     let response = match chat.is_streamed {
         true => chunks(chat).await,
         false => chat.completion().await.map(|completion| Json(completion).into_response()),
     };
-    Ok(of_session(response, id, trace))
+    Ok(of_session(response, id, trace, waited))
 }
 
 /// The head of the response waits for the first chunk, so that an error before it has its status.
@@ -66,12 +70,13 @@ pub(super) async fn embeddings(
     let trace = arrival.trace;
     let embeddings = gateway.sessions.openai.embed(arrival, body, len).await?;
     decoding::release();
-    let id = embeddings.id();
+    let (id, waited) = (embeddings.id(), Waited::from_now());
     let list = embeddings.list().await;
     Ok(of_session(
         list.map(|text| ([(header::CONTENT_TYPE, "application/json")], text).into_response()),
         id,
         trace,
+        waited,
     ))
 }
 
@@ -97,11 +102,12 @@ fn object(body: Body) -> Reply<(Object, usize)> {
 }
 
 /// Names the session in the header that OpenAI's clients keep of every response, also of an error.
-fn of_session(response: Reply, id: SessionId, trace: Option<TraceContext>) -> Response {
+fn of_session(response: Reply, id: SessionId, trace: Option<TraceContext>, waited: Waited) -> Response {
     let mut response = response.into_response();
     if let Ok(id) = HeaderValue::try_from(id.to_string()) {
         response.headers_mut().insert("x-request-id", id);
     }
     response.extensions_mut().insert(TracedSession(id, trace));
+    response.extensions_mut().insert(waited);
     response
 }

@@ -67,9 +67,11 @@ pub(super) async fn start(
     let trace = start.trace;
     // A start of a batch never waits, and must not release the memory of the others.
     let waits = query.wait_ms > 0;
-    let on_commit = move |_| {
+    let mut waited = None;
+    let on_commit = |_| {
         if waits {
             decoding::release();
+            waited = Some(Waited::from_now());
         }
     };
     let started =
@@ -100,8 +102,8 @@ pub(super) async fn start(
         None => Json(body).into_response(),
     };
     let mut response = (code, Extension(TracedSession(started.id, trace)), body).into_response();
-    if started.permit.is_some() {
-        response.extensions_mut().insert(Waited);
+    if let Some(waited) = waited {
+        response.extensions_mut().insert(waited);
     }
     Ok(response)
 }

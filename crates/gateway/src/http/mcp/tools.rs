@@ -22,6 +22,7 @@ use super::{
 use crate::{
     decoding,
     http::{Json, attended::arrival},
+    pipeline::Waited,
 };
 
 /// The label by which any node finds the session of a request that a client cancels.
@@ -115,7 +116,11 @@ impl Exchange {
         decoding::release();
         let result = match begun {
             Ok(Begun::Waiting { session, needs_end }) => {
-                return Call::new(self, session, progress_token, needs_end).respond().await;
+                let (id, waited) = (self.id.clone(), Waited::from_now());
+                let response = Call::new(self, session, progress_token, needs_end).respond().await;
+                let mut response = response.unwrap_or_else(|error| error.response(&id));
+                response.extensions_mut().insert(waited);
+                return Ok(response);
             }
             Ok(Begun::Answered(result)) => result,
             Err(error) if is_of_transport(&error) => return Err(error.into()),
