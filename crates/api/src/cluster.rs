@@ -134,8 +134,11 @@ pub struct ClusterMember {
 /// A shard, as this node's replica knows it.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct ShardStatus {
-    /// Id of the leader, if known.
+    /// Id of the leader; null if none is known that has a quorum.
     pub leader: Option<u64>,
+    /// Whether a leader has reached a majority of the voters within the last 3 seconds. Older nodes leave it out.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub quorum: Option<bool>,
     /// The term in which this node leads the shard; null if it does not.
     pub leads_in_term: Option<u64>,
     /// Current Raft term.

@@ -4,7 +4,7 @@ use api::{
     Text,
     cluster::{ClusterMember, ClusterStatus, LatestBackup, Provider, ShardStatus},
 };
-use consensus::{Group, Leadership};
+use consensus::{Group, Leadership, has_quorum};
 use machine::Read as _;
 
 use super::Cluster;
@@ -14,10 +14,10 @@ impl Cluster {
     pub fn describe(&self) -> ClusterStatus {
         let (status, node) = (self.status(), self.node());
         let identity = node.identity();
-        let shards = status
-            .shards
-            .iter()
-            .map(|(shard, leadership)| (shard.to_string(), shard_status(&node.groups()[shard], *leadership)));
+        let ages = node.quorum_ages();
+        let shards = status.shards.iter().map(|(shard, leadership)| {
+            (shard.to_string(), shard_status(&node.groups()[shard], *leadership, has_quorum(ages[shard])))
+        });
         let providers = self.providers().into_iter().map(|provider| Provider {
             name: provider.name,
             circuit: provider.breaker.name().into(),
@@ -67,7 +67,7 @@ impl Cluster {
     }
 }
 
-fn shard_status(group: &Group, leadership: Leadership) -> ShardStatus {
+fn shard_status(group: &Group, leadership: Leadership, has_quorum: bool) -> ShardStatus {
     let (leader, leads_in_term) = match leadership {
         Leadership::Here { term } | Leadership::Standby { term } => (Some(group.node()), Some(term)),
         Leadership::Elsewhere { leader } => (leader, None),
@@ -77,7 +77,9 @@ fn shard_status(group: &Group, leadership: Leadership) -> ShardStatus {
         members.iter().filter(|(_, of)| of.voter == voter).map(|(id, _)| id.0).collect()
     };
     ShardStatus {
-        leader: leader.map(|node| node.0),
+        // Raft remembers a leader until another is elected, which takes a quorum.
+        leader: leader.filter(|_| has_quorum).map(|node| node.0),
+        quorum: Some(has_quorum),
         leads_in_term,
         term: progress.term,
         voters: ids(true),
