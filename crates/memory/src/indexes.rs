@@ -64,6 +64,13 @@ impl<T: Clone> Indexes<T> {
         }
     }
 
+    /// The memory of all indexes.
+    pub(crate) fn bytes(&self) -> u64 {
+        let large = self.large.lock();
+        let uncached = large.kept.iter().filter(|(key, _)| !self.cache.contains_key(key));
+        self.cache.weight() + uncached.map(|(_, (_, bytes))| bytes).sum::<u64>()
+    }
+
     /// An index. The caller is about to use it.
     pub(crate) fn get(&self, key: &Key) -> Option<T> {
         let mut large = self.large.lock();

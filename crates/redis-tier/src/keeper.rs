@@ -222,6 +222,7 @@ fn parse_info(response: Value) -> Info {
                 version => format!("{version} (Valkey)"),
             },
             memory: field("used_memory").parse().unwrap_or(0),
+            memory_resident: field("used_memory_rss").parse().unwrap_or(0),
             memory_max: field("maxmemory").parse().unwrap_or(0),
             has_vectors: text.contains("module:name=vectorset,"),
         }
@@ -250,7 +251,7 @@ mod tests {
         let servers =
             vec![(address(1), server(50, 100)), (address(2), server(60, 100)), (address(3), server(99, 0))];
         let info = parse_info(Value::Map(servers));
-        assert_eq!(info, Info { version: "7.0.15".into(), memory: 60, memory_max: 100, has_vectors: false });
+        assert_eq!(info, Info { version: "7.0.15".into(), memory: 60, memory_max: 100, ..Info::default() });
         assert_eq!(parse_info(server(5, 0)).memory_share(), 0.0);
         let valkey = Value::BulkString("redis_version:7.2.4\r\nvalkey_version:9.1.0\r\n".into());
         assert_eq!(parse_info(valkey).version, "9.1.0 (Valkey)");

@@ -92,6 +92,8 @@ pub struct Info {
     pub version: String,
     /// Used memory in bytes, of the fullest server.
     pub memory: u64,
+    /// Memory in bytes that the operating system has given that server; more than it uses if that is fragmented.
+    pub memory_resident: u64,
     /// Maximum memory of that server in bytes; 0 for no limit.
     pub memory_max: u64,
     /// Whether it has vector sets that the user may use.

@@ -1,31 +1,28 @@
-//! Metrics and rules for Prometheus: histograms with a bucket edge at every target, and alerts on thresholds
-//! and burn rates.
+//! Rules for Prometheus, on thresholds and burn rates, and the bucket edges that they need.
 //!
 //! Every node counts all sessions of its cluster, so metrics about sessions are aggregated over nodes with
 //! `max`, not `sum`. Source of the rules: Google, The Site Reliability Workbook, chapter 5, "Multiwindow,
 //! Multi-Burn-Rate Alerts".
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    fmt::Write as _,
-};
+use std::{collections::BTreeSet, fmt::Write as _};
 
-use prometheus_client::metrics::MetricType::{Counter, Histogram};
+use machine::ledger::Indicator;
 
 use crate::{
-    Indicator, Kind, Objective, Scope, Series, Statistic,
+    Kind, Objective, Statistic,
     alert::{self, BURN_RATES, Condition, Gauge, Metric, Rule},
-    metrics::{Snapshot, Value},
     report::samples_needed,
 };
+
+/// The recorded share of the last two minutes in which a region could not advance sessions.
+const DOWNTIME: &str = "orchestra:downtime:share";
 
 /// Bucket edges besides the targets, in seconds.
 const EDGES: [f64; 15] =
     [0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 60.0, 300.0, 900.0];
 
 /// The bucket edges, in microseconds. They include every target of an objective and every limit of a rule.
-#[must_use]
-pub fn edges(objectives: &[Objective], alerts: &[Rule]) -> Vec<u64> {
+pub(crate) fn edges(objectives: &[Objective], alerts: &[Rule]) -> Vec<u64> {
     #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "positive, and a duration")]
     let whole = |micros: f64| micros as u64;
     let limits = alerts.iter().filter_map(|rule| match &rule.condition {
@@ -41,56 +38,8 @@ pub fn edges(objectives: &[Objective], alerts: &[Rule]) -> Vec<u64> {
     edges.into_iter().collect()
 }
 
-/// The counts of a series since the process started.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct Totals {
-    pub(crate) good: u64,
-    pub(crate) bad: u64,
-    sum: u64,
-    /// The count of each bucket, and of durations beyond the last edge.
-    buckets: Vec<u64>,
-}
-
-impl Totals {
-    pub(crate) fn record_duration(&mut self, micros: u64, edges: &[u64]) {
-        self.good += 1;
-        self.sum = self.sum.saturating_add(micros);
-        self.buckets.resize(edges.len() + 1, 0);
-        self.buckets[edges.partition_point(|edge| *edge < micros)] += 1;
-    }
-
-    /// Adds the counts of another series with the same bucket edges.
-    pub(crate) fn add(&mut self, other: &Self) {
-        self.good += other.good;
-        self.bad += other.bad;
-        self.sum = self.sum.saturating_add(other.sum);
-        self.buckets.resize(self.buckets.len().max(other.buckets.len()), 0);
-        for (ours, theirs) in self.buckets.iter_mut().zip(&other.buckets) {
-            *ours += theirs;
-        }
-    }
-
-    /// The durations as a histogram in seconds.
-    pub(crate) fn histogram(&self, edges: &[u64]) -> Value {
-        let bounds = edges.iter().copied().map(seconds).chain([f64::INFINITY]);
-        let mut buckets: Vec<(f64, u64)> =
-            bounds.zip(self.buckets.iter().copied().chain(std::iter::repeat(0))).collect();
-        // A success that was recorded without a duration counts in the last bucket.
-        buckets[edges.len()].1 += self.good.saturating_sub(self.buckets.iter().sum());
-        Value::Histogram { sum: seconds(self.sum), buckets }
-    }
-
-    pub(crate) fn record_outcome(&mut self, success: bool) {
-        if success {
-            self.good += 1;
-        } else {
-            self.bad += 1;
-        }
-    }
-}
-
 #[allow(clippy::cast_precision_loss, reason = "durations below 2^53 microseconds")]
-fn seconds(micros: u64) -> f64 {
+pub(crate) fn seconds(micros: u64) -> f64 {
     micros as f64 / 1e6
 }
 
@@ -99,81 +48,51 @@ fn quoted(text: &str) -> String {
     format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n"))
 }
 
-/// The value of a label that is left out when it is empty.
-pub(crate) fn unless_empty(text: &str) -> Option<String> {
-    (!text.is_empty()).then(|| text.to_owned())
+/// Which nodes measure a metric.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Scope {
+    /// Every replica, because it comes from the log.
+    Replicas,
+    /// Only one node.
+    Node,
+    /// Every node, from what it sees of the others.
+    Cluster,
 }
 
-/// The help of a metric, with advice on how to aggregate it.
-pub(crate) fn help(measured: &str, scope: Scope) -> String {
-    let advice = match scope {
-        Scope::Replicas => "every node counts all sessions: aggregate nodes with max, not sum",
-        Scope::Node => "measured by this node",
-    };
-    format!("{measured}; {advice}")
-}
-
-/// Adds a metric for each indicator.
-pub(crate) fn indicators(
-    snapshot: &mut Snapshot,
-    all: &BTreeMap<Series, Totals>,
-    edges: &[u64],
-    region: &str,
-) {
-    for indicator in Indicator::ALL {
-        let (name, help) =
-            (format!("orchestra_{}", indicator.name()), help(indicator.help(), indicator.scope()));
-        let mut series = all.iter().filter(|(series, _)| series.indicator == indicator).peekable();
-        let is_measured = series.peek().is_some();
-        if indicator.kind() == Kind::Ratio {
-            let labels = ["region", "tenant", "workflow", "role", "provider", "node", "outcome"];
-            let samples =
-                series.flat_map(|(Series { tenant, workflow, role, provider, node, .. }, totals)| {
-                    [("good", totals.good), ("bad", totals.bad)].map(|(outcome, count)| {
-                        ([region, tenant, workflow, role, provider, node, outcome].map(unless_empty), count)
-                    })
-                });
-            snapshot.family(Counter, &name, &help, labels, is_measured.then_some(samples));
-        } else {
-            let labels = ["region", "tenant", "workflow", "role", "provider", "node"];
-            let samples = series.map(|(Series { tenant, workflow, role, provider, node, .. }, totals)| {
-                ([region, tenant, workflow, role, provider, node].map(unless_empty), totals.histogram(edges))
-            });
-            snapshot.family(
-                Histogram,
-                &format!("{name}_seconds"),
-                &help,
-                labels,
-                is_measured.then_some(samples),
-            );
-        }
+impl Scope {
+    /// The help of a metric, with advice on how to aggregate it.
+    pub(crate) fn help(self, measured: &str) -> String {
+        let advice = match self {
+            Self::Replicas => "every node counts all sessions: aggregate nodes with max, not sum",
+            Self::Node => "measured by this node",
+            Self::Cluster => "as this node sees it: take the node with the highest share of good ones",
+        };
+        format!("{measured}; {advice}")
     }
 }
 
-/// Adds the counters of failures, which are a separate metric family from the durations.
-pub(crate) fn failures(snapshot: &mut Snapshot, all: &BTreeMap<Series, Totals>, region: &str) {
-    let labels = ["region", "indicator", "tenant", "workflow", "role", "provider"];
-    let timed = all.iter().filter(|(series, _)| series.indicator.kind() == Kind::Durations);
-    let samples = timed.map(|(series, totals)| {
-        let Series { indicator, tenant, workflow, role, provider, .. } = series.clone();
-        let indicator = indicator.name().to_owned();
-        let texts =
-            [unless_empty(region), Some(indicator), Some(tenant), Some(workflow), Some(role), Some(provider)];
-        (texts, totals.bad)
-    });
-    let help = "Failures of the indicators that measure durations, which their histograms leave out";
-    snapshot.family(Counter, "orchestra_failures", help, labels, Some(samples));
+pub(crate) fn scope(indicator: Indicator) -> Scope {
+    match indicator {
+        Indicator::Uptime => Scope::Cluster,
+        Indicator::ApiLatency
+        | Indicator::NodeAvailability
+        | Indicator::DataPersistence
+        | Indicator::CacheHit
+        | Indicator::RecoveryPoint => Scope::Node,
+        _ => Scope::Replicas,
+    }
 }
 
 /// A Prometheus rule file for objectives and thresholds.
 ///
 /// It records the share that misses each target by window, and has burn-rate alerts and one alert per
-/// threshold. Objectives without a budget (means) are left out.
+/// threshold. Objectives without a budget (means) have only the thresholds of [`alert::burn_rate_rules`].
 #[must_use]
 pub fn rules(objectives: &[Objective], alerts: &[Rule]) -> String {
     let burns = alerts.iter().find(|rule| matches!(rule.condition, Condition::Burn { .. }));
     let burn_runbook_url = burns.and_then(|rule| rule.runbook_url.as_deref());
     let mut text = String::from("groups:\n");
+    downtime(&mut text);
     thresholds(&mut text, alerts);
     for objective in objectives {
         if objective.budget().is_none() {
@@ -219,6 +138,25 @@ pub fn rules(objectives: &[Objective], alerts: &[Rule]) -> String {
         }
     }
     text
+}
+
+/// Writes the rule that records [`DOWNTIME`].
+///
+/// A node that is cut off sees an outage that the clients of the others do not, so the node that sees least counts.
+/// While no node answers a scrape, every region that was seen within a day counts as down.
+fn downtime(text: &mut String) {
+    let rate = |labels: &str| format!("sum by (region, instance) (rate(orchestra_uptime_total{labels}[2m]))");
+    let expr = format!(
+        "(group by (region) (last_over_time(orchestra_uptime_total[1d])) unless on() orchestra_uptime_total) \
+         or min by (region) ({} / ({} > 0))",
+        rate("{outcome=\"bad\"}"),
+        rate(""),
+    );
+    let _ = write!(
+        text,
+        "  - name: \"orchestra: downtime\"\n    rules:\n      - record: {DOWNTIME}\n        expr: {}\n",
+        quoted(&expr)
+    );
 }
 
 /// Writes one alert per threshold, for gauges and measurements alike.
@@ -303,7 +241,7 @@ fn gauge_over_nodes(gauge: Gauge) -> String {
 
 /// The number of measurements in a window, including failures.
 fn all(objective: &Objective, window: &str) -> String {
-    if objective.indicator.kind() == Kind::Ratio {
+    if Kind::from(objective.indicator) == Kind::Ratio {
         return aggregated(objective, "_total", "", window, "increase");
     }
     let of = format!("indicator={}", quoted(objective.indicator.name()));
@@ -316,7 +254,9 @@ fn all(objective: &Objective, window: &str) -> String {
 }
 
 fn selector(objective: &Objective, more: &str) -> String {
+    let region = objective.region.map(|region| region.to_string()).unwrap_or_default();
     let labels = [
+        ("region", &region),
         ("tenant", &objective.tenant),
         ("workflow", &objective.workflow),
         ("role", &objective.role),
@@ -331,8 +271,10 @@ fn selector(objective: &Objective, more: &str) -> String {
 /// Aggregates nodes: the maximum in a region if every replica counts, the sum if every node measures its own.
 /// Regions are summed.
 fn over_nodes(indicator: Indicator, per_series: &str) -> String {
-    match indicator.scope() {
-        Scope::Replicas => format!("sum(max by (region) (sum by (region, instance) ({per_series})))"),
+    match scope(indicator) {
+        Scope::Replicas | Scope::Cluster => {
+            format!("sum(max by (region) (sum by (region, instance) ({per_series})))")
+        }
         Scope::Node => format!("sum({per_series})"),
     }
 }
@@ -359,7 +301,10 @@ fn count(objective: &Objective, window: &str) -> String {
 fn missed(objective: &Objective, window: &str) -> String {
     #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "positive, and a duration")]
     let le = format!("le=\"{:?}\"", seconds(objective.target as u64));
-    match (objective.statistic, objective.indicator.kind()) {
+    match (objective.statistic, Kind::from(objective.indicator)) {
+        _ if objective.indicator == Indicator::Uptime => {
+            format!("avg(avg_over_time({DOWNTIME}{}[{window}]))", selector(objective, ""))
+        }
         (Statistic::Ratio, Kind::Ratio) => format!(
             "{} / {}",
             aggregated(objective, "_total", "outcome=\"bad\"", window, "rate"),
@@ -379,60 +324,5 @@ fn missed(objective: &Objective, window: &str) -> String {
             aggregated(objective, "_seconds_bucket", &le, window, "rate"),
             aggregated(objective, "_seconds_count", "", window, "rate")
         ),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use ids::Timestamp;
-
-    use super::*;
-    use crate::{Labels, Recorder, built_in};
-
-    #[test]
-    fn every_target_is_a_bucket_edge() {
-        let objectives = built_in(3);
-        let recorder = Recorder::with_edges(edges(&objectives, &alert::built_in()));
-        let labels = Labels { role: "auditor", provider: "a \"b\"", ..Labels::default() };
-        let at = Timestamp(0);
-        for micros in [29_999_999, 30_000_000, 30_000_001] {
-            recorder.record_duration(Indicator::AgentResponse, labels, at, micros);
-        }
-        recorder.record_outcome(Indicator::AgentResponse, labels, at, false);
-        recorder.record_outcome(Indicator::Uptime, Labels { node: "7", ..Labels::default() }, at, true);
-        let text = Snapshot::text(|snapshot| recorder.collect(snapshot, true));
-        let recorder = recorder.in_region("7");
-        for of in Snapshot::text(|snapshot| recorder.collect(snapshot, true))
-            .lines()
-            .filter(|line| !line.starts_with('#'))
-        {
-            assert!(of.contains("region=\"7\""), "{of}");
-        }
-        let has = |line: &str| assert!(text.lines().any(|of| of == line), "{line} is not in\n{text}");
-        has(r#"orchestra_agent_response_seconds_bucket{le="30.0",role="auditor",provider="a \"b\""} 2"#);
-        has(r#"orchestra_agent_response_seconds_bucket{le="60.0",role="auditor",provider="a \"b\""} 3"#);
-        has(r#"orchestra_agent_response_seconds_count{role="auditor",provider="a \"b\""} 3"#);
-        has(
-            r#"orchestra_failures_total{indicator="agent_response",tenant="",workflow="",role="auditor",provider="a \"b\""} 1"#,
-        );
-        has(r#"orchestra_uptime_total{node="7",outcome="good"} 1"#);
-        for objective in objectives.iter().filter(|objective| objective.statistic != Statistic::Ratio) {
-            #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a test")]
-            let le = format!("le=\"{:?}\"", seconds(objective.target as u64));
-            assert!(text.contains(&le), "{le}");
-        }
-    }
-
-    #[test]
-    fn buckets_are_spelled_as_rules_select_them() {
-        let edges: Vec<u64> = (1..1_000).chain((1..5_000).map(|step| step * 1_001)).collect();
-        let recorder = Recorder::with_edges(edges.clone());
-        recorder.record_duration(Indicator::ApiLatency, Labels::default(), Timestamp(0), 1);
-        let text = Snapshot::text(|snapshot| recorder.collect(snapshot, true));
-        let bounds: BTreeSet<&str> = text.split("{le=\"").filter_map(|rest| rest.split('"').next()).collect();
-        assert!(bounds.contains("5e-5") && bounds.contains("+Inf"));
-        for edge in edges {
-            assert!(bounds.contains(format!("{:?}", seconds(edge)).as_str()), "{edge}");
-        }
     }
 }

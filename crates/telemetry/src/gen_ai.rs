@@ -17,6 +17,8 @@ use crate::attribute::{Attribute, Value};
 
 /// Operation name of a model call. Followed by the model's name, it forms the span name.
 pub(crate) const CHAT: &str = "chat";
+/// Operation name of a call that turns texts into vectors.
+pub(crate) const EMBEDDINGS: &str = "embeddings";
 /// Operation name of a session. Followed by the workflow's name, it forms the span name.
 pub(crate) const INVOKE_WORKFLOW: &str = "invoke_workflow";
 /// Attributes with the content of a model call, each as JSON.
@@ -31,28 +33,33 @@ pub(crate) fn session_attributes(workflow: &str) -> [Attribute<'_>; 2] {
 
 /// Attributes of a model call's span.
 pub(crate) fn call_attributes<'a>(
+    operation: &'static str,
     call: &'a Call,
     report: &Report,
     role: Option<&'a str>,
 ) -> Vec<Attribute<'a>> {
     let mut attributes = vec![
-        ("gen_ai.operation.name", Value::Text(CHAT)),
+        ("gen_ai.operation.name", Value::Text(operation)),
         ("gen_ai.provider.name", Value::Text(&call.provider)),
         ("gen_ai.request.model", Value::Text(&call.model)),
     ];
     attributes.extend(role.map(|role| ("gen_ai.agent.name", Value::Text(role))));
-    if let Some(failure) = &call.failure {
-        attributes.push(("error.type", Value::Text(&failure.code)));
+    attributes.extend(call.failure.as_ref().map(|failure| ("error.type", Value::Text(&failure.code))));
+    // Without charges, usage is known only for all calls together, and reported with the one that succeeded.
+    let has_total = call.failure.is_none() && report.calls.iter().all(|call| call.charge.is_none());
+    let charged = call.charge.map(|charge| (charge.usage, charge.token_details));
+    let Some((usage, details)) =
+        charged.or_else(|| has_total.then_some((report.usage, report.token_details)))
+    else {
         return attributes;
-    }
-    // Usage is known only for all calls together, and reported with the one that succeeded.
+    };
     let usage = [
-        ("gen_ai.usage.input_tokens", report.usage.tokens_in),
-        ("gen_ai.usage.output_tokens", report.usage.tokens_out),
-        ("gen_ai.usage.cache_read.input_tokens", report.token_details.cached),
-        ("gen_ai.usage.cache_creation.input_tokens", report.token_details.cache_written),
-        ("gen_ai.usage.reasoning.output_tokens", report.token_details.reasoning),
-        ("orchestra.cost_microusd", report.usage.cost_microusd),
+        ("gen_ai.usage.input_tokens", usage.tokens_in),
+        ("gen_ai.usage.output_tokens", usage.tokens_out),
+        ("gen_ai.usage.cache_read.input_tokens", details.cached),
+        ("gen_ai.usage.cache_creation.input_tokens", details.cache_written),
+        ("gen_ai.usage.reasoning.output_tokens", details.reasoning),
+        ("orchestra.cost_microusd", usage.cost_microusd),
     ];
     attributes.extend(usage.map(|(name, count)| (name, Value::Number(count.try_into().unwrap_or(i64::MAX)))));
     attributes
@@ -138,7 +145,7 @@ impl ModelCalls {
         );
         registry.register(
             "model_embedding_cost_microusd",
-            "Cost of the texts that this node had turned into vectors, in millionths of a US dollar",
+            "Cost of the texts that this node had turned into vectors, in millionths of a US dollar; also part of orchestra_model_cost_microusd_total",
             self.embedding_microusd.clone(),
         );
     }

@@ -64,6 +64,12 @@ impl AgentMemory {
         Self { shards, memory, quotas, wait_limit, stopping }
     }
 
+    /// What the searches of this node have taken, for steps and the API.
+    #[must_use]
+    pub fn statistics(&self) -> memory::Statistics {
+        self.memory.statistics()
+    }
+
     /// The tenant's namespaces, by name. A page begins after the namespace `after`.
     pub async fn namespaces(&self, tenant: &str, after: Option<&str>, limit: usize) -> Result<NamespacePage> {
         let read = |view: &View<'_>, (_, row)| {

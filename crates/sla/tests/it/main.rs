@@ -28,7 +28,7 @@ const SLOW: (&str, &str, &str, &str) = ("3d", "6h", "1", "warning");
 
 /// Adds a test case with the alerts that it expects.
 ///
-/// Per minute, `within` of ten answers take at most 60 s, and `down` of a hundred probes fail. Two nodes report
+/// Per minute, `within` of ten answers take at most 60 s, and `down` of a hundred seconds are lost. Two nodes report
 /// the same counts.
 fn case(
     text: &mut String,
@@ -42,7 +42,7 @@ fn case(
         let of = format!("instance=\"{instance}\",role=\"executor\"");
         series(text, "agent_response_seconds_bucket", &format!("{of},le=\"60.0\""), within);
         series(text, "agent_response_seconds_count", &of, 10);
-        let of = format!("instance=\"{instance}\",node=\"7\"");
+        let of = format!("instance=\"{instance}\"");
         series(text, "uptime_total", &format!("{of},outcome=\"bad\""), down);
         series(text, "uptime_total", &format!("{of},outcome=\"good\""), 100 - down);
     }
@@ -118,6 +118,32 @@ fn exported_burn_rate_alerts_fire_above_their_factor_only() {
     }
 }
 
+#[test]
+fn downtime_is_what_no_node_has_seen_as_service() {
+    let Some(temp) = with_rules() else { return };
+    let mut text = "rule_files: [rules.yml]\nevaluation_interval: 1m\ntests:\n".to_owned();
+    let (up, down, gone) = (["0+60x30", "0x30"], ["0x30", "0+60x30"], ["0+60x5 stale", "0x5 stale"]);
+    for (nodes, share) in [([up, down], 0), ([up, gone], 0), ([down, gone], 1), ([gone, gone], 1)] {
+        text.push_str("  - interval: 1m\n    input_series:\n");
+        for (instance, values) in nodes.into_iter().enumerate() {
+            for (outcome, values) in ["good", "bad"].into_iter().zip(values) {
+                let labels = format!("instance=\"{instance}\",outcome=\"{outcome}\"");
+                let _ = writeln!(
+                    text,
+                    "      - {{series: 'orchestra_uptime_total{{{labels}}}', values: '{values}'}}"
+                );
+            }
+        }
+        let _ = writeln!(
+            text,
+            "    promql_expr_test:\n      - {{expr: 'sum(orchestra:downtime:share)', eval_time: 20m, \
+             exp_samples: [{{labels: '{{}}', value: {share}}}]}}"
+        );
+    }
+    std::fs::write(temp.path().join("cases.yml"), text).unwrap();
+    promtool(&["test", "rules", "cases.yml"], temp.path());
+}
+
 /// Adds 10,000 measurements per minute for two hours, of which `kept` meet the objective.
 fn measurements(text: &mut String, objective: &Objective, kept: u32) {
     let (name, missed) = (objective.indicator.name(), 10_000 - kept);
@@ -125,7 +151,7 @@ fn measurements(text: &mut String, objective: &Objective, kept: u32) {
     if !objective.role.is_empty() {
         let _ = write!(of, ",role=\"{}\"", objective.role);
     }
-    match (objective.statistic, objective.indicator.kind()) {
+    match (objective.statistic, Kind::from(objective.indicator)) {
         (Statistic::Ratio, Kind::Ratio) => {
             series(text, &format!("{name}_total"), &format!("{of},outcome=\"good\""), kept);
             series(text, &format!("{name}_total"), &format!("{of},outcome=\"bad\""), missed);
@@ -234,6 +260,9 @@ fn cases_of_risks<'a>() -> Vec<ThresholdCase<'a>> {
         (vec![("archive_waiting_seconds{instance=\"a\"}", "900x30")], vec![]),
         (vec![("tenant_budget_share{instance=\"a\"}", "0.8x30")], vec!["tenant budget"]),
         (vec![("tenant_budget_share{instance=\"a\"}", "0.79x30")], vec![]),
+        (vec![("stranded_tasks{instance=\"a\"}", "1x30")], vec!["stranded tasks"]),
+        (vec![("stranded_tasks{instance=\"a\"}", "0x30")], vec![]),
+        (vec![("old_dead_letters{instance=\"a\"}", "1x30")], vec!["old dead letters"]),
         (vec![("releases{instance=\"a\"}", "2x30")], vec![]),
     ]
 }
@@ -247,6 +276,8 @@ fn exported_thresholds_fire_beyond_their_limit_only() {
         (format!("{task}_sum{{instance=\"a\"}}"), format!("{task}_count{{instance=\"a\"}}"));
     let failures = |of: &str| format!("failures_total{{instance=\"a\",indicator=\"{of}\"}}");
     let (api_failures, task_failures) = (failures("api_latency"), failures("task_duration"));
+    let (sessions, session_failures) =
+        ("session_completion_seconds_count{instance=\"a\"}", failures("session_completion"));
     let init = (
         "session_init_seconds_bucket{instance=\"a\",le=\"5.0\"}",
         "session_init_seconds_count{instance=\"a\"}",
@@ -280,6 +311,8 @@ fn exported_thresholds_fire_beyond_their_limit_only() {
         (vec![(&task_count, "0+96x30"), (&task_failures, "0+4x30")], vec![]),
         (vec![(&task_count, "0+1x30"), (&task_sum, "0+301x30")], vec!["task duration"]),
         (vec![(&task_count, "0+1x30"), (&task_sum, "0+299x30")], vec![]),
+        (vec![(sessions, "0+89x30"), (&session_failures, "0+11x30")], vec!["session failures"]),
+        (vec![(sessions, "0+91x30"), (&session_failures, "0+9x30")], vec![]),
         (vec![("workers{instance=\"a\"}", "1x30")], vec!["worker count"]),
         (vec![("workers{instance=\"a\"}", "1x30"), ("workers{instance=\"b\"}", "1x30")], vec![]),
         (vec![("redis_memory_share{instance=\"a\"}", "0.81x30")], vec!["Redis memory"]),
@@ -325,9 +358,6 @@ fn exported_thresholds_fire_beyond_their_limit_only() {
         (vec![("certificates_expiring{instance=\"a\"}", "0x30")], vec![]),
         (vec![("geo_degraded{instance=\"a\"}", "1x30")], vec!["geo degraded"]),
         (vec![("geo_degraded{instance=\"a\"}", "0x30")], vec![]),
-        (vec![("stranded_tasks{instance=\"a\"}", "1x30")], vec!["stranded tasks"]),
-        (vec![("old_dead_letters{instance=\"a\"}", "1x30")], vec!["old dead letters"]),
-        (vec![("stranded_tasks{instance=\"a\"}", "0x30")], vec![]),
     ];
     let cases = [cases, cases_of_risks()].concat();
     let fired: std::collections::BTreeSet<&str> = cases.iter().flat_map(|(_, fire)| fire.clone()).collect();

@@ -9,6 +9,7 @@ mod calls;
 mod certificates;
 mod gauges;
 mod load;
+mod memory;
 mod process;
 mod quotas;
 mod replicas;
@@ -20,19 +21,21 @@ use std::sync::Arc;
 use bytes::Bytes;
 use consensus::Node;
 use edge::accept::Gate;
-use ids::RegionId;
 use providers::BreakerState;
 use redis_tier::Redis;
 use regions::Regions;
-use service::{Backups, Budgets, Cluster, Queues, Quotas, Workflows};
-use sla::metrics::{Descriptor, Snapshot};
+use service::{AgentMemory, Backups, Budgets, Cluster, Queues, Quotas, Workflows};
+use sla::{
+    Counters,
+    metrics::{Descriptor, Snapshot},
+};
 use tls::Tls;
 
 pub use self::certificates::warn_of_certificates;
 use crate::{
     alerts::{self, Alerts},
     metrics::{Metrics, NameLabels},
-    slos::Slos,
+    sla::Slos,
 };
 
 /// The parts of a node that have something to report.
@@ -51,6 +54,8 @@ pub struct Exporter {
     pub workflows: Arc<Workflows>,
     /// Tasks and workers.
     pub queues: Arc<Queues>,
+    /// The searches of agent memory.
+    pub memory: Arc<AgentMemory>,
     /// The spend and the budgets of tenants.
     pub budgets: Arc<Budgets>,
     /// The quotas of tenants.
@@ -82,7 +87,7 @@ impl Exporter {
         let desired = desired.into_iter().map(|(key, workers)| ([key.tenant, key.queue], workers)).collect();
         self.update_metrics();
         self.create_series();
-        self.metrics.registry.encode(snapshot(&self.slos, Some(self), desired))
+        self.metrics.registry.encode(snapshot(self.slos.counters(), Some(self), desired))
     }
 
     /// Responds to a node's request for measurements and gauges.
@@ -124,17 +129,22 @@ impl Exporter {
 
     /// Creates the series of all tenants' workflows, so that the first failure counts as an increase.
     fn create_series(&self) {
-        let (events, now) = (self.slos.session_events(), self.node.clock().wall());
+        let (counters, now) = (self.slos.counters(), self.node.clock().wall());
         for (tenant, name, definition) in self.workflows.applied() {
-            events.register_workflow((&tenant, &name), &definition, |role| self.providers.chain(role), now);
+            counters.register_workflow((&tenant, &name), &definition, |role| self.providers.chain(role), now);
         }
+        counters.drop_idle(now);
     }
 }
 
-fn snapshot(slos: &Slos, exporter: Option<&Exporter>, desired_workers: Vec<([String; 2], u64)>) -> Snapshot {
+fn snapshot(
+    counters: &Counters,
+    exporter: Option<&Exporter>,
+    desired_workers: Vec<([String; 2], u64)>,
+) -> Snapshot {
     let mut snapshot = Snapshot::default();
     let node = exporter.map(|exporter| &*exporter.node);
-    slos.collect_metrics(&mut snapshot, exporter.is_some_and(|exporter| exporter.by_tenant));
+    counters.collect(&mut snapshot, exporter.is_some_and(|exporter| exporter.by_tenant));
     load::aliases(&mut snapshot, exporter);
     process::collect(&mut snapshot);
     replicas::shards(&mut snapshot, node);
@@ -146,6 +156,7 @@ fn snapshot(slos: &Slos, exporter: Option<&Exporter>, desired_workers: Vec<([Str
     upkeep::collect(&mut snapshot, exporter);
     audit::collect(&mut snapshot, exporter);
     calls::collect(&mut snapshot, exporter);
+    memory::collect(&mut snapshot, exporter);
     budgets::collect(&mut snapshot, exporter);
     quotas::collect(&mut snapshot, exporter);
     load::evaluations(&mut snapshot, exporter);
@@ -159,9 +170,8 @@ fn snapshot(slos: &Slos, exporter: Option<&Exporter>, desired_workers: Vec<([Str
 /// Every metric that a node can expose, whatever its configuration.
 #[must_use]
 pub fn metric_families() -> Vec<Descriptor> {
-    let slos = Slos::new(RegionId(0), Vec::new(), Vec::new(), Vec::new());
     let mut families = Metrics::new().registry.descriptors().to_vec();
-    families.extend(snapshot(&slos, None, Vec::new()).into_descriptors());
+    families.extend(snapshot(&Counters::new("", &[], &[]), None, Vec::new()).into_descriptors());
     families
 }
 

@@ -32,7 +32,7 @@ use opentelemetry_proto::tonic::trace::v1::span::SpanKind;
 use parking_lot::Mutex;
 use providers::Redactor;
 use tokio::sync::watch;
-use workflow::{Spec, Task};
+use workflow::{Format, Spec, Task};
 
 pub use self::options::{ClientFlag, SpanNames, TraceExport, TraceProtocol};
 use self::{content::Content, export::Exporter, queue::Queue, span::Span};
@@ -44,8 +44,8 @@ const QUORUM: u64 = 2;
 const CALL: u64 = 3;
 const APPLY: u64 = 4;
 const DISPATCH: u64 = 5;
-/// Maximum number of agent nodes whose roles are cached.
-const ROLES_MAX: usize = 8_192;
+/// Maximum number of nodes whose operations are cached.
+const OPERATIONS_MAX: usize = 8_192;
 /// How long a node that stops waits for the export of its last spans.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -58,8 +58,8 @@ pub struct Traces {
     client_flag: ClientFlag,
     /// Removes secrets from the content of model calls; `None` if that is not exported.
     content: Option<Redactor>,
-    /// Roles of the agents of recent workflows, by definition and node.
-    roles: Mutex<HashMap<(Digest, u16), Option<String>>>,
+    /// What the nodes of recent workflows ask of models, by definition and node.
+    operations: Mutex<HashMap<(Digest, u16), &'static str>>,
     started: OnceLock<Started>,
 }
 
@@ -105,7 +105,7 @@ impl Traces {
             sampled_below,
             client_flag: config.client_flag,
             content: config.content.then(|| redactor.clone()),
-            roles: Mutex::default(),
+            operations: Mutex::default(),
             started: OnceLock::new(),
         })
     }
@@ -308,9 +308,9 @@ impl Traces {
             ..Span::within(parent, context, &name, (from, event.at))
         });
         if let Some(report) = report.filter(|report| !report.calls.is_empty()) {
-            let role = self.role((session.definition.hash, step.node), node);
+            let operation = self.operation((session.definition.hash, step.node), node);
             let content = self.content.as_ref().and_then(|redactor| Content::of(&event.data, redactor));
-            self.calls(context, from, report, role.as_deref(), content.as_ref());
+            self.calls(context, from, report, (operation, node.role.as_deref()), content.as_ref());
         }
     }
 
@@ -320,17 +320,17 @@ impl Traces {
         step: TraceContext,
         mut from: Timestamp,
         report: &Report,
-        role: Option<&str>,
+        (operation, role): (&'static str, Option<&str>),
         content: Option<&Content>,
     ) {
         for (number, call) in (0_u64..).zip(&report.calls) {
             let to = from.plus_millis(call.latency_ms);
-            let mut attributes = gen_ai::call_attributes(call, report, role);
+            let mut attributes = gen_ai::call_attributes(operation, call, report, role);
             if let Some(content) = content {
                 attributes.extend(content.attributes(number + 1 == report.calls.len() as u64));
             }
             self.queue.push(&Span {
-                name: &[gen_ai::CHAT, " ", &call.model],
+                name: &[operation, " ", &call.model],
                 kind: SpanKind::Client,
                 context: step.child(CALL, &[number]),
                 parent: step.span,
@@ -343,17 +343,18 @@ impl Traces {
         }
     }
 
-    /// The role of a node, if it is an agent.
-    fn role(&self, key: (Digest, u16), node: &Node) -> Option<String> {
-        let mut roles = self.roles.lock();
-        if roles.len() >= ROLES_MAX {
-            roles.clear();
+    /// The name of what a node asks of models.
+    fn operation(&self, key: (Digest, u16), node: &Node) -> &'static str {
+        let mut operations = self.operations.lock();
+        if operations.len() >= OPERATIONS_MAX {
+            operations.clear();
         }
-        let parse = || match Spec::parse(&node.spec) {
-            Ok(Spec { task: Task::Agent(agent), .. }) => Some(agent.role),
-            _ => None,
+        let parse = || match Spec::parse(&node.spec).map(|spec| spec.task) {
+            Ok(Task::Memory(_)) => gen_ai::EMBEDDINGS,
+            Ok(Task::Agent(agent)) if matches!(agent.output, Format::Vectors) => gen_ai::EMBEDDINGS,
+            _ => gen_ai::CHAT,
         };
-        roles.entry(key).or_insert_with(parse).clone()
+        operations.entry(key).or_insert_with(parse)
     }
 }
 
