@@ -163,17 +163,8 @@ impl Metric {
             SESSION_COST | SESSION_TOKENS => Indicator::AgentResponse,
             _ => Indicator::named(name).ok_or_else(unknown)?,
         };
-        let mut of = Objective {
-            name: text.to_owned(),
-            indicator,
-            tenant: String::new(),
-            workflow: String::new(),
-            role: String::new(),
-            provider: String::new(),
-            statistic: Statistic::Ratio,
-            target: 0.0,
-            window: Window::FiveMinutes,
-        };
+        let unnamed = Objective::new(indicator, Statistic::Ratio, 0.0, Window::FiveMinutes);
+        let mut of = Objective { name: text.to_owned(), ..unnamed };
         for label in labels.split(',').filter(|label| !label.is_empty()) {
             let (key, value) = label.split_once('=').unwrap_or((label, ""));
             let value = value.trim_matches('"').to_owned();
@@ -195,14 +186,14 @@ impl Metric {
             }
             (_, "count") => return Ok(Self::Count(of)),
             (_, "failed") => return Ok(Self::Failed(of)),
-            (_, "max") if indicator.kind() == Kind::Ratio => return Err(no_durations()),
+            (_, "max") if Kind::from(indicator) == Kind::Ratio => return Err(no_durations()),
             (_, "max") => return Ok(Self::Max(of)),
             _ => {}
         }
         of.statistic = Statistic::parse(statistic).ok_or_else(|| {
             format!("statistic {statistic:?}: expected a percentile (p95), mean, max, ratio, failed or count")
         })?;
-        if of.statistic != Statistic::Ratio && indicator.kind() == Kind::Ratio {
+        if of.statistic != Statistic::Ratio && Kind::from(indicator) == Kind::Ratio {
             return Err(no_durations());
         }
         Ok(Self::Statistic(of))

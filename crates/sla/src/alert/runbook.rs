@@ -1,15 +1,18 @@
 //! Which page of `docs/runbooks/` belongs to a rule.
 
-use super::{Condition, Rule, built_in};
+use super::{Condition, MEAN_SUFFIX, Rule, built_in};
 
 /// Links the rules that name no runbook of their own to the pages below `base_url`.
 ///
-/// A built-in rule has the page of its name, and so has one that replaces it. All burn rates share one page.
+/// A built-in rule has the page of its name, and so has one that replaces it. All burn rates share one page,
+/// and all means of objectives another.
 pub fn link_runbooks(rules: &mut [Rule], base_url: &str) {
     let built_in = built_in();
     for rule in rules.iter_mut().filter(|rule| rule.runbook_url.is_none()) {
         let page = if matches!(rule.condition, Condition::Burn { .. }) {
             "budget-burn".to_owned()
+        } else if rule.name.ends_with(MEAN_SUFFIX) {
+            "mean-above-target".to_owned()
         } else if built_in.iter().any(|known| known.name == rule.name) {
             rule.name.to_lowercase().replace(' ', "-")
         } else {

@@ -23,8 +23,8 @@ use prometheus_client::metrics::MetricType;
 use providers::Secret;
 use sha2::{Digest as _, Sha256};
 use sla::{
-    Window,
-    alert::{Condition, Gauge, Reading, Rule},
+    Measured, Plan,
+    alert::{Gauge, Gauges, Reading, Rule},
     metrics::Snapshot,
 };
 use tokio::{sync::watch, time::Instant};
@@ -34,10 +34,7 @@ use self::{
     unrecorded::{Heartbeat, Unrecorded},
 };
 pub use self::{runbooks::RUNBOOKS, unrecorded::HeartbeatOptions};
-use crate::{
-    outbound,
-    slos::{Measurements, Slos},
-};
+use crate::{outbound, sla::Slos};
 
 mod delivery;
 mod message;
@@ -71,13 +68,15 @@ pub struct Alerts {
     slos: Arc<Slos>,
     /// Number of nodes that did not answer. Only set on the node that evaluates alerts.
     nodes_down: Mutex<Option<usize>>,
+    /// The states that this node has found since it cannot record them; empty while it can.
+    unrecorded: Mutex<BTreeMap<String, AlertRow>>,
 }
 
 impl Alerts {
     /// Takes its rules from `slos`. None is evaluated before [`Self::run`].
     #[must_use]
     pub fn new(node: Arc<Node>, slos: Arc<Slos>) -> Self {
-        Self { node, slos, nodes_down: Mutex::default() }
+        Self { node, slos, nodes_down: Mutex::default(), unrecorded: Mutex::default() }
     }
 
     /// Evaluates rules and sends notifications until the node stops.
@@ -132,11 +131,10 @@ impl Alerts {
         }
     }
 
-    /// Every rule with its current value and the state of its alert, as applied by this node.
+    /// Every rule with its current value and the state of its alert, as known to this node. Needs no quorum.
     pub async fn list(&self) -> AlertList {
-        let now = self.node.clock().wall();
-        let Measurements { measured, gauges, .. } = collect(self, now).await;
-        let rows = self.node.groups().get(&ALERTS_SHARD).map(rows).unwrap_or_default();
+        let measurements = collect(self).await;
+        let rows = self.states();
         let shown = |rule: &Rule| {
             let row = rows.get(&rule.name);
             Alert {
@@ -153,10 +151,46 @@ impl Alerts {
                 fired_at: row.and_then(|row| row.fired_at).map(Text),
                 resolved_at: row.and_then(|row| row.resolved_at).map(Text),
                 notified: row.is_some_and(|row| row.notified),
-                now: rule.evaluate(&measured, &gauges, now).map(|reading| reading.value),
+                now: measurements.evaluate(rule).map(|reading| reading.value),
             }
         };
-        AlertList { alerts: self.slos.alerts().iter().map(shown).collect(), missing_regions: Vec::new() }
+        AlertList { alerts: self.rules().map(shown).collect(), missing_regions: Vec::new() }
+    }
+
+    /// The rules that this region evaluates.
+    fn rules(&self) -> impl Iterator<Item = &Rule> {
+        let region = self.node.identity().region.0;
+        self.slos.alerts().iter().filter(move |rule| rule.applies_in(region))
+    }
+
+    /// The recorded states with the unrecorded ones. A recorded alert that fires has done so for longer, and stays.
+    fn states(&self) -> BTreeMap<String, AlertRow> {
+        let mut states = self.node.groups().get(&ALERTS_SHARD).map(rows).unwrap_or_default();
+        let mut unrecorded = self.unrecorded.lock().clone();
+        unrecorded.retain(|name, _| states.get(name).is_none_or(|row| row.state != AlertState::Firing));
+        states.append(&mut unrecorded);
+        states
+    }
+}
+
+/// What the rules are evaluated with.
+struct Measurements {
+    now: Timestamp,
+    /// `None` if the ledger cannot be read.
+    measured: Option<Measured>,
+    gauges: Gauges,
+    nodes_down: usize,
+}
+
+impl Measurements {
+    fn can_evaluate(&self, rule: &Rule) -> bool {
+        self.measured.is_some() || rule.is_on_gauge()
+    }
+
+    fn evaluate(&self, rule: &Rule) -> Option<Reading> {
+        let nothing = Measured::default();
+        let reading = rule.evaluate(self.measured.as_ref().unwrap_or(&nothing), &self.gauges, self.now);
+        reading.filter(|_| self.can_evaluate(rule))
     }
 }
 
@@ -180,54 +214,44 @@ fn led_group(alerts: &Alerts) -> Option<Group> {
 
 /// Evaluates every rule, and records the changes.
 async fn evaluate(alerts: &Alerts, group: &Group) {
-    let now = alerts.node.clock().wall();
-    let rules = alerts.slos.alerts();
-    let Measurements { measured, gauges, .. } = collect_and_expose(alerts, now).await;
+    let measurements = collect(alerts).await;
+    *alerts.nodes_down.lock() = Some(measurements.nodes_down);
     let rows = rows(group);
-    let names: BTreeSet<&str> = rules.iter().map(|rule| rule.name.as_str()).collect();
-    let readings =
-        rules.iter().map(|rule| (rule.name.as_str(), Some(rule), rule.evaluate(&measured, &gauges, now)));
+    let names: BTreeSet<&str> = alerts.rules().map(|rule| rule.name.as_str()).collect();
+    // An alert keeps its state while the ledger cannot be read.
+    let rules = alerts.rules().filter(|rule| measurements.can_evaluate(rule));
+    let mut changes: Vec<_> =
+        rules.map(|rule| (rule.name.as_str(), change(rule, measurements.evaluate(rule)))).collect();
     // Alerts whose rule no longer exists are resolved.
-    let orphans =
-        rows.keys().filter(|name| !names.contains(name.as_str())).map(|name| (name.as_str(), None, None));
-    for (name, rule, reading) in readings.chain(orphans) {
-        let change = match (rule, reading) {
-            (Some(rule), Some(Reading { holds: true, value })) => {
-                AlertChange::Breached { hold_ms: rule.hold_ms, value }
-            }
-            _ => AlertChange::Cleared,
-        };
+    let orphans = rows.keys().filter(|name| !names.contains(name.as_str()));
+    changes.extend(orphans.map(|name| (name.as_str(), AlertChange::Cleared)));
+    for (name, change) in changes {
         let before = rows.get(name);
-        if AlertRow::after(before, &change, now).as_ref() == before {
-            continue;
+        // Without a quorum, each proposal would wait for its timeout, and delay the alert on that.
+        if AlertRow::after(before, &change, measurements.now).as_ref() != before && can_record(alerts) {
+            propose(group, name, change).await;
         }
-        propose(group, name, change).await;
     }
 }
 
-/// Like `collect`, but also updates the number of nodes that are down in `/metrics`.
-async fn collect_and_expose(alerts: &Alerts, now: Timestamp) -> Measurements {
-    let measurements = collect(alerts, now).await;
-    *alerts.nodes_down.lock() = Some(measurements.missing.len());
-    measurements
-}
-
-/// Collects the measurements and gauges of all nodes, for the windows that the rules need.
-async fn collect(alerts: &Alerts, now: Timestamp) -> Measurements {
-    let windows: BTreeSet<Window> =
-        alerts.slos.alerts().iter().flat_map(windows).chain([Window::Minute]).collect();
-    let windows: Vec<Window> = windows.into_iter().collect();
-    let mut measurements = alerts.slos.collect(&alerts.node.peers(), now, &windows).await;
-    let down = u32::try_from(measurements.missing.len()).map_or(f64::MAX, f64::from);
-    measurements.gauges.add(Gauge::NodesDown, down);
-    measurements
-}
-
-fn windows(rule: &Rule) -> Vec<Window> {
-    match &rule.condition {
-        Condition::Threshold { over, .. } => vec![*over],
-        Condition::Burn { long, short, .. } => vec![*long, *short],
+fn change(rule: &Rule, reading: Option<Reading>) -> AlertChange {
+    match reading {
+        Some(Reading { holds: true, value }) => AlertChange::Breached { hold_ms: rule.hold_ms, value },
+        _ => AlertChange::Cleared,
     }
+}
+
+/// Collects the gauges of all nodes, and the cells that the rules need.
+async fn collect(alerts: &Alerts) -> Measurements {
+    let ledger = alerts.slos.ledger_with_gauges(&alerts.node).await;
+    let (now, mut plan) = (ledger.now(), Plan::default());
+    alerts.rules().for_each(|rule| rule.add_to(&mut plan, now));
+    let measured = ledger.measure(&plan, None).await;
+    let measured =
+        measured.inspect_err(|error| tracing::warn!(%error, "cannot read the ledger for alerts")).ok();
+    let (mut gauges, nodes_down) = (ledger.gauges().clone(), ledger.missing().len());
+    gauges.add(Gauge::NodesDown, u32::try_from(nodes_down).map_or(f64::MAX, f64::from));
+    Measurements { now, measured, gauges, nodes_down }
 }
 
 async fn propose(group: &Group, name: &str, change: AlertChange) {
@@ -263,12 +287,12 @@ pub(crate) fn collect_metrics(snapshot: &mut Snapshot, alerts: Option<&Alerts>) 
     let help = "Nodes that did not respond to the one that evaluates alerts; absent on the others";
     snapshot.single(MetricType::Gauge, "orchestra_nodes_down", help, down);
 
-    let samples = alerts.and_then(|alerts| {
-        let rows = rows(alerts.node.groups().get(&ALERTS_SHARD)?);
-        Some(alerts.slos.alerts().iter().filter_map(move |rule| {
+    let samples = alerts.map(|alerts| {
+        let rows = alerts.states();
+        alerts.rules().filter_map(move |rule| {
             let row = rows.get(&rule.name).filter(|row| row.state != AlertState::Resolved)?;
             Some(([rule.name.as_str(), rule.severity.name(), state(row.state)].map(str::to_owned), 1_u64))
-        }))
+        })
     });
     let help = "Pending and firing alerts of the cluster, as known to this node";
     snapshot.family(MetricType::Gauge, "orchestra_alert", help, ["rule", "severity", "state"], samples);

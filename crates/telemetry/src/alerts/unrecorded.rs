@@ -10,7 +10,7 @@ use machine::{AlertRow, AlertState};
 use sla::alert::{Reading, Rule};
 use tokio::time::Instant;
 
-use super::{Alerts, Notifier, collect};
+use super::{Alerts, Notifier, change, collect};
 use crate::outbound;
 
 /// How long recording must fail before a node sends alerts by itself: several elections, so that the loss of a
@@ -52,15 +52,20 @@ impl Unrecorded {
     /// enough, and the resolution of those that no longer hold.
     pub(super) async fn evaluate(&mut self, alerts: &Alerts, notifier: Option<&Notifier>) {
         let is_lasting = self.since.get_or_insert_with(Instant::now).elapsed() >= GRACE_PERIOD;
-        let now = alerts.node.clock().wall();
-        let collected = collect(alerts, now).await;
-        let rules = alerts.slos.alerts();
-        let due = self.update(rules, now, |rule| rule.evaluate(&collected.measured, &collected.gauges, now));
+        let measurements = collect(alerts).await;
+        let readings: Vec<_> = alerts.rules().map(|rule| (rule, measurements.evaluate(rule))).collect();
+        show(&mut alerts.unrecorded.lock(), &readings, measurements.now);
+        let due = self.update(readings, measurements.now);
         if is_lasting && !due.is_empty() {
             let names: Vec<&str> = due.keys().map(String::as_str).collect();
             tracing::error!(alerts = ?names, "alerts are firing and cannot be recorded");
             if send(alerts, notifier, &due).await {
                 for (name, row) in due {
+                    alerts
+                        .unrecorded
+                        .lock()
+                        .entry(name.clone())
+                        .and_modify(|shown| shown.notified = notifier.is_some());
                     if let Some(breach) = self.rules.get_mut(&name) {
                         breach.sent = Some((Instant::now(), row));
                     }
@@ -74,6 +79,7 @@ impl Unrecorded {
     /// holds, the cluster raises its own alert.
     pub(super) async fn resolve_all(&mut self, alerts: &Alerts, notifier: Option<&Notifier>) {
         self.since = None;
+        alerts.unrecorded.lock().clear();
         let now = alerts.node.clock().wall();
         for (name, breach) in std::mem::take(&mut self.rules) {
             self.resolve(name, breach, now);
@@ -84,13 +90,12 @@ impl Unrecorded {
     /// Updates the state of all rules, and returns the alerts to send.
     fn update(
         &mut self,
-        rules: &[Rule],
+        readings: Vec<(&Rule, Option<Reading>)>,
         now: Timestamp,
-        evaluate: impl Fn(&Rule) -> Option<Reading>,
     ) -> BTreeMap<String, AlertRow> {
         let mut due = BTreeMap::new();
-        for rule in rules {
-            let Some(Reading { holds: true, value }) = evaluate(rule) else {
+        for (rule, reading) in readings {
+            let Some(Reading { holds: true, value }) = reading else {
                 if let Some(breach) = self.rules.remove(&rule.name) {
                     self.resolve(rule.name.clone(), breach, now);
                 }
@@ -126,6 +131,15 @@ impl Unrecorded {
             self.resolved.clear();
         }
     }
+}
+
+/// Updates the states that this node lists, as the state machine would.
+fn show(states: &mut BTreeMap<String, AlertRow>, readings: &[(&Rule, Option<Reading>)], now: Timestamp) {
+    let after = |(rule, reading): &(&Rule, Option<Reading>)| {
+        let row = AlertRow::after(states.get(&rule.name), &change(rule, reading.clone()), now)?;
+        Some((rule.name.clone(), row))
+    };
+    *states = readings.iter().filter_map(after).collect();
 }
 
 /// Sends alerts, and returns whether they were accepted. Without a webhook, the log is enough.
@@ -182,25 +196,35 @@ impl Heartbeat {
 mod tests {
     use super::*;
 
+    #[test]
+    fn a_lost_quorum_is_listed_as_pending_and_then_as_firing() {
+        let rule = sla::alert::built_in().into_iter().find(|rule| rule.name == "quorum lost").unwrap();
+        let (mut states, readings) =
+            (BTreeMap::new(), [(&rule, Some(Reading { holds: true, value: "2".into() }))]);
+        for (millis, expected) in [(0, AlertState::Pending), (rule.hold_ms, AlertState::Firing)] {
+            show(&mut states, &readings, Timestamp::from_millis(millis));
+            assert_eq!(states[&rule.name].state, expected);
+        }
+    }
+
     #[tokio::test(start_paused = true)]
     async fn only_alerts_that_were_sent_are_resolved() {
         let rules = sla::alert::built_in();
         let rule = &rules[0];
-        let reading = |holds| move |_: &Rule| Some(Reading { holds, value: "7".into() });
+        let reading = |holds| vec![(rule, Some(Reading { holds, value: "7".into() }))];
         let mut unrecorded = Unrecorded::default();
-        let one = std::slice::from_ref(rule);
-        let _ = unrecorded.update(one, Timestamp(1), reading(true));
+        let _ = unrecorded.update(reading(true), Timestamp(1));
         tokio::time::advance(Duration::from_millis(rule.hold_ms)).await;
-        let due = unrecorded.update(one, Timestamp(2), reading(true));
+        let due = unrecorded.update(reading(true), Timestamp(2));
         let row = due[&rule.name].clone();
         assert_eq!((row.state, row.since), (AlertState::Firing, Timestamp(2)));
         // An alert that was never sent is resolved silently.
-        unrecorded.update(one, Timestamp(3), reading(false));
+        unrecorded.update(reading(false), Timestamp(3));
         assert!(unrecorded.resolved.is_empty() && unrecorded.rules.is_empty());
         let sent = Some((Instant::now(), row));
         unrecorded.rules.insert(rule.name.clone(), Breach { since: Instant::now(), sent });
-        assert!(unrecorded.update(one, Timestamp(4), reading(true)).is_empty(), "sent a moment ago");
-        unrecorded.update(one, Timestamp(5), reading(false));
+        assert!(unrecorded.update(reading(true), Timestamp(4)).is_empty(), "sent a moment ago");
+        unrecorded.update(reading(false), Timestamp(5));
         let resolved = &unrecorded.resolved[&rule.name];
         assert_eq!((resolved.state, resolved.resolved_at), (AlertState::Resolved, Some(Timestamp(5))));
     }
