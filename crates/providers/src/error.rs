@@ -241,6 +241,11 @@ impl CallError {
         self.code == "timeout" && !self.unhealthy
     }
 
+    /// Whether the node has stopped waiting for a request that the vendor had not refused.
+    pub(crate) fn is_abandoned(&self) -> bool {
+        self.is_timeout() || matches!(self.code, "first_token_timeout" | "idle_timeout")
+    }
+
     /// An error that a retry will not resolve.
     #[must_use]
     pub fn permanent(code: &'static str, message: impl Into<String>) -> Self {

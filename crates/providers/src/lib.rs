@@ -13,6 +13,7 @@
 //! - **Invariant:** only an answer that ended normally completes a step.
 //! - **Invariant:** the class of an error comes from a status code or a structured body, never from message text.
 //! - **Invariant:** no message from this crate contains a configured secret.
+//! - **Invariant:** a call that was made has a charge, and the charges of a report add up to its usage.
 //! - **Not here:** sessions.
 
 mod answer;
@@ -49,7 +50,7 @@ pub use error::retry_after;
 pub use gate::Caller;
 pub use http::{HttpOptions, HttpProvider, check_body};
 pub use message::{Content, File, InvalidMessage, Message, Role, parse_files, parse_messages};
-pub use prices::{NO_PRICE, Price, Prices};
+pub use prices::{Billing, NO_PRICE, Price, Prices, Tariff, check_vendor};
 pub use proxy::Route;
 pub use relay::{InvalidParameter, Relay, UNSUPPORTED_PARAMETER, parse_chat, parse_texts};
 pub use router::{
@@ -257,6 +258,14 @@ pub struct Usage {
     pub reasoning: u64,
     /// Whether the provider reported no usage, so that the tokens are estimated at about four bytes each.
     pub estimated: bool,
+}
+
+impl Usage {
+    /// The tokens read from the cache and those written to it, as far as they fit into the input.
+    pub(crate) fn cache_parts(&self) -> (u64, u64) {
+        let cached = self.cached.min(self.tokens_in);
+        (cached, self.cache_written.min(self.tokens_in - cached))
+    }
 }
 
 /// A failed call to a provider.

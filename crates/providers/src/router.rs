@@ -2,16 +2,17 @@
 
 mod call;
 mod embed;
+mod meter;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use machine::{CachedAnswer, Call, Failure, FailureClass, Report, TokenDetails};
+use machine::{CachedAnswer, Call, Failure, FailureClass, Report};
 use tokio::time::Instant;
 
 pub use self::embed::FinishedEmbedding;
 use crate::{
     BreakerOptions, BreakerState, CacheOptions, CacheStatus, CallError, Caller, Completion, PendingEntry,
-    Prices, Provider, Redactor, Request, Reuse, SharedStore, Usage,
+    Prices, Provider, Redactor, Request, Reuse, SharedStore,
     cache::{self, Cache, Hit},
     gate::Gate,
 };
@@ -187,6 +188,12 @@ impl Router {
                 });
             }
         }
+        // Loads the table of prices if a model needs it, so that no call waits for that.
+        options
+            .roles
+            .values()
+            .flatten()
+            .for_each(|link| drop(options.prices.find(&link.provider, &link.model)));
         let providers = providers.into_iter().map(|(name, options)| (name, Gate::new(options)));
         let cache = Cache::new(options.cache, options.shared.clone());
         Ok(Self { providers: providers.collect(), cache, options, has_transcripts: true })
@@ -285,10 +292,7 @@ impl Router {
     #[must_use]
     pub fn estimate(&self, role: &str, request: &Request) -> machine::Usage {
         let tokens = crate::estimate::tokens(request);
-        let usages = self
-            .links(role)
-            .iter()
-            .map(|link| self.options.prices.usage(&link.provider, &link.model, &tokens));
+        let usages = self.links(role).iter().map(|link| self.tariff(link).charge(&tokens).usage);
         usages.max_by_key(|usage| usage.cost_microusd).unwrap_or_default()
     }
 
@@ -345,25 +349,19 @@ impl Router {
                 looked_up(not_found);
                 return Answer::at_once(Err(failure), report, None);
             }
-            let (result, took) = self.call(entry, &request, caller).await;
+            let (result, mut call, took) = self.call((entry, link), &request, caller).await;
             caller.timeout = caller.timeout.map(|left| left.saturating_sub(took));
-            let mut call = call_of(link, took);
             match result {
                 Ok(mut completion) => {
                     call.adjustments = std::mem::take(&mut completion.adjustments);
-                    report.calls.push(call);
+                    meter::add(&mut report, call);
                     report.provider.clone_from(&link.provider);
                     report.model.clone_from(&link.model);
                     report.simulated = entry.provider.is_simulated();
-                    self.add(&mut report, link, &completion.usage);
                     looked_up(not_found);
                     return Answer::at_once(Ok(completion), report, pending);
                 }
                 Err(mut error) => {
-                    if let Some(usage) = &error.usage {
-                        self.add(&mut report, link, usage);
-                    }
-                    error.message = self.options.redactor.redact(&error.message);
                     if error.is_timeout() {
                         caller.timeout = Some(Duration::ZERO);
                     }
@@ -373,12 +371,11 @@ impl Router {
                         retry_after = Some(retry_after.map_or(wait, |shortest| shortest.min(wait)));
                     }
                     tracing::info!(provider = %link.provider, code = error.code, reason = %error.message, "call failed");
-                    call.failure = Some(Failure::new(error.class, error.code, error.message.clone()));
                     if let Some(details) = error.details.take() {
                         call.adjustments = details.adjustments;
                         call.answer = details.answer.map(|answer| self.kept_answer(&answer));
                     }
-                    report.calls.push(call);
+                    meter::add(&mut report, call);
                     last = Some(error);
                 }
             }
@@ -422,7 +419,7 @@ impl Router {
 
     /// Answers with what a provider has answered before. It costs nothing.
     fn reused(&self, link: &Link, Hit { completion, age, .. }: Hit, mut report: Report) -> Answer {
-        let before = self.options.prices.usage(&link.provider, &link.model, &completion.usage);
+        let before = self.tariff(link).charge(&completion.usage).usage;
         report.provider.clone_from(&link.provider);
         report.model.clone_from(&link.model);
         report.simulated = self.providers.get(&link.provider).is_some_and(|of| of.provider.is_simulated());
@@ -432,25 +429,12 @@ impl Router {
         });
         Answer::at_once(Ok(completion), report, None)
     }
-
-    /// Adds a call's tokens and cost to the report.
-    fn add(&self, report: &mut Report, link: &Link, tokens: &Usage) {
-        let Usage { cached, cache_written, reasoning, estimated, .. } = *tokens;
-        report.usage += self.options.prices.usage(&link.provider, &link.model, tokens);
-        report.token_details += TokenDetails { cached, cache_written, reasoning, estimated };
-    }
-}
-
-/// The entry in a report for a call that took this long.
-fn call_of(link: &Link, took: Duration) -> Call {
-    let latency_ms = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
-    Call { provider: link.provider.clone(), model: link.model.clone(), latency_ms, ..Call::default() }
 }
 
 /// The entry for a model that cannot take the request, and was not asked.
 fn skipped(link: &Link, error: &CallError) -> Call {
     let failure = Some(Failure::new(error.class, error.code, error.message.clone()));
-    Call { failure, ..call_of(link, Duration::ZERO) }
+    Call { provider: link.provider.clone(), model: link.model.clone(), failure, ..Call::default() }
 }
 
 /// Why a role's chain has no answer: its last error, but as transient if any of its providers may recover.

@@ -1,23 +1,30 @@
 //! How a caller keeps the calls of a chain within its budget, and learns what they use even if it stops them.
 
-use futures_util::future::BoxFuture;
-use machine::{Failure, Usage};
+use std::future::ready;
 
-/// Decides about each call, and is told what it uses. Its methods run on the calling task, and must not block.
+use futures_util::future::BoxFuture;
+use machine::{Call, Failure};
+
+/// Decides about each call, and is told what it uses. Its methods run on the calling task, and must not block. By
+/// default, every call may begin at once.
 pub trait Supervisor: Sync {
     /// Waits until the next model of the chain may be asked. A failure ends the chain.
-    fn approve(&self) -> BoxFuture<'_, Result<(), Failure>>;
+    fn approve(&self) -> BoxFuture<'_, Result<(), Failure>> {
+        Box::pin(ready(Ok(())))
+    }
 
     /// Whether a call that has its slot may begin now. If not, it gives the slot up and waits for
     /// [`Supervisor::until_resumed`].
-    fn begin(&self) -> bool;
+    fn begin(&self) -> bool {
+        true
+    }
 
     /// Waits until [`Supervisor::begin`] is worth another try.
-    fn until_resumed(&self) -> BoxFuture<'_, ()>;
+    fn until_resumed(&self) -> BoxFuture<'_, ()> {
+        Box::pin(ready(()))
+    }
 
-    /// The call in flight has used about this much so far.
-    fn progressed(&self, usage: Usage);
-
-    /// The call has ended, and has used this much.
-    fn ended(&self, usage: Usage);
+    /// A call that was made has ended, or its future is being dropped. These are the calls of a report that have a
+    /// charge, in the same order.
+    fn ended(&self, call: &Call);
 }

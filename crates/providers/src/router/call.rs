@@ -2,20 +2,28 @@
 
 use std::time::Duration;
 
+use machine::{Call, Pricing};
 use parking_lot::Mutex;
 
-use super::{FinishedCall, Link, Router};
-use crate::{CallError, Caller, Completion, Delta, NO_PRICE, Request, gate::Gate};
+use super::{FinishedCall, Link, Router, meter::Meter};
+use crate::{CallError, Caller, Completion, Delta, NO_PRICE, Request, Tariff, Usage, gate::Gate};
 
 impl Router {
+    /// How the calls of a model are priced.
+    #[must_use]
+    pub fn tariff(&self, link: &Link) -> Tariff {
+        self.options.prices.find(&link.provider, &link.model)
+    }
+
     /// Checks that the cost of a model's calls is known. Simulated ones cost nothing.
     ///
     /// # Errors
     ///
     /// The model has no price. The code is [`NO_PRICE`].
-    pub fn check_price(&self, Link { provider, model }: &Link) -> Result<(), CallError> {
+    pub fn check_price(&self, link: &Link) -> Result<(), CallError> {
+        let Link { provider, model } = link;
         let is_simulated = self.providers.get(provider).is_some_and(|gate| gate.provider.is_simulated());
-        if is_simulated || self.options.prices.find(provider, model).is_some() {
+        if is_simulated || self.tariff(link).pricing() != Pricing::Unpriced {
             return Ok(());
         }
         let message = format!(
@@ -25,39 +33,42 @@ impl Router {
         Err(CallError::permanent(NO_PRICE, message))
     }
 
-    /// Makes a call when it is the caller's turn. Also returns how long it took.
+    pub(super) fn meter<'a>(&'a self, link: &'a Link, caller: Caller<'a>) -> Meter<'a> {
+        Meter {
+            provider: &link.provider,
+            model: &link.model,
+            tariff: self.tariff(link),
+            redactor: &self.options.redactor,
+            supervisor: caller.supervisor,
+            running: Mutex::new(None),
+        }
+    }
+
+    /// Makes a call when it is the caller's turn. Also returns its entry in the report, and how long it took.
     pub(super) async fn call(
         &self,
-        gate: &Gate,
+        (gate, link): (&Gate, &Link),
         request: &Request,
         caller: Caller<'_>,
-    ) -> (Result<Completion, CallError>, Duration) {
-        let (provider, model) = (&request.provider, &request.model);
-        let (price, used) = (self.options.prices.find(provider, model).unwrap_or_default(), Mutex::new(None));
+    ) -> (Result<Completion, CallError>, Call, Duration) {
+        let meter = self.meter(link, caller);
         let on_delta = |delta: Delta<'_>| {
             if let Delta::Used(tokens) = delta {
-                *used.lock() = Some(tokens);
-                caller.supervisor.inspect(|supervisor| supervisor.progressed(price.usage(&tokens)));
+                meter.progress(tokens);
             } else if let Some(on_delta) = caller.on_delta {
                 on_delta(delta);
             }
         };
-        let completing = gate.provider.complete_streaming(request, caller.timeout, Some(&on_delta));
-        let (mut result, took) = gate.complete(caller, completing).await;
-        let tokens = match &mut result {
-            Ok(completion) => Some(completion.usage),
-            Err(error) => {
-                // The vendor bills the prompt, even if nothing of the answer has arrived.
-                if error.is_timeout() && error.usage.is_none() {
-                    error.usage = *used.lock();
-                }
-                error.usage
-            }
+        let completing = async {
+            meter.progress(Usage::default());
+            gate.provider.complete_streaming(request, caller.timeout, Some(&on_delta)).await
         };
-        caller.supervisor.inspect(|supervisor| supervisor.ended(price.usage(&tokens.unwrap_or_default())));
+        let (mut result, took) = gate.complete(caller, completing).await;
+        let call = meter.end(result.as_mut().map(|completion| completion.usage));
         if let Some((observer, took)) = self.options.observer.as_ref().zip(took) {
+            let Link { provider, model } = link;
             observer.called(&FinishedCall { provider, model, took, result: &result });
         }
-        (result, took.unwrap_or_default())
+        (result, call, took.unwrap_or_default())
     }
 }

@@ -1,12 +1,15 @@
 //! Vectors of texts, and what they cost.
 
-use machine::Report;
+use machine::{Call, Report};
 use tokio::time::Instant;
 
-use super::{Link, Router};
-use crate::{CallError, Caller, Embeddings};
+use super::{
+    Link, Router,
+    meter::{Meter, add},
+};
+use crate::{CallError, Caller, answer::Counts, gate::Gate};
 
-/// A call for vectors that was answered.
+/// A call for vectors that was billed.
 #[derive(Debug, Clone, Copy)]
 pub struct FinishedEmbedding<'a> {
     /// The provider and the model.
@@ -19,53 +22,66 @@ impl Router {
     /// What the vectors of texts with this size may use at most, roughly.
     #[must_use]
     pub fn estimate_embedding(&self, link: &Link, bytes: usize) -> machine::Usage {
-        self.options.prices.usage(&link.provider, &link.model, &crate::estimate::embedded(bytes))
+        self.tariff(link).charge(&crate::estimate::embedded(bytes)).usage
     }
 
-    /// Turns texts into vectors, one for each, and reports their tokens and cost. The smaller the angle between two
-    /// vectors, the more similar are their texts.
-    ///
-    /// # Errors
-    ///
-    /// The provider did not respond in time, or has refused.
+    /// Turns texts into vectors, one for each, and reports the calls that were made, even if they have failed. The
+    /// smaller the angle between two vectors, the more similar are their texts.
     pub async fn embed(
         &self,
         link: &Link,
         caller: Caller<'_>,
         texts: &[String],
         deadline: Option<Instant>,
-    ) -> Result<(Vec<Vec<f32>>, Report), CallError> {
-        let Some(entry) = self.providers.get(&link.provider) else {
+    ) -> (Result<Vec<Vec<f32>>, CallError>, Report) {
+        let mut report = Report::default();
+        let Some(gate) = self.providers.get(&link.provider) else {
             let message = format!("provider {} is not configured", link.provider);
-            return Err(CallError::permanent("no_provider", message));
+            return (Err(CallError::permanent("no_provider", message)), report);
         };
-        if caller.needs_price {
-            self.check_price(link)?;
+        if caller.needs_price
+            && let Err(error) = self.check_price(link)
+        {
+            return (Err(error), report);
         }
-        let counted = |Embeddings { vectors, usage }: Embeddings| {
-            let (provider, model) = (link.provider.clone(), link.model.clone());
-            let mut report =
-                Report { provider, model, simulated: entry.provider.is_simulated(), ..Report::default() };
-            self.add(&mut report, link, &usage);
-            if let Some(observer) = &self.options.observer {
-                observer.embedded(&FinishedEmbedding { link, usage: report.usage });
-            }
-            (vectors, report)
-        };
-        let call = async {
-            let estimate = || self.estimate_embedding(link, texts.iter().map(String::len).sum());
-            caller.supervisor.inspect(|supervisor| supervisor.progressed(estimate()));
-            let mut result = entry.provider.embed(&link.model, texts).await.map(counted);
-            let usage = result.as_ref().map(|(_, report)| report.usage).unwrap_or_default();
-            caller.supervisor.inspect(|supervisor| supervisor.ended(usage));
+        let meter = self.meter(link, caller);
+        let calls = async {
+            let (mut result, call) = embed(gate, &meter, texts).await;
+            self.add_embedding(&mut report, link, call);
             // Servers answer a text that is too long with 500, too. Only if a trivial one fails as well does that count
             // against them, or a tenant's record could open the circuit.
             if let Some(error) = result.as_mut().err().filter(|error| error.unhealthy) {
-                error.unhealthy =
-                    entry.provider.embed(&link.model, &["text".to_owned()]).await.map(counted).is_err();
+                let (probed, call) = embed(gate, &meter, &["text".to_owned()]).await;
+                self.add_embedding(&mut report, link, call);
+                error.unhealthy = probed.is_err();
             }
             result
         };
-        entry.embed(caller, deadline, call).await
+        let result = gate.embed(caller, deadline, calls).await;
+        if result.is_ok() {
+            (report.provider, report.model) = (link.provider.clone(), link.model.clone());
+            report.simulated = gate.provider.is_simulated();
+        } else {
+            // The deadline may have cut a call off.
+            self.add_embedding(&mut report, link, meter.end(Err(&mut CallError::timeout())));
+        }
+        (result, report)
     }
+
+    /// Adds a call to the report, if it was made.
+    fn add_embedding(&self, report: &mut Report, link: &Link, call: Call) {
+        let Some(usage) = call.charge.map(|charge| charge.usage) else { return };
+        if let Some(observer) = self.options.observer.as_ref().filter(|_| usage.tokens_in > 0) {
+            observer.embedded(&FinishedEmbedding { link, usage });
+        }
+        add(report, call);
+    }
+}
+
+/// Makes one call for vectors.
+async fn embed(gate: &Gate, meter: &Meter<'_>, texts: &[String]) -> (Result<Vec<Vec<f32>>, CallError>, Call) {
+    meter.progress(Counts::default().usage(texts.iter().map(String::len).sum(), 0));
+    let mut result = gate.provider.embed(meter.model, texts).await;
+    let call = meter.end(result.as_mut().map(|embeddings| embeddings.usage));
+    (result.map(|embeddings| embeddings.vectors), call)
 }

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 mod answers;
+mod charges;
 mod history;
 mod messages;
 mod refusals;
