@@ -643,6 +643,12 @@ definitions:
         enum: [fail, continue]
         default: fail
         description: If the condition still does not hold then, `fail` fails the loop, and `continue` completes it.
+      repairs:
+        type: boolean
+        default: false
+        description: >-
+          Whether the loop counts for the objectives of `recovery`: from its start if its step has a `when`, and else from
+          the first time that `until` does not hold. The recovery succeeds if `until` holds in the end.
     x-failures:
       loop_exhausted: The loop has reached `max_iterations`.
 

@@ -105,8 +105,8 @@ pub(crate) fn convert(
     settings: &mut Settings,
     environments: &mut BTreeMap<String, String>,
 ) -> Result<Value, String> {
-    let source = workflow::builtin("code").unwrap_or_default();
-    let mut workflow = yaml::parse("code", source).map_err(|errors| errors.to_string())?.json();
+    let [(name, source)] = workflow::BUILTIN;
+    let mut workflow = yaml::parse(name, source).map_err(|errors| errors.to_string())?.json();
     let (mut base, mut profiles) = (Options::default(), Vec::new());
     for (file, (notes, root)) in sources.iter_mut().enumerate() {
         if root.entries().iter().any(|(name, _)| name == "sessionId") {

@@ -115,6 +115,7 @@ steps:
             until: steps.state.output.approved
             max_iterations: 3
             on_exhausted: continue
+            repairs: true
             steps:
               - id: fix
                 agent:

@@ -8,7 +8,7 @@ use serde_json::{Map, Value, json};
 
 use crate::{
     admission::{Admission, DeclaredAdmission},
-    builtin::BUILTIN,
+    builtin::is_builtin,
     diagnostics::Diagnostics,
     document,
     duration::duration_ms,
@@ -289,7 +289,7 @@ pub fn declared(source: &str) -> Declared {
         (name, Input { kind: input.kind, default: input.default, description })
     };
     // The built-in workflows take further inputs, such as a ticket's number. The language has no field for that.
-    let takes_others = BUILTIN.iter().any(|(_, builtin)| *builtin == source);
+    let takes_others = is_builtin(source);
     let inputs =
         Inputs { declared: inputs.map(|inputs| inputs.into_iter().map(input).collect()), takes_others };
     let fields = Fields::of(&tree, "a workflow", reader);
@@ -367,7 +367,7 @@ steps:
 
     #[test]
     fn the_built_in_workflow_takes_further_inputs() {
-        let inputs = declared(crate::builtin("code").unwrap()).inputs;
+        let inputs = declared(crate::builtin("code", machine::MACHINE_VERSION).unwrap()).inputs;
         let completed = json!({"task": "t", "ticket": 7, "approve": false, "files": []});
         assert_eq!(inputs.complete(json!({"task": "t", "ticket": 7})), Ok(completed));
         let error = |given| inputs.complete(given).unwrap_err().to_string();

@@ -40,7 +40,7 @@ mod tree;
 pub mod yaml;
 
 pub use admission::DeclaredAdmission;
-pub use builtin::{BUILTIN, builtin, task};
+pub use builtin::{BUILTIN, builtin, is_builtin, task};
 pub use call::{HttpCall, ListSource, Listing, McpCall, UrlTemplate, Use};
 pub use compile::{Uses, compile, digest, warnings};
 pub use conversation::{ConversationSettings, OnOverflow};

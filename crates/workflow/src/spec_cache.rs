@@ -118,7 +118,12 @@ fn node_bytes(node: &Node) -> usize {
         | NodeKind::Memory => 0,
     };
     let edges = size_of_val(&node.after[..]) + size_of_val(&node.next[..]);
-    size_of::<Node>() + node.name.len() + node.spec.len() + kind + edges
+    size_of::<Node>()
+        + node.name.len()
+        + node.spec.len()
+        + node.role.as_deref().map_or(0, str::len)
+        + kind
+        + edges
 }
 
 /// Approximate memory of a JSON text once it is parsed, in bytes.

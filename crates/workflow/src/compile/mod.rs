@@ -378,6 +378,7 @@ impl Compiler<'_> {
         node.recover = recover;
         node.timeout_ms = timeout_ms;
         node.kind = kind;
+        node.role = if let Task::Agent(agent) = &spec.task { Some(agent.role.as_str().into()) } else { None };
         node.spec = serde_json::to_string(&spec).unwrap_or_default();
     }
 
@@ -484,6 +485,7 @@ fn placeholder(name: &str, block: u16) -> Node {
         timeout_ms: 0,
         kind: NodeKind::Work,
         spec: String::new(),
+        role: None,
     }
 }
 

@@ -331,5 +331,19 @@ fn locks_priorities_and_error_need_feature_level_4_and_are_checked() {
     assert!(
         errors_of(&format!("{HEAD}  - {{id: a, value: error}}\n")).contains("only available in the steps of")
     );
-    assert!(BUILTIN.iter().all(|(name, source)| compile(name, source).unwrap().level_min < 4));
+}
+
+#[test]
+fn code_measures_its_repairs_from_level_5_and_is_unchanged_below() {
+    let [older, newer] =
+        [4, 5].map(|level| compile("code", workflow::builtin("code", level).unwrap()).unwrap());
+    assert_eq!(older.hash.to_string(), "d40edd61a83e9ec11cbd745933bdc3361b241710ebe97a288a3dd79cf1550d8b");
+    assert_eq!((older.level_min < 4, newer.level_min), (true, 5));
+    for (definition, expected) in [(older, false), (newer, true)] {
+        let node = |name: &str| definition.nodes.iter().find(|node| node.name == name).unwrap();
+        let kind = &node("repair").kind;
+        assert!(matches!(kind, machine::NodeKind::Loop { repairs, .. } if *repairs == expected), "{kind:?}");
+        assert_eq!((node("fix").role.as_deref(), node("repair").role.as_deref()), (Some("recovery"), None));
+        assert!(workflow::is_builtin(&definition.source));
+    }
 }
