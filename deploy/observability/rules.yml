@@ -1,4 +1,8 @@
 groups:
+  - name: "orchestra: downtime"
+    rules:
+      - record: orchestra:downtime:share
+        expr: "(group by (region) (last_over_time(orchestra_uptime_total[1d])) unless on() orchestra_uptime_total) or min by (region) (sum by (region, instance) (rate(orchestra_uptime_total{outcome=\"bad\"}[2m])) / (sum by (region, instance) (rate(orchestra_uptime_total[2m])) > 0))"
   - name: "orchestra: thresholds"
     rules:
       - alert: OrchestraThreshold
@@ -52,6 +56,10 @@ groups:
         expr: "(sum(max by (region) (sum by (region, instance) (rate(orchestra_provider_fallback_seconds_count[5m])))) / sum(max by (region) (sum by (region, instance) (rate(orchestra_agent_response_seconds_count[5m])))) > 0.3) and on() (sum(max by (region) (sum by (region, instance) (increase(orchestra_agent_response_seconds_count[5m])))) >= 20)"
         labels: {rule: "agent fallback rate", severity: warning}
         annotations: {summary: "agent fallback rate: fallback_rate > 30% over 5m", runbook_url: "http://127.0.0.1:7100/runbooks/agent-fallback-rate.md"}
+      - alert: OrchestraThreshold
+        expr: "(sum(max by (region) (sum by (region, instance) (rate(orchestra_failures_total{indicator=\"session_completion\"}[5m])))) / (sum(max by (region) (sum by (region, instance) (rate(orchestra_failures_total{indicator=\"session_completion\"}[5m])))) + sum(max by (region) (sum by (region, instance) (rate(orchestra_session_completion_seconds_count{}[5m]))))) > 0.1) and on() (((sum(max by (region) (sum by (region, instance) (increase(orchestra_session_completion_seconds_count{}[5m])))) or vector(0)) + (sum(max by (region) (sum by (region, instance) (increase(orchestra_failures_total{indicator=\"session_completion\"}[5m])))) or vector(0))) >= 20)"
+        labels: {rule: "session failures", severity: critical, action: "run orchestra sessions list --status failed"}
+        annotations: {summary: "session failures: session_completion.failed > 10% over 5m", runbook_url: "http://127.0.0.1:7100/runbooks/session-failures.md"}
       - alert: OrchestraThreshold
         expr: "max(orchestra_nodes_down) > 0"
         for: 60s
@@ -170,6 +178,10 @@ groups:
         expr: "max(orchestra_tenant_budget_share) > 0.799"
         labels: {rule: "tenant budget", severity: warning, action: "run orchestra budgets list --all-tenants"}
         annotations: {summary: "tenant budget: tenant_budget_share > 0.799", runbook_url: "http://127.0.0.1:7100/runbooks/tenant-budget.md"}
+      - alert: OrchestraThreshold
+        expr: "sum(max by (region) (sum by (region, instance) (rate(orchestra_agent_response_seconds_sum{role=\"executor\"}[1h])))) / sum(max by (region) (sum by (region, instance) (rate(orchestra_agent_response_seconds_count{role=\"executor\"}[1h])))) > 10"
+        labels: {rule: "file generation: mean above its target", severity: warning}
+        annotations: {summary: "file generation: mean above its target: mean of \"file generation\" > 10 s over 1h", runbook_url: "http://127.0.0.1:7100/runbooks/mean-above-target.md"}
   - name: "orchestra: session initialization"
     rules:
       - record: orchestra:missed:share_1h
@@ -394,6 +406,35 @@ groups:
         expr: "(orchestra:missed:share_3d{objective=\"session completion\"} > 0.05 and orchestra:missed:share_6h{objective=\"session completion\"} > 0.05) and on() (sum(max by (region) (sum by (region, instance) (increase(orchestra_session_completion_seconds_count{}[3d])))) >= 20)"
         labels: {objective: "session completion", severity: warning, window: 3d}
         annotations: {summary: "session completion: error budget burn rate above 1 over 3d and 6h", runbook_url: "http://127.0.0.1:7100/runbooks/budget-burn.md"}
+  - name: "orchestra: session success"
+    rules:
+      - record: orchestra:missed:share_1h
+        expr: "sum(max by (region) (sum by (region, instance) (rate(orchestra_failures_total{indicator=\"session_completion\"}[1h])))) / (sum(max by (region) (sum by (region, instance) (rate(orchestra_failures_total{indicator=\"session_completion\"}[1h])))) + sum(max by (region) (sum by (region, instance) (rate(orchestra_session_completion_seconds_count{}[1h])))))"
+        labels: {objective: "session success"}
+      - record: orchestra:missed:share_30m
+        expr: "sum(max by (region) (sum by (region, instance) (rate(orchestra_failures_total{indicator=\"session_completion\"}[30m])))) / (sum(max by (region) (sum by (region, instance) (rate(orchestra_failures_total{indicator=\"session_completion\"}[30m])))) + sum(max by (region) (sum by (region, instance) (rate(orchestra_session_completion_seconds_count{}[30m])))))"
+        labels: {objective: "session success"}
+      - record: orchestra:missed:share_3d
+        expr: "sum(max by (region) (sum by (region, instance) (rate(orchestra_failures_total{indicator=\"session_completion\"}[3d])))) / (sum(max by (region) (sum by (region, instance) (rate(orchestra_failures_total{indicator=\"session_completion\"}[3d])))) + sum(max by (region) (sum by (region, instance) (rate(orchestra_session_completion_seconds_count{}[3d])))))"
+        labels: {objective: "session success"}
+      - record: orchestra:missed:share_5m
+        expr: "sum(max by (region) (sum by (region, instance) (rate(orchestra_failures_total{indicator=\"session_completion\"}[5m])))) / (sum(max by (region) (sum by (region, instance) (rate(orchestra_failures_total{indicator=\"session_completion\"}[5m])))) + sum(max by (region) (sum by (region, instance) (rate(orchestra_session_completion_seconds_count{}[5m])))))"
+        labels: {objective: "session success"}
+      - record: orchestra:missed:share_6h
+        expr: "sum(max by (region) (sum by (region, instance) (rate(orchestra_failures_total{indicator=\"session_completion\"}[6h])))) / (sum(max by (region) (sum by (region, instance) (rate(orchestra_failures_total{indicator=\"session_completion\"}[6h])))) + sum(max by (region) (sum by (region, instance) (rate(orchestra_session_completion_seconds_count{}[6h])))))"
+        labels: {objective: "session success"}
+      - alert: OrchestraBudgetBurns
+        expr: "(orchestra:missed:share_1h{objective=\"session success\"} > 0.72 and orchestra:missed:share_5m{objective=\"session success\"} > 0.72) and on() (((sum(max by (region) (sum by (region, instance) (increase(orchestra_session_completion_seconds_count{}[1h])))) or vector(0)) + (sum(max by (region) (sum by (region, instance) (increase(orchestra_failures_total{indicator=\"session_completion\"}[1h])))) or vector(0))) >= 20)"
+        labels: {objective: "session success", severity: critical, window: 1h}
+        annotations: {summary: "session success: error budget burn rate above 14.4 over 1h and 5m", runbook_url: "http://127.0.0.1:7100/runbooks/budget-burn.md"}
+      - alert: OrchestraBudgetBurns
+        expr: "(orchestra:missed:share_6h{objective=\"session success\"} > 0.3 and orchestra:missed:share_30m{objective=\"session success\"} > 0.3) and on() (((sum(max by (region) (sum by (region, instance) (increase(orchestra_session_completion_seconds_count{}[6h])))) or vector(0)) + (sum(max by (region) (sum by (region, instance) (increase(orchestra_failures_total{indicator=\"session_completion\"}[6h])))) or vector(0))) >= 20)"
+        labels: {objective: "session success", severity: critical, window: 6h}
+        annotations: {summary: "session success: error budget burn rate above 6 over 6h and 30m", runbook_url: "http://127.0.0.1:7100/runbooks/budget-burn.md"}
+      - alert: OrchestraBudgetBurns
+        expr: "(orchestra:missed:share_3d{objective=\"session success\"} > 0.05 and orchestra:missed:share_6h{objective=\"session success\"} > 0.05) and on() (((sum(max by (region) (sum by (region, instance) (increase(orchestra_session_completion_seconds_count{}[3d])))) or vector(0)) + (sum(max by (region) (sum by (region, instance) (increase(orchestra_failures_total{indicator=\"session_completion\"}[3d])))) or vector(0))) >= 20)"
+        labels: {objective: "session success", severity: warning, window: 3d}
+        annotations: {summary: "session success: error budget burn rate above 1 over 3d and 6h", runbook_url: "http://127.0.0.1:7100/runbooks/budget-burn.md"}
   - name: "orchestra: cache hits"
     rules:
       - record: orchestra:missed:share_1h
@@ -418,30 +459,30 @@ groups:
   - name: "orchestra: uptime"
     rules:
       - record: orchestra:missed:share_1h
-        expr: "sum(rate(orchestra_uptime_total{outcome=\"bad\"}[1h])) / sum(rate(orchestra_uptime_total{}[1h]))"
+        expr: "avg(avg_over_time(orchestra:downtime:share{}[1h]))"
         labels: {objective: "uptime"}
       - record: orchestra:missed:share_30m
-        expr: "sum(rate(orchestra_uptime_total{outcome=\"bad\"}[30m])) / sum(rate(orchestra_uptime_total{}[30m]))"
+        expr: "avg(avg_over_time(orchestra:downtime:share{}[30m]))"
         labels: {objective: "uptime"}
       - record: orchestra:missed:share_3d
-        expr: "sum(rate(orchestra_uptime_total{outcome=\"bad\"}[3d])) / sum(rate(orchestra_uptime_total{}[3d]))"
+        expr: "avg(avg_over_time(orchestra:downtime:share{}[3d]))"
         labels: {objective: "uptime"}
       - record: orchestra:missed:share_5m
-        expr: "sum(rate(orchestra_uptime_total{outcome=\"bad\"}[5m])) / sum(rate(orchestra_uptime_total{}[5m]))"
+        expr: "avg(avg_over_time(orchestra:downtime:share{}[5m]))"
         labels: {objective: "uptime"}
       - record: orchestra:missed:share_6h
-        expr: "sum(rate(orchestra_uptime_total{outcome=\"bad\"}[6h])) / sum(rate(orchestra_uptime_total{}[6h]))"
+        expr: "avg(avg_over_time(orchestra:downtime:share{}[6h]))"
         labels: {objective: "uptime"}
       - alert: OrchestraBudgetBurns
-        expr: "(orchestra:missed:share_1h{objective=\"uptime\"} > 0.072 and orchestra:missed:share_5m{objective=\"uptime\"} > 0.072) and on() (sum(increase(orchestra_uptime_total{}[1h])) >= 200)"
+        expr: "(orchestra:missed:share_1h{objective=\"uptime\"} > 0.072 and orchestra:missed:share_5m{objective=\"uptime\"} > 0.072) and on() (sum(max by (region) (sum by (region, instance) (increase(orchestra_uptime_total{}[1h])))) >= 60)"
         labels: {objective: "uptime", severity: critical, window: 1h}
         annotations: {summary: "uptime: error budget burn rate above 14.4 over 1h and 5m", runbook_url: "http://127.0.0.1:7100/runbooks/budget-burn.md"}
       - alert: OrchestraBudgetBurns
-        expr: "(orchestra:missed:share_6h{objective=\"uptime\"} > 0.03 and orchestra:missed:share_30m{objective=\"uptime\"} > 0.03) and on() (sum(increase(orchestra_uptime_total{}[6h])) >= 200)"
+        expr: "(orchestra:missed:share_6h{objective=\"uptime\"} > 0.03 and orchestra:missed:share_30m{objective=\"uptime\"} > 0.03) and on() (sum(max by (region) (sum by (region, instance) (increase(orchestra_uptime_total{}[6h])))) >= 60)"
         labels: {objective: "uptime", severity: critical, window: 6h}
         annotations: {summary: "uptime: error budget burn rate above 6 over 6h and 30m", runbook_url: "http://127.0.0.1:7100/runbooks/budget-burn.md"}
       - alert: OrchestraBudgetBurns
-        expr: "(orchestra:missed:share_3d{objective=\"uptime\"} > 0.005 and orchestra:missed:share_6h{objective=\"uptime\"} > 0.005) and on() (sum(increase(orchestra_uptime_total{}[3d])) >= 200)"
+        expr: "(orchestra:missed:share_3d{objective=\"uptime\"} > 0.005 and orchestra:missed:share_6h{objective=\"uptime\"} > 0.005) and on() (sum(max by (region) (sum by (region, instance) (increase(orchestra_uptime_total{}[3d])))) >= 60)"
         labels: {objective: "uptime", severity: warning, window: 3d}
         annotations: {summary: "uptime: error budget burn rate above 1 over 3d and 6h", runbook_url: "http://127.0.0.1:7100/runbooks/budget-burn.md"}
   - name: "orchestra: provider fallback"
