@@ -7,9 +7,9 @@ use alloc::{boxed::Box, string::String, vec::Vec};
 use ids::{SessionId, StepId, Timestamp};
 
 use crate::{
-    Command, Effect, Input, Key, Outcome, Output, PendingRow, Read, Refusal, Row, ShardRow, Tables, Value,
-    Work, alert, cache, catalog, chunk, conversation, inbox, is_chunked, limits, memory, origin, queue,
-    schedule,
+    Command, Effect, Feature, Input, Key, Outcome, Output, PendingRow, Read, Refusal, Row, ShardRow, Tables,
+    Value, Work, alert, cache, catalog, chunk, conversation, inbox, is_chunked, ledger, limits, memory,
+    origin, queue, schedule,
     session::{
         approve, budget, cancel, expiry, import, once, redispatch, resolve, retry, signal, stages, start,
         start_keys, suspect, timers, tree,
@@ -20,13 +20,13 @@ use crate::{
 /// Applies a command. Total: every input has an outcome, identical on every replica.
 pub fn apply(tables: &mut impl Tables, input: &Input) -> Output {
     let mut effects = Vec::new();
-    let spent = spend::reported(&*tables, &input.command);
+    let reported = ledger::bill::reported(&*tables, &input.command);
     let result = chunk::lifetime::check_command(&*tables, &input.command)
         .and_then(|()| apply_one(tables, input.now, &input.command, &mut effects));
     debug_assert!(result.is_ok() || effects.is_empty(), "a refused command has effects");
     // Not in `apply_one`, which also replays what was paid for long ago.
-    if let (Ok(_), Some(spent)) = (&result, spent) {
-        spend::count(tables, input.now, spent);
+    if let (Ok(_), Some((step, reports))) = (&result, reported) {
+        ledger::bill::count(tables, input.now, step, &reports);
     }
     tree::handle_notices(tables, input.now, &mut effects);
     Output { outcome: result.unwrap_or_else(Outcome::Refused), effects }
@@ -47,7 +47,9 @@ pub(crate) fn apply_one<T: Tables>(
         Command::Unreferenced { definitions, at } => catalog::unreferenced(tables, definitions, *at),
         Command::StartSession(start) => start::start(tables, now, start, effects),
         Command::ClaimKey { tenant, key, session } => start_keys::claim(tables, now, (tenant, key), *session),
-        Command::CountStopped { session, usage } => spend::count_stopped(tables, now, *session, *usage),
+        Command::CountStopped { session, step, calls } => {
+            ledger::bill::count_stopped(tables, now, (*session, *step), calls)
+        }
         Command::ResolveStep(resolve) => resolve::resolve(tables, now, resolve, effects),
         Command::Redispatch(steps) => redispatch::redispatch(tables, now, steps, effects),
         Command::Suspect { end, steps } => suspect::suspect(tables, now, *end, steps, effects),
@@ -61,8 +63,8 @@ pub(crate) fn apply_one<T: Tables>(
         Command::Retry { session } => retry::retry(tables, now, *session, None, effects),
         Command::Pause { session, reason } => budget::pause(tables, now, (*session, reason), effects),
         Command::Resume(resume) => budget::resume(tables, now, resume, effects),
-        Command::Correct { session, definition } => {
-            retry::retry(tables, now, *session, Some(*definition), effects)
+        Command::Correct { session, definition, version } => {
+            retry::retry(tables, now, *session, Some((*definition, *version)), effects)
         }
         Command::Import { session, tenant, stage } => {
             stages::stage(tables, now, (*session, tenant), stage, effects)
@@ -78,6 +80,7 @@ pub(crate) fn apply_one<T: Tables>(
         Command::FireTimers => timers::fire(tables, now, effects),
         // The replica's apply loop compares the digests; no row changes here.
         Command::CheckDigest { .. } => Ok(Outcome::Done),
+        Command::Ledger(update) => ledger::update::update(tables, now, update),
         Command::Alert { name, change } => alert::alert(tables, now, name, change),
         Command::Audit(update) => {
             crate::audit::update(tables, update);
@@ -128,6 +131,10 @@ pub(crate) fn apply_one<T: Tables>(
 fn finalize(tables: &mut impl Tables, now: Timestamp, machine_version: u32) -> Result {
     let row = tables.shard();
     let had_inbox = row.has_level_4();
+    if Feature::Ledger.is_in(machine_version) {
+        let is_new_shard = origin::is_new(&*tables);
+        ledger::update::begin(tables, now, is_new_shard);
+    }
     if machine_version > row.machine_version {
         let raised = origin::raised(tables, now, machine_version);
         tables.put(Key::Shard, Row::Shard(Box::new(raised)));

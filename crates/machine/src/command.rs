@@ -5,9 +5,9 @@ use alloc::{boxed::Box, string::String, sync::Arc, vec::Vec};
 use ids::{Digest, Epoch, Position, Seq, SessionId, StepId, Timestamp};
 
 use crate::{
-    Admission, AlertState, Chunk, Definition, Durability, History, ImportStage, MemoryUpdate, OwnershipRow,
-    PauseReason, QueueLimit, ResolveStep, ScheduleUpdate, SessionLimits, TenantBudget, UncleanEnd, Usage,
-    Value,
+    Admission, AlertState, Call, Chunk, Definition, Durability, History, ImportStage, MemoryUpdate,
+    OwnershipRow, PauseReason, QueueLimit, ResolveStep, ScheduleUpdate, SessionLimits, TenantBudget,
+    UncleanEnd, Value,
 };
 
 /// A command and the shard time at which it applies.
@@ -57,12 +57,14 @@ pub enum Command {
         /// A session of the shard to which the start will go.
         session: SessionId,
     },
-    /// Adds the usage of a call that was stopped to a session, even one that has ended; since feature level 5.
+    /// Adds the usage of calls that were stopped to a session, even one that has ended; since feature level 5.
     CountStopped {
         /// The session.
         session: SessionId,
-        /// What the call has used.
-        usage: Usage,
+        /// The step that made the calls.
+        step: StepId,
+        /// The calls, with their charges.
+        calls: Vec<Call>,
     },
     /// Records the outcome of a step's work.
     ResolveStep(ResolveStep),
@@ -124,6 +126,8 @@ pub enum Command {
         session: SessionId,
         /// The corrected workflow, which must already be stored.
         definition: Digest,
+        /// Its version, if it has a name; otherwise 0. Ignored below feature level 5.
+        version: u32,
     },
     /// Advances an import that is too large for `ImportSession`; since feature level 4.
     Import {
@@ -268,6 +272,8 @@ pub enum Command {
     PutChunk(Chunk),
     /// Changes the audit log; since feature level 4. It lives in shard 0.
     Audit(Box<crate::AuditUpdate>),
+    /// Updates the ledger; since feature level 5.
+    Ledger(Box<crate::ledger::LedgerUpdate>),
     /// Updates an alert. Alerts live in shard 0.
     Alert {
         /// The rule's name.
@@ -309,6 +315,8 @@ pub struct StartSession {
     pub tenant: String,
     /// Workflow name as requested.
     pub workflow: String,
+    /// Version of the workflow, if it has a name; otherwise 0. Ignored below feature level 5.
+    pub version: u32,
     /// Definition that the session is pinned to.
     pub definition: Digest,
     /// Its input.
@@ -332,6 +340,8 @@ pub struct ChildStart {
     pub session: SessionId,
     /// Workflow name.
     pub workflow: String,
+    /// Version of the workflow, if it has a name; otherwise 0. Ignored below feature level 5.
+    pub version: u32,
     /// Definition that the child is pinned to, which must already be stored.
     pub definition: Digest,
     /// Its input.

@@ -3,7 +3,7 @@
 //! A definition is a tree of blocks; within a block, nodes depend on one another (`after`). Prompts and conditions
 //! are text in `spec` that only the leader reads.
 
-use alloc::{boxed::Box, string::String, vec, vec::Vec};
+use alloc::{boxed::Box, string::String, sync::Arc, vec, vec::Vec};
 
 use ids::Digest;
 
@@ -61,6 +61,8 @@ pub struct Node {
     pub kind: NodeKind,
     /// Prompts, conditions and expressions (JSON), read only by the leader.
     pub spec: String,
+    /// The role of an agent. It is not stored, but derived from `spec`.
+    pub role: Option<Arc<str>>,
 }
 
 /// What a step does.
@@ -102,6 +104,9 @@ pub enum NodeKind {
         iterations_max: u32,
         /// Whether running out of iterations is a failure.
         fail_when_exhausted: bool,
+        /// Whether it counts as a recovery from its first check that fails: from its start if it is conditional, and
+        /// otherwise from its second iteration. Since feature level 5.
+        repairs: bool,
     },
     /// Waits for a timer, a signal or an approval.
     Wait(Wait),

@@ -37,6 +37,8 @@ pub enum Feature {
     StoppedCalls,
     /// A workflow has a duration such as `1.5m`. Nodes read parts of a stored source again.
     FractionalDurations,
+    /// The [`ledger`](crate::ledger), the charges of calls, the accounts of sessions, and loops that repair.
+    Ledger,
 }
 
 impl Feature {
@@ -51,7 +53,8 @@ impl Feature {
             | Self::DeadLetters
             | Self::RaisedRetries
             | Self::StoppedCalls
-            | Self::FractionalDurations => 5,
+            | Self::FractionalDurations
+            | Self::Ledger => 5,
         }
     }
 

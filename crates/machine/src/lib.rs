@@ -44,6 +44,7 @@ mod feature;
 mod hash;
 mod history;
 mod inbox;
+pub mod ledger;
 pub mod limits;
 mod lineage;
 mod memory;
@@ -105,7 +106,7 @@ pub use outcome::{Effect, Outcome, Output, Refusal, Work};
 pub use ownership::{MoveCause, OwnershipRow, Succession, Tenure, tenures};
 pub use part::Part;
 pub use queue::{QueueLimit, queue_limits};
-pub use report::{CachedAnswer, Call, Report, TokenDetails, Usage, excerpt};
+pub use report::{CachedAnswer, Call, Charge, Pricing, Report, TokenDetails, Usage, excerpt};
 pub use resolution::{Pause, Resolution, ResolveStep, SavedResult, TaskWait};
 pub use row::{
     Durability, Embedding, IdempotencyRow, MemoryChangeRow, MemoryRow, MemoryUsageRow, NamespaceRow,

@@ -24,16 +24,18 @@ pub(crate) fn raised(tables: &impl Read, now: Timestamp, machine_version: u32) -
     if row.has_level_4() && !before.has_level_4() {
         // All copies apply this entry, so they agree on the origin of a history that began without one.
         row.origin = row.owner;
-        if before.machine_version <= MACHINE_VERSION_FIRST && !has_sessions(tables) {
+        if is_new(tables) {
             row.founded_at = now;
         }
     }
     row
 }
 
-fn has_sessions(tables: &impl Read) -> bool {
+/// Whether the shard has neither been raised nor had a session.
+pub(crate) fn is_new(tables: &impl Read) -> bool {
     let key = |tenant: &str| Key::ByTenant(tenant.into(), 0, SessionId::default());
-    !tables.scan(&key(""), &key("\u{10ffff}"), 1).is_empty()
+    tables.shard().machine_version <= MACHINE_VERSION_FIRST
+        && tables.scan(&key(""), &key("\u{10ffff}"), 1).is_empty()
 }
 
 /// Records the time of a start, if it is the shard's first.

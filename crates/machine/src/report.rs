@@ -2,7 +2,7 @@
 
 use alloc::{format, string::String, vec::Vec};
 
-use crate::{Failure, Value};
+use crate::{Failure, Feature, ShardRow, Value};
 
 /// Model calls and usage of an agent step.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -32,6 +32,13 @@ impl Report {
     #[must_use]
     pub fn unusable_answer(&self) -> Option<&str> {
         self.calls.iter().rev().find_map(|call| call.answer.as_deref())
+    }
+
+    /// Drops the charges of its calls below feature level 5, as the replicas of release 0.4 do.
+    pub(crate) fn fit_to(&mut self, shard: &ShardRow) {
+        if !shard.has(Feature::Ledger) {
+            self.calls.iter_mut().for_each(|call| call.charge = None);
+        }
     }
 
     /// Size of its transcript in its stored form, and of the answers and adjustments of its calls, in bytes.
@@ -108,6 +115,52 @@ pub struct Call {
     pub answer: Option<String>,
     /// What was left out or moved into the prompt, each in a sentence.
     pub adjustments: Vec<String>,
+    /// What it used and cost. The charges of a report add up to its `usage`, so there is none if the call was
+    /// not made, or if `CountStopped` has recorded it. Since feature level 5.
+    pub charge: Option<Charge>,
+}
+
+/// What one call used, at the price of its moment.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Charge {
+    /// Tokens and cost.
+    pub usage: Usage,
+    /// Breakdown of the token counts.
+    pub token_details: TokenDetails,
+    /// Where its price came from.
+    pub pricing: Pricing,
+    /// Whether it was stopped before its end, so that the vendor may have billed more.
+    pub is_interrupted: bool,
+}
+
+/// Where the price of a call came from. Its number is stored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Pricing {
+    /// No price is known, so the call appears free.
+    #[default]
+    Unpriced = 0,
+    /// The configuration.
+    Configured = 1,
+    /// The built-in table of prices.
+    Table = 2,
+    /// A worker, which reported the cost itself.
+    Reported = 3,
+}
+
+impl Pricing {
+    /// All sources of prices.
+    pub const ALL: [Self; 4] = [Self::Unpriced, Self::Configured, Self::Table, Self::Reported];
+
+    /// The name in the API.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Unpriced => "unpriced",
+            Self::Configured => "configured",
+            Self::Table => "table",
+            Self::Reported => "reported",
+        }
+    }
 }
 
 impl Call {

@@ -1,23 +1,21 @@
 //! What each tenant spends on models in a month, and its budget. Since feature level 4.
 //!
-//! Every shard counts the reports that it records. Budgets live in shard 0, and the engine compares them with the sum
+//! The ledger of every shard counts the reports that it records. Budgets live in shard 0, and the engine compares them with the sum
 //! of all shards.
 //!
 //! - **Invariant:** the spend of a month only grows, until the month after the next one removes it.
 //! - **Invariant:** a replay counts nothing, so neither does a fork or an import.
 
-use alloc::{format, string::String, sync::Arc, vec::Vec};
+use alloc::{format, string::String, vec::Vec};
 use core::fmt;
 
 use ids::{Date, SessionId, Timestamp};
 
 use crate::{
-    Command, Effect, Key, OnExceeded, Outcome, PauseReason, Read, Refusal, Resolution, Row, SessionLimits,
-    Tables, Usage,
+    Effect, Key, OnExceeded, Outcome, PauseReason, Read, Row, SessionLimits, Tables, Usage,
     apply::{Result, check_len},
     limits,
     session::update::Update,
-    steps::unsaved_usage,
 };
 
 /// Number of expired rows that each new row removes.
@@ -135,26 +133,13 @@ fn first_spend(month: Month) -> Key {
     Key::Spend(month, String::new())
 }
 
-/// What a command adds to the usage of a session, if it is accepted.
-pub(crate) fn reported(tables: &impl Read, command: &Command) -> Option<(SessionId, Usage)> {
-    let Command::ResolveStep(resolve) = command else { return None };
-    let usage = match &resolve.resolution {
-        Resolution::Saved { after, results } if results.iter().any(|saved| saved.report().is_some()) => {
-            unsaved_usage(&tables.step(resolve.session, resolve.step)?, *after, results)
-        }
-        _ => resolve.report.as_ref()?.usage,
-    };
-    (usage != Usage::default()).then_some((resolve.session, usage))
-}
-
-/// Counts what a command has reported that has been accepted.
-pub(crate) fn count(tables: &mut impl Tables, now: Timestamp, (session, mut spent): (SessionId, Usage)) {
-    if !tables.shard().has_level_4() {
+/// Adds to what a tenant has spent in the month of a time.
+pub(crate) fn add(tables: &mut impl Tables, at: Timestamp, tenant: &str, mut spent: Usage) {
+    if spent == Usage::default() || !tables.shard().has_level_4() {
         return;
     }
-    let Some(session) = tables.session(session) else { return };
-    let month = Month::containing(now);
-    let key = Key::Spend(month, session.tenant.clone());
+    let month = Month::containing(at);
+    let key = Key::Spend(month, tenant.into());
     if let Some(Row::Spend(before)) = tables.get(&key) {
         spent += before;
     } else {
@@ -162,19 +147,6 @@ pub(crate) fn count(tables: &mut impl Tables, now: Timestamp, (session, mut spen
         tables.delete_ranges(core::slice::from_ref(&expired), EXPIRED_PER_ROW);
     }
     tables.put(key, Row::Spend(spent));
-}
-
-/// `CountStopped`. No event records it, because the session may have ended, and so a copy does not have it.
-pub(crate) fn count_stopped(tables: &mut impl Tables, now: Timestamp, id: SessionId, usage: Usage) -> Result {
-    let mut row = tables.session(id).ok_or(Refusal::UnknownSession(id))?;
-    for (id, mut ancestor) in row.ancestors(&*tables) {
-        Arc::make_mut(&mut ancestor).tree_mut().below.models += usage;
-        tables.put(Key::Session(id), Row::Session(ancestor));
-    }
-    Arc::make_mut(&mut row).stopped += usage;
-    tables.put(Key::Session(id), Row::Session(row));
-    count(tables, now, (id, usage));
-    Ok(Outcome::Done)
 }
 
 /// `LimitTenant`: sets or removes a budget.

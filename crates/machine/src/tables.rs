@@ -1,15 +1,24 @@
 //! Tables: typed keys and rows, backed by RocksDB on a node and by a `BTreeMap` in tests.
 
-use alloc::{boxed::Box, collections::BTreeMap, string::String, sync::Arc, vec::Vec};
+mod in_memory;
+mod observation;
+
+use alloc::{boxed::Box, string::String, sync::Arc, vec::Vec};
 use core::ops::Range;
 
 use ids::{Digest, NamespaceId, Position, ScopeId, Seq, SessionId, StepId, Timestamp};
 
+pub use self::{
+    in_memory::MemoryTables,
+    observation::{Observation, ObservedSession},
+};
 use crate::{
     AlertRow, Chunk, ChunkHoldersRow, Definition, Event, IdempotencyRow, ImportRow, LockRow, MemoryChangeRow,
     MemoryRow, MemoryUsageRow, Month, NamespaceRow, OwnershipRow, PendingRow, QueueLimit, QueuedRow,
     ScheduleRow, ScopeRow, SessionRow, ShardRow, StepRow, TenantBudget, UnreferencedRow, Usage, Value,
-    WorkflowRow, chunk::manifest,
+    WorkflowRow,
+    chunk::manifest,
+    ledger::{self, Detail, Span},
 };
 
 /// A key of a table. Keys sort in the same order as their stored bytes.
@@ -112,6 +121,18 @@ pub enum Key {
     ConversationTimer(Timestamp, u64, u64, String, String),
     /// When a [`Key::Idempotency`] is removed whose session is not in this shard. Since feature level 5.
     IdempotencyTimer(Timestamp, Box<[String; 3]>),
+    /// The ledger's own row. This and the following exist since feature level 5, and scans rely on their order.
+    LedgerHead,
+    /// A source of measurements from outside the log.
+    LedgerSource(u128),
+    /// A cell that is not folded yet, by its minute, its tenant and the hash of its series.
+    OpenCell(u64, String, u128),
+    /// A folded cell, by its span, its slot, its detail, its tenant and the hash of its series.
+    Cell(Span, u64, Detail, String, u128),
+    /// An outage, by its end.
+    Outage(Timestamp),
+    /// A call of a model, by its month and the fields of its [`ledger::CallCursor`].
+    BilledCall(Month, String, Timestamp, u128, u64),
     /// A token. Scans rely on the order of this and the next.
     Token(crate::TokenId),
     /// Index of a tenant's tokens.
@@ -273,6 +294,16 @@ pub enum Row {
     TenantBudget(TenantBudget),
     /// Of [`Key::Spend`].
     Spend(Usage),
+    /// Of [`Key::LedgerHead`].
+    LedgerHead(Arc<ledger::Head>),
+    /// Of [`Key::LedgerSource`].
+    LedgerSource(ledger::SourceRow),
+    /// Of [`Key::OpenCell`] and [`Key::Cell`].
+    Cell(Arc<ledger::CellRow>),
+    /// Of [`Key::Outage`]: its beginning.
+    Outage(Timestamp),
+    /// Of [`Key::BilledCall`].
+    BilledCall(Box<ledger::BilledCall>),
     /// Of [`Key::Tenant`].
     Tenant(Box<crate::TenantRow>),
     /// Of [`Key::Tally`].
@@ -374,10 +405,28 @@ pub trait Read {
     }
 }
 
+/// The rows of a range in key order, read a page at a time.
+pub(crate) fn rows(tables: &impl Read, keys: Range<Key>) -> impl Iterator<Item = (Key, Row)> {
+    const PAGE_ROWS: usize = 512;
+    let mut next = Some(keys.start);
+    let pages = core::iter::from_fn(move || {
+        let mut page = tables.scan(&next.take()?, &keys.end, PAGE_ROWS + 1);
+        if page.len() > PAGE_ROWS {
+            next = page.pop().map(|(key, _)| key);
+        }
+        Some(page)
+    });
+    pages.flatten()
+}
+
 /// Read and write access for the machine.
 pub trait Tables: Read {
     /// Sets the row of a key.
     fn put(&mut self, key: Key, row: Row);
+    /// Reads a row that the caller is about to put again. It may not be shared then, so that changing it copies nothing.
+    fn take(&mut self, key: &Key) -> Option<Row> {
+        self.get(key)
+    }
     /// Removes a key.
     fn delete(&mut self, key: &Key);
     /// Removes the first `limit` rows of these ranges. Returns how many it removed.
@@ -406,93 +455,9 @@ pub trait Tables: Read {
     fn is_replay(&self) -> bool {
         false
     }
-    /// Reports an observation about a session to metrics and traces. Must not influence what is applied.
-    fn observe(&mut self, session: &ObservedSession<'_>, observation: Observation<'_>) {
+    /// Reports an observation to metrics and traces. Must not influence what is applied. An event always comes with
+    /// its session, and a measurement never does.
+    fn observe(&mut self, session: Option<&ObservedSession<'_>>, observation: Observation<'_>) {
         let _ = (session, observation);
-    }
-}
-
-/// The session that an observation is about.
-#[derive(Debug, Clone, Copy)]
-pub struct ObservedSession<'a> {
-    /// Its id.
-    pub session: SessionId,
-    /// Its row, which may not reflect the observation yet.
-    pub row: &'a SessionRow,
-    /// Its definition.
-    pub definition: &'a Definition,
-}
-
-/// What happened to a session, for metrics and traces.
-#[derive(Debug, Clone, Copy)]
-pub enum Observation<'a> {
-    /// The session has a new event.
-    Appended {
-        /// The event.
-        event: &'a Event,
-        /// When the work was dispatched, if the event is the outcome of work.
-        dispatched_at: Option<Timestamp>,
-    },
-    /// The recovery of a step ended.
-    RecoveryEnded {
-        /// When the step's failure was stored, if known.
-        failed_at: Option<Timestamp>,
-        /// When it ended.
-        at: Timestamp,
-        /// Whether the recovery succeeded.
-        succeeded: bool,
-    },
-}
-
-/// In-memory tables.
-#[derive(Debug, Clone, Default)]
-pub struct MemoryTables {
-    rows: BTreeMap<Key, Row>,
-    is_replay: bool,
-}
-
-impl MemoryTables {
-    pub(crate) fn for_replay() -> Self {
-        Self { rows: BTreeMap::new(), is_replay: true }
-    }
-
-    /// All rows, in key order.
-    pub fn iter(&self) -> impl ExactSizeIterator<Item = (&Key, &Row)> {
-        self.rows.iter()
-    }
-}
-
-impl Read for MemoryTables {
-    fn get(&self, key: &Key) -> Option<Row> {
-        self.rows.get(key).cloned()
-    }
-
-    fn scan(&self, from: &Key, to: &Key, limit: usize) -> Vec<(Key, Row)> {
-        if from >= to {
-            return Vec::new();
-        }
-        self.rows
-            .range(from.clone()..to.clone())
-            .take(limit)
-            .map(|(key, row)| (key.clone(), row.clone()))
-            .collect()
-    }
-}
-
-impl Tables for MemoryTables {
-    fn put(&mut self, key: Key, row: Row) {
-        self.rows.insert(key, row);
-    }
-
-    fn delete(&mut self, key: &Key) {
-        self.rows.remove(key);
-    }
-
-    fn expect_none(&mut self, key: &Key) {
-        debug_assert!(!self.rows.contains_key(key), "{key:?} already has a row");
-    }
-
-    fn is_replay(&self) -> bool {
-        self.is_replay
     }
 }

@@ -16,8 +16,8 @@ use super::{
         to_digest, to_durability, to_failure, to_idempotency, to_labels, to_limits, to_ownership, to_report,
         to_saved_result, to_session, to_step, to_step_option, to_u16, to_u128, to_unclean_end, unclean_end,
     },
-    conversation, definition, history, import, memory, missing, schedule, spend, tenant, tenure, token, tree,
-    waits,
+    conversation, definition, history, import, ledger, memory, missing, schedule, spend, tenant, tenure,
+    token, tree, waits,
 };
 use proto::{
     envelope::Error,
@@ -42,10 +42,13 @@ pub(super) fn encode(command: &Command) -> storage::Command {
             key: key.clone(),
             session: session(*id),
         }),
-        Command::CountStopped { session: id, usage } => Kind::CountStopped(storage::CountStopped {
-            session: session(*id),
-            usage: Some(common::usage(*usage)),
-        }),
+        Command::CountStopped { session: id, step: caller, calls } => {
+            Kind::CountStopped(storage::CountStopped {
+                session: session(*id),
+                step: Some(step(*caller)),
+                calls: calls.iter().map(common::call).collect(),
+            })
+        }
         Command::ResolveStep(resolve) => Kind::ResolveStep(encode_resolve(resolve)),
         Command::Redispatch(steps) => {
             Kind::Redispatch(storage::Redispatch { steps: steps.iter().map(encode_step).collect() })
@@ -85,9 +88,11 @@ pub(super) fn encode(command: &Command) -> storage::Command {
             reason: Some(tree::encode_reason(reason)),
         }),
         Command::Resume(resume) => Kind::ResumeSession(tree::encode_resume(resume)),
-        Command::Correct { session: id, definition } => {
-            Kind::Correct(storage::Correct { session: session(*id), definition: digest(*definition) })
-        }
+        Command::Correct { session: id, definition, version } => Kind::Correct(storage::Correct {
+            session: session(*id),
+            definition: digest(*definition),
+            version: *version,
+        }),
         Command::Import { session: id, tenant, stage } => {
             Kind::ImportStage(Box::new(import::encode_stage(*id, tenant, stage)))
         }
@@ -132,6 +137,7 @@ pub(super) fn encode(command: &Command) -> storage::Command {
         }),
         Command::ResumeTenant { tenant } => Kind::ResumeTenant(tenant.clone()),
         Command::Tenant { tenant: name, update } => Kind::UpdateTenant(tenant::encode_update(name, update)),
+        Command::Ledger(update) => Kind::UpdateLedger(ledger::encode_update(update)),
         Command::Tally => Kind::Tally(Empty {}),
         Command::Audit(update) => Kind::UpdateAudit(Box::new(audit::encode_update(update))),
         Command::ClearCache { tenant } => Kind::ClearCache(storage::ClearCache { tenant: tenant.clone() }),
@@ -192,6 +198,7 @@ pub(super) fn encode_start(start: &StartSession) -> storage::StartSession {
         session: session(start.session),
         tenant: start.tenant.clone(),
         workflow: start.workflow.clone(),
+        version: start.version,
         definition: digest(start.definition),
         input: start.input.clone(),
         labels: labels(&start.labels),
@@ -207,6 +214,7 @@ pub(super) fn decode_start(start: storage::StartSession) -> Result<StartSession,
         session: to_session(&start.session)?,
         tenant: start.tenant,
         workflow: start.workflow,
+        version: start.version,
         definition: to_digest(&start.definition)?,
         input: start.input,
         labels: to_labels(start.labels),
@@ -279,9 +287,11 @@ pub(super) fn decode(command: storage::Command) -> Result<Command, Error> {
         Kind::ClaimKey(storage::ClaimKey { tenant, key, session }) => {
             Command::ClaimKey { tenant, key, session: to_session(&session)? }
         }
-        Kind::CountStopped(storage::CountStopped { session, usage }) => {
-            Command::CountStopped { session: to_session(&session)?, usage: common::to_usage(usage) }
-        }
+        Kind::CountStopped(storage::CountStopped { session, step, calls }) => Command::CountStopped {
+            session: to_session(&session)?,
+            step: to_step(step.ok_or_else(|| missing("a step"))?)?,
+            calls: common::to_calls(calls)?,
+        },
         Kind::ResolveStep(resolve) => Command::ResolveStep(decode_resolve(resolve)?),
         Kind::Redispatch(redispatch) => Command::Redispatch(decode_steps(redispatch.steps)?),
         Kind::Unreferenced(found) => Command::Unreferenced {
@@ -321,9 +331,11 @@ pub(super) fn decode(command: storage::Command) -> Result<Command, Error> {
             reason: tree::decode_reason(pause.reason)?,
         },
         Kind::ResumeSession(resume) => Command::Resume(tree::decode_resume(resume)?),
-        Kind::Correct(of) => {
-            Command::Correct { session: to_session(&of.session)?, definition: to_digest(&of.definition)? }
-        }
+        Kind::Correct(of) => Command::Correct {
+            session: to_session(&of.session)?,
+            definition: to_digest(&of.definition)?,
+            version: of.version,
+        },
         Kind::ImportStage(stage) => import::decode_stage(*stage)?,
         Kind::Delete(session) => Command::Delete { session: to_session(&session)? },
         Kind::ImportSession(import) => Command::ImportSession {
@@ -359,6 +371,7 @@ pub(super) fn decode(command: storage::Command) -> Result<Command, Error> {
         }
         Kind::ResumeTenant(tenant) => Command::ResumeTenant { tenant },
         Kind::UpdateTenant(update) => tenant::decode_update(update)?,
+        Kind::UpdateLedger(update) => Command::Ledger(Box::new(ledger::decode_update(update)?)),
         Kind::Tally(_) => Command::Tally,
         Kind::UpdateAudit(update) => Command::Audit(Box::new(audit::decode_update(*update)?)),
         Kind::ClearCache(clear) => Command::ClearCache { tenant: clear.tenant },

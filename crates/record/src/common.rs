@@ -2,8 +2,8 @@
 
 use ids::{Digest, Epoch, NodeId, ScopeId, SessionId, StartNumber, StepId};
 use machine::{
-    CachedAnswer, Call, Durability, Failure, FailureClass, Idempotency, OnExceeded, OwnershipRow, Report,
-    SavedResult, SessionLimits, TokenDetails, UncleanEnd, Usage,
+    CachedAnswer, Call, Charge, Durability, Failure, FailureClass, Idempotency, OnExceeded, OwnershipRow,
+    Pricing, Report, SavedResult, SessionLimits, TokenDetails, UncleanEnd, Usage,
 };
 
 use super::{missing, waits};
@@ -119,30 +119,70 @@ pub(super) fn to_usage(usage: Option<storage::Usage>) -> Usage {
     Usage { tokens_in: usage.tokens_in, tokens_out: usage.tokens_out, cost_microusd: usage.cost_microusd }
 }
 
+fn token_details(details: TokenDetails) -> Option<storage::Counted> {
+    let TokenDetails { cached, cache_written, reasoning, estimated } = details;
+    (details != TokenDetails::default()).then_some(storage::Counted {
+        cached,
+        cache_written,
+        reasoning,
+        estimated,
+    })
+}
+
+fn to_token_details(counted: Option<storage::Counted>) -> TokenDetails {
+    let storage::Counted { cached, cache_written, reasoning, estimated } = counted.unwrap_or_default();
+    TokenDetails { cached, cache_written, reasoning, estimated }
+}
+
+pub(super) fn charge(charge: Charge) -> storage::Charge {
+    storage::Charge {
+        usage: Some(usage(charge.usage)),
+        counted: token_details(charge.token_details),
+        pricing: charge.pricing as u32,
+        is_interrupted: charge.is_interrupted,
+    }
+}
+
+pub(super) fn to_charge(charge: storage::Charge) -> Result<Charge, Error> {
+    let pricing = Pricing::ALL.into_iter().find(|&pricing| pricing as u32 == charge.pricing);
+    Ok(Charge {
+        usage: to_usage(charge.usage),
+        token_details: to_token_details(charge.counted),
+        pricing: pricing.ok_or_else(|| missing("a charge's pricing"))?,
+        is_interrupted: charge.is_interrupted,
+    })
+}
+
+pub(super) fn call(call: &Call) -> storage::Call {
+    storage::Call {
+        provider: call.provider.clone(),
+        model: call.model.clone(),
+        latency_ms: call.latency_ms,
+        failure: call.failure.as_ref().map(failure),
+        answer: call.answer.clone(),
+        adjustments: call.adjustments.clone(),
+        charge: call.charge.map(charge),
+    }
+}
+
+pub(super) fn to_calls(calls: Vec<storage::Call>) -> Result<Vec<Call>, Error> {
+    let calls = calls.into_iter().map(|call| {
+        let storage::Call { provider, model, latency_ms, failure, answer, adjustments, charge } = call;
+        let failure = failure.map(|failure| to_failure(Some(failure))).transpose()?;
+        let charge = charge.map(to_charge).transpose()?;
+        Ok(Call { provider, model, latency_ms, failure, answer, adjustments, charge })
+    });
+    calls.collect()
+}
+
 pub(super) fn report(report: &Report) -> Box<storage::Report> {
     Box::new(storage::Report {
         provider: report.provider.clone(),
         model: report.model.clone(),
         usage: Some(usage(report.usage)),
-        calls: report
-            .calls
-            .iter()
-            .map(|call| storage::Call {
-                provider: call.provider.clone(),
-                model: call.model.clone(),
-                latency_ms: call.latency_ms,
-                failure: call.failure.as_ref().map(failure),
-                answer: call.answer.clone(),
-                adjustments: call.adjustments.clone(),
-            })
-            .collect(),
+        calls: report.calls.iter().map(call).collect(),
         simulated: report.simulated,
-        counted: (report.token_details != TokenDetails::default()).then_some(storage::Counted {
-            cached: report.token_details.cached,
-            cache_written: report.token_details.cache_written,
-            reasoning: report.token_details.reasoning,
-            estimated: report.token_details.estimated,
-        }),
+        counted: token_details(report.token_details),
         cached: report
             .cached
             .map(|CachedAnswer { age_ms, saved_microusd }| storage::CachedAnswer { age_ms, saved_microusd }),
@@ -152,23 +192,13 @@ pub(super) fn report(report: &Report) -> Box<storage::Report> {
 
 pub(super) fn to_report(report: Option<Box<storage::Report>>) -> Result<Option<Box<Report>>, Error> {
     let Some(report) = report else { return Ok(None) };
-    let calls = report.calls.into_iter().map(|call| {
-        let storage::Call { provider, model, latency_ms, failure, answer, adjustments } = call;
-        let failure = failure.map(|failure| to_failure(Some(failure))).transpose()?;
-        Ok(Call { provider, model, latency_ms, failure, answer, adjustments })
-    });
     Ok(Some(Box::new(Report {
         provider: report.provider,
         model: report.model,
         usage: to_usage(report.usage),
-        calls: calls.collect::<Result<_, Error>>()?,
+        calls: to_calls(report.calls)?,
         simulated: report.simulated,
-        token_details: report.counted.map_or_else(TokenDetails::default, |counted| TokenDetails {
-            cached: counted.cached,
-            cache_written: counted.cache_written,
-            reasoning: counted.reasoning,
-            estimated: counted.estimated,
-        }),
+        token_details: to_token_details(report.counted),
         cached: report.cached.map(|of| CachedAnswer { age_ms: of.age_ms, saved_microusd: of.saved_microusd }),
         transcript: report.transcript,
     })))

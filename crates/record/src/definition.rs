@@ -1,6 +1,9 @@
 //! Definitions.
 
+use std::sync::Arc;
+
 use machine::{Backoff, Block, Case, Definition, Node, NodeKind, OnFailure, Recover, Retry, Wait};
+use serde::Deserialize;
 
 use super::{
     approval::{decode_rule, encode_rule},
@@ -103,10 +106,11 @@ fn encode_kind(kind: &NodeKind) -> Kind {
             parallel: (*parallel).into(),
             continue_on_failure: *on_failure == OnFailure::Continue,
         }),
-        NodeKind::Loop { block, iterations_max, fail_when_exhausted } => Kind::Loop(storage::Loop {
+        NodeKind::Loop { block, iterations_max, fail_when_exhausted, repairs } => Kind::Loop(storage::Loop {
             block: (*block).into(),
             iterations_max: *iterations_max,
             fail_when_exhausted: *fail_when_exhausted,
+            repairs: *repairs,
         }),
         NodeKind::Agent { tools, turns_max, parallel } => Kind::Agent(storage::Agent {
             tools: encode_named(tools),
@@ -154,9 +158,27 @@ fn decode_node(node: storage::Node) -> Result<Node, Error> {
         },
         recover: recover.transpose()?,
         timeout_ms: node.timeout_ms,
+        role: role(&node.spec),
         spec: node.spec,
         kind: decode_kind(node.kind.ok_or_else(|| missing("a node's kind"))?)?,
     })
+}
+
+/// The role in the specification of an agent. The definitions of earlier releases have it nowhere else.
+fn role(spec: &str) -> Option<Arc<str>> {
+    #[derive(Deserialize)]
+    struct Spec {
+        task: Task,
+    }
+    #[derive(Deserialize)]
+    struct Task {
+        agent: Agent,
+    }
+    #[derive(Deserialize)]
+    struct Agent {
+        role: String,
+    }
+    serde_json::from_str::<Spec>(spec).ok().map(|spec| spec.task.agent.role.into())
 }
 
 fn decode_kind(kind: Kind) -> Result<NodeKind, Error> {
@@ -180,6 +202,7 @@ fn decode_kind(kind: Kind) -> Result<NodeKind, Error> {
             block: to_u16(repeat.block)?,
             iterations_max: repeat.iterations_max,
             fail_when_exhausted: repeat.fail_when_exhausted,
+            repairs: repeat.repairs,
         },
         Kind::Agent(agent) => NodeKind::Agent {
             tools: decode_named(agent.tools)?,

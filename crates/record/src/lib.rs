@@ -18,6 +18,7 @@ mod definition;
 mod event;
 mod history;
 mod import;
+mod ledger;
 mod memory;
 mod outcome;
 mod row;
@@ -184,7 +185,8 @@ pub fn command_len(command: &Command) -> usize {
         },
         Command::Cancel { reason, .. } => reason.len(),
         Command::ClaimKey { tenant, key, .. } => tenant.len() + key.len(),
-        Command::CountStopped { .. } => 0,
+        Command::CountStopped { calls, .. } => calls.len() * BASE,
+        Command::Ledger(update) => ledger::update_len(update, BASE),
         Command::Once { command, .. } => command.as_deref().map_or(0, command_len),
         Command::Memory { update, .. } => match update {
             MemoryUpdate::Write { records, .. } => {

@@ -16,8 +16,8 @@ use super::{
         to_digest, to_durability, to_failure, to_idempotency, to_labels, to_limits, to_optional_u128,
         to_ownership, to_session, to_step_option, to_usage, usage,
     },
-    conversation, definition, event, import, memory, missing, schedule, spend, steps, tenant, tenure, token,
-    tree,
+    conversation, definition, event, import, ledger, memory, missing, schedule, spend, steps, tenant, tenure,
+    token, tree,
 };
 use proto::{
     envelope::{self, Error, Kind},
@@ -100,6 +100,11 @@ pub(super) fn encode(row: &Row, out: &mut Vec<u8>) {
         Row::Import(row) => seal(out, &import::encode_row(row)),
         Row::TenantBudget(budget) => seal(out, &spend::encode_budget(*budget)),
         Row::Spend(spent) => seal(out, &usage(*spent)),
+        Row::LedgerHead(head) => seal(out, &ledger::encode_head(head)),
+        Row::LedgerSource(row) => seal(out, &ledger::encode_source(*row)),
+        Row::Cell(row) => seal(out, &ledger::encode_cell_row(row)),
+        Row::Outage(from) => seal(out, &storage::OutageRow { began_at: from.0 }),
+        Row::BilledCall(row) => seal(out, &ledger::encode_call(row)),
         Row::Tenant(row) => seal(out, &tenant::encode_row(row)),
         Row::Tally(tally) => seal(out, &tenant::encode_tally(*tally)),
         Row::TallyCursor(cursor) => seal(out, &tenant::encode_cursor(cursor)),
@@ -185,6 +190,11 @@ pub(super) fn decode(key: &Key, bytes: &[u8]) -> Result<Row, Error> {
         Key::Import(_) => Row::Import(Box::new(import::decode_row(unseal(bytes)?)?)),
         Key::TenantBudget(_) => Row::TenantBudget(spend::decode_budget(unseal(bytes)?)),
         Key::Spend(..) => Row::Spend(to_usage(Some(unseal(bytes)?))),
+        Key::LedgerHead => Row::LedgerHead(Arc::new(ledger::decode_head(unseal(bytes)?)?)),
+        Key::LedgerSource(_) => Row::LedgerSource(ledger::decode_source(unseal(bytes)?)),
+        Key::OpenCell(..) | Key::Cell(..) => Row::Cell(Arc::new(ledger::decode_cell_row(unseal(bytes)?)?)),
+        Key::Outage(_) => Row::Outage(Timestamp(unseal::<storage::OutageRow>(bytes)?.began_at)),
+        Key::BilledCall(..) => Row::BilledCall(Box::new(ledger::decode_call(unseal(bytes)?)?)),
         Key::Tenant(_) => Row::Tenant(Box::new(tenant::decode_row(unseal(bytes)?)?)),
         Key::Tally(_) => Row::Tally(tenant::decode_tally(unseal(bytes)?)),
         Key::TallyCursor => Row::TallyCursor(Box::new(tenant::decode_cursor(unseal(bytes)?)?)),
@@ -317,6 +327,7 @@ fn encode_session(row: &SessionRow) -> storage::SessionRow {
         first_approval: row.first_approval.map(|(first, _)| step(first)),
         first_approval_dispatch: row.first_approval.map_or(0, |(_, dispatch)| dispatch.0),
         stopped: (row.stopped != machine::Usage::default()).then(|| usage(row.stopped)),
+        account: ledger::encode_account(&row.account),
     }
 }
 
@@ -370,5 +381,6 @@ fn decode_session(row: storage::SessionRow) -> Result<SessionRow, Error> {
         first_approval: to_step_option(row.first_approval)?
             .map(|first| (first, Dispatch(row.first_approval_dispatch))),
         stopped: to_usage(row.stopped),
+        account: row.account.map(ledger::decode_account).unwrap_or_default(),
     })
 }

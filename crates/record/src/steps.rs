@@ -79,6 +79,7 @@ pub(super) fn encode_step(row: &StepRow) -> storage::StepRow {
         waits: row.waits.iter().map(super::waits::encode_open).collect(),
         interrupted: encode_detail(row.interrupted),
         renewals: row.renewals,
+        recovering_since: row.recovering_since,
     }
 }
 
@@ -164,6 +165,7 @@ pub(super) fn decode_step(row: &storage::StepRow) -> Result<StepRow, Error> {
         detail: decode_detail(row.detail.as_ref())?,
         interrupted: decode_detail(row.interrupted.as_ref())?,
         renewals: row.renewals,
+        recovering_since: row.recovering_since,
         suspicions: row.suspicions.iter().copied().map(to_unclean_end).collect(),
         waits: row.waits.iter().map(super::waits::decode_open).collect::<Result<_, _>>()?,
     })

@@ -83,6 +83,7 @@ pub(super) fn encode_child(child: &ChildStart) -> Box<storage::ChildStart> {
     Box::new(storage::ChildStart {
         session: session(child.session),
         workflow: child.workflow.clone(),
+        version: child.version,
         definition: digest(child.definition),
         input: child.input.clone(),
         labels: labels(&child.labels),
@@ -94,6 +95,7 @@ pub(super) fn decode_child(child: storage::ChildStart) -> Result<Box<ChildStart>
     Ok(Box::new(ChildStart {
         session: to_session(&child.session)?,
         workflow: child.workflow,
+        version: child.version,
         definition: to_digest(&child.definition)?,
         input: child.input,
         labels: to_labels(child.labels),

@@ -165,6 +165,13 @@ impl Tables for Batch<'_> {
         self.change(key, before, Some(row));
     }
 
+    fn take(&mut self, key: &Key) -> Option<Row> {
+        match self.overlay.get_mut().get_mut(key) {
+            Some(changed) => changed.row.take(),
+            None => self.get(key),
+        }
+    }
+
     fn delete(&mut self, key: &Key) {
         self.change(key.clone(), StoredRow::Unknown, None);
     }

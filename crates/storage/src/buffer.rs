@@ -98,9 +98,9 @@ pub(crate) enum StoredRow {
 }
 
 /// Whether a key without a row is looked up often: every start looks for the mark of its definition, and every
-/// change of a session for the cursor of the tallies.
+/// change of a session for the cursor of the tallies and, below feature level 5, for the head of the ledger.
 fn is_often_missed(key: &Key) -> bool {
-    matches!(key, Key::Unreferenced(_) | Key::TallyCursor)
+    matches!(key, Key::Unreferenced(_) | Key::TallyCursor | Key::LedgerHead)
 }
 
 /// The first 16 bytes as a number, padded with zeros.
@@ -140,6 +140,7 @@ fn value_len(row: Option<&Row>) -> usize {
         Some(Row::Chunk(chunk)) => chunk.stored().len(),
         Some(Row::Exchange(row)) => row.exchange.question.len() + row.exchange.answer.len(),
         Some(Row::Definition(definition)) => definition.source.len(),
+        Some(Row::Cell(row)) => size_of_val(row.counts.durations.buckets()),
         Some(Row::Memory(row)) => {
             let vectors = row.embeddings.iter().map(|of| of.vector.len()).sum::<usize>();
             row.content.len() + row.metadata.len() + vectors

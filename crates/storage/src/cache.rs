@@ -136,6 +136,7 @@ fn source_len(row: &Row) -> usize {
 /// Whether a row is worth caching, because the next commands or steps of its session read it again.
 pub(crate) fn is_hot(key: &Key) -> bool {
     matches!(key, Key::Shard | Key::Spend(..) | Key::Tally(_) | Key::TallyCursor)
+        || matches!(key, Key::LedgerHead | Key::LedgerSource(_) | Key::OpenCell(..))
         || is_catalog_key(key)
         || session_of(key).is_some()
 }

@@ -5,7 +5,10 @@
 //! another. Node keys start with `ff`, above every shard.
 
 use ids::{Digest, NamespaceId, ScopeId, Seq, SessionId, ShardId, StepId, Timestamp};
-use machine::{Key, MemoryTimerKind, Month, TimerKind};
+use machine::{
+    Key, MemoryTimerKind, Month, TimerKind,
+    ledger::{Detail, Span},
+};
 
 use crate::Error;
 
@@ -61,6 +64,12 @@ enum Tag {
     Exchange = 46,
     ConversationTimer = 47,
     IdempotencyTimer = 48,
+    LedgerHead = 49,
+    LedgerSource = 50,
+    OpenCell = 51,
+    Cell = 52,
+    Outage = 53,
+    BilledCall = 54,
     Token = 210,
     TenantToken = 211,
     Tenant = 220,
@@ -120,6 +129,7 @@ pub(crate) fn stored_key(prefix: [u8; 6], key: &Key) -> Vec<u8> {
 }
 
 /// Like [`encode_key`], at the end of a buffer.
+#[expect(clippy::too_many_lines, reason = "an arm for every table")]
 pub(crate) fn append_key(out: &mut Vec<u8>, key: &Key) {
     let mut out = Writer(out);
     match key {
@@ -200,6 +210,20 @@ pub(crate) fn append_key(out: &mut Vec<u8>, key: &Key) {
         Key::IdempotencyTimer(at, names) => {
             out.tag(Tag::IdempotencyTimer).number(at.0).text(&names[0]).text(&names[1]).text(&names[2])
         }
+        Key::LedgerHead => out.tag(Tag::LedgerHead),
+        Key::LedgerSource(source) => out.tag(Tag::LedgerSource).raw(&source.to_be_bytes()),
+        Key::OpenCell(minute, tenant, series) => {
+            out.tag(Tag::OpenCell).number(*minute).text(tenant).raw(&series.to_be_bytes())
+        }
+        Key::Cell(span, slot, detail, tenant, series) => {
+            out.tag(Tag::Cell).raw(&[*span as u8]).number(*slot);
+            out.raw(&[*detail as u8]).text(tenant).raw(&series.to_be_bytes())
+        }
+        Key::Outage(until) => out.tag(Tag::Outage).number(until.0),
+        Key::BilledCall(month, tenant, at, origin, number) => {
+            out.tag(Tag::BilledCall).number(month.0).text(tenant);
+            out.number(at.0).raw(&origin.to_be_bytes()).number(*number)
+        }
         Key::Token(id) => out.tag(Tag::Token).number(id.0),
         Key::TenantToken(tenant, id) => out.tag(Tag::TenantToken).text(tenant).number(id.0),
         Key::Tenant(tenant) => out.tag(Tag::Tenant).text(tenant),
@@ -219,6 +243,7 @@ pub(crate) fn append_key(out: &mut Vec<u8>, key: &Key) {
 
 /// Decodes a key without its shard prefix; `None` if the bytes are not a key.
 #[must_use]
+#[expect(clippy::too_many_lines, reason = "an arm for every table")]
 pub fn decode_key(bytes: &[u8]) -> Option<Key> {
     let (&tag, rest) = bytes.split_first()?;
     let mut read = Reader(rest);
@@ -298,6 +323,18 @@ pub fn decode_key(bytes: &[u8]) -> Option<Key> {
             Timestamp(read.number()?),
             Box::new([read.text()?, read.text()?, read.text()?]),
         ),
+        49 => Key::LedgerHead,
+        50 => Key::LedgerSource(u128::from_be_bytes(read.take()?)),
+        51 => Key::OpenCell(read.number()?, read.text()?, u128::from_be_bytes(read.take()?)),
+        52 => {
+            let (span, slot, detail) = (read.one_of(Span::ALL)?, read.number()?, read.one_of(Detail::ALL)?);
+            Key::Cell(span, slot, detail, read.text()?, u128::from_be_bytes(read.take()?))
+        }
+        53 => Key::Outage(Timestamp(read.number()?)),
+        54 => {
+            let (month, tenant, at) = (Month(read.number()?), read.text()?, Timestamp(read.number()?));
+            Key::BilledCall(month, tenant, at, u128::from_be_bytes(read.take()?), read.number()?)
+        }
         210 => Key::Token(machine::TokenId(read.number()?)),
         211 => Key::TenantToken(read.text()?, machine::TokenId(read.number()?)),
         220 => Key::Tenant(read.text()?),
@@ -370,6 +407,12 @@ impl Reader<'_> {
 
     fn number(&mut self) -> Option<u64> {
         self.take().map(u64::from_be_bytes)
+    }
+
+    /// The variant that a byte numbers.
+    fn one_of<T, const N: usize>(&mut self, variants: [T; N]) -> Option<T> {
+        let [number] = self.take()?;
+        variants.into_iter().nth(number.into())
     }
 
     /// All the rest, as a key that is not staged itself.

@@ -55,6 +55,10 @@ impl<V> RowMap<V> {
         self.rows.get(key)
     }
 
+    pub(crate) fn get_mut(&mut self, key: &Key) -> Option<&mut V> {
+        self.rows.get_mut(key)
+    }
+
     /// Replaces the value of a key, with a single lookup. `None` stands for no value, before and afterwards.
     pub(crate) fn update(&mut self, key: Key, update: impl FnOnce(&Key, Option<&V>) -> Option<V>) {
         match self.rows.entry(key) {

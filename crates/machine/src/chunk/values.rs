@@ -114,6 +114,7 @@ impl Command {
             | Self::Redispatch(_)
             | Self::ClaimKey { .. }
             | Self::CountStopped { .. }
+            | Self::Ledger(_)
             | Self::Suspect { .. }
             | Self::Approve { .. }
             | Self::Cancel { .. }

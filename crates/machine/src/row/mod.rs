@@ -115,6 +115,8 @@ pub struct SessionRow {
     pub first_approval: Option<(StepId, Dispatch)>,
     /// What calls have used that were stopped. No event shows this. Since feature level 5.
     pub stopped: Usage,
+    /// What the ledger needs to know of it. No event shows this. Since feature level 5.
+    pub account: crate::ledger::Account,
 }
 
 /// What the idempotency keys of a session's effects follow from, together with the place of each step. All copies of

@@ -77,6 +77,9 @@ pub struct StepRow {
     pub interrupted: StepDetail,
     /// How often a task has started over, which the key of its effects includes. Since feature level 5.
     pub renewals: u32,
+    /// The working time of its session when its recovery or repair began, in microseconds. Like the session's account,
+    /// it is not part of a replay. Since feature level 5.
+    pub recovering_since: Option<u64>,
 }
 
 impl StepRow {
@@ -85,7 +88,8 @@ impl StepRow {
         if self.interrupted == StepDetail::None || self.status == StepStatus::Completed {
             return self;
         }
-        Self { status: StepStatus::Canceled, detail: self.interrupted, interrupted: StepDetail::None, ..self }
+        let (status, detail) = (StepStatus::Canceled, self.interrupted);
+        Self { status, detail, interrupted: StepDetail::None, recovering_since: None, ..self }
     }
 }
 

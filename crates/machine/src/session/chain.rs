@@ -132,18 +132,18 @@ impl Hash {
         // Reports from before feature level 3 end here, with a byte 0 or 1.
         let has_details = report.token_details != TokenDetails::default();
         let has_call_details = report.calls.iter().any(Call::has_details);
+        let has_charges = report.calls.iter().any(|call| call.charge.is_some());
         let flags = [
             report.simulated,
             has_details,
             report.cached.is_some(),
             has_call_details,
             report.transcript.is_some(),
+            has_charges,
         ];
         self.raw(&[flags.into_iter().rev().fold(0, |byte, flag| byte << 1 | u8::from(flag))]);
         if has_details {
-            let TokenDetails { cached, cache_written, reasoning, estimated } = report.token_details;
-            [cached, cache_written, reasoning].into_iter().for_each(|tokens| self.number(tokens));
-            self.raw(&[u8::from(estimated)]);
+            self.token_details(report.token_details);
         }
         if let Some(CachedAnswer { age_ms, saved_microusd }) = report.cached {
             [age_ms, saved_microusd].into_iter().for_each(|number| self.number(number));
@@ -157,6 +157,18 @@ impl Hash {
             self.number(transcript.len() as u64);
             self.raw(transcript);
         }
+        for call in report.calls.iter().filter(|_| has_charges) {
+            self.option(call.charge, |hash, charge| {
+                hash.usage(&charge.usage);
+                hash.token_details(charge.token_details);
+                hash.raw(&[charge.pricing as u8, charge.is_interrupted.into()]);
+            });
+        }
+    }
+
+    fn token_details(&mut self, TokenDetails { cached, cache_written, reasoning, estimated }: TokenDetails) {
+        [cached, cache_written, reasoning].into_iter().for_each(|tokens| self.number(tokens));
+        self.raw(&[u8::from(estimated)]);
     }
 
     #[expect(clippy::too_many_lines, reason = "an arm for every event")]

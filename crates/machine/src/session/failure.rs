@@ -83,6 +83,9 @@ impl<T: Tables> Update<'_, T> {
     pub(crate) fn step_failed(&mut self, step: StepId, row: StepRow, seq: Seq, failure: Failure) {
         let (mut current, mut row) = (step, row);
         loop {
+            if let StepDetail::Iteration { .. } = row.detail {
+                self.recovery_ended(&mut row, false);
+            }
             if let Some(recover) = self.definition.node(current.node).recover {
                 let recoveries = match row.detail {
                     StepDetail::Recovery { recovery, .. } => recovery,
@@ -96,7 +99,7 @@ impl<T: Tables> Update<'_, T> {
                     self.recover(current, row, recover.block, recoveries + 1);
                     return;
                 }
-                self.recovery_ended(&row, false);
+                self.recovery_ended(&mut row, false);
             }
             row.status = StepStatus::Failed;
             row.ended_at = Some(self.now);
@@ -137,6 +140,9 @@ impl<T: Tables> Update<'_, T> {
 
     fn recover(&mut self, step: StepId, mut row: StepRow, block: u16, recovery: u32) {
         self.event(Some(step), EventData::RecoveryStarted { recovery });
+        if recovery == 1 {
+            self.recovery_began(&mut row);
+        }
         // Whether a retry goes on with it must not change while a session runs, or the session would not replay.
         if recovery == 1 && self.row.keys.is_some() {
             row.interrupted = row.detail;

@@ -11,6 +11,7 @@ use crate::{
     apply::{Result, check_len, check_value},
     catalog::reference_definition,
     chunk::{holding::check_held, lifetime::add_holder},
+    ledger::account,
     limits::{IMPORT_EVENTS_MAX, IMPORT_RETRIES_MAX, NAME_BYTES_MAX},
     replay,
     session::{admission::held_by, update::Update},
@@ -67,7 +68,7 @@ pub(crate) fn import<T: Tables>(
             publish(tables, now.plus_millis(definition.retention_ms), (key.clone(), row.clone()), effects);
         }
     }
-    admit(tables, now, id, history.lock.clone(), effects);
+    admit(tables, now, (id, history.origin), history.lock.clone(), effects);
     Ok(Outcome::Started { session: id, created: true })
 }
 
@@ -85,14 +86,15 @@ pub(super) fn check_lock(
         .map_or(Ok(()), |holder| Err(Refusal::Locked(holder)))
 }
 
-/// Gives a copy whose rows are in the shard its lock, and lets it begin if it may.
+/// Gives a copy whose rows are in the shard its account and its lock, and lets it begin if it may.
 pub(super) fn admit<T: Tables>(
     tables: &mut T,
     now: Timestamp,
-    id: SessionId,
+    (id, origin): (SessionId, SessionId),
     lock: Option<Lock>,
     effects: &mut Vec<Effect>,
 ) {
+    account::open_copy(tables, now, id, origin);
     let Ok(mut update) = Update::load_any(tables, now, id, effects) else { return };
     if lock.is_none() && update.row.status != SessionStatus::Queued {
         return;
@@ -138,6 +140,7 @@ pub(super) fn start_of(
         session: id,
         tenant: owner.into(),
         workflow: workflow.clone(),
+        version: 0,
         definition: *definition,
         input: input.clone(),
         labels: labels.to_vec(),

@@ -215,7 +215,7 @@ impl<T: Tables> Replay<'_, T> {
             EventData::SessionCanceled { reason } => Command::Cancel { session, reason: reason.clone() },
             EventData::SessionRetried => Command::Retry { session },
             EventData::SessionCorrected { definition } => {
-                self.apply(now, Command::Correct { session, definition: *definition })?;
+                self.apply(now, Command::Correct { session, definition: *definition, version: 0 })?;
                 self.definition = self.tables.definition(self.tables.session(session)?.definition)?;
                 return Some(());
             }

@@ -44,6 +44,7 @@ pub(crate) fn resolve<T: Tables>(
     }
     let report = fitted(&update, resolution, report.clone());
 
+    update.work_started_at = Some(*started_at);
     let mut row = row;
     // A step that has a child began with it.
     if row.detail.child().is_none() {
@@ -94,6 +95,7 @@ fn fitted<T: Tables>(
     mut report: Option<Box<Report>>,
 ) -> Option<Box<Report>> {
     if let Some(report) = &mut report {
+        report.fit_to(&update.tables.shard());
         report.transcript = report.transcript.take().filter(|transcript| {
             let values = resolution.values().chain(core::iter::once(transcript));
             check_value("transcript", transcript).is_ok() && update.check_room(values, 0).is_ok()

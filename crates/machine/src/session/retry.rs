@@ -14,12 +14,12 @@ use crate::{
     },
 };
 
-/// Visits every step of the session once. With `workflow`, the session goes on with that definition.
+/// Visits every step of the session once. With `workflow`, the session goes on with that definition and version.
 pub(crate) fn retry<T: Tables>(
     tables: &mut T,
     now: Timestamp,
     session: SessionId,
-    workflow: Option<Digest>,
+    workflow: Option<(Digest, u32)>,
     effects: &mut Vec<Effect>,
 ) -> Result {
     let mut update = Update::load_any(tables, now, session, effects)?;
@@ -27,7 +27,11 @@ pub(crate) fn retry<T: Tables>(
         return Err(Refusal::NotFailed(session));
     }
     update.leave_parent()?;
-    restart(update, workflow.map_or(Change::None, Change::Workflow))
+    let Some((definition, version)) = workflow else { return restart(update, Change::None) };
+    if version > 0 || definition != update.row.definition {
+        update.row.account.version = version;
+    }
+    restart(update, Change::Workflow(definition))
 }
 
 /// `Resume` for a session that has failed at a limit.

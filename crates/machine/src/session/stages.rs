@@ -156,7 +156,7 @@ fn advance<T: Tables>(
             publish(tables, now.plus_millis(retention_ms), (*key, staged), effects);
         }
     }
-    admit(tables, now, id, row.head.lock, effects);
+    admit(tables, now, (id, row.head.origin), row.head.lock, effects);
     Ok(Outcome::Started { session: id, created: true })
 }
 

@@ -10,7 +10,9 @@ use crate::{
     apply::{Result, check_len, check_value},
     catalog::reference_definition,
     chunk::holding::check_room,
-    is_chunked, limits, origin,
+    is_chunked,
+    ledger::{Account, account},
+    limits, origin,
     session::{
         admission::{IfLocked, held_by, replace},
         update::Update,
@@ -79,7 +81,7 @@ pub(crate) fn start_in<T: Tables>(
     replace(tables, now, start, effects);
     origin::record_start(tables, now);
 
-    let row = SessionRow {
+    let mut row = SessionRow {
         tenant: start.tenant.clone(),
         workflow: start.workflow.clone(),
         definition: start.definition,
@@ -107,7 +109,9 @@ pub(crate) fn start_in<T: Tables>(
         keys: keys.clone(),
         first_approval: None,
         stopped: Usage::default(),
+        account: Account::default(),
     };
+    row.account = account::open(&*tables, &row, start.version);
     if let (Some(key), Some(idempotency)) = (key, &start.idempotency) {
         let used = IdempotencyRow { session: id, fingerprint: idempotency.fingerprint };
         tables.put(key, Row::Idempotency(Box::new(used)));

@@ -8,7 +8,7 @@ use crate::{
     Definition, Effect, Event, EventData, Failure, FailureClass, Key, Node, NodeKind, Observation,
     ObservedSession, OpenWait, OutputRef, PendingRow, Refusal, Row, SessionError, SessionRow, SessionStatus,
     SessionUsage, StepDetail, StepRow, StepStatus, Tables, TimerKind, Value, Wait, Work, event_digest,
-    session::admission::pass_on, sketch, tally,
+    ledger::account, session::admission::pass_on, sketch, tally,
 };
 
 /// Changes to one session. Only [`Update::finish`] writes the session's own row, so every refusal must come
@@ -22,6 +22,8 @@ pub(crate) struct Update<'a, T: Tables> {
     pub(crate) effects: &'a mut Vec<Effect>,
     /// The usage that the ancestors of the session have counted.
     pub(crate) loaded_usage: SessionUsage,
+    /// When the work began whose outcome the command brings.
+    pub(crate) work_started_at: Option<Timestamp>,
     todo: Vec<Todo>,
 }
 
@@ -55,7 +57,9 @@ impl<'a, T: Tables> Update<'a, T> {
         let row = tables.session(id).ok_or(Refusal::UnknownSession(id))?;
         let definition =
             tables.definition(row.definition).ok_or(Refusal::UnknownDefinition(row.definition))?;
-        Ok(Self::new(tables, now, id, Arc::unwrap_or_clone(row), definition, effects))
+        let mut row = Arc::unwrap_or_clone(row);
+        account::restore(&*tables, now, id, &mut row);
+        Ok(Self::new(tables, now, id, row, definition, effects))
     }
 
     pub(crate) fn new(
@@ -66,7 +70,8 @@ impl<'a, T: Tables> Update<'a, T> {
         definition: Arc<Definition>,
         effects: &'a mut Vec<Effect>,
     ) -> Self {
-        Self { tables, now, id, loaded_usage: row.usage, row, definition, effects, todo: Vec::new() }
+        let (loaded_usage, todo) = (row.usage, Vec::new());
+        Self { tables, now, id, row, definition, effects, loaded_usage, work_started_at: None, todo }
     }
 
     /// Processes all pending consequences and writes the session's row. If the session has left its lock, others begin
@@ -91,6 +96,7 @@ impl<'a, T: Tables> Update<'a, T> {
             };
         }
         self.row.updated_at = self.now;
+        account::close(self.tables, self.now, &mut self.row);
         self.effects.push(Effect::Appended {
             session: self.id,
             next: self.row.next_seq,
@@ -136,23 +142,12 @@ impl<'a, T: Tables> Update<'a, T> {
         let seq = self.row.next_seq;
         let event = Event { seq, at: self.now, step, data };
         self.row.head = event_digest(self.row.head, &event);
+        self.measure_event(&event);
         self.row.next_seq = Seq(seq.0 + 1);
-        self.observe(Observation::Appended { event: &event, dispatched_at });
+        let session = ObservedSession { session: self.id, row: &self.row, definition: &self.definition };
+        self.tables.observe(Some(&session), Observation::Appended { event: &event, dispatched_at });
         self.tables.put(Key::Event(self.id, seq), Row::Event(Arc::new(event), self.row.head));
         seq
-    }
-
-    fn observe(&mut self, observation: Observation<'_>) {
-        let session = ObservedSession { session: self.id, row: &self.row, definition: &self.definition };
-        self.tables.observe(&session, observation);
-    }
-
-    pub(crate) fn recovery_ended(&mut self, row: &StepRow, succeeded: bool) {
-        if let StepDetail::Recovery { .. } = row.detail {
-            let failed = row.failed.and_then(|seq| self.tables.event(self.id, seq));
-            let failed_at = failed.map(|event| event.at);
-            self.observe(Observation::RecoveryEnded { failed_at, at: self.now, succeeded });
-        }
     }
 
     pub(crate) fn node(&self, step: StepId) -> Node {
@@ -239,6 +234,7 @@ impl<'a, T: Tables> Update<'a, T> {
         if row.status == StepStatus::Waiting {
             debug_assert!(self.row.waiting > 0, "{} does not count its waiting step {step}", self.id);
             self.row.waiting -= 1;
+            self.row.account.timers = self.row.account.timers.saturating_sub(self.timers(step, row));
             if let Some(name) = self.awaited_signal(step, row) {
                 self.tables.delete(&Key::Listener(self.id, name, step));
             }
@@ -259,6 +255,12 @@ impl<'a, T: Tables> Update<'a, T> {
         if let Some(at) = row.timer.take() {
             self.tables.delete(&Key::Timer(at, self.id, TimerKind::Step(step)));
         }
+    }
+
+    /// What a waiting step adds to the timers in the session's account.
+    pub(crate) fn timers(&self, step: StepId, row: &StepRow) -> u32 {
+        let kind = &self.definition.node(step.node).kind;
+        (self.row.account.is_kept && account::waits_for_timer(&*self.tables, self.id, kind, row)).into()
     }
 
     /// The signal that a waiting step waits for.
@@ -285,7 +287,7 @@ impl<'a, T: Tables> Update<'a, T> {
         report: Option<Box<crate::Report>>,
     ) {
         self.clear_pending(step, &mut row);
-        self.recovery_ended(&row, true);
+        self.recovery_ended(&mut row, true);
         let stored_here = value.is_some();
         let seq = self.outcome_event(
             Some(row.ready_at),
@@ -435,6 +437,7 @@ impl StepRow {
             waits: Vec::new(),
             interrupted: StepDetail::None,
             renewals: 0,
+            recovering_since: None,
         }
     }
 }

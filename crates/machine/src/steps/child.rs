@@ -85,6 +85,7 @@ impl<T: Tables> Update<'_, T> {
             session: child.session,
             tenant: self.row.tenant.clone(),
             workflow: child.workflow.clone(),
+            version: child.version,
             definition: child.definition,
             input: child.input.clone(),
             labels: child.labels.clone(),

@@ -19,7 +19,7 @@ use alloc::sync::Arc;
 use ids::StepId;
 
 pub use self::child::child_of;
-pub(crate) use self::task::{check_results, unsaved_usage};
+pub(crate) use self::task::{check_results, new_results};
 use crate::{
     Node, NodeKind, Opening, Resolution, StepDetail, StepRow, Tables, WaitKind, session::update::Update,
 };

@@ -3,8 +3,8 @@
 use ids::StepId;
 
 use crate::{
-    EventData, Failure, FailureClass, NodeKind, OutputRef, Pause, ScopeKind, StepDetail, StepRow, Tables,
-    session::update::Update,
+    EventData, Failure, FailureClass, Node, NodeKind, OutputRef, Pause, ScopeKind, StepDetail, StepRow,
+    Tables, session::update::Update,
 };
 
 impl<T: Tables> Update<'_, T> {
@@ -16,6 +16,11 @@ impl<T: Tables> Update<'_, T> {
             let failure = Failure::new(FailureClass::Limit, "limit_iterations", message);
             self.fail_step_and_session(step, row, failure);
             return;
+        }
+        // Its condition is the check that has failed.
+        let node = self.definition.node(step.node);
+        if iteration == 1 && node.conditional && matches!(node.kind, NodeKind::Loop { repairs: true, .. }) {
+            self.recovery_began(&mut row);
         }
         self.row.usage.iterations += 1;
         self.event(Some(step), EventData::IterationStarted { iteration });
@@ -30,13 +35,24 @@ impl<T: Tables> Update<'_, T> {
     }
 
     /// Ends the loop, or starts the next iteration.
-    pub(crate) fn repeat(&mut self, step: StepId, row: StepRow, again: bool) {
+    pub(crate) fn repeat(&mut self, step: StepId, mut row: StepRow, again: bool) {
         let StepDetail::Iteration { iteration, scope, .. } = row.detail else { return };
-        let NodeKind::Loop { block, iterations_max, fail_when_exhausted } =
-            self.definition.node(step.node).kind
+        let Node {
+            kind: NodeKind::Loop { block, iterations_max, fail_when_exhausted, repairs },
+            conditional,
+            ..
+        } = *self.definition.node(step.node)
         else {
             return;
         };
+        if repairs && again {
+            if iteration == 1 && !conditional {
+                self.recovery_began(&mut row);
+            }
+            if iteration >= iterations_max {
+                self.recovery_ended(&mut row, false);
+            }
+        }
         if !again || (iteration >= iterations_max && !fail_when_exhausted) {
             self.complete(step, row, OutputRef::Scope(scope), None, None);
         } else if iteration >= iterations_max {

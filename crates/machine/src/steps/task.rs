@@ -8,7 +8,7 @@ use alloc::string::String;
 use ids::{Dispatch, Seq, StepId};
 
 use crate::{
-    EventData, OpenWait, Read, Refusal, SavedResult, StepDetail, StepRow, Tables, TaskWait, Usage, Value,
+    EventData, OpenWait, Read, Refusal, SavedResult, StepDetail, StepRow, Tables, TaskWait, Value,
     apply::{check_len, check_value},
     limits, part,
     session::update::Update,
@@ -36,14 +36,9 @@ fn size_without_output(saved: &SavedResult) -> usize {
 }
 
 /// Those results of a request that are not saved yet: workers repeat a request that was not answered.
-fn new_results<'a>(row: &StepRow, after: u32, results: &'a [SavedResult]) -> &'a [SavedResult] {
+pub(crate) fn new_results<'a>(row: &StepRow, after: u32, results: &'a [SavedResult]) -> &'a [SavedResult] {
     let known = saved(row).0.saturating_sub(after) as usize;
     results.get(known..).unwrap_or_default()
-}
-
-/// What the parts of a request have used, unless they are saved already.
-pub(crate) fn unsaved_usage(row: &StepRow, after: u32, results: &[SavedResult]) -> Usage {
-    part::usage(new_results(row, after, results))
 }
 
 /// Checks that a task may save these results too.
@@ -96,10 +91,15 @@ impl<T: Tables> Update<'_, T> {
         after: u32,
         results: &[SavedResult],
     ) {
-        self.row.usage.models += unsaved_usage(&row, after, results);
-        for result in new_results(&row, after, results) {
+        let results = new_results(&row, after, results);
+        self.row.usage.models += part::usage(results);
+        for result in results {
             let (_, _, previous) = saved(&row);
-            let event = self.event(Some(step), EventData::ResultSaved { previous, saved: result.clone() });
+            let mut stored = result.clone();
+            if let Some(report) = stored.part.as_mut().and_then(|part| part.report.as_mut()) {
+                report.fit_to(&self.tables.shard());
+            }
+            let event = self.event(Some(step), EventData::ResultSaved { previous, saved: stored });
             self.count_bytes(size_without_output(result));
             add_result(&mut row, size(result), event);
             let is_for = |wait: &&mut OpenWait| wait.child().is_some() && wait.name == result.name;

@@ -57,6 +57,7 @@ impl<T: Tables> Update<'_, T> {
             self.tables.put(key, Row::Present);
         }
         self.row.waiting += 1;
+        self.row.account.timers += self.timers(step, &row);
         self.put_step(step, row);
     }
 
