@@ -7,8 +7,9 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Cell, Indicator, Objective, Series, Window,
-    report::{Measured, State, state_of},
+    Counts, Indicator, Measured, Objective, Window,
+    period::short,
+    report::{State, missed, samples_needed, state_of},
 };
 
 /// The windows in which failures are counted. The shorter one shows an outage before it weighs in the longer one.
@@ -59,48 +60,61 @@ pub struct Reason {
     pub region: Option<String>,
 }
 
+impl Reason {
+    fn new(state: Condition, indicator: Indicator, message: String) -> Self {
+        Self { state, message, indicator: Some(indicator.name().into()), ..Self::default() }
+    }
+}
+
 impl Verdict {
-    /// Judges the visible series, and objectives that cover only those.
-    pub fn new(
-        objectives: &[Objective],
-        measured: &Measured,
-        is_visible: impl Fn(&Series) -> bool,
-        now: Timestamp,
-    ) -> Self {
-        let counts = |indicator, window| {
-            measured.of(|series| series.indicator == indicator && is_visible(series), window, now)
-        };
-        let sessions = counts(Indicator::SessionCompletion, Window::Hour);
+    /// Judges the last hour, and each objective in its window.
+    #[must_use]
+    pub fn new(objectives: &[Objective], measured: &Measured, now: Timestamp) -> Self {
+        let hour = Window::Hour.period(now);
+        let sessions = measured.total(Indicator::SessionCompletion, hour);
         let mut verdict = Self { completed: sessions.good, failed: sessions.bad, ..Self::default() };
+        if let Some(since) = measured.stalled_since {
+            let message = format!(
+                "sessions cannot start or advance: a shard has committed no tick since {}",
+                short(since)
+            );
+            verdict.add(Reason::new(Condition::Failing, Indicator::Uptime, message));
+        }
         for (indicator, things) in
             [(Indicator::SessionCompletion, "sessions"), (Indicator::ApiLatency, "requests")]
         {
             let [long, short] = WINDOWS.map(|(window, name)| {
-                let cell = counts(indicator, window);
-                let message = format!("{} of {} {things} failed in the last {name}", cell.bad, cell.count());
-                let indicator = Some(indicator.name().into());
-                Reason { state: judge_failures(&cell), message, indicator, ..Reason::default() }
+                let counts = measured.total(indicator, window.period(now));
+                let (bad, all) = (counts.bad, counts.good + counts.bad);
+                Reason::new(
+                    judge_failures(&counts),
+                    indicator,
+                    format!("{bad} of {all} {things} failed in the last {name}"),
+                )
             });
             verdict.add(if short.state > long.state { short } else { long });
         }
         for objective in objectives {
-            let is_breached = |window| {
-                state_of(objective, &measured.for_objective(objective, window, now)) == State::Breached
-            };
-            let (state, when) = if is_breached(Window::Hour) {
+            let recent = measured.for_objective(objective, hour);
+            // An outage that has ended matters only by what it has taken of the budget.
+            let is_telling = objective.indicator != Indicator::Uptime
+                && missed(objective, &recent).total >= samples_needed(objective);
+            let is_breached = |counts: &Counts| state_of(objective, counts) == State::Breached;
+            let (state, when) = if is_telling && is_breached(&recent) {
                 (severity(objective.indicator), "in the last hour".to_owned())
-            } else if is_breached(objective.window) {
+            } else if is_breached(&measured.for_objective(objective, objective.window.period(now))) {
                 (Condition::Degraded, format!("in its window ({})", objective.window.name()))
             } else {
                 continue;
             };
-            verdict.add(Reason {
-                state,
-                message: format!("the objective \"{}\" is breached {when}", objective.name),
-                indicator: Some(objective.indicator.name().into()),
-                objective: Some(objective.name.clone()),
-                region: None,
-            });
+            let message = format!("the objective \"{}\" is breached {when}", objective.name);
+            let reason = Reason::new(state, objective.indicator, message);
+            verdict.add(Reason { objective: Some(objective.name.clone()), ..reason });
+        }
+        for takeover in measured.unaccounted_takeovers(Window::Month.period(now)) {
+            let message =
+                format!("it is not known which sessions the takeover at {} has lost", short(takeover.at));
+            verdict.add(Reason::new(Condition::Degraded, Indicator::DataPersistence, message));
         }
         verdict
     }
@@ -124,9 +138,9 @@ impl Verdict {
 }
 
 /// Failing from a tenth, or from half if there are fewer than three failures; degraded from a hundredth.
-fn judge_failures(cell: &Cell) -> Condition {
-    let reaches = |one_in: u64| cell.bad > 0 && cell.bad * one_in >= cell.count();
-    if reaches(if cell.bad < 3 { 2 } else { 10 }) {
+fn judge_failures(counts: &Counts) -> Condition {
+    let reaches = |one_in: u64| counts.bad > 0 && counts.bad * one_in >= counts.good + counts.bad;
+    if reaches(if counts.bad < 3 { 2 } else { 10 }) {
         Condition::Failing
     } else if reaches(100) {
         Condition::Degraded
@@ -146,30 +160,34 @@ fn severity(indicator: Indicator) -> Condition {
         | Indicator::ApiLatency
         | Indicator::DataPersistence => Condition::Failing,
         // Another node, provider or call makes up for these.
-        Indicator::ProviderFallback | Indicator::Uptime | Indicator::CacheHit | Indicator::RecoveryPoint => {
-            Condition::Degraded
-        }
+        Indicator::ProviderFallback
+        | Indicator::CacheHit
+        | Indicator::RecoveryPoint
+        | Indicator::NodeAvailability => Condition::Degraded,
+        // Open gaps and first failures are judged by themselves.
+        Indicator::Uptime
+        | Indicator::SessionStart
+        | Indicator::SessionCancellation
+        | Indicator::SessionRetry => Condition::Degraded,
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::{Condition::*, *};
-    use crate::{Labels, Level, Recorder, built_in, merge};
+    use crate::{
+        Sample, SeriesRef, built_in,
+        testing::{NOW, ago, cell, measured},
+    };
 
     /// The state after sessions that ended some minutes ago, and took some minutes or failed.
-    fn state(sessions: &[(u64, usize, Option<u64>)]) -> Condition {
-        let (recorder, now) = (Recorder::default(), Timestamp(1_700_000_040_000_000));
-        let (indicator, labels) = (Indicator::SessionCompletion, Labels::default());
-        for &(age, count, took) in sessions {
-            let at = Timestamp(now.0 - age * 60_000_000);
-            (0..count).for_each(|_| match took {
-                Some(minutes) => recorder.record_duration(indicator, labels, at, minutes * 60_000_000),
-                None => recorder.record_outcome(indicator, labels, at, false),
-            });
-        }
-        let [minutes, hours, days] = Level::ALL.map(|level| merge(vec![recorder.read(level, 0)]));
-        Verdict::new(&built_in(3), &Measured::new(minutes, hours, days), |_| true, now).state
+    fn state(sessions: &[(u64, u64, Option<u64>)]) -> Condition {
+        let cells = sessions.iter().map(|&(age, count, took)| {
+            let sample =
+                took.map_or_else(|| Sample::outcome(false), |minutes| Sample::duration(minutes * 60_000_000));
+            cell(SeriesRef::new(Indicator::SessionCompletion), ago(age * 60), count, sample)
+        });
+        Verdict::new(&built_in(3), &measured(&cells.collect::<Vec<_>>()), NOW).state
     }
 
     #[test]
@@ -180,7 +198,9 @@ mod tests {
         assert_eq!(state(&[(0, 9, Some(1)), (0, 1, None)]), Degraded);
         assert_eq!(state(&[(0, 999, Some(1)), (0, 1, None)]), Healthy);
         assert_eq!(state(&[(30, 9_999, Some(1)), (1, 5, None)]), Failing, "an outage has just begun");
-        assert_eq!(state(&[(90, 7, None), (1, 7, Some(1))]), Healthy, "the outage is over");
+        assert_eq!(state(&[(90, 7, None), (1, 700, Some(1))]), Healthy, "the outage is over");
+        assert_eq!(state(&[(90, 7, None), (1, 7, Some(1))]), Degraded, "too many have failed this month");
+        assert_eq!(state(&[(30, 2, Some(11))]), Degraded, "few have been too slow");
         assert_eq!(state(&[(30, 20, Some(11))]), Failing, "they are too slow");
         assert_eq!(state(&[(90, 20, Some(11))]), Degraded, "they were too slow this month");
     }

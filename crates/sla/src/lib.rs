@@ -1,49 +1,56 @@
-//! Service-level indicators (SLIs) and objectives (SLOs), measured by the cluster itself.
+//! Service-level indicators (SLIs), objectives (SLOs) and cost, read from the ledger of the state machine.
 //!
-//! - [`Recorder`] counts each [`Indicator`] with its [`Labels`], per minute, hour and day. Durations go into
-//!   HdrHistograms with three significant digits, so merged values are as exact as recorded ones.
-//! - [`session_events`] derives indicators from the events of sessions as a replica applies them. Their times
-//!   are those of the log, so every replica counts the same. [`merge`] takes the largest of the replicas'
-//!   counts, because a replica that was down has counted less. What only one node can see, such as the
-//!   latency of its API, is summed.
-//! - An [`Objective`] is a target for an indicator; [`report`] computes whether it was met in a window.
+//! - A request names a [`Period`]. A [`Plan`] says which cells of the ledger it needs, and [`Measured`] adds them up,
+//!   with the uptime that follows from the [`Ticks`] of the shards.
+//! - An [`Objective`] is a target for an [`Indicator`]; [`report`] computes whether it was met.
 //! - [`trend`] shows an indicator slot by slot, and [`health`] says whether users suffer now.
-//! - [`outage`] finds the time in which no node was up to measure anything.
-//! - [`export`] adds up the measurements of several regions.
+//! - A [`Collector`] holds what only one process can see, such as the latency of its API.
+//! - [`export`] takes the measurements of a region to a router.
+//! - [`release_0_4`] reads and writes the measurements of the previous release.
 //! - [`alert`] evaluates alert rules.
 //! - [`metrics`] declares and encodes the metrics of nodes and routers.
 //! - **Invariant:** percentiles are merged from histograms, never averaged. Too little data is reported as such.
-//! - **Not here:** network, disk, clock. The owner of a recorder provides them.
+//! - **Invariant:** a [`Measured`] holds nothing that its tenant may not see.
+//! - **Not here:** network, disk, clock, or the counting of sessions, which is in [`machine::ledger`].
 
 pub mod alert;
-mod aliases;
-mod cell;
+mod collector;
+mod cost;
+mod counters;
 pub mod export;
+mod grouping;
 pub mod health;
 mod indicator;
 pub mod maintenance;
-mod merge;
+mod measured;
 pub mod metrics;
 mod objective;
-pub mod outage;
 mod packed;
+mod period;
+mod plan;
 pub mod prometheus;
-mod recorder;
+pub mod release_0_4;
 pub mod report;
-pub mod session_events;
+#[cfg(test)]
+mod testing;
 pub mod trend;
-mod usage;
+mod uptime;
 mod window;
+mod wire;
 
-pub use cell::Cell;
-pub use indicator::{Indicator, Kind, Labels, Scope, Series};
+pub use collector::Collector;
+pub use cost::Cost;
+pub use counters::Counters;
+pub use indicator::{Kind, is_per_tenant};
+pub use machine::ledger::{Cell, Counts, Detail, Histogram, Indicator, Sample, Series, SeriesRef, Span, Spending};
 pub use maintenance::Maintenance;
-pub use merge::{Merged, merge};
+pub use measured::{Measured, Takeover};
 pub use metrics::RESPONSE_SECONDS;
 pub use objective::{Comparator, Error, Objective, Statistic, built_in, parse};
-pub use recorder::Recorder;
-pub use usage::ModelUsage;
-pub use window::{Level, Window};
+pub use period::{Period, PeriodBounds, PeriodError};
+pub use plan::Plan;
+pub use uptime::{Outage, Ticks};
+pub use window::Window;
 
 /// Messages between nodes.
 pub use proto::sla as message;

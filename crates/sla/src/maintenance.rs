@@ -1,6 +1,6 @@
-//! Announced maintenance. Unreachable nodes do not count against the uptime during it.
+//! Announced maintenance. Outages do not count against the uptime during it.
 
-use std::fmt;
+use std::{fmt, ops::Range};
 
 use ids::{Date, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -140,6 +140,30 @@ impl Maintenance {
             }
         }
     }
+
+    /// Whether any of it falls into a period.
+    #[must_use]
+    pub fn overlaps(&self, period: Range<Timestamp>) -> bool {
+        !self.occurrences(&(period.start.0 / 1_000_000..period.end.0 / 1_000_000)).is_empty()
+    }
+
+    /// Its occurrences that overlap a period. Times are seconds since 1970.
+    pub(crate) fn occurrences(&self, period: &Range<u64>) -> Vec<Range<u64>> {
+        let mut all = Vec::new();
+        match self.schedule {
+            Schedule::Once { from, until } => all.push(from.0 / 1_000_000..until.0 / 1_000_000),
+            Schedule::Weekly { day, at, seconds } => {
+                // That of the week before may continue into the period.
+                let first = ((period.start + EPOCH_OFFSET) / WEEK).saturating_sub(1);
+                all.extend((first..=(period.end + EPOCH_OFFSET) / WEEK).map(|week| {
+                    let begin = week * WEEK + day as u64 * DAY + at;
+                    begin.saturating_sub(EPOCH_OFFSET)..(begin + seconds).saturating_sub(EPOCH_OFFSET)
+                }));
+            }
+        }
+        all.retain(|occurrence| occurrence.start < period.end && period.start < occurrence.end);
+        all
+    }
 }
 
 impl fmt::Display for Maintenance {
@@ -179,6 +203,11 @@ mod tests {
         let seconds = [82_799, 82_800, 89_999, 90_000];
         assert_eq!(seconds.map(|of| weekly.covers(sunday(of))), [false, true, true, false]);
         assert!(weekly.covers(sunday(82_800 + 52 * 604_800)));
+        let second = |seconds| sunday(seconds).0 / 1_000_000;
+        assert_eq!(
+            weekly.occurrences(&(second(87_000)..second(83_000 + WEEK))),
+            [second(82_800)..second(90_000), second(82_800 + WEEK)..second(90_000 + WEEK)]
+        );
         assert_eq!(weekly.to_string(), "r: Sunday, 23:00 UTC, 120 min");
     }
 

@@ -4,7 +4,10 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Indicator, Kind, Labels, Series, Window, indicator::Key};
+use crate::{
+    Detail, Indicator, Kind, Series, SeriesRef, Window,
+    indicator::{detail, selects},
+};
 
 /// The built-in objectives.
 const BUILT_IN: &str = include_str!("objectives.toml");
@@ -24,6 +27,8 @@ pub struct Objective {
     pub role: String,
     /// The provider.
     pub provider: String,
+    /// The number of the only region that has to meet it.
+    pub region: Option<u16>,
     /// The statistic.
     pub statistic: Statistic,
     /// The target: microseconds, or a share between 0 and 1.
@@ -96,6 +101,7 @@ struct ObjectiveConfig {
     role: String,
     #[serde(default)]
     provider: String,
+    region: Option<toml::Value>,
     statistic: String,
     target: toml::Value,
     #[serde(default = "month")]
@@ -133,9 +139,9 @@ pub fn built_in(tier: u8) -> Vec<Objective> {
 /// Parses objectives from TOML.
 ///
 /// Each `[[objectives]]` has `name`, `indicator`, `statistic` (p50, p95, p99, ..., mean or ratio) and `target` (a
-/// duration such as `200ms`, `30s`, `5m` or `1h`; for ratios a share from 0 to 1). `tenant`, `workflow`, `role`
-/// and `provider` optionally limit what it covers. `window` is 1m, 5m, 30m, 1h, 6h, 24h, 3d, 30d or month (the
-/// calendar month in UTC), and 30d by default.
+/// duration such as `200ms`, `30s`, `5m` or `1h`; for ratios a share from 0 to 1). `tenant`, `workflow`, `role`,
+/// `provider` and `region` (its number) optionally limit what it covers. `window` is 1m, 5m, 30m, 1h, 6h, 24h, 3d,
+/// 30d or month (the calendar month in UTC), and 30d by default.
 ///
 /// # Errors
 ///
@@ -154,7 +160,7 @@ impl ObjectiveConfig {
         let statistic = Statistic::parse(&self.statistic).ok_or_else(|| {
             fail(format!("statistic {:?}: expected a percentile (p95), mean or ratio", self.statistic))
         })?;
-        if statistic != Statistic::Ratio && indicator.kind() == Kind::Ratio {
+        if statistic != Statistic::Ratio && Kind::from(indicator) == Kind::Ratio {
             return Err(fail(format!("{} has no durations: set statistic to ratio", self.indicator)));
         }
         let target = match (statistic, &self.target) {
@@ -172,8 +178,13 @@ impl ObjectiveConfig {
             let known = Window::ALL.map(Window::name).join(", ");
             fail(format!("window {:?}: expected one of {known}", self.window))
         })?;
+        let region = self.region.as_ref().map(|region| {
+            let number = region.as_integer().and_then(|number| u16::try_from(number).ok());
+            number.ok_or_else(|| fail(format!("region {region}: expected the number of a region, such as 1")))
+        });
+        let region = region.transpose()?;
         let Self { name, tenant, workflow, role, provider, .. } = self;
-        Ok(Objective { name, indicator, tenant, workflow, role, provider, statistic, target, window })
+        Ok(Objective { name, indicator, tenant, workflow, role, provider, region, statistic, target, window })
     }
 }
 
@@ -210,26 +221,47 @@ impl fmt::Display for Statistic {
 }
 
 impl Objective {
+    /// An objective without a name, which covers all series of an indicator.
+    #[must_use]
+    pub fn new(indicator: Indicator, statistic: Statistic, target: f64, window: Window) -> Self {
+        let [name, tenant, workflow, role, provider] = Default::default();
+        Self { name, indicator, tenant, workflow, role, provider, region: None, statistic, target, window }
+    }
+
     /// How its value is compared with its target.
     #[must_use]
     pub fn comparator(&self) -> Comparator {
         if self.statistic == Statistic::Ratio { Comparator::AtLeast } else { Comparator::Below }
     }
 
-    /// What it covers, as a series. Empty labels match everything.
-    pub(crate) fn series(&self) -> Series {
-        Series::of(Key(self.indicator, self.labels()))
-    }
-
-    fn labels(&self) -> Labels<'_> {
+    /// What it covers. Empty labels match everything.
+    pub(crate) fn filter(&self) -> SeriesRef<'_> {
         let Self { tenant, workflow, role, provider, .. } = self;
-        Labels { tenant, workflow, role, provider, node: "" }
+        SeriesRef { tenant, workflow, role, provider, ..SeriesRef::new(self.indicator) }
     }
 
     /// Whether it covers a series.
     #[must_use]
     pub fn covers(&self, series: &Series) -> bool {
-        self.indicator == series.indicator && self.labels().selects(series.labels())
+        selects(&self.filter(), &series.as_ref())
+    }
+
+    /// The kind of cell that has the labels which it selects by.
+    #[must_use]
+    pub fn detail(&self) -> Detail {
+        detail(&self.filter())
+    }
+
+    /// Whether the region with this number has to meet it.
+    #[must_use]
+    pub fn applies_in(&self, region: u16) -> bool {
+        self.region.is_none_or(|own| own == region)
+    }
+
+    /// Whether a tenant may know of it. `None` stands for a caller who sees all tenants.
+    #[must_use]
+    pub fn is_visible_to(&self, tenant: Option<&str>) -> bool {
+        self.tenant.is_empty() || tenant.is_none_or(|tenant| tenant == self.tenant)
     }
 
     /// The share that may miss the target; `None` for a mean.
@@ -264,6 +296,7 @@ mod tests {
             ("recovery, full cycle", Indicator::Recovery, "", Percentile(95.0), 300e6),
             ("recovery, success", Indicator::Recovery, "", Ratio, 0.95),
             ("session completion", Indicator::SessionCompletion, "", Percentile(95.0), 600e6),
+            ("session success", Indicator::SessionCompletion, "", Ratio, 0.95),
             ("cache hits", Indicator::CacheHit, "", Ratio, 0.8),
             ("uptime", Indicator::Uptime, "", Ratio, 0.995),
             ("provider fallback", Indicator::ProviderFallback, "", Percentile(95.0), 5e6),
@@ -278,6 +311,7 @@ mod tests {
             workflow: String::new(),
             role: role.into(),
             provider: String::new(),
+            region: None,
             statistic,
             target,
             window: if indicator == Indicator::Uptime { Window::CalendarMonth } else { Window::Month },
@@ -285,7 +319,7 @@ mod tests {
         assert_eq!(parse(BUILT_IN).unwrap(), expected);
         assert_eq!(built_in(3), expected);
 
-        for (tier, count, target) in [(1, 14, None), (2, 15, Some(0.99)), (4, 15, Some(0.999))] {
+        for (tier, count, target) in [(1, 15, None), (2, 16, Some(0.99)), (4, 16, Some(0.999))] {
             let objectives = built_in(tier);
             let uptime = objectives.iter().find(|objective| objective.indicator == Indicator::Uptime);
             assert_eq!(uptime.map(|objective| objective.target), target, "tier {tier}");
@@ -311,6 +345,9 @@ mod tests {
         assert!(refused(&format!("{duration}target = \"5 parsecs\"")).contains("expected a duration"));
         assert!(refused(&format!("{duration}target = \"0s\"")).contains("expected a duration"));
         assert!(refused(&format!("{duration}target = \"1s\"\nwindow = \"2h\"")).contains("24h"));
+        assert!(
+            refused(&format!("{duration}target = '1s'\nregion = 'eu'")).contains("the number of a region")
+        );
         assert!(refused("indicator = \"uptime\"\nstatistic = \"p95\"\ntarget = \"1s\"").contains("ratio"));
         assert!(refused("indicator = \"uptime\"\nstatistic = \"ratio\"\ntarget = 99.5").contains("0 to 1"));
     }

@@ -1,34 +1,71 @@
-//! Durations as they are stored and sent.
+//! Durations as they are sent, in the encoding V2 of `HdrHistogram`.
 //!
-//! The encoding is V2 of `HdrHistogram`, read straight into the histogram that the durations are added to. The
-//! library would first create a histogram for each of them, with 140 KB of counts for durations up to a minute,
-//! and then add it count by count. A report over a month adds up thousands of them.
+//! It is written from and read into sparse histograms. The library would create a dense one for each series, with
+//! 140 KB of counts for durations up to a minute, and a report over a month adds up thousands of them.
 //!
 //! The encoding (`HdrHistogram`, `AbstractHistogram.encodeIntoByteBuffer`): a cookie, the length of the counts, a
 //! normalizing offset and the number of significant digits, four bytes each; the lowest value, the highest value
 //! and a ratio, eight bytes each; then the counts in the order of their values, zigzag-encoded in LEB128 of at
 //! most nine bytes. A negative number stands for that many counts of zero.
 
-use bytes::{Buf as _, Bytes};
-use hdrhistogram::{
-    Histogram,
-    serialization::{Serializer as _, V2Serializer},
-};
+use bytes::{Buf as _, BufMut as _, Bytes};
 
 /// Significant digits of durations, which are therefore exact to 0.1 %.
-pub(crate) const DIGITS: u8 = 3;
+const DIGITS: u8 = 3;
+const HEADER_BYTES: usize = 40;
 const COOKIE: u32 = 0x1c84_9313;
 /// Each power of two has two to this power counts, the fewest that distinguish [`DIGITS`] digits.
 const COUNTS: u32 = 10;
 /// Maximum number of counts in a histogram.
 const COUNTS_MAX: u64 = ((u64::BITS - COUNTS + 1) as u64) << COUNTS;
 
-/// Encodes a histogram.
-pub(crate) fn pack(durations: &Histogram<u64>) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    // Writing into memory does not fail.
-    let _ = V2Serializer::new().serialize(durations, &mut bytes);
-    bytes
+/// Encodes durations in microseconds, shortest first, and how often each occurred.
+pub(crate) fn pack(durations: impl Iterator<Item = (u64, u64)>) -> Bytes {
+    let mut indexed: Vec<(u64, u64)> = Vec::new();
+    for (micros, count) in durations {
+        match indexed.last_mut() {
+            Some((last, sum)) if *last == index(micros) => *sum = sum.saturating_add(count),
+            _ => indexed.push((index(micros), count)),
+        }
+    }
+    let (mut counts, mut next) = (Vec::with_capacity(4 * indexed.len()), 0);
+    for (index, count) in indexed {
+        if index > next {
+            put_number(&mut counts, -(index - next).cast_signed());
+        }
+        put_number(&mut counts, i64::try_from(count).unwrap_or(i64::MAX));
+        next = index + 1;
+    }
+    let mut bytes = Vec::with_capacity(HEADER_BYTES + counts.len());
+    for field in [COOKIE, u32::try_from(counts.len()).unwrap_or(u32::MAX), 0, DIGITS.into()] {
+        bytes.put_u32(field);
+    }
+    let highest = value(next.min(COUNTS_MAX - 1)).max(2);
+    for field in [1, highest, 1f64.to_bits()] {
+        bytes.put_u64(field);
+    }
+    bytes.extend(counts);
+    bytes.into()
+}
+
+/// Appends a number.
+fn put_number(bytes: &mut Vec<u8>, number: i64) {
+    let mut zigzag = ((number << 1) ^ (number >> 63)).cast_unsigned();
+    // The ninth byte has eight bits of the number.
+    for _ in 0..8 {
+        if zigzag < 0x80 {
+            break;
+        }
+        bytes.push(zigzag.to_le_bytes()[0] | 0x80);
+        zigzag >>= 7;
+    }
+    bytes.push(zigzag.to_le_bytes()[0]);
+}
+
+/// The index at which a value is counted.
+fn index(value: u64) -> u64 {
+    let doubled = value.checked_ilog2().unwrap_or(0).saturating_sub(COUNTS);
+    (u64::from(doubled) << COUNTS) + (value >> doubled)
 }
 
 /// Decodes durations in microseconds and how often each occurred; `None` for an encoding that this version does
@@ -95,8 +132,11 @@ fn value(index: u64) -> u64 {
 mod tests {
     #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
-    use hdrhistogram::serialization::Deserializer;
-    use proptest::prelude::*;
+    use hdrhistogram::{
+        Histogram,
+        serialization::{Deserializer, Serializer as _, V2Serializer},
+    };
+    use proptest::{prelude::*, test_runner::RngSeed};
 
     use super::*;
 
@@ -105,12 +145,16 @@ mod tests {
         for (value, count) in values {
             histogram.record_n(*value, *count).unwrap();
         }
-        pack(&histogram)
+        let mut bytes = Vec::new();
+        V2Serializer::new().serialize(&histogram, &mut bytes).unwrap();
+        bytes
     }
 
     proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
         #[test]
-        fn unpack_matches_the_histogram_library(
+        fn the_encoding_matches_the_histogram_library(
             values in prop::collection::vec((any::<u64>(), 0..63u32, 0..40u32), 0..300),
         ) {
             let scale = |of: u64, down: u32, most: u32| ((of >> 1 >> down).max(1), (of >> 32 >> most).max(1));
@@ -124,6 +168,14 @@ mod tests {
             }
             prop_assert_eq!((ours.len(), ours.min(), ours.max()), (library.len(), library.min(), library.max()));
             prop_assert!(ours == library);
+
+            let mut sorted = values;
+            sorted.sort_unstable();
+            let read: Histogram<u64> = Deserializer::new().deserialize(&mut &pack(sorted.into_iter())[..]).unwrap();
+            let recorded = |histogram: &Histogram<u64>| -> Vec<(u64, u64)> {
+                histogram.iter_recorded().map(|step| (step.value_iterated_to(), step.count_at_value())).collect()
+            };
+            prop_assert_eq!(recorded(&read), recorded(&library));
         }
 
         #[test]

@@ -1,70 +1,18 @@
 //! Compares what was measured with the objectives.
 
-use std::{borrow::Cow, collections::HashMap, sync::Arc};
+use std::borrow::Cow;
 
 use ids::Timestamp;
-use parking_lot::Mutex;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Cell, Comparator, Level, Merged, Objective, Series, Statistic, Window};
+use crate::{Comparator, Counts, Indicator, Measured, Objective, Period, Statistic, Window, measured::sum};
 
-/// What was measured, by slot length.
-#[derive(Debug, Default)]
-pub struct Measured {
-    /// Per minute.
-    pub minutes: Merged,
-    /// Per hour.
-    pub hours: Merged,
-    /// Per day.
-    pub days: Merged,
-    /// Cached sums for objectives. Objectives that differ only in their statistic or target share one.
-    sums: Mutex<HashMap<(Series, Window, u64), Arc<Cell>>>,
-}
+/// The windows of [`Burn`], which [`evaluate`] reads besides its period.
+pub const BURN_WINDOWS: [Window; 3] = [Window::FiveMinutes, Window::Hour, Window::Day];
 
-impl Measured {
-    /// Creates it from the counts per minute, hour and day.
-    #[must_use]
-    pub fn new(minutes: Merged, hours: Merged, days: Merged) -> Self {
-        Self { minutes, hours, days, sums: Mutex::default() }
-    }
-
-    /// The counts that an objective covers, in a window up to now.
-    #[must_use]
-    pub fn for_objective(&self, objective: &Objective, window: Window, now: Timestamp) -> Arc<Cell> {
-        let (level, count) = window.slots(now);
-        let from = level.slot(now).saturating_sub(count);
-        let mut sums = self.sums.lock();
-        let sum = || Arc::new(self.level(level).select(|series| objective.covers(series), from..));
-        Arc::clone(sums.entry((objective.series(), window, from)).or_insert_with(sum))
-    }
-
-    /// The counts of the selected series, in a window up to now.
-    pub fn of(&self, series: impl Fn(&Series) -> bool, window: Window, now: Timestamp) -> Cell {
-        let (level, count) = window.slots(now);
-        let from = level.slot(now).saturating_sub(count);
-        self.level(level).select(series, from..)
-    }
-
-    /// Adds counts of another cluster. Those in slots of an unknown length are ignored.
-    pub(crate) fn add(&mut self, slot: crate::message::Slot) {
-        self.sums.get_mut().clear();
-        match Level::of_seconds(slot.seconds) {
-            Some(Level::Minute) => self.minutes.add(slot),
-            Some(Level::Hour) => self.hours.add(slot),
-            Some(Level::Day) => self.days.add(slot),
-            None => {}
-        }
-    }
-
-    pub(crate) fn level(&self, level: Level) -> &Merged {
-        match level {
-            Level::Minute => &self.minutes,
-            Level::Hour => &self.hours,
-            Level::Day => &self.days,
-        }
-    }
-}
+/// Seconds of uptime that suffice for any alert rule, so that the shortest window has enough.
+const UPTIME_SECONDS_NEEDED: u64 = 60;
 
 /// Whether an objective is met.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -80,7 +28,7 @@ pub enum State {
 }
 
 /// Burn rates of the error budget. At a rate of 1, it lasts exactly as long as its window.
-#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "BurnRates")]
 pub struct Burn {
     /// In the last 5 minutes.
@@ -123,13 +71,16 @@ pub struct Outcome {
     /// `ms` or `share`.
     #[schemars(extend("enum" = ["ms", "share"]))]
     pub unit: Cow<'static, str>,
-    /// The window.
+    /// The window, the month or the range.
     pub window: Cow<'static, str>,
+    /// The number of the only region that has to meet it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub region: Option<u16>,
     /// Whether it is met.
     pub state: State,
     /// The value of the statistic.
     pub value: Option<f64>,
-    /// Number of measurements behind it.
+    /// Number of measurements behind it. A ratio includes the failures, and uptime counts seconds.
     pub n: u64,
     /// Number of failures. They have no duration.
     pub failed: u64,
@@ -145,97 +96,17 @@ pub struct Outcome {
     pub max: Option<f64>,
     /// The share of measurements that met the target.
     pub compliance: Option<f64>,
-    /// The share of the error budget that is left; below 0 if it is overspent.
+    /// The share of the error budget that is left; below 0 if it is overspent. The budget of a mean is its target for
+    /// each measurement.
     pub budget_left: Option<f64>,
-    /// The burn rate of the error budget in the last hour.
+    /// The burn rate of the error budget in the last hour. This and the next three are null for a past period.
     pub burn_rate: Option<f64>,
-    /// The same over several windows.
+    /// The burn rates over several windows.
     pub burn: Burn,
     /// The worst minute of the last hour.
     pub worst_minute: Option<WorstMinute>,
     /// Seconds until the budget is exhausted at the burn rate of the last hour.
     pub exhausted_in_seconds: Option<f64>,
-}
-
-/// How many measurements missed the target, out of how many.
-#[derive(Clone, Copy)]
-pub(crate) struct Misses {
-    pub(crate) missed: u64,
-    pub(crate) total: u64,
-}
-
-impl Misses {
-    #[allow(clippy::cast_precision_loss, reason = "a share of counts")]
-    pub(crate) fn share(self) -> Option<f64> {
-        (self.total > 0).then(|| self.missed as f64 / self.total as f64)
-    }
-}
-
-/// Evaluates an objective, over its own window or another one.
-#[must_use]
-pub fn evaluate(
-    objective: &Objective,
-    window: Option<Window>,
-    measured: &Measured,
-    now: Timestamp,
-) -> Outcome {
-    let window = window.unwrap_or(objective.window);
-    let cell = measured.for_objective(objective, window, now);
-    let missed = missed(objective, &cell);
-    let value = value_of(objective.statistic, &cell);
-    let is_share = objective.statistic == Statistic::Ratio;
-    let state = state_of(objective, &cell);
-    let compliance = missed.share().map(|share| 1.0 - share);
-    let budget_left = objective.budget().zip(missed.share()).map(|(budget, share)| remaining(budget, share));
-    let burn = |window| {
-        let share = self::missed(objective, &measured.for_objective(objective, window, now)).share()?;
-        objective.budget().filter(|budget| *budget > 0.0).map(|budget| share / budget)
-    };
-    let burn =
-        Burn { five_minutes: burn(Window::FiveMinutes), hour: burn(Window::Hour), day: burn(Window::Day) };
-    #[allow(clippy::cast_precision_loss, reason = "a time of days")]
-    let exhausted_in_seconds = budget_left
-        .zip(burn.hour.filter(|burn| *burn > 0.0))
-        .map(|(left, burn)| left.max(0.0) * window.seconds(now) as f64 / burn);
-    let ms = |micros: u64| to_unit(false, to_f64(micros));
-    Outcome {
-        name: objective.name.clone(),
-        indicator: objective.indicator.name().into(),
-        statistic: objective.statistic.to_string(),
-        comparator: if objective.comparator() == Comparator::Below { "<" } else { ">=" }.into(),
-        target: to_unit(is_share, objective.target),
-        unit: if is_share { "share" } else { "ms" }.into(),
-        window: window.name().into(),
-        state,
-        value: value.map(|value| to_unit(is_share, value)),
-        n: missed.total,
-        failed: cell.bad,
-        p50: cell.percentile(50.0).map(ms),
-        p95: cell.percentile(95.0).map(ms),
-        p99: cell.percentile(99.0).map(ms),
-        mean: cell.mean().filter(|_| !is_share || cell.max().is_some()).map(|mean| to_unit(false, mean)),
-        max: cell.max().map(ms),
-        compliance,
-        budget_left,
-        burn_rate: burn.hour,
-        burn,
-        worst_minute: worst_minute(objective, measured, now),
-        exhausted_in_seconds,
-    }
-}
-
-/// Whether these counts meet an objective.
-pub(crate) fn state_of(objective: &Objective, cell: &Cell) -> State {
-    match value_of(objective.statistic, cell) {
-        Some(value) if missed(objective, cell).total >= samples_needed(objective) => {
-            match objective.comparator() {
-                Comparator::Below if value < objective.target => State::Met,
-                Comparator::AtLeast if value >= objective.target => State::Met,
-                _ => State::Breached,
-            }
-        }
-        _ => State::InsufficientData,
-    }
 }
 
 /// One slot of an objective's window.
@@ -254,46 +125,131 @@ pub struct Point {
     pub budget_left: Option<f64>,
 }
 
-/// The history of an objective by slot, oldest first, and the length of the slots in seconds.
-#[must_use]
-pub fn history(
-    objective: &Objective,
-    window: Window,
-    measured: &Measured,
-    now: Timestamp,
-) -> (u32, Vec<Point>) {
-    let (level, count) = window.slots(now);
-    let merged = measured.level(level);
-    let slots = level.slot(now).saturating_sub(count)..=level.slot(now);
-    let cells: Vec<(u64, Cell)> =
-        slots.map(|slot| (slot, merged.select(|series| objective.covers(series), slot..=slot))).collect();
-    let all: u64 = cells.iter().map(|(_, cell)| missed(objective, cell).total).sum();
-    let mut missed_so_far = 0;
-    let points = cells.into_iter().map(|(slot, cell)| {
-        let Misses { missed, total } = missed(objective, &cell);
-        missed_so_far += missed;
-        let budget = objective.budget().filter(|_| all > 0);
-        Point {
-            at: Timestamp(slot * u64::from(level.seconds()) * 1_000_000).to_string(),
-            n: total,
-            missed,
-            value: value_of(objective.statistic, &cell)
-                .map(|value| to_unit(objective.statistic == Statistic::Ratio, value)),
-            budget_left: budget.map(|budget| remaining(budget, to_f64(missed_so_far) / to_f64(all))),
-        }
-    });
-    (level.seconds(), points.collect())
+/// How many measurements missed the target, out of how many.
+#[derive(Clone, Copy)]
+pub(crate) struct Misses {
+    pub(crate) missed: u64,
+    pub(crate) total: u64,
 }
 
-/// The share of an error budget that is left when this share of measurements missed the target.
-pub(crate) fn remaining(budget: f64, share: f64) -> f64 {
-    if budget > 0.0 {
-        1.0 - share / budget
-    } else if share > 0.0 {
-        0.0
-    } else {
-        1.0
+/// Evaluates an objective, over its own window or another period.
+#[must_use]
+pub fn evaluate(
+    objective: &Objective,
+    period: Option<Period>,
+    measured: &Measured,
+    now: Timestamp,
+) -> Outcome {
+    let period = period.unwrap_or_else(|| objective.window.period(now));
+    let counts = measured.for_objective(objective, period);
+    let is_share = objective.statistic == Statistic::Ratio;
+    let is_unaccounted = objective.indicator == Indicator::DataPersistence
+        && measured.unaccounted_takeovers(period).next().is_some();
+    let state = match state_of(objective, &counts) {
+        State::Met if is_unaccounted => State::InsufficientData,
+        state => state,
+    };
+    let budget_left = budget_left(objective, spent(objective, &counts), &counts);
+    let (mut rates, mut worst) = (Burn::default(), None);
+    if !period.is_past() {
+        let [five_minutes, hour, day] = BURN_WINDOWS
+            .map(|window| burn(objective, &measured.for_objective(objective, window.period(now))));
+        (rates, worst) = (Burn { five_minutes, hour, day }, worst_minute(objective, measured, now));
     }
+    // A mean never reaches its target while new measurements stay below it.
+    let harmless = if objective.statistic == Statistic::Mean { 1.0 } else { 0.0 };
+    let exhausted_in_seconds = budget_left
+        .zip(rates.hour.filter(|rate| *rate > harmless))
+        .map(|(left, rate)| left.max(0.0) * period.until.since(period.since).as_secs_f64() / rate);
+    let [p50, p95, p99] = percentiles(&counts);
+    Outcome {
+        name: objective.name.clone(),
+        indicator: objective.indicator.name().into(),
+        statistic: objective.statistic.to_string(),
+        comparator: if objective.comparator() == Comparator::Below { "<" } else { ">=" }.into(),
+        target: to_unit(is_share, objective.target),
+        unit: if is_share { "share" } else { "ms" }.into(),
+        window: period.name(),
+        region: objective.region,
+        state,
+        value: shown_value(objective, &counts),
+        n: missed(objective, &counts).total,
+        failed: counts.bad,
+        p50,
+        p95,
+        p99,
+        mean: mean_millis(&counts),
+        max: max_millis(&counts),
+        compliance: share_missed(objective, &counts).map(|(share, _)| 1.0 - share),
+        budget_left,
+        burn_rate: rates.hour,
+        burn: rates,
+        worst_minute: worst,
+        exhausted_in_seconds,
+    }
+}
+
+/// Whether these counts meet an objective. Too few of them breach it if no further ones, up to the number that is
+/// needed, could mend that.
+pub(crate) fn state_of(objective: &Objective, counts: &Counts) -> State {
+    let Some(value) = value_of(objective.statistic, counts) else { return State::InsufficientData };
+    let (Misses { missed, total }, needed) = (missed(objective, counts), samples_needed(objective));
+    // Uptime is no sample: all of its time is measured.
+    if total < needed && objective.indicator != Indicator::Uptime {
+        // The margin is for rounding: 1 of 20 is not above a budget of 1 - 0.95.
+        let is_spent =
+            objective.budget().is_some_and(|budget| to_f64(missed) > budget * to_f64(needed) + 1e-9);
+        return if is_spent { State::Breached } else { State::InsufficientData };
+    }
+    match objective.comparator() {
+        Comparator::Below if value < objective.target => State::Met,
+        Comparator::AtLeast if value >= objective.target => State::Met,
+        _ => State::Breached,
+    }
+}
+
+/// The history of an objective by slot, oldest first, and the counts of the whole period.
+#[must_use]
+pub fn history(objective: &Objective, period: Period, measured: &Measured) -> (Vec<Point>, Counts) {
+    let slots = measured.by_slot(objective, period);
+    let (whole, mut spent_so_far) = (sum(slots.iter().map(|(_, counts)| counts)), 0.0);
+    let points = slots.iter().map(|(at, counts)| {
+        let Misses { missed, total } = missed(objective, counts);
+        spent_so_far += spent(objective, counts);
+        let budget_left = budget_left(objective, spent_so_far, &whole);
+        Point { at: at.to_string(), n: total, missed, value: shown_value(objective, counts), budget_left }
+    });
+    (points.collect(), whole)
+}
+
+/// What counts take of an error budget: their misses, or for a mean their microseconds.
+pub(crate) fn spent(objective: &Objective, counts: &Counts) -> f64 {
+    match objective.statistic {
+        Statistic::Mean => to_f64(counts.durations.sum),
+        _ => to_f64(missed(objective, counts).missed),
+    }
+}
+
+/// The error budget of some counts, in the unit of [`spent`]; `None` without a measurement.
+fn allowed(objective: &Objective, counts: &Counts) -> Option<f64> {
+    let total = missed(objective, counts).total;
+    (total > 0).then(|| to_f64(total) * objective.budget().unwrap_or(objective.target))
+}
+
+/// The share of the error budget of a whole period that is left once this much of it is spent.
+pub(crate) fn budget_left(objective: &Objective, spent: f64, whole: &Counts) -> Option<f64> {
+    Some(match allowed(objective, whole)? {
+        allowed if allowed > 0.0 => 1.0 - spent / allowed,
+        _ if spent > 0.0 => 0.0,
+        _ => 1.0,
+    })
+}
+
+/// How many times faster than allowed these counts spend the error budget. For a mean, that is its ratio to the target.
+pub(crate) fn burn(objective: &Objective, counts: &Counts) -> Option<f64> {
+    allowed(objective, counts)
+        .filter(|allowed| *allowed > 0.0)
+        .map(|allowed| spent(objective, counts) / allowed)
 }
 
 #[allow(clippy::cast_precision_loss, reason = "durations and counts below 2^53")]
@@ -306,31 +262,63 @@ pub(crate) fn to_unit(is_share: bool, number: f64) -> f64 {
     if is_share { number } else { number / 1_000.0 }
 }
 
-pub(crate) fn value_of(statistic: Statistic, cell: &Cell) -> Option<f64> {
+/// Converts microseconds to milliseconds.
+#[must_use]
+pub fn millis(micros: u64) -> f64 {
+    to_unit(false, to_f64(micros))
+}
+
+/// The 50th, 95th and 99th percentile of the durations, in milliseconds.
+#[must_use]
+pub fn percentiles(counts: &Counts) -> [Option<f64>; 3] {
+    [50.0, 95.0, 99.0].map(|percentile| counts.durations.percentile(percentile).map(millis))
+}
+
+/// The exact mean duration, in milliseconds.
+#[must_use]
+pub fn mean_millis(counts: &Counts) -> Option<f64> {
+    value_of(Statistic::Mean, counts).map(|micros| to_unit(false, micros))
+}
+
+/// The longest duration, in milliseconds.
+#[must_use]
+pub fn max_millis(counts: &Counts) -> Option<f64> {
+    (!counts.durations.is_empty()).then(|| millis(counts.durations.max))
+}
+
+/// The value of a statistic: microseconds, or a share.
+pub(crate) fn value_of(statistic: Statistic, counts: &Counts) -> Option<f64> {
+    let ratio = |part: u64, whole: u64| (whole > 0).then(|| to_f64(part) / to_f64(whole));
     match statistic {
-        Statistic::Percentile(percentile) => cell.percentile(percentile).map(to_f64),
-        Statistic::Mean => cell.mean(),
-        Statistic::Ratio => (cell.count() > 0).then(|| to_f64(cell.good) / to_f64(cell.count())),
+        Statistic::Percentile(percentile) => counts.durations.percentile(percentile).map(to_f64),
+        Statistic::Mean => ratio(counts.durations.sum, counts.durations.count()),
+        Statistic::Ratio => ratio(counts.good, counts.good.saturating_add(counts.bad)),
     }
 }
 
-/// The share of measurements that missed the target, and the number of measurements.
-pub(crate) fn share_missed(objective: &Objective, cell: &Cell) -> Option<(f64, u64)> {
-    let missed = missed(objective, cell);
-    Some((missed.share()?, missed.total))
+/// The value of an objective's statistic: milliseconds, or a share.
+fn shown_value(objective: &Objective, counts: &Counts) -> Option<f64> {
+    value_of(objective.statistic, counts).map(|value| to_unit(objective.statistic == Statistic::Ratio, value))
 }
 
-pub(crate) fn missed(objective: &Objective, cell: &Cell) -> Misses {
+/// The share of measurements that missed the target, and the number of measurements.
+pub(crate) fn share_missed(objective: &Objective, counts: &Counts) -> Option<(f64, u64)> {
+    let Misses { missed, total } = missed(objective, counts);
+    (total > 0).then(|| (to_f64(missed) / to_f64(total), total))
+}
+
+pub(crate) fn missed(objective: &Objective, counts: &Counts) -> Misses {
     match objective.statistic {
-        Statistic::Ratio => Misses { missed: cell.bad, total: cell.count() },
+        Statistic::Ratio => Misses { missed: counts.bad, total: counts.good.saturating_add(counts.bad) },
         Statistic::Percentile(_) | Statistic::Mean => {
             #[allow(
                 clippy::cast_possible_truncation,
                 clippy::cast_sign_loss,
                 reason = "positive, and a duration"
             )]
-            let within = cell.within(objective.target as u64);
-            Misses { missed: cell.good.saturating_sub(within), total: cell.good }
+            let within = counts.durations.within(objective.target as u64);
+            let total = counts.durations.count();
+            Misses { missed: total - within, total }
         }
     }
 }
@@ -338,122 +326,130 @@ pub(crate) fn missed(objective: &Objective, cell: &Cell) -> Misses {
 /// Number of measurements needed for a meaningful result: one more or less must not change it.
 #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a small positive number")]
 pub(crate) fn samples_needed(objective: &Objective) -> u64 {
+    let most = if objective.indicator == Indicator::Uptime { UPTIME_SECONDS_NEEDED } else { 1_000 };
     match objective.budget() {
-        Some(budget) if budget > 0.0 => ((1.0 / budget).round() as u64).min(1_000),
+        Some(budget) if budget > 0.0 => ((1.0 / budget).round() as u64).min(most),
         _ => 1,
     }
 }
 
 fn worst_minute(objective: &Objective, measured: &Measured, now: Timestamp) -> Option<WorstMinute> {
-    let (last, count) = (Level::Minute.slot(now), Window::Hour.slots(now).1);
-    let is_share = objective.statistic == Statistic::Ratio;
-    let mut worst: Option<(u64, f64, u64)> = None;
-    for minute in last.saturating_sub(count)..=last {
-        let cell = measured.minutes.select(|series| objective.covers(series), minute..=minute);
-        let Some(value) = value_of(objective.statistic, &cell) else { continue };
-        let is_worse =
-            worst.is_none_or(|(_, before, _)| if is_share { value < before } else { value > before });
-        if is_worse {
-            worst = Some((minute, value, missed(objective, &cell).total));
-        }
-    }
-    worst.map(|(minute, value, n)| WorstMinute {
-        at: Timestamp(minute * 60_000_000).to_string(),
-        value: to_unit(is_share, value),
-        n,
-    })
+    let minutes = measured.by_slot(objective, Window::Hour.period(now));
+    let values =
+        minutes.iter().filter_map(|(at, counts)| Some((at, shown_value(objective, counts)?, counts)));
+    let sign = if objective.statistic == Statistic::Ratio { 1.0 } else { -1.0 };
+    let (at, value, counts) =
+        values.min_by(|first, second| f64::total_cmp(&(sign * first.1), &(sign * second.1)))?;
+    Some(WorstMinute { at: at.to_string(), value, n: missed(objective, counts).total })
 }
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
-
     use super::*;
-    use crate::{Indicator, Labels, Recorder, built_in, merge};
+    use crate::{
+        Cell, Sample, SeriesRef, Takeover,
+        testing::{NOW, ago, cell, measured, objective, time},
+    };
 
-    fn outcome(recorder: &Recorder, name: &str, now: Timestamp) -> Outcome {
-        let read = |level| merge(vec![recorder.read(level, 0)]);
-        let measured = Measured::new(read(Level::Minute), read(Level::Hour), read(Level::Day));
-        let all = built_in(3);
-        let objective = all.iter().find(|objective| objective.name == name).unwrap();
-        evaluate(objective, None, &measured, now)
+    fn answers(role: &str, at: Timestamp, count: u64, seconds: u64) -> Cell {
+        let series = SeriesRef { role, ..SeriesRef::new(Indicator::AgentResponse) };
+        cell(series, at, count, Sample::duration(seconds * 1_000_000))
+    }
+
+    fn outcome(name: &str, cells: &[Cell]) -> Outcome {
+        evaluate(&objective(name), None, &measured(cells), NOW)
+    }
+
+    fn is_near(found: Option<f64>, expected: f64) -> bool {
+        found.is_some_and(|found| (found - expected).abs() < 1e-9)
     }
 
     #[test]
     fn objectives_are_met_breached_or_without_enough_data() {
-        let (recorder, now) = (Recorder::default(), Timestamp(1_000_000_000_000));
-        let name = "agent response, P95";
-        assert_eq!(outcome(&recorder, name, now).state, State::InsufficientData);
-        let labels = Labels { role: "executor", ..Labels::default() };
-        for _ in 0..19 {
-            recorder.record_duration(Indicator::AgentResponse, labels, now, 1_000_000);
-        }
-        assert_eq!(outcome(&recorder, name, now).state, State::InsufficientData, "a P95 needs 20");
-        for _ in 0..81 {
-            recorder.record_duration(Indicator::AgentResponse, labels, now, 1_000_000);
-        }
-        let kept = outcome(&recorder, name, now);
+        let audit = |quick, late| {
+            outcome("audit", &[answers("auditor", NOW, quick, 1), answers("auditor", NOW, late, 70)])
+        };
+        assert_eq!(audit(0, 0).state, State::InsufficientData);
+        assert_eq!(audit(19, 0).state, State::InsufficientData, "a P95 needs 20");
+        assert_eq!(audit(0, 1).state, State::InsufficientData, "19 quick ones would mend it");
+        assert_eq!(audit(0, 2).state, State::Breached, "18 quick ones would not");
+        let kept = audit(100, 0);
         assert_eq!(
             (kept.state, kept.n, kept.compliance, kept.budget_left),
             (State::Met, 100, Some(1.0), Some(1.0))
         );
-        for _ in 0..25 {
-            recorder.record_duration(Indicator::AgentResponse, labels, now, 70_000_000);
-        }
-        let broken = outcome(&recorder, name, now);
+        let broken = audit(100, 25);
         assert_eq!((broken.state, broken.n, broken.compliance), (State::Breached, 125, Some(0.8)));
         // 20 % missed the target, while 5 % may: four times the budget.
-        assert!(
-            (broken.burn.hour.unwrap() - 4.0).abs() < 1e-9
-                && (broken.budget_left.unwrap() + 3.0).abs() < 1e-9
-        );
+        assert!(is_near(broken.burn.hour, 4.0) && is_near(broken.budget_left, -3.0), "{broken:?}");
         assert_eq!(broken.exhausted_in_seconds, Some(0.0));
-        assert!((broken.value.unwrap() - 70_000.0).abs() <= 70.0, "{broken:?}");
-        assert!((broken.worst_minute.unwrap().value - 70_000.0).abs() <= 70.0);
-        // The mean is exact.
-        assert_eq!(outcome(&recorder, "file generation", now).value, Some(14_800.0));
+        assert!((broken.value.unwrap() - 70_000.0).abs() <= 280.0, "{broken:?}");
+        assert_eq!(broken.worst_minute.map(|minute| minute.value), broken.value);
     }
 
     #[test]
-    fn ratio_is_compared_with_its_target() {
-        let (recorder, now) = (Recorder::default(), Timestamp(1_000_000_000_000));
-        for number in 0..1_000 {
-            recorder.record_outcome(Indicator::Uptime, Labels::default(), now, number % 100 != 0);
-        }
-        let uptime = outcome(&recorder, "uptime", now);
-        assert_eq!(
-            (uptime.state, uptime.value, uptime.n, uptime.failed),
-            (State::Breached, Some(0.99), 1_000, 10)
+    fn failed_sessions_breach_their_objective() {
+        let sessions = |good, bad| {
+            let series = SeriesRef::new(Indicator::SessionCompletion);
+            let cells = [
+                cell(series, NOW, good, Sample::duration(5)),
+                cell(series, NOW, bad, Sample::outcome(false)),
+            ];
+            let Outcome { state, n, failed, .. } = outcome("session success", &cells);
+            (state, n, failed)
+        };
+        assert_eq!(sessions(19, 1), (State::Met, 20, 1));
+        assert_eq!(sessions(3, 1), (State::InsufficientData, 4, 1));
+        assert_eq!(sessions(3, 2), (State::Breached, 5, 2));
+    }
+
+    #[test]
+    fn the_budget_of_a_mean_is_its_target_for_each_measurement() {
+        let files = outcome(
+            "file generation",
+            &[answers("executor", ago(7_200), 3, 2), answers("executor", NOW, 1, 24)],
         );
-        assert!((uptime.budget_left.unwrap() + 1.0).abs() < 1e-9, "{uptime:?}");
-        recorder.record_outcome(Indicator::DataPersistence, Labels::default(), now, true);
-        let persisted = outcome(&recorder, "data persistence", now);
-        assert_eq!((persisted.state, persisted.budget_left), (State::Met, Some(1.0)));
+        assert_eq!((files.state, files.value), (State::Met, Some(7_500.0)));
+        assert!(is_near(files.budget_left, 0.25) && is_near(files.burn.hour, 2.4), "{files:?}");
+    }
+
+    #[test]
+    fn a_past_period_has_no_figures_about_now() {
+        let measured =
+            measured(&[answers("auditor", time("2027-02-28"), 20, 1), answers("auditor", NOW, 20, 70)]);
+        let past =
+            evaluate(&objective("audit"), Some(Period::month(time("2027-02-01"), NOW)), &measured, NOW);
+        assert_eq!((&*past.window, past.state, past.n), ("2027-02", State::Met, 20));
+        assert_eq!((past.burn, past.worst_minute, past.exhausted_in_seconds), (Burn::default(), None, None));
+    }
+
+    #[test]
+    fn persistence_is_not_met_until_a_takeover_is_accounted_for() {
+        let mut measured =
+            measured(&[cell(SeriesRef::new(Indicator::SessionStart), NOW, 1, Sample::outcome(true))]);
+        let state = |measured: &Measured| evaluate(&objective("data persistence"), None, measured, NOW).state;
+        assert_eq!(state(&measured), State::Met);
+        measured.takeovers.push(Takeover { at: ago(60), epoch: 2, lost_sessions: None });
+        assert_eq!(state(&measured), State::InsufficientData);
+        measured.takeovers[0].lost_sessions = Some(0);
+        assert_eq!(state(&measured), State::Met);
+        measured.add_cell(&cell(SeriesRef::new(Indicator::DataPersistence), NOW, 10, Sample::outcome(false)));
+        assert_eq!(state(&measured), State::Breached);
     }
 
     #[test]
     fn history_has_the_remaining_budget_of_every_slot() {
-        let recorder = Recorder::default();
-        let labels = Labels { role: "auditor", ..Labels::default() };
-        let at = |seconds: u64| Timestamp(1_700_000_040_000_000 + seconds * 1_000_000);
-        let now = at(10 * 60);
-        for (minute, late) in [(7, 1), (8, 0), (10, 2)] {
-            for number in 0..20 {
-                let micros = if number < late { 31_000_000 } else { 1_000_000 };
-                recorder.record_duration(Indicator::AgentResponse, labels, at(minute * 60), micros);
-            }
-        }
-        let objective = built_in(3).into_iter().find(|of| of.name == "audit").unwrap();
-        let measured =
-            Measured::new(merge(vec![recorder.read(Level::Minute, 0)]), Merged::default(), Merged::default());
-        let (seconds, points) = history(&objective, Window::FiveMinutes, &measured, now);
-        assert_eq!((seconds, points.len()), (60, 6));
+        let cells = [(180, 1), (120, 0), (0, 2)].map(|(age, late)| {
+            [answers("auditor", ago(age), 20 - late, 1), answers("auditor", ago(age), late, 31)]
+        });
+        let period = Window::FiveMinutes.period(NOW);
+        let (points, whole) = history(&objective("audit"), period, &measured(cells.as_flattened()));
         let counted: Vec<(u64, u64)> = points.iter().map(|point| (point.n, point.missed)).collect();
-        assert_eq!(counted, [(0, 0), (0, 0), (20, 1), (20, 0), (0, 0), (20, 2)]);
+        assert_eq!((counted, whole.good), (vec![(0, 0), (0, 0), (20, 1), (20, 0), (0, 0), (20, 2)], 60));
         // 5 % of 60 may miss the target: three, and three did.
-        for (point, left) in points.iter().zip([300.0, 300.0, 200.0, 200.0, 200.0, 0.0]) {
-            assert!((point.budget_left.unwrap() * 300.0 - left).abs() < 1e-6, "{point:?}");
+        for (point, left) in points.iter().zip([3.0, 3.0, 2.0, 2.0, 2.0, 0.0]) {
+            assert!(is_near(point.budget_left, left / 3.0), "{point:?}");
         }
-        assert!((points[2].value.unwrap() - 1_000.0).abs() < 1.0, "19 of 20 took a second");
+        assert!((points[2].value.unwrap() - 1_000.0).abs() < 4.0, "19 of 20 took a second");
     }
 }

@@ -1,67 +1,8 @@
-//! Slots in which measurements are counted, and windows that consist of them.
-
-use std::ops::RangeInclusive;
+//! Named periods that end now.
 
 use ids::{Date, Timestamp};
 
-/// The length of a slot, and how long slots are kept.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub enum Level {
-    /// 60 seconds; kept for 2 hours.
-    Minute,
-    /// 3,600 seconds; kept for 2 days.
-    Hour,
-    /// 86,400 seconds; kept for 32 days.
-    Day,
-}
-
-impl Level {
-    /// All levels.
-    pub const ALL: [Self; 3] = [Self::Minute, Self::Hour, Self::Day];
-
-    /// The length of a slot, in seconds.
-    #[must_use]
-    pub fn seconds(self) -> u32 {
-        match self {
-            Self::Minute => 60,
-            Self::Hour => 3_600,
-            Self::Day => 86_400,
-        }
-    }
-
-    /// Number of slots that are kept.
-    #[must_use]
-    pub fn retained_slots(self) -> u64 {
-        match self {
-            Self::Minute => 120,
-            Self::Hour => 48,
-            Self::Day => 32,
-        }
-    }
-
-    /// The slot that contains a time.
-    #[must_use]
-    pub fn slot(self, at: Timestamp) -> u64 {
-        at.0 / 1_000_000 / u64::from(self.seconds())
-    }
-
-    /// The slot that contains a minute.
-    pub(crate) fn of_minute(self, minute: u64) -> u64 {
-        minute / u64::from(self.seconds() / 60)
-    }
-
-    /// The minutes in a slot.
-    pub(crate) fn minutes(self, slot: u64) -> RangeInclusive<u64> {
-        let count = u64::from(self.seconds() / 60);
-        slot * count..=slot * count + (count - 1)
-    }
-
-    /// The level with this slot length.
-    #[must_use]
-    pub fn of_seconds(seconds: u32) -> Option<Self> {
-        Self::ALL.into_iter().find(|level| level.seconds() == seconds)
-    }
-}
+use crate::Span;
 
 /// A period up to now. It consists of whole slots, including the current one, so it may be longer by one slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -123,45 +64,17 @@ impl Window {
     }
 
     /// The length of its slots, and their number besides the current one.
-    #[must_use]
-    pub fn slots(self, now: Timestamp) -> (Level, u64) {
+    pub(crate) fn slots(self, now: Timestamp) -> (Span, u64) {
         match self {
-            Self::Minute => (Level::Minute, 1),
-            Self::FiveMinutes => (Level::Minute, 5),
-            Self::HalfHour => (Level::Minute, 30),
-            Self::Hour => (Level::Minute, 60),
-            Self::SixHours => (Level::Hour, 6),
-            Self::Day => (Level::Hour, 24),
-            Self::ThreeDays => (Level::Day, 3),
-            Self::Month => (Level::Day, 30),
-            Self::CalendarMonth => (Level::Day, Date::of(now).day - 1),
+            Self::Minute => (Span::Minute, 1),
+            Self::FiveMinutes => (Span::Minute, 5),
+            Self::HalfHour => (Span::Minute, 30),
+            Self::Hour => (Span::Minute, 60),
+            Self::SixHours => (Span::Hour, 6),
+            Self::Day => (Span::Hour, 24),
+            Self::ThreeDays => (Span::Day, 3),
+            Self::Month => (Span::Day, 30),
+            Self::CalendarMonth => (Span::Day, Date::of(now).day - 1),
         }
-    }
-
-    /// Its length in seconds; for a calendar month, that of the whole month.
-    #[must_use]
-    pub fn seconds(self, now: Timestamp) -> u64 {
-        if self == Self::CalendarMonth {
-            let Date { year, month, .. } = Date::of(now);
-            let begin = |month| Date { year: year + month / 12, month: month % 12 + 1, day: 1 }.begin();
-            let days = begin(month).unwrap_or_default().since(begin(month - 1).unwrap_or_default());
-            return days.as_secs();
-        }
-        let (level, count) = self.slots(now);
-        u64::from(level.seconds()) * count
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn calendar_month_starts_on_its_first_day() {
-        let month = |year, month, day| {
-            let now = Timestamp(Date { year, month, day }.begin().unwrap().0 + 3_600_000_000);
-            (Window::CalendarMonth.slots(now).1, Window::CalendarMonth.seconds(now) / 86_400)
-        };
-        assert_eq!((month(2028, 2, 29), month(2026, 12, 1), month(2027, 4, 7)), ((28, 29), (0, 31), (6, 30)));
     }
 }

@@ -8,12 +8,12 @@ use std::collections::BTreeMap;
 use ids::Timestamp;
 use proto::sla::{self as message, Downtime, Presence};
 
-use crate::{Indicator, Level, Maintenance};
+use super::oldest_slot;
+use crate::{Indicator, Maintenance, Span, wire::seconds};
 
 /// Microseconds between two probes of a node by another one.
 pub const PROBE_MICROS: u64 = 500_000;
-const SECOND_MICROS: u64 = 1_000_000;
-const MINUTE_MICROS: u64 = 60 * SECOND_MICROS;
+const MINUTE_MICROS: u64 = 60_000_000;
 /// Maximum number of periods that a node remembers. One that keeps crashing forgets the oldest.
 const DOWNTIMES_MAX: usize = 1_000;
 
@@ -27,8 +27,8 @@ pub fn resume(before: Option<Presence>, now: Timestamp) -> Presence {
         presence.downtimes.push(Downtime { from: presence.until, until: now.0, members: presence.members });
     }
     presence.until = now.0;
-    let oldest = Level::Day.slot(now).saturating_sub(Level::Day.retained_slots());
-    presence.downtimes.retain(|downtime| Level::Day.slot(Timestamp(downtime.until)) >= oldest);
+    let oldest = oldest_slot(Span::Day, now);
+    presence.downtimes.retain(|downtime| Span::Day.slot(Timestamp(downtime.until)) >= oldest);
     let excess = presence.downtimes.len().saturating_sub(DOWNTIMES_MAX);
     presence.downtimes.drain(..excess);
     presence
@@ -61,25 +61,28 @@ pub fn outages(nodes: &[Option<Presence>]) -> Vec<Downtime> {
     edges.windows(2).filter_map(outage).collect()
 }
 
+/// Number of probes in each round: every node probes every other one, and a single node itself.
+pub(super) fn probes(members: u64) -> u64 {
+    (members * members.saturating_sub(1)).max(1)
+}
+
 /// The probes that would have failed during outages, in the slots from number `first` on. Maintenance does not count.
 #[must_use]
 pub fn failed_probes(
     outages: &[Downtime],
     maintenance: &[Maintenance],
-    level: Level,
+    span: Span,
     first: u64,
 ) -> Vec<message::Slot> {
-    let begin = first * u64::from(level.seconds()) * SECOND_MICROS;
+    let begin = span.begin(first).0;
     let mut micros: BTreeMap<u64, u64> = BTreeMap::new();
     for outage in outages {
-        // Every node probes every other one, and a single node itself.
-        let members = u64::from(outage.members);
-        let probes = (members * members.saturating_sub(1)).max(1);
+        let probes = probes(outage.members.into());
         let mut at = outage.from.max(begin);
         while at < outage.until {
             let next = ((at / MINUTE_MICROS + 1) * MINUTE_MICROS).min(outage.until);
             if !maintenance.iter().any(|period| period.covers(Timestamp(at))) {
-                *micros.entry(level.slot(Timestamp(at))).or_default() += (next - at) * probes;
+                *micros.entry(span.slot(Timestamp(at))).or_default() += (next - at) * probes;
             }
             at = next;
         }
@@ -87,7 +90,7 @@ pub fn failed_probes(
     let slot = |(number, micros): (u64, u64)| {
         let (indicator, bad) = (Indicator::Uptime.name().to_owned(), micros / PROBE_MICROS);
         let series = vec![message::Series { indicator, bad, ..message::Series::default() }];
-        message::Slot { seconds: level.seconds(), number, series }
+        message::Slot { seconds: seconds(span).unwrap_or(0), number, series }
     };
     micros.into_iter().map(slot).collect()
 }
@@ -131,17 +134,17 @@ mod tests {
     #[test]
     fn outages_count_as_failed_probes_except_during_maintenance() {
         let outages = outages(&[down(30, 90, 3), down(30, 90, 3), down(30, 90, 3)]);
-        let failed = |maintenance: &[Maintenance], level, first| -> Vec<(u64, u64)> {
-            let slots = failed_probes(&outages, maintenance, level, first);
+        let failed = |maintenance: &[Maintenance], span, first| -> Vec<(u64, u64)> {
+            let slots = failed_probes(&outages, maintenance, span, first);
             slots.iter().map(|slot| (slot.number, slot.series[0].bad)).collect()
         };
         let per_minute = 3 * 2 * 120;
-        assert_eq!(failed(&[], Level::Day, 0), [(0, 60 * per_minute)]);
-        assert_eq!(failed(&[], Level::Hour, 0), [(0, 30 * per_minute), (1, 30 * per_minute)]);
-        assert_eq!(failed(&[], Level::Minute, 89), [(89, per_minute)]);
+        assert_eq!(failed(&[], Span::Day, 0), [(0, 60 * per_minute)]);
+        assert_eq!(failed(&[], Span::Hour, 0), [(0, 30 * per_minute), (1, 30 * per_minute)]);
+        assert_eq!(failed(&[], Span::Minute, 89), [(89, per_minute)]);
         let text = "reason = 'r'\nfrom = 1970-01-01T00:20:00Z\nuntil = 1970-01-01T01:20:00Z";
         let maintenance = toml::from_str::<MaintenanceConfig>(text).unwrap().parse().unwrap();
-        assert_eq!(failed(&[maintenance], Level::Day, 0), [(0, 10 * per_minute)]);
+        assert_eq!(failed(&[maintenance], Span::Day, 0), [(0, 10 * per_minute)]);
     }
 
     #[test]
