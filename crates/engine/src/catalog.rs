@@ -13,12 +13,16 @@ use crate::{job::Job, outcome::permanent};
 /// Pause before the catalog's shard is asked again.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
+/// A workflow that can run as a child.
+pub(crate) struct Callee {
+    pub(crate) definition: Arc<Definition>,
+    pub(crate) declared: Arc<Declared>,
+    /// 0 unless the workflow was applied.
+    pub(crate) version: u32,
+}
+
 /// Resolves a name as a client's start does: a replica that lags may return an earlier version.
-pub(crate) async fn find_workflow(
-    job: &Job,
-    tenant: &str,
-    name: &str,
-) -> Result<(Arc<Definition>, Arc<Declared>), Failure> {
+pub(crate) async fn find_workflow(job: &Job, tenant: &str, name: &str) -> Result<Callee, Failure> {
     let services = &job.context.services;
     let unknown = || {
         let message =
@@ -34,23 +38,30 @@ pub(crate) async fn find_workflow(
         }
         found = named(catalog, tenant, name)?;
     }
-    let builtin = || services.specs.compile(name, workflow::builtin(name)?).ok();
-    let definition = found.or_else(builtin).ok_or_else(unknown)?;
+    let builtin = || {
+        let source = workflow::builtin(name, job.context.group.latest().shard().machine_version)?;
+        Some((services.specs.compile(name, source).ok()?, 0))
+    };
+    let (definition, version) = found.or_else(builtin).ok_or_else(unknown)?;
     if let Some(declared) = services.specs.cached_declared(&definition) {
-        return Ok((definition, declared));
+        return Ok(Callee { definition, declared, version });
     }
     let (specs, source) = (Arc::clone(&services.specs), Arc::clone(&definition));
-    Ok((definition, spawn_blocking(move || specs.declared(&source)).await.map_err(unavailable)?))
+    let declared = spawn_blocking(move || specs.declared(&source)).await.map_err(unavailable)?;
+    Ok(Callee { definition, declared, version })
 }
 
-fn named(catalog: &Group, tenant: &str, name: &str) -> Result<Option<Arc<Definition>>, Failure> {
+/// The definition of an applied workflow, and its version.
+fn named(catalog: &Group, tenant: &str, name: &str) -> Result<Option<(Arc<Definition>, u32)>, Failure> {
     let view = catalog.latest();
-    let definition = match view.get(&Key::Workflow(tenant.into(), name.into())) {
-        Some(Row::Workflow(row)) => view.definition(row.definition),
+    let found = match view.get(&Key::Workflow(tenant.into(), name.into())) {
+        Some(Row::Workflow(row)) => {
+            view.definition(row.definition).map(|definition| (definition, row.version))
+        }
         _ => None,
     };
     view.check().map_err(unavailable)?;
-    Ok(definition)
+    Ok(found)
 }
 
 fn unavailable(error: impl std::fmt::Display) -> Failure {

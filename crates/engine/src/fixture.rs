@@ -102,6 +102,7 @@ impl Fixture {
             session,
             tenant: "test".into(),
             workflow: "task".into(),
+            version: 0,
             definition: self.definition,
             input: input.into(),
             labels: Vec::new(),

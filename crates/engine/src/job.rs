@@ -280,7 +280,7 @@ impl Drop for Job {
         if bill.is_open()
             && let Ok(runtime) = Handle::try_current()
         {
-            runtime.spawn(take(bill).record(self.context.group.clone(), self.work.session));
+            runtime.spawn(take(bill).record(self.context.group.clone(), self.work));
         }
     }
 }

@@ -19,6 +19,7 @@ mod bill;
 mod cache;
 mod catalog;
 mod definitions;
+mod embedder;
 mod engine;
 mod evaluation;
 mod faults;
@@ -44,6 +45,7 @@ mod work;
 
 pub use admission::{Room, StepAdmission, StepGate};
 pub use cache::{CachePolicy, RoleCachePolicy};
+pub use embedder::TenantEmbedder;
 pub use engine::Engine;
 pub use files::{FILES, FileLimit};
 pub use guard::Guard;

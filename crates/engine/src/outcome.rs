@@ -20,6 +20,16 @@ pub(crate) enum Plan {
     Withdrawn,
 }
 
+impl Plan {
+    /// A known outcome, for which a model may have been paid.
+    pub(crate) fn with_report(resolution: Resolution, report: Option<Box<Report>>) -> Self {
+        match report {
+            Some(report) => Self::Billed(resolution, report),
+            None => Self::Resolved(resolution),
+        }
+    }
+}
+
 impl From<Option<Resolution>> for Plan {
     fn from(resolution: Option<Resolution>) -> Self {
         resolution.map_or(Self::Gone, Self::Resolved)

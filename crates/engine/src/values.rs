@@ -454,6 +454,7 @@ mod tests {
             session,
             tenant: "t".into(),
             workflow: "w".into(),
+            version: 0,
             definition: definition.hash,
             input: Bytes::from_static(br#"{"n":1.50,"text":"a b"}"#),
             labels: Vec::new(),

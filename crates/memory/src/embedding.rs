@@ -2,7 +2,7 @@
 
 use std::{pin::Pin, sync::Arc, time::Duration};
 
-use machine::{Command, MemoryUpdate, NewVector, Outcome, Report};
+use machine::{Command, MemoryUpdate, NewVector, Outcome};
 
 use crate::{
     Error, Match, Memory, Namespace,
@@ -22,29 +22,13 @@ pub(crate) const PROBE: &str = "text";
 const CHARS_MAX: usize = 6_000;
 
 /// Turns texts into vectors.
-pub trait Embedder: Send + Sync + 'static {
+pub trait Embedder: Send + Sync {
     /// The model. Only vectors of the same model are comparable.
     fn model(&self) -> &str;
 
     /// Returns a vector for each text. Tenants take turns if the model is busy.
     fn embed<'a>(&'a self, tenant: &'a str, texts: Vec<String>, timeout: Duration) -> EmbedFuture<'a>;
-
-    /// Like [`Embedder::embed`], with a report of the tokens and the cost if the model has any.
-    fn embed_billed<'a>(
-        &'a self,
-        tenant: &'a str,
-        texts: Vec<String>,
-        timeout: Duration,
-    ) -> BilledFuture<'a> {
-        Box::pin(async move { self.embed(tenant, texts, timeout).await.map(|vectors| (vectors, None)) })
-    }
 }
-
-/// The future of [`Embedder::embed_billed`].
-pub type BilledFuture<'a> = Pin<Box<dyn Future<Output = Result<Billed, EmbedError>> + Send + 'a>>;
-
-/// Vectors, and what they cost.
-pub type Billed = (Vec<Vec<f32>>, Option<Box<Report>>);
 
 /// The future of [`Embedder::embed`].
 pub type EmbedFuture<'a> = Pin<Box<dyn Future<Output = Result<Vec<Vec<f32>>, EmbedError>> + Send + 'a>>;

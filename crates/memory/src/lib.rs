@@ -18,6 +18,7 @@ mod rank;
 mod record;
 mod search;
 mod shared;
+mod statistics;
 #[cfg(test)]
 mod tests;
 mod vector;
@@ -26,10 +27,11 @@ mod verify;
 use ids::ShardId;
 use machine::limits;
 
-pub use embedding::{Billed, BilledFuture, EmbedError, EmbedFuture, Embedder};
+pub use embedding::{EmbedError, EmbedFuture, Embedder};
 pub use record::Record;
 pub use search::{Error, Found, Match, Memory, Namespace, Query};
 pub use shared::SharedVectors;
+pub use statistics::Statistics;
 pub use verify::Verified;
 
 /// The shard of a namespace, of the region's `shards`.

@@ -7,7 +7,7 @@ use std::sync::{
 
 use consensus::Group;
 use ids::NamespaceId;
-use machine::{Key, MemoryRow, Read as _, Report, Row};
+use machine::{Key, MemoryRow, Read as _, Row};
 use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use redis_tier::Position;
 use storage::View;
@@ -19,6 +19,7 @@ use crate::{
     index::{self, Index},
     indexes::{Indexes, Shortage},
     rank::Meaning,
+    statistics::{RunningSearch, Statistics},
     vector,
 };
 
@@ -70,8 +71,6 @@ pub struct Found {
     pub without_vector: usize,
     /// Why records have none; `None` if they only wait for their turn.
     pub embedding_failure: Option<String>,
-    /// What the vector of the search's text has cost. Those of records serve all searches, and are not part of it.
-    pub report: Option<Box<Report>>,
 }
 
 /// Why a search failed.
@@ -110,6 +109,7 @@ pub struct Memory {
     pub(crate) withholds_vectors: bool,
     /// Length of the embedder's vectors; 0 until there was one.
     pub(crate) vector_len: AtomicUsize,
+    pub(crate) statistics: Mutex<Statistics>,
 }
 
 /// An index, and the memory that it took when it was put into the cache. The weight of a cached value must not change.
@@ -195,7 +195,14 @@ impl Memory {
             shared,
             withholds_vectors: false,
             vector_len: AtomicUsize::new(0),
+            statistics: Mutex::default(),
         }
+    }
+
+    /// What the searches of this node have taken.
+    #[must_use]
+    pub fn statistics(&self) -> Statistics {
+        Statistics { index_bytes: self.indexes.bytes(), ..*self.statistics.lock() }
     }
 
     /// The model that turns texts into vectors, as `provider/model`.
@@ -210,17 +217,34 @@ impl Memory {
     ///
     /// Rows cannot be read, or the node is stopping.
     pub async fn search(self: &Arc<Self>, namespace: &Namespace, query: Query) -> Result<Found, Error> {
-        let (mut meaning, mut degraded, mut report) = (Meaning::default(), None, None);
+        self.search_with(namespace, query, None).await
+    }
+
+    /// Searches as [`Memory::search`] does. `text_embedder` takes the place of the node's own for the text of the query,
+    /// so that the caller can pay for that. The vectors of records serve all searches.
+    ///
+    /// # Errors
+    ///
+    /// Rows cannot be read, or the node is stopping.
+    pub async fn search_with(
+        self: &Arc<Self>,
+        namespace: &Namespace,
+        query: Query,
+        text_embedder: Option<&dyn Embedder>,
+    ) -> Result<Found, Error> {
+        let _running = RunningSearch::begin(&self.statistics);
+        let (mut meaning, mut degraded) = (Meaning::default(), None);
         if let Some(embedder) = self.embedder.as_ref().filter(|_| !query.text.trim().is_empty()) {
             let text = vec![embedding::beginning(&query.text)];
-            let (embedded, records) = tokio::join!(
-                embedder.embed_billed(&namespace.tenant, text, embedding::SEARCH_TIMEOUT),
-                self.embed_records(embedder, namespace)
+            let embedding = text_embedder.unwrap_or(&**embedder).embed(
+                &namespace.tenant,
+                text,
+                embedding::SEARCH_TIMEOUT,
             );
+            let (embedded, records) = tokio::join!(embedding, self.embed_records(embedder, namespace));
             records?;
             match embedded {
-                Ok((vectors, billed)) => {
-                    report = billed;
+                Ok(vectors) => {
                     meaning.vector = vector::scaled(vectors.into_iter().next().unwrap_or_default());
                     self.vector_len.store(meaning.vector.len(), Ordering::Relaxed);
                 }
@@ -239,7 +263,7 @@ impl Memory {
         let vector = meaning.vector.clone();
         let rank = move |index: &Index, read: &ReadVector<'_>| index.rank(&query, &meaning, read);
         let Some(found) = self.select(namespace, position, rank).await? else {
-            return Ok(Found { report, ..Found::default() });
+            return Ok(Found::default());
         };
         match set {
             Some(set) if has_response && !vector.is_empty() => set.update(&found, vector),
@@ -248,7 +272,7 @@ impl Memory {
         }
         let Selected { matches, shared, without_vector, .. } = found;
         let embedding_failure = shared.backlog.describe(without_vector);
-        Ok(Found { matches, degraded, without_vector, embedding_failure, report })
+        Ok(Found { matches, degraded, without_vector, embedding_failure })
     }
 
     /// Brings the index of a namespace up to date, and reads the records that `select` finds in it. Redis has the

@@ -1,9 +1,16 @@
 //! Builds the configured model providers, or the simulated one.
 
-use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
+    sync::Arc,
+    time::Duration,
+};
 
+use consensus::Node;
 use edge::listeners::ListenError;
-use memory::{BilledFuture, EmbedError, EmbedFuture, Embedder};
+use engine::TenantEmbedder;
+use memory::Embedder;
 use providers::{
     BreakerOptions, HttpOptions, HttpProvider, Link, Price, Prices, PromptCacheTtl, ProviderOptions,
     Redactor, Router, RouterOptions, Secret, SharedStore, simulated,
@@ -11,14 +18,12 @@ use providers::{
 use redis_tier::Redis;
 use service::{EncryptedStore, SharedAnswers};
 use telemetry::ModelObserver;
-use tokio::time::Instant;
+use workers::Workers;
 
 use crate::{Config, config, error::StartError};
 
 /// Name of the simulated provider.
 const SIMULATED: &str = "simulated";
-/// Pause for a vendor of embeddings that limits the rate of requests, and names none.
-const RATE_LIMIT_PAUSE: Duration = Duration::from_secs(1);
 
 /// Starts the simulated provider, if the configuration asks for it.
 pub(crate) async fn start_simulated(config: &Config) -> Result<Option<simulated::Server>, StartError> {
@@ -57,6 +62,7 @@ pub(crate) fn router(
             config::Provider {
                 wire: config::Wire::Openai,
                 base_url: vendor.base_url(),
+                vendor: None,
                 api_key_env: None,
                 api_key_header: None,
                 concurrency: config.simulated.concurrency.map_or(64, std::num::NonZeroUsize::get),
@@ -130,50 +136,39 @@ fn shared_answers(config: &Config, redis: Arc<Redis>) -> Result<Arc<dyn SharedSt
     Ok(Arc::new(EncryptedStore::start(answers, masters)))
 }
 
-/// Turns texts into vectors with one of the providers.
-struct RouterEmbedder {
-    router: Arc<Router>,
-    link: Link,
-    /// The link as it is configured.
-    name: String,
-}
-
-pub(crate) fn embedder(config: &Config, router: &Arc<Router>) -> Option<Arc<dyn Embedder>> {
-    let name = config.memory.embed.clone()?;
-    let (provider, model) = name.split_once('/')?;
+/// Turns the texts of agent memory into vectors, if the configuration names a model for that.
+pub(crate) fn embedder(config: &Config, router: &Arc<Router>, node: &Node) -> Option<Arc<dyn Embedder>> {
+    let (provider, model) = config.memory.embed.as_ref()?.split_once('/')?;
     let link = Link { provider: provider.into(), model: model.into() };
-    Some(Arc::new(RouterEmbedder { router: Arc::clone(router), link, name }))
+    Some(Arc::new(TenantEmbedder::new(Arc::clone(router), link, node.groups().clone(), node.clock())))
 }
 
-impl Embedder for RouterEmbedder {
-    fn model(&self) -> &str {
-        &self.name
-    }
-
-    fn embed<'a>(&'a self, tenant: &'a str, texts: Vec<String>, timeout: Duration) -> EmbedFuture<'a> {
-        Box::pin(async move { self.embed_billed(tenant, texts, timeout).await.map(|(vectors, _)| vectors) })
-    }
-
-    fn embed_billed<'a>(
-        &'a self,
-        tenant: &'a str,
-        texts: Vec<String>,
-        timeout: Duration,
-    ) -> BilledFuture<'a> {
-        Box::pin(async move {
-            let deadline = Some(Instant::now() + timeout);
-            let caller = providers::Caller { tenant, ..providers::Caller::default() };
-            let embedded = self.router.embed(&self.link, caller, &texts, deadline).await;
-            embedded.map(|(vectors, report)| (vectors, Some(Box::new(report)))).map_err(|error| EmbedError {
-                retry_after: (error.code == "rate_limited")
-                    .then(|| error.retry_after.unwrap_or(RATE_LIMIT_PAUSE)),
-                message: error.to_string(),
-            })
-        })
-    }
+/// Lets the router's prices apply to the calls whose workers report no cost.
+pub(crate) fn price_reported_calls(workers: &Workers, router: &Arc<Router>) {
+    let router = Arc::clone(router);
+    workers.matching.price_with(move |call| {
+        let tokens = providers::Usage {
+            tokens_in: call.input_tokens,
+            tokens_out: call.output_tokens,
+            cached: call.cached_tokens,
+            cache_written: call.cache_written_tokens,
+            reasoning: call.reasoning_tokens,
+            estimated: false,
+        };
+        let charge = router.prices().find_reported(&call.provider, &call.model).charge(&tokens);
+        (charge.usage.cost_microusd, charge.pricing)
+    });
 }
 
-/// The configured prices. Where Anthropic's cache is asked for and has none, they follow from that of the input.
+/// Where the prices of the models that roles have at a provider come from, as the end of a sentence.
+pub(crate) fn describe_prices(router: &Router, provider: &str) -> String {
+    let links = router.roles().values().flatten().filter(|link| link.provider == provider);
+    let models: BTreeSet<String> =
+        links.map(|link| format!("{} ({})", link.model, router.tariff(link).pricing().name())).collect();
+    if models.is_empty() { String::new() } else { format!("; prices: {}", Vec::from_iter(models).join(", ")) }
+}
+
+/// The prices of models. Where a configured one says nothing of Anthropic's cache, that follows from the input's.
 fn prices(config: &Config, roles: &BTreeMap<String, Vec<Link>>) -> Prices {
     let mut prices = config.prices.clone();
     for Link { provider, model } in roles.values().flatten() {
@@ -187,7 +182,11 @@ fn prices(config: &Config, roles: &BTreeMap<String, Vec<Link>>) -> Prices {
         price.cache_write_usd = price.cache_write_usd.or(Some(price.input_usd * factor));
         prices.insert(name, price);
     }
-    Prices(prices.into_iter().map(|(name, price)| (name, to_price(price))).collect())
+    let providers = config.providers.iter().map(|(name, provider)| (name.clone(), provider.billing()));
+    Prices::new(
+        prices.into_iter().map(|(name, price)| (name, to_price(price))).collect(),
+        providers.collect(),
+    )
 }
 
 #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "checked to be in 0..1e6")]
@@ -221,7 +220,22 @@ mod tests {
         {
             let chain = vec![Link { provider: provider.into(), model: model.into() }];
             let prices = prices(&config, &BTreeMap::from([("default".to_owned(), chain)]));
-            assert_eq!(prices.usage(provider, model, &usage).cost_microusd, expected, "{provider}/{model}");
+            let charge = prices.find(provider, model).charge(&usage);
+            assert_eq!(charge.usage.cost_microusd, expected, "{provider}/{model}");
         }
+    }
+
+    #[test]
+    fn list_prices_apply_at_a_vendor_and_its_declared_proxies() {
+        let config = Config::parse(
+            "providers.direct = {wire = 'openai', base_url = 'https://api.openai.com/v1/'}\n\
+             providers.proxy = {wire = 'openai', base_url = 'http://proxy/', vendor = 'openai'}\n\
+             providers.local = {wire = 'openai', base_url = 'http://proxy/'}\n\
+             providers.fake = {wire = 'openai', base_url = 'https://api.openai.com/v1/', simulated = true}\n",
+        )
+        .unwrap();
+        let prices = prices(&config, &BTreeMap::new());
+        let found = ["direct", "proxy", "local", "fake"].map(|name| prices.find(name, "o3").pricing().name());
+        assert_eq!(found, ["table", "table", "unpriced", "unpriced"]);
     }
 }

@@ -52,6 +52,7 @@ impl Fixture {
             session,
             tenant: "test".into(),
             workflow: "task".into(),
+            version: 0,
             definition: self.definition,
             input: "null".into(),
             labels: Vec::new(),

@@ -156,6 +156,7 @@ impl Workers {
             question::Body::Running(_)
             | question::Body::Transfer(_)
             | question::Body::Measured(_)
+            | question::Body::Unsent(_)
             | question::Body::Replicas(_)
             | question::Body::Examine(_)
             | question::Body::Keys(_)

@@ -18,6 +18,7 @@ use super::{
     transcript::{Reasoning, Transcript},
 };
 use crate::{
+    embedder::step_report,
     job::Job,
     outcome::{permanent, wait_ms},
     permits::{Permit, WaitFlag},
@@ -28,9 +29,8 @@ use crate::{
 pub(super) enum Reply {
     Chat(Answer, Box<Chat>),
     Relayed(Answer, Box<AnswerConstraints>),
-    Vectors(Vec<Vec<f32>>, Box<Report>),
-    /// The texts could not be embedded.
-    NoVectors(Failure, Pause),
+    /// The vectors, or why there are none and how long to wait.
+    Vectors(Result<Vec<Vec<f32>>, (Failure, Pause)>, Option<Box<Report>>),
 }
 
 /// What clients see of a call while it runs. Dropping it ends the stream of its text.
@@ -169,15 +169,15 @@ async fn embed(
     let Some(link) = embedding::link(job).filter(|_| services.memory.embedding_model() == Some(&agent.role))
     else {
         let message = format!("`{}` is not the model that `memory.embed` names", agent.role);
-        return Reply::NoVectors(permanent("no_embeddings", message), Pause::default());
+        return Reply::Vectors(Err((permanent("no_embeddings", message), Pause::default())), None);
     };
     let (texts, deadline) = (embedding::texts(request), caller.timeout.map(|left| Instant::now() + left));
-    match permit.released(pin!(services.router.embed(&link, caller, &texts, deadline))).await {
-        Ok((vectors, report)) => Reply::Vectors(vectors, Box::new(report)),
-        Err(error) => {
-            let pause = Pause { wait_ms: wait_ms(error.retry_after.unwrap_or_default()), untried: false };
-            let message = services.router.redactor().redact(&error.message);
-            Reply::NoVectors(Failure::new(error.class, error.code, message), pause)
-        }
-    }
+    let (result, report) =
+        permit.released(pin!(services.router.embed(&link, caller, &texts, deadline))).await;
+    let result = result.map_err(|error| {
+        let pause = Pause { wait_ms: wait_ms(error.retry_after.unwrap_or_default()), untried: false };
+        let message = services.router.redactor().redact(&error.message);
+        (Failure::new(error.class, error.code, message), pause)
+    });
+    Reply::Vectors(result, step_report(job, report))
 }

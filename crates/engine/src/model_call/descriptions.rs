@@ -52,7 +52,7 @@ pub(super) async fn describe_tools(job: &Job, tenant: &str, agent: &mut Agent) -
             continue;
         };
         let Task::Child { workflow, .. } = &spec.task else { continue };
-        let (_, declared) = catalog::find_workflow(job, tenant, workflow).await?;
+        let declared = catalog::find_workflow(job, tenant, workflow).await?.declared;
         if tool.description.is_empty() {
             let own = Some(declared.description.clone()).filter(|text| !text.is_empty());
             tool.description = own.unwrap_or_else(|| format!("Runs the workflow {workflow}."));

@@ -9,7 +9,7 @@ use serde_json::Value;
 use crate::job::Job;
 
 /// The node's model of embeddings.
-pub(super) fn link(job: &Job) -> Option<Link> {
+pub(crate) fn link(job: &Job) -> Option<Link> {
     let (provider, model) = job.context.services.memory.embedding_model()?.split_once('/')?;
     Some(Link { provider: provider.into(), model: model.into() })
 }

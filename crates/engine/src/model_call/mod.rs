@@ -34,7 +34,7 @@ use self::{
     reserve::{Verdict, reserve},
     resolve::resolve,
 };
-pub(crate) use self::{reserve::reserve_search, validation::output};
+pub(crate) use self::{embedding::link as embedding_link, reserve::reserve_search, validation::output};
 use crate::{
     job::Job,
     outcome::{Plan, failed},

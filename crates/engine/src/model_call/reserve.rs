@@ -8,7 +8,7 @@ use std::{mem::take, pin::pin};
 use futures_util::{FutureExt as _, future::BoxFuture};
 use ids::SessionId;
 use machine::{
-    Command, Failure, FailureClass, Feature, OnExceeded, PauseReason, Read as _, SessionUsage, Usage,
+    Call, Command, Failure, FailureClass, Feature, OnExceeded, PauseReason, Read as _, SessionUsage, Usage,
 };
 use providers::Supervisor;
 
@@ -188,7 +188,7 @@ async fn pause_tree(job: &Job, reason: PauseReason) {
 async fn reserve_again(job: &Job, claim: &Claim) -> Verdict {
     let (held, billed) = {
         let bill = job.bill.lock();
-        (bill.reservations.len(), bill.unrecorded)
+        (bill.reservations.len(), bill.usage())
     };
     let mut reserving = pin!(reserve_with_all(job, claim));
     // The earlier reservations stand for what was billed.
@@ -203,11 +203,11 @@ async fn reserve_again(job: &Job, claim: &Claim) -> Verdict {
         let mut earlier = Bill::default();
         earlier.reservations = bill.reservations.drain(..held).collect();
         (earlier.call, earlier.unrecorded) = (bill.call.take(), take(&mut bill.unrecorded));
-        bill.recorded += billed;
+        bill.recorded += earlier.unrecorded.len();
         earlier
     };
     // In a task of its own, which finishes even if the job is stopped.
-    let _ = tokio::spawn(earlier.record(job.context.group.clone(), job.work.session)).await;
+    let _ = tokio::spawn(earlier.record(job.context.group.clone(), job.work)).await;
     reserving.await
 }
 
@@ -220,7 +220,7 @@ pub(super) struct Attempt<'a> {
 impl Supervisor for Attempt<'_> {
     fn approve(&self) -> BoxFuture<'_, Result<(), Failure>> {
         let mut bill = self.job.bill.lock();
-        if bill.unrecorded == Usage::default() {
+        if bill.usage() == Usage::default() {
             // Another leader can repeat the earlier calls for nothing. After a billed one, the attempt ends here.
             bill.call = None;
         } else if self.claim.has_budgets()
@@ -248,13 +248,7 @@ impl Supervisor for Attempt<'_> {
         Box::pin(self.job.context.group.until_calls_may_begin())
     }
 
-    fn progressed(&self, usage: Usage) {
-        self.job.bill.lock().running = usage;
-    }
-
-    fn ended(&self, usage: Usage) {
-        let mut bill = self.job.bill.lock();
-        bill.running = Usage::default();
-        bill.unrecorded += usage;
+    fn ended(&self, call: &Call) {
+        self.job.bill.lock().add(call);
     }
 }

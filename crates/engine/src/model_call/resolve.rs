@@ -22,10 +22,13 @@ pub(super) async fn resolve(job: &Job, agent: &Agent, reply: Reply) -> Plan {
     match reply {
         Reply::Chat(answer, chat) => resolve_chat(job, agent, &chat, answer).await,
         Reply::Relayed(answer, constraints) => resolve_relayed(job, &constraints, answer).await,
-        Reply::Vectors(vectors, report) => {
-            Plan::Billed(completed(embedding::output(&vectors)).unwrap_or_else(failed), report)
+        Reply::Vectors(result, report) => {
+            let resolution = match result {
+                Ok(vectors) => completed(embedding::output(&vectors)).unwrap_or_else(failed),
+                Err((failure, pause)) => failed_with_pause(failure, pause),
+            };
+            Plan::with_report(resolution, report)
         }
-        Reply::NoVectors(failure, pause) => Plan::Resolved(failed_with_pause(failure, pause)),
     }
 }
 

@@ -198,6 +198,7 @@ impl Session {
             session: self.id,
             tenant: "default".into(),
             workflow: self.definition.name.clone(),
+            version: 0,
             definition: self.definition.hash,
             input: input.to_string().into(),
             labels: Vec::new(),

@@ -14,7 +14,7 @@ use offload::offload;
 use workflow::{Declared, Inputs, Use, payload::Payload};
 
 use crate::{
-    catalog,
+    catalog::{self, Callee},
     job::{Job, StepRows},
     outbound,
     outcome::{Plan, completed, permanent},
@@ -106,7 +106,7 @@ pub(super) async fn run_child(
         Some((None, origin)) => origin,
     };
     outbound::check_policy(job, &origin.tenant, &Use::Workflow(workflow.to_owned()))?;
-    let (definition, declared) =
+    let Callee { definition, declared, version } =
         permit.released(pin!(catalog::find_workflow(job, &origin.tenant, workflow))).await?;
     origin.check(workflow, &declared)?;
     let input = match stored.filter(|_| declared.inputs == Inputs::default()) {
@@ -119,7 +119,7 @@ pub(super) async fn run_child(
         }
     };
     let (started_at, child) =
-        child_start(job, (workflow, &definition), (input, origin.branch("", workflow)), trace);
+        child_start(job, (workflow, version, &definition), (input, origin.branch("", workflow)), trace);
     let resolution = Resolution::Child(Box::new(child.clone()));
     propose_child(job, &origin, (child.session, &definition), started_at, resolution).await?;
     Ok(Plan::Gone)
@@ -128,7 +128,7 @@ pub(super) async fn run_child(
 /// The start of a new child, and the time at which it got its id.
 pub(super) fn child_start(
     job: &Job,
-    (workflow, definition): (&str, &Definition),
+    (workflow, version, definition): (&str, u32, &Definition),
     (input, branch): (Bytes, u128),
     trace: TraceContext,
 ) -> (Timestamp, ChildStart) {
@@ -136,6 +136,7 @@ pub(super) fn child_start(
     let child = ChildStart {
         session: SessionId::mint(session.region(), session.shard(), now, rand::random()),
         workflow: workflow.to_owned(),
+        version,
         definition: definition.hash,
         input,
         labels: vec![(TRACE_LABEL.to_owned(), trace.of_step(step, dispatch).to_string())],

@@ -6,15 +6,17 @@ use bytes::Bytes;
 use ids::{ShardId, Timestamp};
 use machine::{
     Command, Durability, Failure, FailureClass, Key, MemoryRequest, MemoryUpdate, Outcome, Read as _,
-    Refusal, Row, Work, limits,
+    Refusal, Report, Row, Work, limits,
 };
-use memory::{Match, Namespace, Query, Record};
+use memory::{Embedder, Found, Match, Namespace, Query, Record};
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use workflow::{Memory, MemoryOperation, evaluate::Template};
 
 use crate::{
+    embedder::StepEmbedder,
     job::Job,
-    model_call::reserve_search,
+    model_call::{embedding_link, reserve_search},
     outcome::{Plan, completed},
     permits::{Line, Permit},
     texts::{self, parse},
@@ -80,13 +82,12 @@ pub(super) async fn use_memory(job: &Job, memory: &Memory, permit: &mut Permit<'
                 return Ok(Plan::Gone);
             }
             // The search may wait for a vendor.
-            let found = permit.released(pin!(job.context.services.memory.search(&namespace, query))).await;
-            let found = found.map_err(unreadable)?;
+            let (found, billed) = permit.released(pin!(search(job, &namespace, query))).await?;
             if let Some(reason) = found.degraded {
                 let Work { session, step, .. } = job.work;
                 tracing::warn!(%session, %step, reason, "memory is searched by words only");
             }
-            report = found.report;
+            report = billed;
             best_that_fit(found.matches)
         }
         MemoryOperation::Delete(_) => {
@@ -97,9 +98,19 @@ pub(super) async fn use_memory(job: &Job, memory: &Memory, permit: &mut Permit<'
             json!({"key": key})
         }
     };
-    let resolution = completed(Bytes::from(result.to_string()))?;
-    let Some(report) = report else { return Ok(Plan::Resolved(resolution)) };
-    Ok(Plan::Billed(resolution, report))
+    Ok(Plan::with_report(completed(Bytes::from(result.to_string()))?, report))
+}
+
+/// Searches a namespace. Also returns the report of the call that has embedded the text.
+async fn search(
+    job: &Job,
+    namespace: &Namespace,
+    query: Query,
+) -> Result<(Found, Option<Box<Report>>), Failure> {
+    let embedder = embedding_link(job).map(|link| StepEmbedder { job, link, report: Mutex::new(None) });
+    let text_embedder = embedder.as_ref().map(|embedder| embedder as &dyn Embedder);
+    let found = job.context.services.memory.search_with(namespace, query, text_embedder).await;
+    Ok((found.map_err(unreadable)?, embedder.and_then(|embedder| embedder.report.into_inner())))
 }
 
 /// The value of a step's expression; without one, an empty object.

@@ -9,17 +9,17 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use ids::{SessionId, Timestamp, TraceContext};
 use machine::{
-    Definition, Failure, FailureClass, NewWait, OpenWait, Opening, Parent, Part, Read as _, Resolution,
-    SavedResult, SessionRow, StepDetail, TaskWait, WaitKind, limits,
+    Failure, FailureClass, NewWait, OpenWait, Opening, Parent, Part, Read as _, Resolution, SavedResult,
+    SessionRow, StepDetail, TaskWait, WaitKind, limits,
 };
 use offload::offload;
 use proto::api::{Awaited, ChildCall, awaited::Event};
 use serde_json::json;
-use workflow::{Declared, Use};
+use workflow::Use;
 
 use super::child::{self, Origin, complete_input};
 use crate::{
-    catalog,
+    catalog::{self, Callee},
     job::{Job, StepRows},
     outbound,
     outcome::{failed, permanent},
@@ -137,12 +137,12 @@ async fn open_child(
 ) -> Result<(), Failure> {
     let Opener { origin, trace, started_at } = opener;
     let workflow = if call.queue.is_empty() { &call.workflow } else { &call.queue };
-    let (definition, declared) = find_callee(job, &origin.tenant, call).await?;
+    let Callee { definition, declared, version } = find_callee(job, &origin.tenant, call).await?;
     origin.check(workflow, &declared)?;
     let input = complete_input(workflow, &declared.inputs, input)?;
     let (_, child) = child::child_start(
         job,
-        (workflow, &definition),
+        (workflow, version, &definition),
         (input, origin.branch(&wait.name, workflow)),
         *trace,
     );
@@ -152,11 +152,7 @@ async fn open_child(
     child::propose_child(job, origin, (id, &definition), *started_at, resolution).await
 }
 
-async fn find_callee(
-    job: &Job,
-    tenant: &str,
-    call: &ChildCall,
-) -> Result<(Arc<Definition>, Arc<Declared>), Failure> {
+async fn find_callee(job: &Job, tenant: &str, call: &ChildCall) -> Result<Callee, Failure> {
     let ChildCall { workflow, queue, .. } = call;
     if queue.is_empty() {
         outbound::check_policy(job, tenant, &Use::Workflow(workflow.clone()))?;
@@ -166,7 +162,7 @@ async fn find_callee(
     let definition = job.context.services.specs.compile("task", &workflow::task(queue)).map_err(|_| {
         permanent("invalid_queue", format!("{queue:?} is no name of a queue: use letters, digits, _ and -"))
     })?;
-    Ok((definition, Arc::default()))
+    Ok(Callee { definition, declared: Arc::default(), version: 0 })
 }
 
 fn own_child(job: &Job, rows: &StepRows<'_>, child: SessionId) -> Option<Arc<SessionRow>> {

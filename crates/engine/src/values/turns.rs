@@ -381,6 +381,7 @@ mod tests {
             session,
             tenant: "t".into(),
             workflow: "w".into(),
+            version: 0,
             definition: definition.hash,
             input: "null".into(),
             labels: Vec::new(),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use providers::{PromptCache, PromptCacheTtl, Settings};
+use providers::{Billing, PromptCache, PromptCacheTtl, Settings};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
@@ -18,6 +18,10 @@ pub struct Provider {
     /// Base URL, to which the wire format appends its paths: `chat/completions`, `messages`, `models/` or
     /// `api/chat`. Its query is kept, and `{model}` in its path stands for the model's name.
     pub base_url: String,
+    /// The vendor whose list prices apply to its models, such as `openai` for a proxy in front of OpenAI. A price in
+    /// `[prices]` has precedence. Default: the vendor whose own address `base_url` is, if any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub vendor: Option<String>,
     /// Environment variable with the API key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub api_key_env: Option<String>,
@@ -90,6 +94,15 @@ impl Provider {
         }
     }
 
+    /// What decides the list prices of its models.
+    pub(crate) fn billing(&self) -> Billing {
+        if self.simulated {
+            return Billing::default();
+        }
+        let (vendor, base_url) = (self.vendor.clone(), self.base_url.clone());
+        Billing { vendor, base_url, body: self.body.clone(), settings: self.settings() }
+    }
+
     /// Checks what it adds to requests. An error begins with the name of the setting.
     fn check_requests(&self) -> Result<(), String> {
         providers::check_body(&self.body)?;
@@ -120,6 +133,14 @@ impl Provider {
         if self.circuit_failures == 0 || self.circuit_rest_seconds == 0 {
             let what = "circuit_failures and circuit_rest_seconds";
             return Err(format!("providers.{name}.{what} must be at least 1"));
+        }
+        if let Some(vendor) = &self.vendor {
+            if self.simulated {
+                return Err(format!(
+                    "providers.{name}.vendor: a simulated provider has no list prices; remove it"
+                ));
+            }
+            providers::check_vendor(vendor).map_err(|error| format!("providers.{name}.vendor: {error}"))?;
         }
         self.check_requests().map_err(|error| format!("providers.{name}.{error}"))
     }

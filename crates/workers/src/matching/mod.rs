@@ -57,7 +57,7 @@ pub struct Matching {
     clock: Arc<dyn Clock>,
     timeouts: Timeouts,
     state: Mutex<State>,
-    pricing: OnceLock<usage::Pricing>,
+    pricing: OnceLock<usage::PriceLookup>,
     pub(crate) streams: Arc<crate::Streams>,
 }
 

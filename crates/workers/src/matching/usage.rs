@@ -5,8 +5,8 @@ use std::{collections::BTreeMap, sync::Arc};
 use consensus::{Clock, Group};
 use ids::{SessionId, ShardId};
 use machine::{
-    Call, Command, Failure, FailureClass, Month, OnExceeded, Pause, PauseReason, Read as _, Report,
-    Resolution, ResolveStep, SessionUsage, TenantBudget, TokenDetails, Usage, limits, tenant_budget,
+    Call, Charge, Command, Failure, FailureClass, Month, OnExceeded, Pause, PauseReason, Pricing, Read as _,
+    Report, Resolution, ResolveStep, SessionUsage, TenantBudget, TokenDetails, Usage, limits, tenant_budget,
     tenant_spend,
 };
 use proto::api::{ModelUsage, SavedResult};
@@ -14,8 +14,8 @@ use proto::api::{ModelUsage, SavedResult};
 use super::{Ended, Matching};
 use crate::TaskId;
 
-/// Gives the cost of a call in millionths of a US dollar, by the node's prices; `None` if its model has none.
-pub(super) type Pricing = Box<dyn Fn(&ModelUsage) -> Option<u64> + Send + Sync>;
+/// Gives the cost of a call in millionths of a US dollar by the node's prices, and where its price came from.
+pub(super) type PriceLookup = Box<dyn Fn(&ModelUsage) -> (u64, Pricing) + Send + Sync>;
 
 /// A tenant's budget with what it has spent; `None` if it has none.
 pub type Balance = Option<(TenantBudget, Usage)>;
@@ -56,19 +56,24 @@ enum Halt {
 
 impl Matching {
     /// Sets the prices of the calls whose workers report no cost. Only the first call has an effect.
-    pub fn price_with(&self, pricing: impl Fn(&ModelUsage) -> Option<u64> + Send + Sync + 'static) {
+    pub fn price_with(&self, pricing: impl Fn(&ModelUsage) -> (u64, Pricing) + Send + Sync + 'static) {
         self.pricing.get_or_init(|| Box::new(pricing));
     }
 
-    fn cost(&self, usage: &ModelUsage) -> Option<u64> {
-        usage.cost_microusd.or_else(|| self.pricing.get()?(usage))
+    fn cost(&self, usage: &ModelUsage) -> (u64, Pricing) {
+        match (usage.cost_microusd, self.pricing.get()) {
+            (Some(cost), _) => (cost, Pricing::Reported),
+            (None, Some(lookup)) => lookup(usage),
+            (None, None) => (0, Pricing::Unpriced),
+        }
     }
 
     /// The failure of a task under a limit of cost, if it has saved a call whose cost is unknown.
     pub(super) fn unpriced(&self, results: &[SavedResult]) -> Option<Failure> {
         let mut calls = results.iter().filter_map(|result| result.part.as_ref()?.usage.as_ref());
         let has_tokens = |usage: &ModelUsage| usage.input_tokens > 0 || usage.output_tokens > 0;
-        let ModelUsage { model, .. } = calls.find(|usage| has_tokens(usage) && self.cost(usage).is_none())?;
+        let ModelUsage { model, .. } =
+            calls.find(|usage| has_tokens(usage) && self.cost(usage).1 == Pricing::Unpriced)?;
         let message = format!(
             "a limit of cost applies, but the worker has called model {model:?}, which has no price: report the cost \
              of its calls, or set `input_usd` and `output_usd` in [prices.{model:?}] of the node's configuration, to 0 \
@@ -81,26 +86,30 @@ impl Matching {
     pub(super) fn report(&self, usage: &ModelUsage, latency_ms: u64) -> Report {
         let name = |text: &str| text[..text.floor_char_boundary(limits::NAME_BYTES_MAX)].to_owned();
         let (provider, model) = (name(&usage.provider), name(&usage.model));
-        Report {
-            calls: vec![Call {
-                provider: provider.clone(),
-                model: model.clone(),
-                latency_ms,
-                ..Call::default()
-            }],
-            provider,
-            model,
-            usage: Usage {
-                tokens_in: usage.input_tokens,
-                tokens_out: usage.output_tokens,
-                cost_microusd: self.cost(usage).unwrap_or(0),
-            },
+        let (cost_microusd, pricing) = self.cost(usage);
+        let charge = Charge {
+            usage: Usage { tokens_in: usage.input_tokens, tokens_out: usage.output_tokens, cost_microusd },
             token_details: TokenDetails {
                 cached: usage.cached_tokens,
                 cache_written: usage.cache_written_tokens,
                 reasoning: usage.reasoning_tokens,
                 estimated: false,
             },
+            pricing,
+            is_interrupted: false,
+        };
+        Report {
+            calls: vec![Call {
+                provider: provider.clone(),
+                model: model.clone(),
+                latency_ms,
+                charge: Some(charge),
+                ..Call::default()
+            }],
+            provider,
+            model,
+            usage: charge.usage,
+            token_details: charge.token_details,
             ..Report::default()
         }
     }

@@ -44,6 +44,7 @@ impl Session {
             session: id(),
             tenant: "t".into(),
             workflow: "w".into(),
+            version: 0,
             definition: definition.hash,
             input: input.to_string().into(),
             labels: Vec::new(),
