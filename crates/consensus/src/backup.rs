@@ -12,13 +12,16 @@ use std::{
 use bytes::Bytes;
 use ids::{Position, ShardId};
 use keyring::{Masters, Ring};
-use machine::{Key, MACHINE_VERSION, Read as _, Row, ShardRow, Tables as _};
+use machine::{Feature, Key, MACHINE_VERSION, Read as _, Row, ShardRow, Tables as _};
 use openraft::{Membership, impls::leader_id_adv::LeaderId};
-use storage::{CheckpointFile, Directory, Identity, LogDb, LogOptions, RowDigest, StateDb, StateOptions};
+use storage::{
+    CheckpointFile, Directory, Identity, LogDb, LogOptions, MetadataEntry, RowDigest, StateDb, StateOptions,
+};
 use tokio::sync::oneshot;
 
 use crate::{
-    Member, Node, SyncError,
+    Clock as _, Member, Node, SyncError, SystemClock,
+    node::RESTORED_KEY,
     raft::{LogId, StoredMembership, Vote, records},
 };
 
@@ -152,6 +155,8 @@ fn check_level(db: &StateDb, shards: u16) -> Result<(), Error> {
 pub enum Relation {
     /// It takes commands, whether the other cluster still exists or not.
     Successor,
+    /// It takes commands in place of a cluster that has taken none since this state.
+    Survivor,
     /// It follows whichever cluster owns the shards.
     Standby,
 }
@@ -206,10 +211,15 @@ async fn initialize(
         let db = StateDb::open_with(&state, OPTIONS, ring)?;
         check_level(&db, shards)?;
         // The other node may have kept running since the copy was made, so that time is no outage of the new one.
-        let key = Bytes::from_static(storage::MetadataEntry::PRESENCE_KEY);
-        db.put_node_metadata(vec![storage::MetadataEntry { key, value: None }])?;
+        let has_ledger = db.latest(ShardId(0)).shard().has(Feature::Ledger);
+        let restored_at = (relation == Relation::Successor && has_ledger)
+            .then(|| Bytes::copy_from_slice(&SystemClock.wall().0.to_be_bytes()));
+        db.put_node_metadata(vec![
+            MetadataEntry { key: Bytes::from_static(MetadataEntry::PRESENCE_KEY), value: None },
+            MetadataEntry { key: Bytes::from_static(RESTORED_KEY), value: restored_at },
+        ])?;
         for shard in (0..shards).map(ShardId) {
-            if relation == Relation::Successor {
+            if relation != Relation::Standby {
                 release(&db, shard, &applied)?;
             }
             db.reset_applied(shard, &applied)?;

@@ -50,7 +50,7 @@ pub use group::{
 };
 pub use net::Throttle;
 pub use node::{
-    Error, Node, NodeOptions, Status,
+    Error, Node, NodeOptions, ReadinessDelay, Status,
     join::{discover, discover_once, new_node_id},
     membership::SyncError,
     observer::Observer,
@@ -58,6 +58,7 @@ pub use node::{
     requests::{RequestError, has_quorum},
 };
 pub use permission::Permission;
+pub use raft::Activity;
 pub use versions::{FinalizeError, Release, Unsupported};
 
 /// Exports for the storage conformance suite. Not a public API.

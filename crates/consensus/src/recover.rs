@@ -279,6 +279,7 @@ fn sessions_of(command: &Command) -> Vec<SessionId> {
         | Command::Finalize { .. }
         | Command::BeginEpoch { .. }
         | Command::Audit(_)
+        | Command::Ledger(_)
         | Command::SetDegraded(_)
         | Command::SetArchiving(_)
         | Command::Archived(_)
@@ -334,7 +335,7 @@ pub async fn recover(
         state.checkpoint(to)?;
         Ok(())
     };
-    create_cluster(&fresh, (new.clone(), Relation::Successor), member, masters, fill).await?;
+    create_cluster(&fresh, (new.clone(), Relation::Survivor), member, masters, fill).await?;
     drop(state);
     let reason = format!("its cluster was recovered as cluster {:032x}", new.cluster);
     let paths: Vec<PathBuf> = survivors.iter().map(|survivor| survivor.path.clone()).collect();

@@ -15,7 +15,7 @@ use storage::{RowDigest, StateDb};
 
 use crate::{Clock as _, Group, Leadership, net::Service, raft::RecordedDigest};
 
-/// How often a shard that has changed is checked.
+/// How often a shard with new entries is checked. Ticks count, because they change the rows of the ledger.
 const INTERVAL: Duration = Duration::from_secs(10);
 /// How long to wait for a replica that is behind.
 const DIGEST_TIMEOUT: Duration = Duration::from_secs(5);

@@ -18,7 +18,7 @@ use tokio::sync::mpsc;
 use crate::{
     Group, ProposeError,
     group::batcher::Proposed,
-    raft::{PARTS_LEN, export, records},
+    raft::{PARTS_LEN, export, is_routine, records},
 };
 
 /// Number of log entries read at a time to find a place in the history.
@@ -80,6 +80,8 @@ pub struct Past {
     pub before: Lineage,
     /// Shard time of the entry.
     pub now: Timestamp,
+    /// Whether anything of a user's would be lost with it. Ticks, alerts and a change of the owner are not.
+    pub has_changes: bool,
     /// Its index in this node's log.
     index: u64,
 }
@@ -274,7 +276,10 @@ impl Backwards {
                 let position = Position(link.position.0 - 1);
                 let epoch = Epoch(link.epoch.0 - u64::from(link.begins));
                 let before = Lineage { position, epoch, begin: Position(0), chain: link.before };
-                past.push(Past { before, now: entry.now, index: *index });
+                let is_change =
+                    |command: &Command| !is_routine(command) && !matches!(command, Command::Alert { .. });
+                let has_changes = !link.begins && entry.commands.iter().any(is_change);
+                past.push(Past { before, now: entry.now, has_changes, index: *index });
                 self.next = (position, link.before);
             }
         }

@@ -29,7 +29,7 @@ use storage::{Latest, ShardLog, StateDb, View};
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
 use crate::{
-    Clock as _, ClusterClock, ConsistencyCheck, Effects, Permission,
+    Activity, Clock as _, ClusterClock, ConsistencyCheck, Effects, Permission,
     group::{
         batcher::{COMMAND_BYTES_MAX, Proposal, ProposalResult, Proposed, ShardTime, TransferRequest},
         calls::Calls,
@@ -411,6 +411,12 @@ impl Group {
             committed: metrics.local_committed.as_ref().map(openraft::LogId::index),
             applied: metrics.last_applied.as_ref().map(openraft::LogId::index),
         }
+    }
+
+    /// How far this replica's changes reach, and when it last applied a tick. Its progress never stands still.
+    #[must_use]
+    pub fn activity(&self) -> Activity {
+        self.machine.activity()
     }
 
     /// Number of commands queued on this node.

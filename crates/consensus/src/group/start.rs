@@ -69,6 +69,8 @@ async fn start_raft(
         check_rows(state, network.shard)?;
         StateMachine::with_observer(Arc::clone(state), ids, effects, observer)?
     };
+    let known_end = log.last_index().ok().flatten().max(damage.and_then(|damage| damage.log_end));
+    let machine = machine.with_first_new(identity.node, known_end.map_or(0, |end| end + 1));
     let config = raft_config(options.heartbeat, (options.log_entries_kept, options.log_bytes_kept));
     let config = Config { enable_elect: damage.is_none(), ..config };
     let config = Arc::new(config.validate().map_err(|error| Halted(error.to_string()))?);

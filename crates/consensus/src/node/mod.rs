@@ -21,7 +21,7 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use ids::{NodeId, RegionId, ShardId};
+use ids::{NodeId, RegionId, ShardId, Timestamp};
 use keyring::{Masters, Ring};
 use storage::{Directory, Identity, LogDb, StateDb};
 use tls::Tls;
@@ -48,6 +48,8 @@ use crate::{
 
 /// Timeout for stopping the Raft runtime.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
+/// Key in the node's metadata of when its directory was restored from a backup, in microseconds since 1970.
+pub(crate) const RESTORED_KEY: &[u8] = b"restored";
 
 /// Configuration of a node.
 #[derive(Debug, Clone)]
@@ -179,6 +181,12 @@ pub struct Status {
     pub state_bytes: u64,
 }
 
+/// Keeps a node [starting](Node::is_starting), until it is dropped.
+#[derive(Debug)]
+pub struct ReadinessDelay {
+    _receiver: watch::Receiver<()>,
+}
+
 /// A running node.
 pub struct Node {
     groups: BTreeMap<ShardId, Group>,
@@ -192,6 +200,9 @@ pub struct Node {
     removal_reason: RemovalReason,
     join_failure: JoinFailure,
     measurements: Arc<MeasurementStore>,
+    restored_at: Option<Timestamp>,
+    /// Has a receiver for each [`ReadinessDelay`].
+    starting: watch::Sender<()>,
     pub(crate) releases: Releases,
     pub(crate) quorums: Quorums,
     stopped: watch::Receiver<Option<String>>,
@@ -250,6 +261,30 @@ impl Node {
     #[must_use]
     pub fn is_joining(&self) -> bool {
         self.directory.is_joining() || self.groups.values().any(|group| group.damage().is_some())
+    }
+
+    /// When the data directory was restored from a backup with a ledger, if it was. The cluster of the backup may have
+    /// kept running until then.
+    #[must_use]
+    pub fn restored_at(&self) -> Option<Timestamp> {
+        self.restored_at
+    }
+
+    /// Lets a layer above finish something before the node reports that it is ready.
+    #[must_use]
+    pub fn delay_readiness(&self) -> ReadinessDelay {
+        ReadinessDelay { _receiver: self.starting.subscribe() }
+    }
+
+    /// Whether any [`ReadinessDelay`] is left.
+    #[must_use]
+    pub fn is_starting(&self) -> bool {
+        !self.starting.is_closed()
+    }
+
+    /// Waits until no [`ReadinessDelay`] is left.
+    pub async fn until_started(&self) {
+        self.starting.closed().await;
     }
 
     /// The node's current status.

@@ -15,8 +15,11 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(10);
 /// Collects measurements. Called while entries are applied: it must not block, and it cannot affect what is
 /// applied.
 pub trait Observer: Debug + Send + Sync {
-    /// Reports something that happened to a session, as this replica applies it.
-    fn observe(&self, session: &ObservedSession<'_>, observation: Observation<'_>);
+    /// Reports an event or a measurement, as this replica applies it. After a crash, the latest ones come again.
+    fn observe(&self, session: Option<&ObservedSession<'_>>, observation: Observation<'_>);
+    /// Follows [`Observer::observe`], unless an earlier process may have applied the entry, or the entry is from before
+    /// this node joined the shard.
+    fn observe_new(&self, _: Observation<'_>) {}
     /// Reports that this node probed another one.
     fn probed(&self, node: NodeId, responded: bool, at: Timestamp);
     /// Reports a consistency check: whether a node's digest matched the majority's.
@@ -35,7 +38,7 @@ pub trait Observer: Debug + Send + Sync {
 
 /// Measures nothing.
 impl Observer for () {
-    fn observe(&self, _: &ObservedSession<'_>, _: Observation<'_>) {}
+    fn observe(&self, _: Option<&ObservedSession<'_>>, _: Observation<'_>) {}
     fn probed(&self, _: NodeId, _: bool, _: Timestamp) {}
     fn compared(&self, _: NodeId, _: bool, _: Timestamp) {}
     fn applying(&self, _: ShardId) {}
@@ -46,8 +49,8 @@ impl Observer for () {
     fn restore(&self, _: Vec<MetadataEntry>) {}
 }
 
-/// Stores measurements in the state database, which is flushed as a whole. A crash therefore rolls back both the
-/// state and its measurements, and entries that are applied again are counted again.
+/// Stores the measurements of a node below feature level 5 in the state database, which is flushed as a whole. A crash
+/// therefore rolls back both the state and its measurements, and entries that are applied again are counted again.
 pub(crate) struct MeasurementStore {
     observer: Arc<dyn Observer>,
     state: Arc<StateDb>,
@@ -93,6 +96,8 @@ impl MeasurementStore {
 pub(crate) struct ObservedBatch<'a, 'b> {
     pub(crate) batch: &'a mut Batch<'b>,
     pub(crate) observer: &'a dyn Observer,
+    /// Whether the entry is one for [`Observer::observe_new`].
+    pub(crate) is_new: bool,
 }
 
 impl Read for ObservedBatch<'_, '_> {
@@ -110,6 +115,10 @@ impl Tables for ObservedBatch<'_, '_> {
         self.batch.put(key, row);
     }
 
+    fn take(&mut self, key: &Key) -> Option<Row> {
+        self.batch.take(key)
+    }
+
     fn delete(&mut self, key: &Key) {
         self.batch.delete(key);
     }
@@ -122,7 +131,10 @@ impl Tables for ObservedBatch<'_, '_> {
         self.batch.expect_none(key);
     }
 
-    fn observe(&mut self, session: &ObservedSession<'_>, observation: Observation<'_>) {
+    fn observe(&mut self, session: Option<&ObservedSession<'_>>, observation: Observation<'_>) {
         self.observer.observe(session, observation);
+        if self.is_new {
+            self.observer.observe_new(observation);
+        }
     }
 }

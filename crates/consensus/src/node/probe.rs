@@ -21,7 +21,7 @@ use crate::{
     node::quorum::Quorums, versions::Releases,
 };
 
-/// `sla::outage::PROBE_MICROS` has the same value.
+/// `sla::release_0_4::PROBE_MICROS` has the same value.
 const INTERVAL: Duration = Duration::from_millis(500);
 const TIMEOUT: Duration = Duration::from_secs(1);
 

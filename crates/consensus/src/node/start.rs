@@ -7,13 +7,13 @@ use std::{
     time::Duration,
 };
 
-use ids::ShardId;
+use ids::{ShardId, Timestamp};
 use machine::Read as _;
 use parking_lot::RwLock;
 use storage::{Directory, LogDb, LogOptions, StateDb, StateOptions};
 use tokio::sync::watch;
 
-use super::{Error, Node, NodeOptions};
+use super::{Error, Node, NodeOptions, RESTORED_KEY};
 use crate::{
     Clock, ClusterClock,
     encryption::{self, Rewriter},
@@ -71,7 +71,10 @@ impl Node {
         for shard in (0..identity.shards).map(ShardId) {
             versions::check(state.latest(shard).shard().machine_version)?;
         }
-        options.observer.restore(state.node_metadata()?);
+        let mut metadata = state.node_metadata()?;
+        let restored = metadata.extract_if(.., |entry| entry.key == RESTORED_KEY).next();
+        let restored_at = restored.and_then(|entry| Some(u64::from_be_bytes(*entry.value?.first_chunk()?)));
+        options.observer.restore(metadata);
         let anchor = disk::read_anchor(&options.path, clock.as_ref());
         let (stop, stopped) = watch::channel(None);
         let runtime = scheduling::runtime().worker_threads(2).thread_name("raft").build()?;
@@ -116,6 +119,8 @@ impl Node {
             removal_reason: RemovalReason::default(),
             join_failure: Arc::default(),
             measurements,
+            restored_at: restored_at.map(Timestamp),
+            starting: watch::Sender::new(()),
             releases: Releases::default(),
             quorums: Quorums::default(),
             stopped,

@@ -59,7 +59,7 @@ impl Decoded {
 /// Applies the commands of an entry, or refuses all of them if the entry does not follow the last one.
 pub(super) fn apply_entry(
     batch: &mut storage::Batch<'_>,
-    observer: &dyn Observer,
+    (observer, is_new): (&dyn Observer, bool),
     (entry, body): (record::Entry, &[u8]),
     emit: &mut impl FnMut(Effect),
 ) -> Reply {
@@ -76,7 +76,8 @@ pub(super) fn apply_entry(
     let machine_version = row.machine_version.max(MACHINE_VERSION_FIRST);
     batch.put(Key::Shard, Row::Shard(Box::new(ShardRow { machine_version, ..row })));
     let outcomes = entry.commands.into_iter().map(|command| {
-        let output = ::machine::apply(&mut ObservedBatch { batch, observer }, &Input { now, command });
+        let output =
+            ::machine::apply(&mut ObservedBatch { batch, observer, is_new }, &Input { now, command });
         output.effects.into_iter().for_each(&mut *emit);
         output.outcome
     });

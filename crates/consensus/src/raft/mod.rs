@@ -1,5 +1,6 @@
 //! openraft's types, and its traits implemented on our storage and network.
 
+mod activity;
 mod apply;
 mod commits;
 mod digests;
@@ -16,6 +17,8 @@ use bytes::Bytes;
 
 use crate::Member;
 
+pub use activity::Activity;
+pub(crate) use activity::is_routine;
 pub(crate) use commits::Commits;
 pub(crate) use digests::RecordedDigest;
 pub use log_store::LogStore;

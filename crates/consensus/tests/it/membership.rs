@@ -77,7 +77,7 @@ async fn a_join_without_progress_fails_and_names_the_node() {
 struct Brake(AtomicBool);
 
 impl Observer for Brake {
-    fn observe(&self, _: &machine::ObservedSession<'_>, _: machine::Observation<'_>) {}
+    fn observe(&self, _: Option<&machine::ObservedSession<'_>>, _: machine::Observation<'_>) {}
     fn probed(&self, _: NodeId, _: bool, _: Timestamp) {}
     fn compared(&self, _: NodeId, _: bool, _: Timestamp) {}
     fn applying(&self, _: ShardId) {

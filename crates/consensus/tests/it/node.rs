@@ -71,6 +71,7 @@ pub(crate) fn definition_of(kind: NodeKind) -> Arc<Definition> {
         timeout_ms: 0,
         kind,
         spec: String::new(),
+        role: None,
     };
     Arc::new(Definition {
         hash: Digest([1; 32]),
@@ -89,6 +90,7 @@ pub(crate) fn start_session(unique: u128) -> Command {
         session: SessionId::new(RegionId(0), ShardId(1), unique),
         tenant: "t".into(),
         workflow: "w".into(),
+        version: 0,
         definition: Digest([1; 32]),
         input: "null".into(),
         labels: vec![],
@@ -230,7 +232,7 @@ struct CountingObserver {
 }
 
 impl Observer for CountingObserver {
-    fn observe(&self, _: &machine::ObservedSession<'_>, _: machine::Observation<'_>) {}
+    fn observe(&self, _: Option<&machine::ObservedSession<'_>>, _: machine::Observation<'_>) {}
     fn probed(&self, _: NodeId, _: bool, _: Timestamp) {}
     fn compared(&self, _: NodeId, _: bool, _: Timestamp) {}
     fn applying(&self, _: ShardId) {}
@@ -272,7 +274,7 @@ async fn clean_shutdown_persists_all_measurements() {
 struct PanickingObserver(AtomicBool);
 
 impl Observer for PanickingObserver {
-    fn observe(&self, _: &machine::ObservedSession<'_>, _: machine::Observation<'_>) {}
+    fn observe(&self, _: Option<&machine::ObservedSession<'_>>, _: machine::Observation<'_>) {}
     fn probed(&self, _: NodeId, _: bool, _: Timestamp) {}
     fn compared(&self, _: NodeId, _: bool, _: Timestamp) {}
     fn applying(&self, shard: ShardId) {

@@ -15,19 +15,20 @@ use std::{
 
 use ::machine::{Command, MACHINE_VERSION_MIN, Read as _, ShardRow};
 use futures_util::{Stream, StreamExt as _};
-use ids::{Epoch, Position, ShardId};
+use ids::{Epoch, NodeId, Position, ShardId};
 use openraft::{
     OptionalSend,
     storage::{ApplyResponder, EntryResponder, RaftStateMachine},
 };
 use parking_lot::Mutex;
 use storage::{RowDigest, StateDb};
-use tokio::sync::watch;
+use tokio::{sync::watch, time::Instant};
 
 use self::snapshot::{Snapshot, SnapshotMeta};
 pub(crate) use self::snapshot::{SnapshotSource, copy};
 use super::{
     LogId, Reply, StoredMembership, Types,
+    activity::{Activity, is_routine, is_tick},
     apply::{Decoded, Payload, apply_entry},
     digests::{Difference, Digests, RecordedDigest},
     records,
@@ -66,6 +67,9 @@ pub struct StateMachine {
     level: Arc<AtomicU32>,
     effects: Effects,
     observer: Arc<dyn Observer>,
+    /// This node, and the index of the first entry that no earlier process of it can have applied.
+    first_new: Option<(NodeId, u64)>,
+    activity: Arc<Mutex<Activity>>,
     applied: Arc<Mutex<Applied>>,
     /// The index of the first entry that is not applied.
     next: Arc<watch::Sender<u64>>,
@@ -119,6 +123,8 @@ impl StateMachine {
         applied: Applied,
     ) -> Self {
         let row = db.latest(shard).shard();
+        let changed_index = applied.id.map_or(0, |id| id.index());
+        let activity = Activity { changed_index, changed_position: row.position, ticked: None };
         Self {
             db,
             shard,
@@ -128,6 +134,8 @@ impl StateMachine {
             level: Arc::new(AtomicU32::new(known_level(&row))),
             effects,
             observer,
+            first_new: None,
+            activity: Arc::new(Mutex::new(activity)),
             flushed: Arc::new(Mutex::new(applied.clone())),
             next: Arc::new(watch::Sender::new(next_index(&applied))),
             applied: Arc::new(Mutex::new(applied)),
@@ -138,6 +146,21 @@ impl StateMachine {
             broken: Arc::default(),
             diverged: Arc::default(),
         }
+    }
+
+    /// Makes the entries from an index on count as new, once the node is a member of the shard.
+    pub(crate) fn with_first_new(self, node: NodeId, index: u64) -> Self {
+        Self { first_new: Some((node, index)), ..self }
+    }
+
+    /// Whether the entry at an index is one for [`Observer::observe_new`].
+    fn is_new(&self, index: u64, members: &StoredMembership) -> bool {
+        let is_member = |node: NodeId| members.membership().get_node(&node.0).is_some();
+        self.first_new.is_some_and(|(node, first)| index >= first && is_member(node))
+    }
+
+    pub(crate) fn activity(&self) -> Activity {
+        *self.activity.lock()
     }
 
     pub(crate) fn applied(&self) -> Applied {
@@ -278,8 +301,11 @@ impl StateMachine {
         batch.reserve(commands);
         let mut replies: Vec<(ApplyResponder<Types>, Reply)> = Vec::new();
         let (mut effects, mut begins_epoch) = (Vec::with_capacity(commands * 2), false);
+        let mut activity = self.activity();
         for Decoded { log_id, payload, responder } in entries {
             assert!(applied.id < Some(log_id), "entry {log_id} of shard {} is out of order", self.shard);
+            let is_change =
+                !matches!(&payload, Payload::Normal(entry, _) if entry.commands.iter().all(is_routine));
             let reply = match payload {
                 Payload::Blank => Reply::default(),
                 Payload::Membership(membership) => {
@@ -291,9 +317,19 @@ impl StateMachine {
                     begins_epoch |= entry.link().begins;
                     self.sizes.lock().push(entry.position, body.len());
                     let mut emit = |effect| effects.push((log_id.committed_leader_id().term, effect));
-                    apply_entry(&mut batch, self.observer.as_ref(), (entry, &body), &mut emit)
+                    let is_new = self.is_new(log_id.index(), &applied.membership);
+                    if is_new && entry.commands.iter().any(is_tick) {
+                        activity.ticked = Some(Instant::now());
+                    }
+                    if is_change {
+                        activity.changed_position = entry.position;
+                    }
+                    apply_entry(&mut batch, (self.observer.as_ref(), is_new), (entry, &body), &mut emit)
                 }
             };
+            if is_change {
+                activity.changed_index = log_id.index();
+            }
             applied.id = Some(log_id);
             replies.extend(responder.map(|responder| (responder, reply)));
         }
@@ -318,6 +354,7 @@ impl StateMachine {
         if begins_epoch || self.level.load(Ordering::SeqCst) < MACHINE_VERSION_MIN {
             self.reload_row();
         }
+        *self.activity.lock() = activity;
         self.set_applied(applied);
         Ok(replies)
     }

@@ -11,7 +11,7 @@ use openraft::{
 use storage::{Exported, Import, StateDb};
 
 use super::{Applied, RETRY_PAUSE, StateMachine};
-use crate::{raft::Types, versions};
+use crate::{Activity, raft::Types, versions};
 
 pub(super) type Snapshot = SnapshotOf<Types, SnapshotSource>;
 pub(super) type SnapshotMeta = SnapshotMetaOf<Types>;
@@ -63,6 +63,9 @@ impl StateMachine {
         *self.flushed.lock() = applied.clone();
         *self.captured.lock() = None;
         self.reload_row();
+        let changed_index = applied.id.map_or(0, |id| id.index());
+        let changed_position = self.db.latest(self.shard).shard().position;
+        *self.activity.lock() = Activity { changed_index, changed_position, ticked: None };
         self.set_applied(applied);
         let in_effect = self.db.latest(self.shard).shard().machine_version;
         versions::check(in_effect).map_err(|error| self.stop_permanently(error.to_string()))
