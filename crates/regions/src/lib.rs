@@ -33,8 +33,11 @@ mod takeover;
 mod tasks;
 
 pub use handle::Regions;
-pub use link::{Bearer, Route, Routes};
+pub use link::{Bearer, RejoinPolicy, Route, Routes};
 pub use partner::{Lag, Partner};
 pub use replication::copy::{CopyOptions, Error as CopyError, copy, find_owner};
 pub use status::Troubles;
-pub use takeover::rejoin::{is_successor, successor};
+pub use takeover::{
+    losses::{Loss, losses},
+    rejoin::{is_successor, successor},
+};

@@ -12,7 +12,8 @@ use ids::{Epoch, Position, ShardId};
 use machine::{Lineage, MoveCause, Succession};
 use proto::peer::{
     ClockReading, CopyRequest, DescribeRequest, DescribeResponse, FollowRequest, FollowResponse,
-    HandOverRequest, HandOverResponse, ProgressRequest, ProgressResponse, SnapshotPart, describe_response,
+    HandOverRequest, HandOverResponse, ProgressRequest, ProgressResponse, ReportLossRequest,
+    ReportLossResponse, SnapshotPart, describe_response,
     partner_service_server::{PartnerService, PartnerServiceServer},
 };
 use tokio::time::Instant;
@@ -284,6 +285,12 @@ impl PartnerService for Service {
         begin_all(&groups, to, epoch, &handover).await.map_err(|error| Status::unavailable(error.detail))?;
         tracing::info!(to = format_args!("{to:032x}"), "handed all shards over to another cluster");
         Ok(Response::new(HandOverResponse {}))
+    }
+
+    async fn report_loss(&self, request: Request<ReportLossRequest>) -> Reply<ReportLossResponse> {
+        let ReportLossRequest { cluster, sessions } = request.into_inner();
+        self.regions.record_loss(to_cluster(&cluster)?, sessions).await?;
+        Ok(Response::new(ReportLossResponse {}))
     }
 }
 

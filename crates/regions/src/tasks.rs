@@ -35,6 +35,7 @@ impl Regions {
         let mut tasks = vec![
             tokio::spawn(Arc::clone(partner).watch(Arc::clone(node), Arc::clone(&recovery_point))),
             tokio::spawn(Arc::clone(partner).seek_consent(Arc::clone(node))),
+            tokio::spawn(self.clone().report_losses()),
             tokio::spawn(recovery_point::mark(recovery_point, Arc::clone(node))),
         ];
         for group in groups {

@@ -12,5 +12,5 @@ pub(crate) use calls::{DESCRIBE_TIMEOUT, WAITING_INTERVAL, admit, is_silence, su
 pub(crate) use known::{Known, NEWS_MAX};
 pub(crate) use messages::{compare, from_cluster, last_entry, lineage, millis, to_cluster};
 pub(crate) use route::{Client, MESSAGE_BYTES_MAX};
-pub use route::{Route, Routes};
+pub use route::{RejoinPolicy, Route, Routes};
 pub use token::Bearer;

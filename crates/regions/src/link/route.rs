@@ -35,8 +35,8 @@ pub struct Routes {
     pub token: Option<Bearer>,
     /// For the witness.
     pub witness_token: Option<Bearer>,
-    /// Whether this cluster copies its owner again once it cannot follow it.
-    pub rejoin: bool,
+    /// When this cluster copies its owner again.
+    pub rejoin: RejoinPolicy,
     /// Number of clusters that hold the shards, with this one.
     pub clusters: usize,
     /// Name of the region in which this one runs.
@@ -63,4 +63,15 @@ impl Route {
         };
         self.endpoint.connect_with_connector_lazy(tower::service_fn(connect))
     }
+}
+
+/// When a cluster that cannot follow its owner copies it again by itself.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RejoinPolicy {
+    /// It waits for an operator.
+    Never,
+    /// If ticks and measurements are all that the owner lacks.
+    IfNothingIsLost,
+    /// In any case, once it has saved its orphans.
+    Always,
 }

@@ -16,8 +16,8 @@ use tonic::{Request, Status};
 use self::clocks::Clocks;
 pub(crate) use self::lease::{Consent, TERMS};
 use crate::link::{
-    Ancestry, Bearer, Client, DESCRIBE_TIMEOUT, Known, NEWS_MAX, Route, Routes, is_silence, millis,
-    summarize, to_cluster, within,
+    Ancestry, Bearer, Client, DESCRIBE_TIMEOUT, Known, NEWS_MAX, RejoinPolicy, Route, Routes, is_silence,
+    millis, summarize, to_cluster, within,
 };
 
 /// What to do with a cluster whose history is its own.
@@ -40,8 +40,7 @@ pub struct Partner {
     pub(crate) nodes: Vec<Client>,
     token: Option<Bearer>,
     witness_token: Option<Bearer>,
-    /// Whether this cluster copies its owner again once it cannot follow it.
-    pub(crate) rejoin: bool,
+    pub(crate) rejoin: RejoinPolicy,
     pub(crate) known: Mutex<Known>,
     /// Whether this node may act as owner.
     pub(crate) acts: watch::Sender<Permission>,

@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use tonic::Status;
 
 use crate::{
-    link::{from_cluster, lineage, within},
+    link::{RejoinPolicy, from_cluster, lineage, within},
     partner::Partner,
 };
 
@@ -75,7 +75,8 @@ async fn record(
             return Err(Status::unavailable("another cluster has this address now"));
         }
         // Some of its shards may still follow, but it is about to set all of them aside.
-        if partner.rejoin && partner.known.lock().reporting(&CopyState::DIVERGED).contains(&cluster) {
+        let may_rejoin = partner.rejoin != RejoinPolicy::Never;
+        if may_rejoin && partner.known.lock().reporting(&CopyState::DIVERGED).contains(&cluster) {
             return Err(Status::unavailable("it has diverged"));
         }
         // A shard gets its owner before its first standby. So this copy predates a restore, and has other entries at

@@ -1,4 +1,4 @@
-//! How much would be lost with this cluster: the age of the oldest entry that no other one is known to have.
+//! How much would be lost with this cluster: the age of the oldest change that no other one is known to have.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -95,7 +95,9 @@ impl RecoveryPoint {
         for (id, group) in node.groups() {
             // Even without permission to act: what it had added then is still at risk.
             if group.leads() && group.is_owned() {
-                shards.entry(*id).or_default().mark(group.standing().lineage.position.0, Instant::now());
+                // Ticks put nothing at risk. A refused entry may have named a position that the shard has not reached.
+                let changed = group.activity().changed_position.min(group.standing().lineage.position);
+                shards.entry(*id).or_default().mark(changed.0, Instant::now());
             } else {
                 shards.remove(id);
             }

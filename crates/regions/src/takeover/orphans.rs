@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, time::Duration};
 use api::{ApiError, error};
 use consensus::{Group, Past};
 use futures_util::future::{join_all, try_join_all};
-use ids::{ShardId, Timestamp};
+use ids::{Epoch, ShardId, Timestamp};
 use machine::Lineage;
 use proto::peer::FollowRequest;
 use tonic::{Code, Status};
@@ -35,7 +35,9 @@ pub(super) enum Has {
 pub(super) enum Parting {
     /// The owner has all its entries.
     Never,
-    /// The time of the first entry that the owner lacks.
+    /// The owner lacks only entries without changes, such as ticks.
+    Idle,
+    /// The time of the first change that the owner lacks.
     At(Timestamp),
     /// Nobody can tell any more, for this reason.
     Unknown(&'static str),
@@ -82,10 +84,19 @@ impl Regions {
 }
 
 impl Partner {
-    /// The time of the first entry that the owner of a shard lacks, if there is one.
+    /// The owner of a shard, if it answers, has no rival, and is not known to have been replaced.
+    pub(super) fn sole_owner(&self, group: &Group) -> Option<u128> {
+        let here = group.standing().lineage.epoch;
+        let known = self.known.lock();
+        let latest = Epoch(known.newest(group.shard())?.epoch).max(here);
+        let owners: Vec<u128> = known.owners_in(group.shard(), latest).collect();
+        owners.first().copied().filter(|_| owners.len() == 1)
+    }
+
+    /// The time of the first change that the owner of a shard lacks, if there is one.
     async fn parted_since(&self, group: &Group) -> Result<Option<(ShardId, Timestamp)>, Status> {
         match self.parting(group).await? {
-            Parting::Never => Ok(None),
+            Parting::Never | Parting::Idle => Ok(None),
             Parting::At(since) => Ok(Some((group.shard(), since))),
             Parting::Unknown(reason) => Err(Status::unavailable(reason)),
         }
@@ -97,6 +108,10 @@ impl Partner {
             return Ok(Parting::Never);
         }
         let mut past = group.backwards().map_err(|error| Status::unavailable(error.to_string()))?;
+        let mut parting = Parting::Idle;
+        let first_change = |lacking: &[Past]| {
+            lacking.iter().rfind(|entry| entry.has_changes).map(|entry| Parting::At(entry.now))
+        };
         loop {
             let (entries, rest) = tokio::task::spawn_blocking(move || (past.older(), past))
                 .await
@@ -107,6 +122,7 @@ impl Partner {
                 return Ok(Parting::Unknown("the log does not reach back to what both have"));
             };
             if self.has_place(group, &oldest.before).await? == Has::No {
+                parting = first_change(&entries).unwrap_or(parting);
                 continue;
             }
             // The newest entry that follows something that both have.
@@ -121,7 +137,7 @@ impl Partner {
             if self.has_place(group, &entries[common].before).await? == Has::Purged {
                 return Ok(Parting::Unknown("the owner's log does not reach back to what both have"));
             }
-            return Ok(Parting::At(entries[common].now));
+            return Ok(first_change(&entries[..=common]).unwrap_or(parting));
         }
     }
 

@@ -7,17 +7,24 @@ use std::{collections::BTreeMap, time::Duration};
 
 use consensus::Group;
 use futures_util::future::try_join_all;
-use ids::{Epoch, Position, ShardId, Timestamp};
+use ids::{Position, ShardId, Timestamp};
+use machine::Feature;
 use tokio::time::Instant;
 use tonic::Status;
 
 use super::orphans::{Has, Parting};
-use crate::{handle::Regions, link::last_entry, partner::Partner};
+use crate::{
+    handle::Regions,
+    link::{RejoinPolicy, last_entry},
+    partner::Partner,
+};
 
 /// How often the founder looks for signs that a shard cannot follow.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a shard may lag without progress before the owner is asked about it, and the pause after asking.
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
+/// The pause after finding that only an operator may have the owner copied again. The search reads both logs.
+const REFUSED_PAUSE: Duration = Duration::from_secs(60);
 /// How many new copies of its cluster a node may have missed.
 const GENERATIONS_MAX: usize = 16;
 
@@ -41,10 +48,23 @@ pub fn is_successor(cluster: u128, predecessor: u128) -> bool {
 }
 
 impl Regions {
+    /// The other clusters, unless this one never copies its owner again by itself.
+    fn partner_to_rejoin(&self) -> Option<&Partner> {
+        self.partner.as_deref().filter(|partner| match partner.rejoin {
+            RejoinPolicy::Never => false,
+            // Below that level there are no ticks, and a member of the previous release would stay behind.
+            RejoinPolicy::IfNothingIsLost => Feature::Ledger.is_in(self.node.machine_version()),
+            RejoinPolicy::Always => true,
+        })
+    }
+
     /// Whether this node may leave its cluster for a successor. One that was down may not have applied the end of its
     /// cluster's ownership yet.
     pub fn may_join_successor(&self) -> bool {
-        let Some(partner) = self.partner.as_ref().filter(|partner| partner.rejoin) else { return false };
+        let Some(partner) = self.partner.as_ref().filter(|partner| partner.rejoin != RejoinPolicy::Never)
+        else {
+            return false;
+        };
         let is_given_up = |group: &Group| !group.is_owned() || partner.later_owner(group).is_some();
         let is_standby = self.node.is_joining() || self.node.groups().values().all(is_given_up);
         // A node that an operator has removed stays out.
@@ -53,7 +73,7 @@ impl Regions {
 
     /// Whether this node may leave its cluster to make a new copy: it is the founder, and there is an owner to copy.
     pub fn may_found_successor(&self) -> bool {
-        let Some(partner) = self.partner.as_ref().filter(|partner| partner.rejoin) else { return false };
+        let Some(partner) = self.partner_to_rejoin() else { return false };
         let groups = self.node.groups();
         let members = groups.values().next().map(Group::members).unwrap_or_default();
         let founder = members.iter().find(|(_, member)| member.voter).map(|(node, _)| *node);
@@ -65,7 +85,7 @@ impl Regions {
     /// Waits until this node is the founder and its cluster can never follow the owner again. Returns, for each shard
     /// that may have orphans, the time since when.
     pub async fn until_lost(&self) -> BTreeMap<ShardId, Timestamp> {
-        let Some(partner) = self.partner.as_ref().filter(|partner| partner.rejoin) else {
+        let Some(partner) = self.partner.as_ref() else {
             return std::future::pending().await;
         };
         let mut progress: BTreeMap<ShardId, (Position, Instant)> = BTreeMap::new();
@@ -117,21 +137,28 @@ impl Regions {
         if !lost.contains(&true) {
             return Ok(None);
         }
-        let orphaned = try_join_all(groups.iter().map(|group| partner.orphans_to_save(group))).await?;
-        Ok(Some(orphaned.into_iter().flatten().collect()))
+        let partings = try_join_all(groups.iter().map(|group| partner.parting_to_save(group))).await?;
+        let is_idle = partings.contains(&Parting::Idle)
+            && partings.iter().all(|parting| matches!(parting, Parting::Never | Parting::Idle));
+        if partner.rejoin == RejoinPolicy::IfNothingIsLost && !is_idle {
+            tokio::time::sleep(REFUSED_PAUSE).await;
+            return Ok(None);
+        }
+        // The new copy will not know what was lost.
+        self.report_loss(partner).await?;
+        let orphaned = |(group, parting): (&&Group, Parting)| match parting {
+            Parting::Never | Parting::Idle => None,
+            Parting::At(since) => Some((group.shard(), since)),
+            Parting::Unknown(reason) => {
+                tracing::warn!(shard = %group.shard(), reason, "cannot tell the orphans from the rest: saving all");
+                Some((group.shard(), Timestamp(0)))
+            }
+        };
+        Ok(Some(groups.iter().zip(partings).filter_map(orphaned).collect()))
     }
 }
 
 impl Partner {
-    /// The owner of a shard, if it answers, has no rival, and is not known to have been replaced.
-    fn sole_owner(&self, group: &Group) -> Option<u128> {
-        let here = group.standing().lineage.epoch;
-        let known = self.known.lock();
-        let latest = Epoch(known.newest(group.shard())?.epoch).max(here);
-        let owners: Vec<u128> = known.owners_in(group.shard(), latest).collect();
-        owners.first().copied().filter(|_| owners.len() == 1)
-    }
-
     /// Whether the owner's history does not continue that of a shard, or none of its nodes has the entries any more.
     async fn is_lost(&self, group: &Group) -> Result<bool, Status> {
         let owner = self.sole_owner(group).ok_or_else(|| Status::unavailable("the owner does not answer"))?;
@@ -151,21 +178,14 @@ impl Partner {
     }
 
     /// Since when a shard may have changes that the owner lacks.
-    async fn orphans_to_save(&self, group: &Group) -> Result<Option<(ShardId, Timestamp)>, Status> {
+    async fn parting_to_save(&self, group: &Group) -> Result<Parting, Status> {
         let here = group.standing().lineage;
         let there = self.known.lock().of_owner(group.shard()).map(|there| (there.epoch, there.begin));
         // Then it is only too far behind: all its entries have come from this owner.
         if there == Some((here.epoch.0, here.begin.0)) && self.has(last_entry(group)).await? == Has::Purged {
-            return Ok(None);
+            return Ok(Parting::Never);
         }
-        Ok(match self.parting(group).await? {
-            Parting::Never => None,
-            Parting::At(since) => Some((group.shard(), since)),
-            Parting::Unknown(reason) => {
-                tracing::warn!(shard = %group.shard(), reason, "cannot tell the orphans from the rest: saving all");
-                Some((group.shard(), Timestamp(0)))
-            }
-        })
+        self.parting(group).await
     }
 }
 

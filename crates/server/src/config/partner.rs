@@ -4,7 +4,7 @@ use std::{net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
 use providers::{Redactor, Secret};
 use quic::Connector;
-use regions::{Bearer, Route, Routes};
+use regions::{Bearer, RejoinPolicy, Route, Routes};
 use serde::{Deserialize, Serialize};
 use tls::Authorities;
 use tonic::{
@@ -66,7 +66,7 @@ pub struct Partner {
     pub witness_token_env: Option<String>,
     /// Whether a standby that can no longer follow its owner copies it again by itself. It first saves what only it
     /// has, below `set-aside` in the data directory. The same on all nodes of a cluster. Default: true with a witness,
-    /// else false.
+    /// else only if all that the owner lacks are ticks and measurements.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rejoin: Option<bool>,
     /// Name of these clusters, if the witness serves several sets. The same for all of them.
@@ -210,7 +210,11 @@ impl Partner {
         let witness_token = read_token("witness_token_env", self.witness_token_env.as_ref(), redactor)?;
         let witness_token = witness_token.or_else(|| token.clone());
         let witness = (!witness.is_empty()).then(|| (witness, self.name.clone()));
-        let rejoin = self.rejoin.unwrap_or(!self.witness.is_empty());
+        let rejoin = match self.rejoin {
+            Some(false) => RejoinPolicy::Never,
+            None if self.witness.is_empty() => RejoinPolicy::IfNothingIsLost,
+            Some(true) | None => RejoinPolicy::Always,
+        };
         let (clusters, location) = (self.clusters, self.location.clone());
         Ok(Routes { nodes, witness, token, witness_token, rejoin, clusters, location })
     }
