@@ -17,20 +17,20 @@ pub struct Scan<T, P = Place> {
 }
 
 /// Merges the results of all shards into a page. Also returns where the next page continues, if there may be one.
-pub fn page<T, P: Ord + Copy>(shards: Vec<Scan<T, P>>, limit: usize) -> (Vec<T>, Option<P>) {
+pub fn page<T, P: Ord + Clone>(shards: Vec<Scan<T, P>>, limit: usize) -> (Vec<T>, Option<P>) {
     // End the page where the first shard with more rows stopped: what other shards have after that belongs to a
     // later page.
-    let until = shards.iter().filter_map(|shard| shard.until).min();
+    let until = shards.iter().filter_map(|shard| shard.until.clone()).min();
     let mut found: Vec<(P, T)> = shards.into_iter().flat_map(|shard| shard.found).collect();
-    found.retain(|(place, _)| until.is_none_or(|until| *place <= until));
-    found.sort_by_key(|(place, _)| *place);
+    found.retain(|(place, _)| until.as_ref().is_none_or(|until| place <= until));
+    found.sort_by(|(a, _), (b, _)| a.cmp(b));
     let mut next = until;
     // The cursor could not tell items of one place apart, such as the questions of a task.
-    let last = found.get(limit.saturating_sub(1)).map(|(place, _)| *place);
-    let len = found.partition_point(|(place, _)| last.is_none_or(|last| *place <= last));
+    let last = found.get(limit.saturating_sub(1)).map(|(place, _)| place);
+    let len = found.partition_point(|(place, _)| last.is_none_or(|last| place <= last));
     if found.len() > len {
         found.truncate(len);
-        next = found.last().map(|(place, _)| *place);
+        next = found.last().map(|(place, _)| place.clone());
     }
     (found.into_iter().map(|(_, of)| of).collect(), next)
 }

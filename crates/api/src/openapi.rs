@@ -40,6 +40,8 @@ const RESOURCES: &[(&str, &[&dyn Describe])] = &[
     ("Cache", cache::ENDPOINTS),
     ("Tests", crate::clock::ENDPOINTS),
     ("Service levels", sla::ENDPOINTS),
+    ("Cost", crate::cost::ENDPOINTS),
+    ("Statements", crate::statement::ENDPOINTS),
     ("Clusters", cluster::ENDPOINTS),
     ("Encryption", keys::ENDPOINTS),
     ("Doctor", doctor::ENDPOINTS),

@@ -8,7 +8,7 @@ use crate::sla::{Outcome, ServiceLevels};
 pub const MEDIA_TYPE: &str = "text/csv; charset=utf-8";
 
 /// The columns of a report. They are named after the fields of an objective or a series.
-const COLUMNS: [&str; 25] = [
+const COLUMNS: [&str; 31] = [
     "at",
     "window",
     "region",
@@ -34,6 +34,13 @@ const COLUMNS: [&str; 25] = [
     "mean",
     "max",
     "cost_microusd",
+    // A total has a column of its own, so that `cost_microusd` adds up.
+    "total_cost_microusd",
+    "unpriced_calls",
+    "estimated_calls",
+    "interrupted_calls",
+    "from",
+    "until",
 ];
 
 /// Keeps a spreadsheet from evaluating a field as a formula.
@@ -52,8 +59,25 @@ pub fn field(value: &Value) -> String {
     }
 }
 
+/// Objects as rows, each with the fields that the columns name.
+pub(crate) fn rows(columns: &[&str], objects: impl IntoIterator<Item = Value>) -> Vec<u8> {
+    let mut writer = csv::Writer::from_writer(Vec::new());
+    for object in objects {
+        // Writing rows of one length into memory does not fail.
+        let _ = writer.write_record(columns.iter().map(|column| field(&object[*column])));
+    }
+    writer.into_inner().unwrap_or_default()
+}
+
+/// The names of the columns, followed by objects as rows.
+pub(crate) fn table(columns: &[&str], objects: impl IntoIterator<Item = Value>) -> Vec<u8> {
+    let names: Value = columns.iter().map(|column| (*column, *column)).collect();
+    rows(columns, [names].into_iter().chain(objects))
+}
+
 impl ServiceLevels {
-    /// The report as a table: the objectives in total and by region, what is missing from them, and all series.
+    /// The report as a table: the objectives in total and by region, what is missing from them, all series, the
+    /// outages and the total cost.
     #[must_use]
     pub fn to_csv(&self) -> Vec<u8> {
         let objective = |region: &str, outcome: &Outcome| {
@@ -72,14 +96,17 @@ impl ServiceLevels {
             row["window"] = self.series_window.as_ref().into();
             row
         }));
-        let mut writer = csv::Writer::from_writer(Vec::new());
-        // Writing rows of one length into memory does not fail.
-        let _ = writer.write_record(COLUMNS);
-        for mut row in rows {
-            row["at"] = json!(self.at);
-            let _ = writer.write_record(COLUMNS.map(|column| field(&row[column])));
-        }
-        writer.into_inner().unwrap_or_default()
+        rows.extend(self.outages.iter().map(|outage| {
+            json!({"state": "outage", "region": outage.region, "value": outage.minutes, "unit": "min",
+                "from": outage.from, "until": outage.until})
+        }));
+        rows.extend(self.cost.zip(self.period.as_ref()).map(|(cost, period)| {
+            json!({"state": "total", "window": period.name, "from": period.since, "until": period.until,
+                "total_cost_microusd": cost.cost_microusd, "unpriced_calls": cost.unpriced_calls,
+                "estimated_calls": cost.estimated_calls, "interrupted_calls": cost.interrupted_calls})
+        }));
+        rows.iter_mut().for_each(|row| row["at"] = json!(self.at));
+        table(&COLUMNS, rows)
     }
 }
 

@@ -190,9 +190,9 @@ operations! {
 
     // Other protocols. A router adds no idempotency key, because a session with one outlives its client.
     CreateChatCompletion: Api, SessionsStart,
-        http(POST "/v1/chat/completions", Start, WithClientKey, Counted);
+        http(POST "/v1/chat/completions", Start, WithClientKey, TimedStart);
     CreateEmbeddings: Api, SessionsStart,
-        http(POST "/v1/embeddings", Start, WithClientKey, Counted);
+        http(POST "/v1/embeddings", Start, WithClientKey, TimedStart);
     ListModels: Api, SessionsStart,
         http(GET "/v1/models", Nearest, Read, Timed);
     GetModel: Api, SessionsStart,
@@ -345,6 +345,14 @@ operations! {
         http(GET "/v1/sla", Merged, Read, Counted);
     GetMeasurements: Api, SlaRead,
         http(GET "/v1/sla/measurements", Local, Read, Counted);
+    GetCost: Api, SlaRead,
+        http(GET "/v1/sla/cost", Merged, Read, Counted);
+    ListBilledCalls: Api, SlaRead,
+        http(GET "/v1/sla/calls", Merged, Read, Counted);
+    GetLedger: Api, SlaRead,
+        http(GET "/v1/sla/ledger", Nearest, Read, Counted);
+    GetStatement: Api, SlaRead,
+        http(GET "/v1/sla/statement", Merged, Read, Counted);
 
     // Clusters, backups and standbys.
     GetCluster: Api, ClusterRead,
