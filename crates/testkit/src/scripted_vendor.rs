@@ -17,13 +17,22 @@ use futures_util::{
 use serde_json::{Value, json};
 use tokio::{net::TcpListener, task::JoinSet};
 
-/// A part of an answer. One that has neither `End` nor `Call` breaks off.
+/// A part of an answer. One that has no `End`, `Finish` or `Call` breaks off.
 #[derive(Debug, Clone)]
 pub enum Piece {
     /// A token.
     Text(String),
     /// The end of a text.
     End,
+    /// The tokens that the call is billed for, whether or not the answer goes on.
+    Billed {
+        /// The tokens of the request.
+        tokens_in: u64,
+        /// The tokens of the answer.
+        tokens_out: u64,
+    },
+    /// The end of a text whose tokens `Billed` has reported.
+    Finish,
     /// A call of a tool, which ends the answer.
     Call {
         /// Its number within the conversation.
@@ -41,13 +50,16 @@ impl Piece {
             let choice = json!({"index": 0, "delta": delta, "finish_reason": reason});
             format!("data: {}\n\n", json!({"object": "chat.completion.chunk", "choices": [choice]}))
         };
-        let end = |reason: &str| {
-            let usage = json!({"choices": [], "usage": {"prompt_tokens": 1, "completion_tokens": 1}});
-            format!("{}data: {usage}\n\ndata: [DONE]\n\n", chunk(json!({}), Some(reason)))
+        let bill = |tokens_in: u64, tokens_out: u64| {
+            let usage = json!({"prompt_tokens": tokens_in, "completion_tokens": tokens_out});
+            format!("data: {}\n\n", json!({"choices": [], "usage": usage}))
         };
+        let end = |reason: &str| format!("{}{}data: [DONE]\n\n", chunk(json!({}), Some(reason)), bill(1, 1));
         match self {
             Self::Text(text) => chunk(json!({"role": "assistant", "content": text}), None),
             Self::End => end("stop"),
+            Self::Billed { tokens_in, tokens_out } => bill(tokens_in, tokens_out),
+            Self::Finish => format!("{}data: [DONE]\n\n", chunk(json!({}), Some("stop"))),
             Self::Call { number, tool, arguments } => {
                 let call = json!({"index": 0, "id": format!("call_{number}"), "type": "function",
                     "function": {"name": tool, "arguments": arguments.to_string()}});
