@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use testkit::wait_until;
 
-use crate::fixture::{Fixture, TIMEOUT};
+use crate::fixture::{Fixture, RARE_TICKS, TIMEOUT};
 
 fn approval_workflow() -> Value {
     json!({"name": "gate", "steps": [
@@ -79,10 +79,13 @@ async fn http_api_behaves_as_documented() {
 
     let (_, list) = node.get("/v1/sessions?status=completed&limit=1").await;
     assert_eq!(list["sessions"][0]["id"], json!(id));
-    let metrics = node.request(Method::GET, "/metrics").send().await.unwrap().text().await.unwrap();
+    let metrics = wait_until("a moment between two ticks", TIMEOUT, async || {
+        let metrics = node.request(Method::GET, "/metrics").send().await.ok()?.text().await.ok()?;
+        metrics.contains("orchestra_shard_commands_waiting{shard=\"0\"} 0\n").then_some(metrics)
+    });
+    let metrics = metrics.await.unwrap();
     for name in [
         "orchestra_shard_led{shard=\"0\"} 1\n",
-        "orchestra_shard_commands_waiting{shard=\"0\"} 0\n",
         "orchestra_rocksdb_table_bytes{db=\"log\"} ",
         "orchestra_rocksdb_write_stopped{db=\"state\"} 0\n",
         "orchestra_entry_commit_duration_seconds_count{shard=\"",
@@ -386,7 +389,7 @@ async fn starts_beyond_the_memory_or_disk_capacity_are_refused() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn change_stream_sends_increasing_positions() {
-    let node = Fixture::start("").await;
+    let node = Fixture::start(RARE_TICKS).await;
     let mut response = node.request(Method::GET, "/v1/changes").send().await.unwrap();
     assert_eq!(response.headers()["content-type"], "text/event-stream");
     let mut last = 0;

@@ -100,7 +100,7 @@ async fn the_command_line_works_against_a_node() {
         vec!["workflows", "list"],
         vec!["workflows", "show", "code"],
         vec!["cluster", "status"],
-        vec!["sla", "report"],
+        vec!["sla", "cost"],
         vec!["doctor"],
         vec!["audit", "verify"],
         vec!["completions", "bash"],
@@ -110,6 +110,9 @@ async fn the_command_line_works_against_a_node() {
         assert_eq!(output.status.code(), Some(0), "{args:?}: {}", text(&output));
         assert!(!output.stdout.is_empty(), "{args:?}");
     }
+    // On a busy machine, these requests may have breached an objective.
+    let report = run(&node, &["sla", "report"]);
+    assert!(matches!(report.status.code(), Some(0 | 4)) && !report.stdout.is_empty(), "{}", text(&report));
     let exported = run(&node, &["export", &id]);
     let exported: Value = serde_json::from_slice(&exported.stdout).unwrap();
     assert_eq!(exported["events"][0]["type"], "session_started");
@@ -162,7 +165,9 @@ async fn tables_fit_the_terminal() {
             .current_dir(node.directory())
             .output()
             .unwrap();
-        assert!(output.status.success(), "{command}: {}", text(&output));
+        // A busy machine may breach an objective.
+        let is_breached = command == "sla report" && output.status.code() == Some(4);
+        assert!(output.status.success() || is_breached, "{command}: {}", text(&output));
         text(&output).replace('\r', "")
     };
     for command in

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use storage::{StateDb, StateOptions};
 use testkit::{Cluster, binary, wait_until};
 
-use crate::fixture::TIMEOUT;
+use crate::fixture::{RARE_TICKS, TIMEOUT};
 
 /// Text that barely compresses, so that the rows make up nearly all of a table file.
 fn noise(number: usize) -> String {
@@ -56,7 +56,8 @@ fn open(directory: &Path) -> StateDb {
 async fn diverged_replica_is_stopped_and_the_others_continue() {
     let temp = tempfile::tempdir().unwrap();
     let http = reqwest::Client::new();
-    let mut cluster = Cluster::start(temp.path(), 3, "").await.unwrap();
+    // A shard that changes is compared periodically, which could stop the replica before the test asks.
+    let mut cluster = Cluster::start(temp.path(), 3, RARE_TICKS).await.unwrap();
     fill(&http, &cluster, 20).await;
     let (code, shown) = verify(&cluster, 1, true);
     assert_eq!((code, &shown["equal"]), (0, &json!(true)), "{shown}");
@@ -180,7 +181,8 @@ async fn audit_detects_a_modified_event() {
 async fn scrub_detects_a_flipped_byte_on_disk() {
     let temp = tempfile::tempdir().unwrap();
     let http = reqwest::Client::new();
-    let mut cluster = Cluster::start(temp.path(), 3, "").await.unwrap();
+    // A tick could read the damaged block just before the scrub does.
+    let mut cluster = Cluster::start(temp.path(), 3, RARE_TICKS).await.unwrap();
     fill(&http, &cluster, 60).await;
     assert_eq!(cluster.stop(2).await.unwrap(), Some(0));
     let tables = std::fs::read_dir(temp.path().join("node-2/data/state")).unwrap();

@@ -8,6 +8,8 @@ use serde_json::{Value, json};
 use testkit::{NodeProcess, free_address, wait_until};
 
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
+/// The table for nodes whose idle shards must add no entry. Only a new leader still ticks, once.
+pub(crate) const RARE_TICKS: &str = "[sla]\ntick_seconds = 3600\n";
 
 /// Lets the system choose a port. For servers that never restart: another one could get their port meanwhile.
 pub(crate) fn any_port() -> SocketAddr {

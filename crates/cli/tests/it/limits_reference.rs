@@ -274,8 +274,12 @@ fn access() -> Vec<Row> {
 
 fn monitoring() -> Vec<Row> {
     vec![
-        row("groups in a series of service levels", "50"),
-        row("series of a tenant; further workflows count as `(other)`", "64"),
+        row("groups in a page of a series of service levels", "50 by default, and at most 1,000"),
+        row("labels by which cost is counted", count(machine::ledger::LABELS_MAX)),
+        row("calls in a page of `/v1/sla/calls`", "1,000 by default, and at most 10,000"),
+        row("series of a tenant in the metrics; further workflows count as `(other)`", "128"),
+        row("codes of failures in the metrics", "200"),
+        row("namespaces of agent memory that the metrics name", "the 100 largest"),
         row("queues in `orchestra_queue_desired_workers`", "the 2,000 that need most"),
         row("moves that a region remembers", "50"),
         row(

@@ -62,7 +62,7 @@ async fn prometheus_scrapes_a_node_and_evaluates_the_rules() {
     api.apply(WORKFLOW).await.unwrap();
     let directory = fixture.temp.path().join("prometheus");
     let Some(prometheus) = Prometheus::start(directory, &[fixture.node.url()]).await else { return };
-    // A start that waits for the session's end takes as long as the session, so it does not count as API latency.
+    // A start that waits for the session's end counts as API latency once, until its commit.
     let metrics = async || reqwest::get(api.url("/metrics")).await.unwrap().text().await.unwrap();
     let counted = |metrics: &str| {
         let line = metrics.lines().find(|line| line.starts_with("orchestra_api_latency_seconds_count"));
@@ -72,9 +72,9 @@ async fn prometheus_scrapes_a_node_and_evaluates_the_rules() {
     let waiting = json!({"workflow": "measured", "input": 2});
     let waited = api.post("/v1/sessions?wait_ms=60000", &waiting).await.unwrap();
     assert_eq!(waited["status"], "completed", "{waited}");
-    assert_eq!(counted(&metrics().await), before);
-    let id = api.start("measured", "scraped", &json!(1)).await.unwrap();
     assert_eq!(counted(&metrics().await), before + 1);
+    let id = api.start("measured", "scraped", &json!(1)).await.unwrap();
+    assert_eq!(counted(&metrics().await), before + 2);
     let ended = wait_until("the session's end", TIMEOUT, async || {
         (api.get(&format!("/v1/sessions/{id}")).await.ok()?["status"] == "completed").then_some(())
     });
@@ -134,7 +134,7 @@ async fn prometheus_scrapes_a_node_and_evaluates_the_rules() {
         for name in expr.split(|of: char| !of.is_ascii_alphanumeric() && of != '_') {
             let is_metric = name.starts_with("process_") || name.starts_with("orchestra_");
             // These may have no series: there were no fallbacks, recoveries or alerts, and no worker was needed.
-            let quiet = ["fallback", "recovery", "failures", "alert", "workers", "uptime"];
+            let quiet = ["fallback", "recovery", "failures", "alert", "workers", "uptime", "availability"];
             if is_metric && !quiet.iter().any(|of| name.contains(of)) {
                 let there = known.lines().any(|line| line.starts_with(name));
                 assert!(there, "{expr} asks for {name}, which is not in /metrics");

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use testkit::{Cluster, NodeProcess, free_address, wait_until};
 
 use crate::{
-    fixture::{TIMEOUT, any_port},
+    fixture::{RARE_TICKS, TIMEOUT, any_port},
     standby::{
         Known, WORK, addresses, check_sessions, orchestra, partner, promote, recover, start_witness, status,
         until_equal, until_role,
@@ -75,7 +75,8 @@ async fn until_owned(clusters: &[Cluster]) -> usize {
 #[tokio::test(flavor = "multi_thread")]
 async fn no_acknowledged_session_is_lost_with_any_of_three_clusters() {
     let temp = tempfile::tempdir().unwrap();
-    let (_witness, mut clusters) = start_all(temp.path(), WORK).await;
+    // With a tick that its successor lacks, the former owner would have to copy that again.
+    let (_witness, mut clusters) = start_all_with(temp.path(), WORK, RARE_TICKS).await;
     let mut sessions = Vec::new();
     for n in 0..15 {
         sessions.push(start_session(&clusters[0], n).await.unwrap());

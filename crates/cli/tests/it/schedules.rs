@@ -9,7 +9,7 @@ use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
 use testkit::{Cluster, wait_until};
 
-use crate::fixture::{Fixture, TIMEOUT};
+use crate::fixture::{Fixture, RARE_TICKS, TIMEOUT};
 
 const WORKFLOW: &str =
     "name: tick\ninputs: {n: {type: integer, default: 1}}\nsteps:\n  - {id: a, value: 'input.n'}\n";
@@ -99,7 +99,7 @@ async fn a_slot_that_passes_while_the_cluster_is_down_starts_its_session() {
 /// After a restart, nothing else happens in most of the shards.
 #[tokio::test(flavor = "multi_thread")]
 async fn schedules_go_on_after_a_restart_of_an_idle_node() {
-    let node = Fixture::start("").await;
+    let node = Fixture::start(RARE_TICKS).await;
     node.send(
         node.request(Method::POST, "/v1/workflows").header("content-type", "application/yaml").body(WORKFLOW),
     )

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use testkit::{Cluster, HostSpec, Hosts, free_address, positions, wait_until};
 use tokio::time::Instant;
 
-use crate::fixture::TIMEOUT;
+use crate::fixture::{RARE_TICKS, TIMEOUT};
 
 pub(crate) const WORK: &str =
     "name: w\nsteps:\n  - {id: gate, wait: {signal: go}}\n  - {id: last, value: 'input.n + 1'}\n";
@@ -289,6 +289,8 @@ async fn owner_that_was_replaced_while_it_was_cut_off_gives_up() {
 async fn standby_takes_over_by_itself_once_the_witness_agrees() {
     let temp = tempfile::tempdir().unwrap();
     let (mut witness, more) = start_witness(temp.path(), 3).await;
+    // With a tick that its successor lacks, the former owner would have to copy that again.
+    let more = more + RARE_TICKS;
     let Pair { mut owner, mut standby, sessions } = Pair::start_with(temp.path(), (1, 3), &more).await;
 
     // The owner goes on without the standby, for longer than the consent of that lasted.
@@ -330,7 +332,8 @@ async fn standby_takes_over_by_itself_once_the_witness_agrees() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_standby_says_how_many_bytes_it_lacks() {
     let temp = tempfile::tempdir().unwrap();
-    let Pair { owner, mut standby, .. } = Pair::start(temp.path(), 1, 2).await;
+    // The bytes are estimated from the mean size of recent entries.
+    let Pair { owner, mut standby, .. } = Pair::start_with(temp.path(), (1, 2), RARE_TICKS).await;
     // Without a quorum it applies nothing, but still hears from the owner.
     standby.kill(1).unwrap();
     let (api, input) = (Api::new(&owner.url(0)).unwrap(), json!("x".repeat(100_000)));

@@ -60,7 +60,11 @@ async fn tenants_see_only_their_own_trends_and_health() {
 
         let health = get(&a, "/v1/sla").await.1["health"].take();
         assert_eq!(health["state"], "failing");
-        assert_eq!(health["reasons"][0]["message"], "1 of 2 sessions failed in the last hour");
+        let mut reasons = health["reasons"].as_array().unwrap().iter();
+        assert!(
+            reasons.any(|reason| reason["message"] == "1 of 2 sessions failed in the last hour"),
+            "{health}"
+        );
         assert_eq!(get(&b, "/v1/sla").await.1["health"]["failed"], 0);
         let (_, table) = get(&a, "/v1/sla?window=30d&format=csv").await;
         let table = table.as_str().unwrap();
