@@ -146,7 +146,11 @@ async fn data_of_every_release_opens_and_its_sessions_continue() {
         }
         assert_eq!(node.get("/v1/cluster").await["feature_level"], 4, "{version}: not finalized yet");
         node.verify().await;
+        let trend = format!("/v1/sla/series?indicator=session_completion&workflow={name}&window=1h");
+        let completed = async || node.until(&trend, |trend| trend["total"]["n"].as_u64() >= Some(2)).await;
+        assert_eq!(completed().await["total"]["n"], 2, "{version}");
         node.finalize().await;
+        assert_eq!(completed().await["total"]["n"], 2, "{version}: after finalize");
         node.verify().await;
     }
 }

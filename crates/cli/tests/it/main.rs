@@ -48,6 +48,7 @@ mod large_evaluation;
 mod large_histories;
 mod large_tasks;
 mod large_values;
+mod ledger;
 mod limits_reference;
 mod logs;
 mod mcp;

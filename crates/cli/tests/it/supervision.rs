@@ -257,26 +257,3 @@ async fn sessions_with_too_many_files_are_refused_or_fail() {
     let failed = node.until(&id, &["failed"]).await;
     assert_eq!(failed["error"]["code"], "capacity_exceeded", "{failed}");
 }
-
-#[tokio::test(flavor = "multi_thread")]
-async fn uptime_counts_the_time_in_which_every_node_was_down() {
-    let temp = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::start(temp.path(), 1, "").await.unwrap();
-    let probes = async |url: String| {
-        let report: Value = reqwest::get(format!("{url}/v1/sla?window=1h")).await.ok()?.json().await.ok()?;
-        let uptime =
-            report["objectives"].as_array()?.iter().find(|objective| objective["name"] == "uptime")?;
-        Some((uptime["n"].as_u64()?, uptime["failed"].as_u64()?))
-    };
-    let is_probed = async || probes(cluster.url(0)).await.filter(|(count, _)| *count >= 3);
-    assert_eq!(wait_until("probes of the only node", TIMEOUT, is_probed).await.unwrap().1, 0);
-    let began = tokio::time::Instant::now();
-    assert_eq!(cluster.stop(0).await.unwrap(), Some(0));
-    // This is the outage, and lasts for four probes.
-    tokio::time::sleep(std::time::Duration::from_secs(2)).await;
-    cluster.spawn(0).unwrap();
-    let has_failed = async || probes(cluster.url(0)).await.filter(|(_, failed)| *failed > 0);
-    let (_, failed) = wait_until("the outage to be reported", TIMEOUT, has_failed).await.unwrap();
-    // Each minute is rounded down by itself.
-    assert!((3..=2 * began.elapsed().as_secs() + 2).contains(&failed), "{failed}");
-}

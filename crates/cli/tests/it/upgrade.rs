@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// Starts every node with this program.
-struct Release(PathBuf);
+pub(crate) struct Release(pub(crate) PathBuf);
 
 impl Hosts for Release {
     fn place(&mut self, number: usize, directory: &Path) -> anyhow::Result<HostSpec> {
@@ -29,7 +29,7 @@ impl Hosts for Release {
 }
 
 /// Restarts a node with a program; `None` for this release.
-async fn replace(cluster: &mut Cluster, node: usize, program: Option<&PathBuf>) {
+pub(crate) async fn replace(cluster: &mut Cluster, node: usize, program: Option<&PathBuf>) {
     assert_eq!(cluster.stop(node).await.unwrap(), Some(0), "{}", cluster.log_tails());
     cluster.set_program(node, program.cloned());
     cluster.restart(node).await.unwrap();

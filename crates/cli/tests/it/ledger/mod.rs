@@ -1,0 +1,11 @@
+//! The figures of service levels and cost, as users read them. `chaos` recomputes them under load and faults.
+
+mod cost;
+mod faults;
+mod periods;
+mod regions;
+mod sessions;
+mod statement;
+mod support;
+mod takeovers;
+mod upgrade;
