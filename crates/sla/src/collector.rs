@@ -33,8 +33,8 @@ impl Collector {
     }
 
     /// A copy of all that has been counted and not yet taken.
-    #[must_use]
-    pub fn cells(&self) -> Vec<Cell> {
+    #[cfg(test)]
+    pub(crate) fn cells(&self) -> Vec<Cell> {
         let minutes = self.0.lock().clone();
         into_cells(minutes)
     }

@@ -7,7 +7,6 @@ use crate::Spending;
 
 /// Tokens, cost and numbers of calls of models. What release 0.4 has recorded has only the first three.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct Cost {
     /// The cost, in millionths of a US dollar.
     pub cost_microusd: u64,
@@ -16,22 +15,31 @@ pub struct Cost {
     /// Tokens that models have written.
     pub tokens_out: u64,
     /// Tokens sent that were read from a provider's cache.
+    #[serde(default)]
     pub tokens_cached: u64,
     /// Tokens sent that were written to a provider's cache.
+    #[serde(default)]
     pub tokens_cache_written: u64,
     /// Tokens written that were reasoning.
+    #[serde(default)]
     pub tokens_reasoning: u64,
     /// Number of calls, including failed ones.
+    #[serde(default)]
     pub calls: u64,
     /// Calls of models without a price. Their cost is missing.
+    #[serde(default)]
     pub unpriced_calls: u64,
     /// Calls whose tokens are estimates.
+    #[serde(default)]
     pub estimated_calls: u64,
     /// Calls that were stopped, or lost with a leader. The vendor may have billed more than is known of them.
+    #[serde(default)]
     pub interrupted_calls: u64,
     /// Answers that came from the cluster's cache.
+    #[serde(default)]
     pub cache_hits: u64,
     /// What the answers from the cache would have cost, in millionths of a US dollar.
+    #[serde(default)]
     pub saved_microusd: u64,
 }
 

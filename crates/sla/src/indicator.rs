@@ -37,8 +37,7 @@ impl From<Indicator> for Kind {
 
 /// Whether an indicator is about the sessions or requests of single tenants. Otherwise its series without a tenant
 /// concern every tenant.
-#[must_use]
-pub fn is_per_tenant(indicator: Indicator) -> bool {
+pub(crate) fn is_per_tenant(indicator: Indicator) -> bool {
     use Indicator::{CacheHit, DataPersistence, NodeAvailability, RecoveryPoint, Uptime};
     !matches!(indicator, Uptime | DataPersistence | CacheHit | RecoveryPoint | NodeAvailability)
 }

@@ -41,7 +41,7 @@ mod wire;
 pub use collector::Collector;
 pub use cost::Cost;
 pub use counters::Counters;
-pub use indicator::{Kind, is_per_tenant};
+pub use indicator::Kind;
 pub use machine::ledger::{Cell, Counts, Detail, Histogram, Indicator, Sample, Series, SeriesRef, Span, Spending};
 pub use maintenance::Maintenance;
 pub use measured::{Measured, Takeover};

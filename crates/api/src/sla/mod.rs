@@ -13,7 +13,7 @@ use serde_json::{Map, Value};
 use sla::PeriodError;
 pub use sla::{
     Cost, PeriodBounds,
-    health::Verdict,
+    health::{Condition, Verdict},
     report::{Outcome, Point, State},
     trend::{DurationBucket, Grouping, Trend},
 };

@@ -165,8 +165,11 @@ impl ServiceLevels {
     pub(super) fn unchecked(scope: &Scope<'_>, period: Option<Period>, measured: &Measured) -> Self {
         let Scope { region, objectives, maintenance, now } = *scope;
         let (summary, shown) = (Self::summary_period(period, now), series_period(period, now));
-        let announced =
-            |period: &Maintenance| MaintenancePeriod { when: period.to_string(), now: period.covers(now), in_period: period.overlaps(summary.since..summary.until) };
+        let announced = |period: &Maintenance| MaintenancePeriod {
+            when: period.to_string(),
+            now: period.covers(now),
+            in_period: period.overlaps(summary.since..summary.until),
+        };
         Self {
             at: now.into(),
             region: region.to_owned(),

@@ -11,7 +11,9 @@ use ids::Timestamp;
 
 pub use self::presence::{PROBE_MICROS, failed_probes, outages, resume};
 pub use crate::wire::{seconds, span};
-use crate::{Cell, Counts, Indicator, Measured, Series, SeriesRef, Span, message, wire};
+use crate::{
+    Cell, Counts, Indicator, Measured, Series, SeriesRef, Span, indicator::is_per_tenant, message, wire,
+};
 
 /// Number of full days that a node keeps.
 const DAYS_KEPT: u64 = 32;
@@ -122,7 +124,7 @@ pub(crate) fn uptime_in_seconds(cells: &[Cell], until: Timestamp) -> Vec<Cell> {
 
 /// Whether every replica counts an indicator, because it comes from the log.
 fn is_replicated(indicator: Indicator) -> bool {
-    crate::is_per_tenant(indicator) && indicator != Indicator::ApiLatency
+    is_per_tenant(indicator) && indicator != Indicator::ApiLatency
 }
 
 /// The number of measurements in some series, and their cost.
