@@ -1,5 +1,7 @@
 //! The headers, and the kind of idempotency key, by which clients, routers and nodes agree on regions.
 
+use std::time::Duration;
+
 /// In every response that a router forwards, and in that of its liveness check: the name of the nearest region that
 /// takes new sessions.
 pub const NEAREST: &str = "orchestra-nearest";
@@ -19,6 +21,22 @@ pub const AWAY: &str = "orchestra-away";
 pub const REVISION: &str = "orchestra-revision";
 /// In a workflow that a router copies from another region: its revision there.
 pub const COPIED_REVISION: &str = "orchestra-copied-revision";
+
+/// In a request from a router: the microseconds that the client's request has taken besides the node's own work, or
+/// [`UNCOUNTED`]. A node adds them to the service level `api_latency`.
+pub const ELAPSED: &str = "orchestra-elapsed";
+/// The value of [`ELAPSED`] in a request that does not count for `api_latency`: another node counts the client's
+/// request, or it is the router's own.
+pub const UNCOUNTED: &str = "uncounted";
+/// Maximum time that [`ELAPSED`] can add. A router gives up earlier.
+const ELAPSED_MAX: Duration = Duration::from_secs(60);
+
+/// What to add to the latency of a request with this value of [`ELAPSED`]; `None` if the request does not count.
+#[must_use]
+pub fn routed_latency(elapsed: Option<&[u8]>) -> Option<Duration> {
+    let text = elapsed.and_then(|bytes| std::str::from_utf8(bytes).ok()).unwrap_or_default();
+    (text != UNCOUNTED).then(|| Duration::from_micros(text.parse().unwrap_or(0)).min(ELAPSED_MAX))
+}
 
 /// The scheme of `Authorization` with which a router passes on the certificate of a client. It is followed by the
 /// router's secret, the certificate's fingerprint and its names, separated by spaces.

@@ -1,6 +1,6 @@
 //! Sends a request to a region, again if necessary.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use api::{
     REGION_HEADER,
@@ -21,6 +21,7 @@ use tokio::time::{Instant, sleep};
 use crate::{
     calls::Calls,
     client::{Failure, cause},
+    latency::Timing,
     plan::{KEY_HEADER, Plan, Source, Transport},
     regions::Region,
 };
@@ -43,7 +44,7 @@ const OF_CONNECTION: [HeaderName; 7] = [
     header::UPGRADE,
 ];
 /// Headers of a request that the router has dealt with. To the node, a page of the router would be foreign.
-const OF_ROUTER: [HeaderName; 9] = [
+const OF_ROUTER: [HeaderName; 10] = [
     header::HOST,
     header::EXPECT,
     header::CONTENT_LENGTH,
@@ -51,6 +52,7 @@ const OF_ROUTER: [HeaderName; 9] = [
     HeaderName::from_static("sec-fetch-site"),
     HeaderName::from_static(REGION_HEADER),
     HeaderName::from_static(headers::AWAY),
+    HeaderName::from_static(headers::ELAPSED),
     HeaderName::from_static(headers::REVISION),
     HeaderName::from_static(headers::COPIED_REVISION),
 ];
@@ -70,6 +72,8 @@ pub(super) struct Outgoing {
     headers: HeaderMap,
     body: Bytes,
     plan: Plan,
+    /// The client's request that it stands for; `None` for one of the router itself.
+    timing: Option<Arc<Timing>>,
 }
 
 impl Outgoing {
@@ -88,7 +92,7 @@ impl Outgoing {
         {
             headers.insert(KEY_HEADER, key);
         }
-        Self { method, target, headers, body, plan }
+        Self { method, target, headers, body, plan, timing: Some(Arc::new(Timing::new())) }
     }
 
     /// A request of the router itself, with a client's credential. The body, if any, is JSON or a workflow.
@@ -106,7 +110,14 @@ impl Outgoing {
             request = request.header(header::CONTENT_TYPE, *content_type);
         }
         let request = request.body(()).map_err(|error| ApiError::invalid(error.to_string()))?;
-        Self::from_http(request.into_parts().0, body.map(|(_, body)| body).unwrap_or_default())
+        let request =
+            Self::from_http(request.into_parts().0, body.map(|(_, body)| body).unwrap_or_default())?;
+        Ok(Self { timing: None, ..request })
+    }
+
+    /// Lets a request of the router count for the service levels in place of a client's request.
+    pub(super) fn replacing(self, request: &Self) -> Self {
+        Self { timing: request.timing.clone(), ..self }
     }
 
     /// A copy of the request with one of the headers that only routers send.
@@ -138,8 +149,28 @@ impl Outgoing {
     }
 
     async fn attempt(&self, clients: &Clients, region: &Region, node: usize) -> Result<Response, Failure> {
+        let claim = self.timing.as_deref().and_then(Timing::claim);
+        let elapsed = match &claim {
+            Some(claim) => claim.elapsed(region.round_trip().unwrap_or_default()),
+            None => HeaderValue::from_static(headers::UNCOUNTED),
+        };
+        let response = self.exchange(clients, region, node, elapsed).await?;
+        if let Some(claim) = claim.filter(|_| !has_code(&response, error::STANDBY)) {
+            claim.keep();
+        }
+        Ok(response)
+    }
+
+    async fn exchange(
+        &self,
+        clients: &Clients,
+        region: &Region,
+        node: usize,
+        elapsed: HeaderValue,
+    ) -> Result<Response, Failure> {
         let _unanswered = region.count_request(node);
-        let (method, headers, body) = (self.method.clone(), self.headers.clone(), self.body.clone());
+        let (method, mut headers, body) = (self.method.clone(), self.headers.clone(), self.body.clone());
+        headers.insert(headers::ELAPSED, elapsed);
         if self.plan.transport != Transport::Http {
             let mut request = Request::new(Body::from(body));
             (*request.method_mut(), *request.headers_mut()) = (method, headers);

@@ -31,7 +31,7 @@ pub(crate) async fn create(
     let (_, secret) = wanted.mint()?;
     let body = Some(("application/json", serde_json::to_vec(&wanted).unwrap_or_default().into()));
     let own = Outgoing::own(Method::POST, tokens::CREATE.route().path, caller.authorization.as_ref(), body)?;
-    let response = in_all_regions(router, caller, &own).await?;
+    let response = in_all_regions(router, caller, &own.replacing(request)).await?;
     if !is_success(&response) {
         return Ok(response);
     }

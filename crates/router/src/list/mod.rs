@@ -43,7 +43,8 @@ pub(crate) async fn answer(
         let merged = calls::merge_named(operation, &message, router.gather(caller, request).await).await;
         return Ok(merged.unwrap_or_else(tonic::Status::into_http));
     };
-    let request = Outgoing::own(Method::GET, &target, caller.authorization.as_ref(), None)?;
+    let request =
+        Outgoing::own(Method::GET, &target, caller.authorization.as_ref(), None)?.replacing(request);
     let gathered = router.gather(caller, &request).await;
     let page = match gathered.refusal {
         Some(refusal) => read_json(refusal).await?,
@@ -92,6 +93,9 @@ mod tests {
             Operation::GetServiceLevels,
             Operation::GetServiceLevelSeries,
             Operation::GetServiceLevelHistory,
+            Operation::GetCost,
+            Operation::ListBilledCalls,
+            Operation::GetStatement,
         ];
         for (operation, route) in
             Operation::routes().filter(|(_, route)| route.policy.region == Placement::Merged)
