@@ -26,19 +26,19 @@ pub struct History {
 impl EventData {
     /// Whether it has fields that replicas before feature level 5 would drop, which breaks its digest.
     #[must_use]
-    pub fn has_effect_keys(&self) -> bool {
+    pub fn needs_level_5(&self) -> bool {
         matches!(
             self,
             Self::SessionStarted { keys: Some(_), .. } | Self::SessionImported { inherits: true, .. }
-        )
+        ) || self.report().is_some_and(|report| report.calls.iter().any(|call| call.charge.is_some()))
     }
 }
 
 impl History {
-    /// Whether only a shard with [`crate::Feature::LastingEffects`] can import it.
+    /// Whether only a shard at feature level 5 can import it.
     #[must_use]
-    pub fn needs_lasting_effects(&self) -> bool {
-        self.events.iter().any(|event| event.data.has_effect_keys())
+    pub fn needs_level_5(&self) -> bool {
+        self.events.iter().any(|event| event.data.needs_level_5())
     }
 
     /// The values of its events, and its items.

@@ -21,8 +21,8 @@
 //! violation there stops only one replica.
 //!
 //! `apply.rs` passes each command to its file: those about a session are in `session/`, and the kinds of step in
-//! `steps/`. `row/` and `tables.rs` define all that is stored. The golden scripts in `testdata/` and the random
-//! commands of `tests/it/properties.rs` check the invariants.
+//! `steps/`. `row/` and `tables.rs` define all that is stored, and [`ledger`] counts what happens. The golden scripts
+//! in `testdata/` and the random commands of `tests/it/properties.rs` check the invariants.
 
 #![cfg_attr(not(test), no_std)]
 

@@ -1,7 +1,7 @@
 //! What each tenant spends on models in a month, and its budget. Since feature level 4.
 //!
-//! The ledger of every shard counts the reports that it records. Budgets live in shard 0, and the engine compares them with the sum
-//! of all shards.
+//! The ledger of every shard counts the reports that it records. Budgets live in shard 0, and the engine compares them
+//! with the sum of all shards.
 //!
 //! - **Invariant:** the spend of a month only grows, until the month after the next one removes it.
 //! - **Invariant:** a replay counts nothing, so neither does a fork or an import.

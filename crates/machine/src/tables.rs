@@ -423,7 +423,8 @@ pub(crate) fn rows(tables: &impl Read, keys: Range<Key>) -> impl Iterator<Item =
 pub trait Tables: Read {
     /// Sets the row of a key.
     fn put(&mut self, key: Key, row: Row);
-    /// Reads a row that the caller is about to put again. It may not be shared then, so that changing it copies nothing.
+    /// Reads a row that the caller is about to put again. It may not be shared then, so that changing it copies
+    /// nothing.
     fn take(&mut self, key: &Key) -> Option<Row> {
         self.get(key)
     }

@@ -20,7 +20,10 @@ pub struct ObservedSession<'a> {
 
 /// What happened, for metrics and traces.
 #[derive(Debug, Clone, Copy)]
-#[expect(clippy::large_enum_variant, reason = "it is never stored, and a box would cost each step an allocation")]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "it is never stored, and a box would cost each step an allocation"
+)]
 pub enum Observation<'a> {
     /// The session has a new event.
     Appended {

@@ -39,7 +39,10 @@ fn waiting(script: &Script) -> usize {
 }
 
 fn is_empty(script: &Script) -> bool {
-    script.tables.iter().all(|(key, _)| matches!(key, Key::Shard | Key::Definition(_)))
+    script
+        .tables
+        .iter()
+        .all(|(key, _)| matches!(key, Key::Shard | Key::Definition(_) | Key::LedgerHead | Key::OpenCell(..)))
 }
 
 fn archived(script: &Script) -> Command {

@@ -76,6 +76,7 @@ impl Shard {
 
     fn start(&mut self, unique: u128, input: Value) -> Result<Outcome, Refusal> {
         self.run(Command::StartSession(Arc::new(StartSession {
+            version: 0,
             session: session(unique),
             tenant: "t".into(),
             workflow: "w".into(),

@@ -60,6 +60,7 @@ impl Shard {
     fn start(&mut self, unique: u128) {
         let lock = Lock { key: conversation_lock("c"), limit: 1, if_locked: IfLocked::Wait, hold_ms: 0 };
         let start = StartSession {
+            version: 0,
             session: session(unique),
             tenant: "t".into(),
             workflow: "w".into(),

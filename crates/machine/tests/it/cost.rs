@@ -17,6 +17,7 @@ fn session() -> SessionId {
 
 fn start(definition: &Definition) -> StartSession {
     StartSession {
+        version: 0,
         session: session(),
         tenant: "t".into(),
         workflow: "w".into(),

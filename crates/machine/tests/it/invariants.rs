@@ -10,6 +10,8 @@ use machine::{
     Row, SessionRow, SessionStatus, StepDetail, StepRow, StepStatus, TimerKind,
 };
 
+use crate::ledger;
+
 /// A command and what it did.
 pub(crate) struct Change<'a> {
     pub(crate) before: &'a MemoryTables,
@@ -19,7 +21,10 @@ pub(crate) struct Change<'a> {
 }
 
 /// All invariants.
-pub(crate) const INVARIANTS: [fn(&Change<'_>); 20] = [
+pub(crate) const INVARIANTS: [fn(&Change<'_>); 23] = [
+    ledger::the_ledger_counts_what_the_events_say,
+    ledger::cells_calls_and_spend_agree,
+    ledger::clocks_run_while_there_is_work,
     refused_commands_change_nothing,
     ended_steps_do_not_change,
     outcomes_require_the_current_fencing_token,

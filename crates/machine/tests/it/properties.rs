@@ -57,7 +57,8 @@ impl World {
             .map(|source| Arc::new(workflow::compile("w", source).unwrap_or_else(|error| panic!("{error}"))))
             .collect();
         let (tables, replica) = (MemoryTables::default(), MemoryTables::default());
-        let now = Timestamp::from_millis(1_000_000);
+        // Shortly before a minute ends, so that ticks have something to fold.
+        let now = Timestamp::from_millis(1_018_000);
         let (in_flight, scanned) = Default::default();
         let mut world = Self { tables, replica, definitions, now, in_flight, scanned };
         for definition in world.definitions.clone() {
@@ -163,11 +164,13 @@ impl World {
                 Command::Unreferenced { definitions, at }
             }
             Op::Advance(_) => Command::FireTimers,
+            Op::Tick => crate::ledger::tick(),
         })
     }
 
     fn start(&self, id: u8, workflow: usize, key: u8) -> StartSession {
         StartSession {
+            version: 0,
             session: session(id),
             tenant: "t".into(),
             workflow: "w".into(),

@@ -36,6 +36,7 @@ impl World {
     /// Fires a slot, which starts the session `number` if it can.
     fn start(&mut self, now: u64, [slot, next]: [u64; 2], number: u64) -> Outcome {
         let start = StartSession {
+            version: 0,
             session: id(number),
             tenant: "t".into(),
             workflow: "w".into(),

@@ -110,6 +110,7 @@ impl Script {
         };
         match name {
             "start" => Command::StartSession(Arc::new(StartSession {
+                version: 0,
                 session: id,
                 tenant: "acme".into(),
                 workflow: "script".into(),
@@ -240,7 +241,11 @@ impl Script {
             "delete" => Command::Delete { session: id },
             "retry" => Command::Retry { session: id },
             // With the workflow that was defined last.
-            "correct" => Command::Correct { session: id, definition: self.definition.as_ref().unwrap().hash },
+            "correct" => Command::Correct {
+                session: id,
+                definition: self.definition.as_ref().unwrap().hash,
+                version: 0,
+            },
             // once SESSION KEY FINGERPRINT COMMAND SESSION …
             "once" => {
                 let (key, fingerprint) = (rest[1].parse().unwrap(), rest[2].parse().unwrap());
@@ -253,6 +258,7 @@ impl Script {
     fn child(&self, session: SessionId) -> ChildStart {
         let definition = self.definition.as_ref().unwrap().hash;
         ChildStart {
+            version: 0,
             branch: 7,
             session,
             workflow: "script".into(),

@@ -20,7 +20,10 @@ fn define(world: &mut World, source: &str) -> Digest {
 fn fail_and_correct(world: &mut World, source: &str) {
     world.apply(world.fail(world.pending()[0], FailureClass::Permanent));
     let definition = define(world, source);
-    assert_eq!(world.apply(Command::Correct { session: session(0), definition }).outcome, Outcome::Done);
+    assert_eq!(
+        world.apply(Command::Correct { session: session(0), definition, version: 0 }).outcome,
+        Outcome::Done
+    );
 }
 
 #[test]
@@ -83,8 +86,15 @@ fn the_input_of_a_child_counts_against_the_size_of_the_child_alone() {
     let (input, roomy) = (split.values(&digests).remove(0), world.definitions[LEAF].hash);
     let mut start_child = |definition| {
         let (workflow, input) = ("w".into(), input.clone());
-        let child =
-            ChildStart { branch: 7, session: session(2), workflow, definition, input, labels: Vec::new() };
+        let child = ChildStart {
+            branch: 7,
+            session: session(2),
+            workflow,
+            version: 0,
+            definition,
+            input,
+            labels: Vec::new(),
+        };
         world.apply(world.resolve(world.pending()[0], Resolution::Child(Box::new(child)), 0)).outcome
     };
     assert!(matches!(start_child(small), Outcome::Refused(Refusal::TooLarge { .. })));

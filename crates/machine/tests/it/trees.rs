@@ -14,6 +14,7 @@ use proptest::prelude::*;
 
 use crate::{
     invariants::Change,
+    ledger,
     spend::{spend_only_grows_in_a_month, the_index_is_what_waits_for_the_tenant},
     stages::{check_stages_equal_one_command, history},
     task_waits::{only_waiting_tasks_listen, questions},
@@ -164,7 +165,10 @@ fn refused_commands_change_nothing(change: &Change<'_>) {
     }
 }
 
-const INVARIANTS: [fn(&Change<'_>); 10] = [
+const INVARIANTS: [fn(&Change<'_>); 13] = [
+    ledger::the_ledger_counts_what_the_events_say,
+    ledger::cells_calls_and_spend_agree,
+    ledger::clocks_run_while_there_is_work,
     only_waiting_tasks_listen,
     spend_only_grows_in_a_month,
     the_index_is_what_waits_for_the_tenant,
@@ -205,6 +209,7 @@ impl World {
 
     pub(crate) fn start(session: SessionId, definition: &Definition, limits: SessionLimits) -> StartSession {
         StartSession {
+            version: 0,
             session,
             tenant: "t".into(),
             workflow: "w".into(),
@@ -256,6 +261,7 @@ impl World {
             (NodeKind::Child, Some(_)) => (Resolution::Entered, 0),
             (NodeKind::Child, None) => {
                 let child = ChildStart {
+                    version: 0,
                     branch: 7,
                     session: session(self.count),
                     workflow: "w".into(),

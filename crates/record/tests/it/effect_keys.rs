@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use ids::{Digest, Dispatch, ScopeId, Seq, StepId, Timestamp};
 use machine::{
-    Command, EffectKeys, Event, EventData, History, IfLocked, Key, Lock, Row, StepDetail, Tree, Usage,
-    event_digest,
+    Call, Charge, Command, EffectKeys, Event, EventData, History, IfLocked, Key, Lock, Row, StepDetail, Tree,
+    Usage, event_digest,
 };
 
 use crate::{rows, values};
@@ -13,10 +13,11 @@ use crate::{rows, values};
 pub(crate) fn encodings() -> Vec<(&'static str, Vec<u8>)> {
     let (session, usage) = (values::session(), Usage { tokens_in: 701, tokens_out: 702, cost_microusd: 703 });
     let keys = Some(Arc::new(EffectKeys { root: session, branch: 704, numbered_scopes: 705 }));
+    let stopped = Call { charge: Some(Charge { usage, ..Charge::default() }), ..Call::default() };
     let mut all = Vec::new();
     for command in [
         Command::ClaimKey { tenant: "t".into(), key: "k".into(), session },
-        Command::CountStopped { session, usage },
+        Command::CountStopped { session, step: values::step(), calls: vec![stopped] },
     ] {
         let bytes = record::encode_command(&command);
         assert_eq!(record::decode_command(&bytes).unwrap(), command);

@@ -132,8 +132,15 @@ pub(crate) fn newer_events() -> Vec<Event> {
 #[test]
 fn the_details_of_a_call_keep_their_bytes_and_their_digest() {
     let (answer, adjustments) = (Some("no".into()), vec!["left out".into()]);
-    let call =
-        Call { provider: "p".into(), model: "m".into(), latency_ms: 8, failure: None, answer, adjustments };
+    let call = Call {
+        provider: "p".into(),
+        model: "m".into(),
+        latency_ms: 8,
+        failure: None,
+        answer,
+        adjustments,
+        charge: None,
+    };
     let data = EventData::StepCompleted {
         attempt: Attempt(1),
         dispatch: Dispatch(2),

@@ -40,7 +40,7 @@ pub(crate) fn commands() -> Vec<Command> {
         ImportStage::Chunks(vec![Digest([58; 32])]),
         ImportStage::Events(part()),
     ];
-    let mut commands = vec![Command::Correct { session, definition: Digest([53; 32]) }];
+    let mut commands = vec![Command::Correct { session, definition: Digest([53; 32]), version: 0 }];
     commands.extend(stages.map(|stage| Command::Import {
         session,
         tenant: "t".into(),

@@ -21,6 +21,7 @@ pub(crate) fn rows() -> Vec<(String, Key, Row)> {
     let session_row = SessionRow {
         keys: None,
         first_approval: None,
+        account: machine::ledger::Account::default(),
         stopped: machine::Usage::default(),
         tenant: "t".into(),
         workflow: "w".into(),
@@ -51,6 +52,7 @@ pub(crate) fn rows() -> Vec<(String, Key, Row)> {
     let step_row = |status, output, detail| StepRow {
         interrupted: StepDetail::None,
         renewals: 0,
+        recovering_since: None,
         status,
         attempt: Attempt(63),
         dispatch: Dispatch(64),
@@ -227,6 +229,10 @@ pub(crate) fn rows() -> Vec<(String, Key, Row)> {
             Tenure { since: Timestamp(704), epoch: Epoch(705), owner: 706, succession }
         });
     all.push((Key::Tenures, Row::Tenures(tenures.into())));
+    all.extend(crate::ledger::rows(
+        &session_row,
+        step_row(StepStatus::Running, OutputRef::None, StepDetail::None),
+    ));
     let named = |(key, row): (Key, Row)| {
         let name = match &row {
             Row::Shard(_) => "Shard".to_owned(),
@@ -266,6 +272,11 @@ pub(crate) fn rows() -> Vec<(String, Key, Row)> {
             Row::Import(_) => "Import".to_owned(),
             Row::TenantBudget(_) => "TenantBudget".to_owned(),
             Row::Spend(_) => "Spend".to_owned(),
+            Row::LedgerHead(_) => "LedgerHead".to_owned(),
+            Row::LedgerSource(_) => "LedgerSource".to_owned(),
+            Row::Cell(_) => "Cell".to_owned(),
+            Row::Outage(_) => "Outage".to_owned(),
+            Row::BilledCall(_) => "BilledCall".to_owned(),
             Row::Tenant(_) => "Tenant".to_owned(),
             Row::Tally(_) => "Tally".to_owned(),
             Row::TallyCursor(_) => "TallyCursor".to_owned(),

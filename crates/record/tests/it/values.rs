@@ -75,12 +75,16 @@ pub(crate) fn definition() -> Definition {
         (NodeKind::Fork { branches: vec![("b".into(), 1)] }, Backoff::Constant),
         (NodeKind::Map { block: 1, parallel: 18, on_failure: OnFailure::Continue }, Backoff::Constant),
         (NodeKind::Map { block: 1, parallel: 1, on_failure: OnFailure::Fail }, Backoff::Constant),
-        (NodeKind::Loop { block: 1, iterations_max: 19, fail_when_exhausted: true }, Backoff::Constant),
+        (
+            NodeKind::Loop { block: 1, iterations_max: 19, fail_when_exhausted: true, repairs: false },
+            Backoff::Constant,
+        ),
         (NodeKind::Wait(Wait::Timer { for_ms: 20 }), Backoff::Constant),
         (NodeKind::Wait(Wait::Signal { name: "s".into(), timeout_ms: 21 }), Backoff::Constant),
         (NodeKind::Wait(Wait::Approval { subject: Some(1), by: None, timeout_ms: 22 }), Backoff::Constant),
     ];
     let node = |(kind, backoff)| Node {
+        role: None,
         name: "n".into(),
         block: 0,
         after: vec![1],
@@ -118,6 +122,7 @@ fn resolve(resolution: Resolution, report: Option<Report>) -> Command {
 /// Starts a session.
 pub(crate) fn start() -> StartSession {
     StartSession {
+        version: 0,
         session: session(),
         tenant: "t".into(),
         workflow: "w".into(),
@@ -239,6 +244,7 @@ pub(crate) fn commands() -> Vec<(String, Command)> {
     all.extend(crate::audit::commands());
     all.extend(crate::conversations::commands(session()));
     all.extend(crate::tenants::commands());
+    all.extend(crate::ledger::commands());
     all.into_iter().map(|command| (command_name(&command).to_owned(), command)).collect()
 }
 
@@ -293,6 +299,7 @@ fn command_name(command: &Command) -> &'static str {
         Command::Memory { .. } => "Memory",
         Command::DeleteConversation { .. } => "DeleteConversation",
         Command::Schedule { .. } => "Schedule",
+        Command::Ledger(_) => "Ledger",
         Command::Alert { .. } => "Alert",
     }
 }

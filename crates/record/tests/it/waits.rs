@@ -31,6 +31,7 @@ fn commands() -> Vec<(&'static str, Command)> {
     };
     let (definition, labels) = (Digest([5; 32]), Vec::new());
     let child = Some(ChildStart {
+        version: 0,
         branch: 0,
         session: session(),
         workflow: "w".into(),
@@ -80,6 +81,7 @@ fn step() -> StepRow {
     StepRow {
         interrupted: StepDetail::None,
         renewals: 0,
+        recovering_since: None,
         status: StepStatus::Waiting,
         attempt: Attempt(1),
         dispatch: Dispatch(1),

@@ -248,7 +248,7 @@ impl Histories {
         let group = self.shards.group(id.shard())?;
         self.workflows.put(group, Arc::clone(&definition)).await?;
         history.lock = copies::supported(group, history.lock);
-        if history.needs_lasting_effects() {
+        if history.needs_level_5() {
             self.shards.check_level(group, Feature::LastingEffects.level(), "the session needs").await?;
         }
         let history = Arc::new(history);

@@ -217,7 +217,7 @@ impl Histories {
                 self.workflows.definition(target.tenant, &WorkflowRef::Source(workflow)).await?;
             self.workflows.put(target.group, corrected).await?;
         }
-        if part.events.iter().any(|event| event.data.has_effect_keys()) {
+        if part.events.iter().any(|event| event.data.needs_level_5()) {
             self.shards
                 .check_level(target.group, Feature::LastingEffects.level(), "this session needs")
                 .await?;

@@ -73,9 +73,27 @@ fn audit_key() -> impl Strategy<Value = Key> {
     ]
 }
 
+fn ledger_key() -> impl Strategy<Value = Key> {
+    let period =
+        (proptest::sample::select(&Span::ALL[..]), 0u64..2, proptest::sample::select(&Detail::ALL[..]));
+    prop_oneof![
+        Just(Key::LedgerHead),
+        any::<u128>().prop_map(Key::LedgerSource),
+        (0u64..2, text(), any::<u128>())
+            .prop_map(|(minute, tenant, series)| Key::OpenCell(minute, tenant, series)),
+        (period, text(), any::<u128>())
+            .prop_map(|((span, slot, detail), tenant, series)| Key::Cell(span, slot, detail, tenant, series)),
+        any::<u64>().prop_map(|until| Key::Outage(Timestamp(until))),
+        (0u64..2, text(), 0u64..2, 0u128..2, any::<u64>()).prop_map(|(month, tenant, at, origin, number)| {
+            Key::BilledCall(Month(month), tenant, Timestamp(at), origin, number)
+        }),
+    ]
+}
+
 fn key() -> impl Strategy<Value = Key> {
     prop_oneof![
         3 => audit_key(),
+        8 => ledger_key(),
         1 => Just(Key::Tenures),
         1 => (0u64..3, text(), text(), text())
             .prop_map(|(at, tenant, scope, key)| Key::IdempotencyTimer(Timestamp(at), Box::new([tenant, scope, key]))),

@@ -38,6 +38,25 @@ fn file_sizes(directory: &std::path::Path) -> std::collections::BTreeMap<std::ff
 }
 
 #[test]
+fn a_row_that_is_taken_and_put_again_keeps_every_change() {
+    let temp = tempfile::tempdir().unwrap();
+    let (db, shard, key) = (open(temp.path()), ShardId(0), Key::Outage(Timestamp(1)));
+    // It is missing at first, then buffered, and then stored.
+    for round in 1..=3 {
+        let mut batch = db.batch(shard);
+        for _ in 0..2 {
+            let count = if let Some(Row::Outage(from)) = batch.take(&key) { from.0 } else { 0 };
+            batch.put(key.clone(), Row::Outage(Timestamp(count + 1)));
+        }
+        batch.commit(b"").unwrap();
+        if round == 2 {
+            db.write_out(shard).unwrap();
+        }
+    }
+    assert_eq!(db.view(shard).get(&key), Some(Row::Outage(Timestamp(6))));
+}
+
+#[test]
 fn crash_rolls_back_to_the_last_flush() {
     let temp = tempfile::tempdir().unwrap();
     let shard = ShardId(3);

@@ -102,6 +102,12 @@ impl World {
                 | Key::QueueLimit(..)
                 | Key::TenantBudget(_)
                 | Key::Spend(..)
+                | Key::LedgerHead
+                | Key::LedgerSource(_)
+                | Key::OpenCell(..)
+                | Key::Cell(..)
+                | Key::Outage(_)
+                | Key::BilledCall(..)
                 | Key::Tenant(_)
                 | Key::Tally(_)
                 | Key::TallyCursor

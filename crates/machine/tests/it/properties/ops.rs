@@ -46,6 +46,7 @@ pub(super) enum Op {
     /// Submits the result of the last scan, which may be outdated.
     Unreferenced,
     Advance(u16),
+    Tick,
 }
 
 pub(super) fn op() -> impl Strategy<Value = Op> {
@@ -70,6 +71,7 @@ pub(super) fn op() -> impl Strategy<Value = Op> {
         1 => any::<bool>().prop_map(|stale| Op::DeleteConversation { stale }),
         1 => Just(Op::Scan),
         1 => Just(Op::Unreferenced),
+        2 => Just(Op::Tick),
         3 => (1u16..2000).prop_map(Op::Advance),
     ]
 }

@@ -46,6 +46,7 @@ impl World {
                 panic!("{id} does not begin with its start");
             };
             StartSession {
+                version: 0,
                 session: id,
                 tenant,
                 workflow,
