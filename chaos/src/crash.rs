@@ -10,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use futures_util::{StreamExt as _, stream};
 use providers::simulated::{self, Counts};
 use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
 use serde_json::json;
@@ -37,6 +38,8 @@ steps:
 const CLIENTS: u64 = 24;
 /// Timeout for the end of all acknowledged sessions after the last kill.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(120);
+/// Number of sessions that are read at once in the end.
+const READS_AT_ONCE: usize = 16;
 
 /// Options of the run.
 #[derive(Debug, Clone)]
@@ -151,7 +154,7 @@ impl Load {
             if let Ok(mut acknowledged) = self.acknowledged.lock() {
                 acknowledged.insert(key, id.clone());
             }
-            while !self.stop.load(Ordering::SeqCst) && !has_ended(&api, &id).await {
+            while !self.stop.load(Ordering::SeqCst) && final_status(&api, &id).await.is_none() {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         }
@@ -164,9 +167,11 @@ impl Load {
     }
 }
 
-async fn has_ended(api: &Api, id: &str) -> bool {
-    let session = api.get(&format!("/v1/sessions/{id}?consistency=stale")).await.unwrap_or_default();
-    ["completed", "failed", "canceled"].contains(&session["status"].as_str().unwrap_or_default())
+/// The status of a session, if it has ended.
+async fn final_status(api: &Api, id: &str) -> Option<String> {
+    let session = api.get(&format!("/v1/sessions/{id}?consistency=stale")).await.ok()?;
+    let status = session["status"].as_str()?;
+    ["completed", "failed", "canceled"].contains(&status).then(|| status.to_owned())
 }
 
 async fn judge(
@@ -179,15 +184,13 @@ async fn judge(
     let mut violations = load.violations.lock().map(|list| list.clone()).unwrap_or_default();
     let (mut lost, mut finished, mut duplicates) = (0u64, 0u64, 0u64);
     let (mut calls, mut redispatched) = (0, 0);
-    for (key, id) in &acknowledged {
-        let path = format!("/v1/sessions/{id}?consistency=stale");
-        let ended = wait_until(&format!("the end of {id} ({key})"), SETTLE_TIMEOUT, async || {
-            if !has_ended(api, id).await {
-                return None;
-            }
-            api.get(&path).await.ok()?["status"].as_str().map(str::to_owned)
-        })
-        .await;
+    let read = acknowledged.iter().map(|(key, id)| async move {
+        let (what, audit) = (format!("the end of {id} ({key})"), format!("/v1/sessions/{id}/audit"));
+        let ended = wait_until(&what, SETTLE_TIMEOUT, async || final_status(api, id).await).await;
+        (id, ended, api.events(id).await, api.get(&audit).await)
+    });
+    let mut read = stream::iter(read).buffered(READS_AT_ONCE);
+    while let Some((id, ended, events, audit)) = read.next().await {
         match ended {
             Ok(status) if status == "completed" => finished += 1,
             Ok(status) => violations.push(format!("{id}: ended as {status}")),
@@ -197,7 +200,7 @@ async fn judge(
                 continue;
             }
         }
-        let events = api.events(id).await?;
+        let (events, audit) = (events?, audit?);
         violations.extend(checks::events_are_in_sequence(id, &events));
         violations.extend(checks::dispatch_numbers_increase(id, &events));
         violations.extend(checks::ends_once(id, &events));
@@ -207,7 +210,6 @@ async fn judge(
         let (session_calls, session_redispatches) = checks::calls_and_redispatches(&events);
         calls += session_calls;
         redispatched += session_redispatches;
-        let audit = api.get(&format!("/v1/sessions/{id}/audit")).await?;
         if audit["intact"] != true {
             violations.push(format!("{id}: broken hash chain: {audit}"));
         }
