@@ -62,6 +62,10 @@ case ${1:-} in
     build
     chaos drill --seed "$seed"
     ;;
+  figures) ## Recomputes counts, cost, percentiles and downtime after each kind of fault, and compares them with all reports.
+    build
+    chaos figures --seed "$seed"
+    ;;
   sizes) ## Takes a PDF of 20 MiB and 500 turns through leader kills, a takeover, a backup, an export and their removal.
     build
     chaos sizes --seed "$seed"

@@ -8,6 +8,7 @@ use tokio::time::Instant;
 use crate::{
     net::{Network, Traffic},
     pair::{Pair, SHARDS, Shape, TIMEOUT, Transport, cut},
+    standbys::has_reached,
 };
 
 /// Size of the input of a session.
@@ -100,7 +101,7 @@ async fn until_reached(pair: &Pair, positions: &[u64]) -> anyhow::Result<()> {
     let began = Instant::now();
     loop {
         let here = pair.positions(1).await?;
-        if here.iter().zip(positions).all(|(here, there)| here >= there) {
+        if has_reached(&here, positions) {
             return Ok(());
         }
         anyhow::ensure!(

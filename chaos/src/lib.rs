@@ -4,6 +4,7 @@
 //! | where | what |
 //! |---|---|
 //! | `cluster/` | faults of nodes and of whole regions under load, and the checks of the recorded history |
+//! | `cluster/figures/` | an oracle for service levels and cost, after each kind of fault |
 //! | `world/` | regions as one system, seen through their routers |
 //! | `sizes/` | one large session |
 //! | `launcher/` | starts the processes of several regions |
@@ -41,6 +42,7 @@ pub mod report;
 pub mod scenario;
 mod scratch;
 pub mod sizes;
+mod standbys;
 mod testbed;
 pub use testbed::Mutant;
 pub mod suite;

@@ -8,7 +8,10 @@ use std::{
 
 use tokio::time::Instant;
 
-use crate::pair::{Pair, STEPS, Shape, Transport};
+use crate::{
+    pair::{Pair, STEPS, Shape, Transport},
+    standbys::has_reached,
+};
 
 /// Number of clients that start sessions one after the other.
 const CLIENTS: usize = 32;
@@ -111,9 +114,7 @@ async fn sample(pair: &Pair, node: usize, until: Instant) -> anyhow::Result<Samp
 fn lags(there: &Samples, here: &Samples) -> Vec<Duration> {
     let mut next = 0;
     let mut lag = |(at, positions): &(Instant, Vec<u64>)| {
-        let has_all =
-            |(_, here): &(Instant, Vec<u64>)| here.iter().zip(positions).all(|(here, there)| here >= there);
-        next += here[next..].iter().position(has_all)?;
+        next += here[next..].iter().position(|(_, here)| has_reached(here, positions))?;
         Some(here[next].0.saturating_duration_since(*at))
     };
     there.iter().filter_map(&mut lag).collect()

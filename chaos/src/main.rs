@@ -5,7 +5,7 @@ use std::{io::Write as _, path::PathBuf, process::ExitCode, time::Duration};
 use anyhow::Context as _;
 use chaos::{
     Shape, Transport, backlog,
-    cluster::{self, Fault, takeover},
+    cluster::{self, Fault, figures, takeover},
     crash, drill, link, majority, moves,
     mutants::{self, MutantResult},
     packets_per_second, poison,
@@ -90,6 +90,8 @@ enum Command {
     },
     /// Drains, loses and brings back regions, while workers, schedules, locks, memory and streams use their routers.
     World(world::Suite),
+    /// Recomputes counts, cost, percentiles and downtime after each kind of fault, and compares them with all reports.
+    Figures(figures::Options),
     /// Takes a large PDF and many turns through leader kills, a takeover, a backup, an export and their removal.
     Sizes(sizes::Options),
     /// Runs a session with a long history, exports it, and compares its import event by event.
@@ -351,6 +353,7 @@ async fn run(command: Command) -> anyhow::Result<ExitCode> {
             return Ok(ExitCode::SUCCESS);
         }
         Command::Takeover { seeds } => return measure_takeovers(seeds).await,
+        Command::Figures(options) => figures::run(options).await?,
         Command::Sizes(options) => sizes::run(options).await?,
         Command::Events(options) => sizes::events::run(options).await?,
         Command::Vendor { seed } => vendor::run(seed).await?,

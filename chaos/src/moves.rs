@@ -41,12 +41,12 @@ pub async fn measure(shape: &Shape, runs: usize) -> anyhow::Result<Option<Measur
     let (mut handed_over, mut owner) = (Vec::new(), 0);
     for _ in 0..runs {
         tokio::time::sleep(REST).await;
-        pair.until_equal().await?;
+        pair.until_copied().await?;
         owner = 1 - owner;
         handed_over.push(promote(&pair, owner, false).await?);
     }
     tokio::time::sleep(REST).await;
-    pair.until_equal().await?;
+    pair.until_copied().await?;
     pair.nodes[owner].take().context("the owner is not running")?.kill()?;
     let forced = promote(&pair, 1 - owner, true).await?;
     Ok(Some(Measured { handed_over, forced }))

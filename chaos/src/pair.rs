@@ -2,16 +2,16 @@
 
 use std::{fmt, time::Duration};
 
-use anyhow::Context as _;
 use clap::ValueEnum as _;
 use ids::{RegionId, SessionId, ShardId, Timestamp};
-use serde_json::{Value, json};
+use serde_json::json;
 use tempfile::TempDir;
-use testkit::{NodeProcess, NodeSpec, client, positions, wait_until};
+use testkit::{NodeProcess, NodeSpec, client, wait_until};
 
 use crate::{
     certificates::{Certificates, QUIC_PORT},
     net::{CONFIG, Link, Network},
+    standbys::{read_positions, until_copied},
 };
 
 /// Number of sessions until every shard has some.
@@ -138,23 +138,18 @@ impl Pair {
         for _ in 0..FIRST_SESSIONS {
             pair.start_session(1).await?;
         }
-        pair.until_equal().await?;
+        pair.until_copied().await?;
         Ok(Some(pair))
     }
 
-    /// Waits until the standby has everything.
-    pub(crate) async fn until_equal(&self) -> anyhow::Result<()> {
-        wait_until("the standby to have everything", TIMEOUT, async || {
-            (self.positions(0).await.ok()? == self.positions(1).await.ok()?).then_some(())
-        })
-        .await
+    /// Waits until the standby has all that the owner has now.
+    pub(crate) async fn until_copied(&self) -> anyhow::Result<()> {
+        until_copied(&self.http, &self.urls, TIMEOUT).await
     }
 
     /// Position of every shard at a node.
     pub(crate) async fn positions(&self, node: usize) -> anyhow::Result<Vec<u64>> {
-        let status = self.http.get(format!("{}/v1/standby", self.urls[node])).send().await?;
-        let status: Value = status.json().await?;
-        positions(&status).context("the status has no shards")
+        read_positions(&self.http, &self.urls[node]).await
     }
 
     /// Starts a session of [`STEPS`] steps whose input consists of random letters.

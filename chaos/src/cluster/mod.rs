@@ -7,6 +7,7 @@
 mod agents;
 mod disk;
 mod faults;
+pub mod figures;
 mod judge;
 mod load;
 mod locks;

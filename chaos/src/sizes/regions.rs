@@ -3,9 +3,9 @@
 use std::{path::Path, time::Duration};
 
 use serde_json::json;
-use testkit::{Cluster, WithLogs as _, positions, wait_until};
+use testkit::{Cluster, WithLogs as _, wait_until};
 
-use crate::{api::Api, launcher::KnownHosts};
+use crate::{api::Api, launcher::KnownHosts, standbys::until_copied};
 
 /// Timeout of a takeover, and for a standby to catch up.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -45,15 +45,7 @@ impl Regions {
     /// Waits until the standby has all that the owner has.
     pub(super) async fn until_copied(&self) -> anyhow::Result<()> {
         let urls = [self.first.urls(), self.second.urls()].concat();
-        let apis = urls.iter().map(|url| Api::new(url)).collect::<anyhow::Result<Vec<_>>>()?;
-        wait_until("the standby to catch up", TIMEOUT, async || {
-            let mut all = Vec::new();
-            for api in &apis {
-                all.push(positions(&api.get("/v1/standby").await.ok()?)?);
-            }
-            all.iter().all(|found| *found == all[0]).then_some(())
-        })
-        .await
+        until_copied(&reqwest::Client::builder().timeout(TIMEOUT).build()?, &urls, TIMEOUT).await
     }
 
     /// Kills the owner for good, and waits until the standby has taken over.

@@ -10,6 +10,7 @@ use super::{relay::Relay, wait::until};
 use crate::{
     api::Api,
     launcher::{Deployment, KnownHosts, Layout, NAMES, RouterSite, Site},
+    standbys::has_reached,
 };
 
 /// How the processes of a region are lost.
@@ -97,8 +98,7 @@ impl Regions {
                     let found = positions(&Api::new(url)?.get("/v1/standby").await?);
                     let found = found.context("the status has no shards")?;
                     let wanted = wanted.get_or_insert_with(|| found.clone());
-                    let has_all = found.iter().zip(wanted.iter()).all(|(found, wanted)| found >= wanted);
-                    anyhow::ensure!(has_all, "{url} is at {found:?} of {wanted:?}");
+                    anyhow::ensure!(has_reached(&found, wanted), "{url} is at {found:?} of {wanted:?}");
                 }
                 Ok(())
             })

@@ -5,7 +5,7 @@
 use std::path::Path;
 
 use chaos::{
-    cluster::{self, Fault},
+    cluster::{self, Fault, figures},
     crash, drill, majority, poison,
     scenario::Scenario,
     sizes, vendor, world,
@@ -127,6 +127,22 @@ async fn restoring_a_lost_cluster_loses_only_sessions_after_the_backup() {
     let options = drill::Options { seed: 3, sessions: 200, backups: 2, nodes: 3, nodes_after: 2 };
     let verdict = drill::run(&options).await.unwrap();
     assert!(verdict.passed(), "{verdict}");
+}
+
+async fn figures_are_right(seed: u64, quick: bool) {
+    let _guard = SERIAL.lock().await;
+    let verdict = figures::run(figures::Options { seed, quick }).await.unwrap();
+    assert!(verdict.passed(), "{verdict}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn figures_are_exact_after_kills_and_a_replacement() {
+    figures_are_right(1, true).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn figures_are_exact_after_every_fault() {
+    figures_are_right(2, false).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

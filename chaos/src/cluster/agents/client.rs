@@ -119,19 +119,32 @@ impl Client {
         self.call(Method::POST, "/v1/workflows", complete).await.map(drop)
     }
 
+    /// Posts JSON, under an idempotency key if there is one.
+    pub(in crate::cluster) async fn post(
+        &self,
+        path: &str,
+        key: Option<&str>,
+        body: &Value,
+    ) -> anyhow::Result<Value> {
+        let complete = |request: RequestBuilder| match key {
+            Some(key) => request.header("idempotency-key", key).json(body),
+            None => request.json(body),
+        };
+        self.call(Method::POST, path, complete).await
+    }
+
     /// Starts a session under a key, and returns its id.
-    pub(super) async fn start(&self, key: &str, body: &Value) -> anyhow::Result<String> {
-        let complete = |request: RequestBuilder| request.header("idempotency-key", key).json(body);
-        let started = self.call(Method::POST, "/v1/sessions", complete).await?;
+    pub(in crate::cluster) async fn start(&self, key: &str, body: &Value) -> anyhow::Result<String> {
+        let started = self.post("/v1/sessions", Some(key), body).await?;
         started["id"].as_str().map(str::to_owned).context("the response has no id")
     }
 
-    async fn get(&self, path: &str) -> anyhow::Result<Value> {
+    pub(in crate::cluster) async fn get(&self, path: &str) -> anyhow::Result<Value> {
         self.call(Method::GET, path, |request| request).await
     }
 
     /// All events of a session.
-    pub(super) async fn events(&self, id: &str) -> anyhow::Result<Vec<Value>> {
+    pub(in crate::cluster) async fn events(&self, id: &str) -> anyhow::Result<Vec<Value>> {
         let mut events = Vec::new();
         loop {
             let page = self.get(&format!("/v1/sessions/{id}/events?from={}", events.len())).await?;

@@ -9,7 +9,7 @@
 //! | no cluster answers after its successor has | `owners.rs` |
 //! | within a minute of each fault, every region has an owner and standbys that follow it | `recovery.rs` |
 //! | all copies, rebuilt ones too, continue one hash chain and end with the same rows | `recovery.rs` |
-//! | standbys add no entry of their own: all copies end at the same position | `recovery.rs` |
+//! | standbys add no entry of their own: none parts from its owner without a takeover | `recovery.rs` |
 //! | large values, streams and children; the chunks of every node | `../agents/` |
 //! | sessions with a short retention last until it ends, and then leave all copies | `../retention/` |
 //! | three regions: what was acknowledged or read is there, in that order; a step has one outcome | `../judge.rs` |
@@ -182,7 +182,7 @@ async fn with_registers(
     let settled = async {
         survived?;
         retention_load::judge(world, retention, &mut verdict).await?;
-        world.until_equal().await
+        world.until_copied().await
     }
     .await;
     let judged = async {
@@ -215,7 +215,7 @@ async fn with_orphans(
     let judged = async {
         survived?;
         retention_load::judge(world, retention, &mut verdict).await?;
-        world.until_equal().await?;
+        world.until_copied().await?;
         check_sessions(world, &apis, &sessions, options.seed, &mut verdict).await?;
         agent_load::judge(world, agents, &mut verdict).await?;
         world.verify().await

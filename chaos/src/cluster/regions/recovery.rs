@@ -3,13 +3,16 @@
 use std::time::Duration;
 
 use anyhow::Context as _;
-use futures_util::future::{join_all, try_join_all};
+use futures_util::future::try_join_all;
 use serde_json::{Value, json};
-use testkit::{positions, wait_until};
+use testkit::{Cluster, positions, wait_until};
 use tokio::time::Instant;
 
 use super::world::{CALL_TIMEOUT, WHOLE_TIMEOUT, World};
-use crate::launcher::{Holder, NAMES};
+use crate::{
+    launcher::{Holder, NAMES},
+    standbys::until_copied,
+};
 
 /// Number of entries by which a standby may lag behind under load.
 const BEHIND_MAX: u64 = 200;
@@ -91,17 +94,12 @@ impl World {
         shards.iter().find(is_behind).and_then(|shard| named(&format!("it is behind: {shard}")))
     }
 
-    /// Waits until all standbys have everything, once nobody starts sessions any more.
-    pub(super) async fn until_equal(&self) -> anyhow::Result<()> {
-        for (home, name) in NAMES[..self.regions()].iter().enumerate() {
-            let what = format!("all standbys to have the sessions of {name}");
-            let equal = wait_until(&what, WHOLE_TIMEOUT, async || {
-                let all = join_all(self.holders_of(home).map(|holder| self.statuses(holder))).await;
-                let mut all = all.iter().flatten().map(positions);
-                let first = all.next()??;
-                all.all(|other| other.as_ref() == Some(&first)).then_some(())
-            });
-            equal.await?;
+    /// Waits until all standbys have what their owners have now.
+    pub(super) async fn until_copied(&self) -> anyhow::Result<()> {
+        for home in 0..self.regions() {
+            let clusters = self.holders_of(home).map(|holder| &self.deployment.holders[holder].cluster);
+            let urls: Vec<String> = clusters.flat_map(Cluster::urls).collect();
+            until_copied(&self.http, &urls, WHOLE_TIMEOUT).await?;
         }
         Ok(())
     }
@@ -141,14 +139,16 @@ impl World {
     pub(super) async fn verify(&self) -> anyhow::Result<()> {
         for home in 0..self.regions() {
             let owner = self.until_owner(home).await?;
-            // Standbys compare their rows where the owner last did, so that goes first.
-            let mut expected = self.digests(owner).await?;
+            try_join_all(self.holders_of(home).map(|holder| self.digests(holder, true))).await?;
+            // Standbys compare their rows where the owner last did, so that goes first. The owner also does so by
+            // itself, which a scrub in between would give it time for.
+            let mut expected = self.digests(owner, false).await?;
             for standby in self.holders_of(home).filter(|holder| *holder != owner) {
                 let (until, directory) =
                     (Instant::now() + WHOLE_TIMEOUT, self.deployment.holders[standby].directory.display());
                 loop {
-                    self.until_equal().await?;
-                    let found = self.digests(standby).await?;
+                    self.until_copied().await?;
+                    let found = self.digests(standby, false).await?;
                     if found.positions == expected.positions {
                         anyhow::ensure!(
                             found.rows == expected.rows,
@@ -160,18 +160,18 @@ impl World {
                         Instant::now() < until,
                         "{directory} is at {found:?}, its owner at {expected:?}"
                     );
-                    expected = self.digests(owner).await?;
+                    expected = self.digests(owner, false).await?;
                 }
             }
         }
         Ok(())
     }
 
-    /// Compares the replicas of a cluster row by row, and returns what they agree on.
-    async fn digests(&self, holder: usize) -> anyhow::Result<Digests> {
+    /// Compares the replicas of a cluster, with `scrub` row by row, and returns what they agree on.
+    async fn digests(&self, holder: usize, scrub: bool) -> anyhow::Result<Digests> {
         let Holder { cluster, directory, .. } = &self.deployment.holders[holder];
         let request = self.http.post(format!("{}/v1/cluster/verify", cluster.url(0)));
-        let response = request.json(&json!({"scrub": true})).send().await?;
+        let response = request.json(&json!({"scrub": scrub})).send().await?;
         let verified: Value = response.error_for_status()?.json().await?;
         anyhow::ensure!(verified["equal"] == true, "replicas in {} differ: {verified}", directory.display());
         let shards = verified["shards"].as_array().into_iter().flatten();
