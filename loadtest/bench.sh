@@ -43,6 +43,10 @@ case ${1:-} in
     build_optimized
     deploy/dev/isolated.sh "$programs/loadtest" scale --directory "$target"
     ;;
+  ledger) ## Measures the ledger's share of a step, and a month's reports: PROGRAMS=a directory with finished ones.
+    if [ -n "${PROGRAMS:-}" ]; then programs=$PROGRAMS; else build_optimized; fi
+    loadtest ledger
+    ;;
   sdks) ## Compares the Python and TypeScript SDKs with Restate's: BINARY_UNDER_TEST=a finished program, QUICK=1.
     [ -n "${BINARY_UNDER_TEST:-}" ] || make --no-print-directory release
     loadtest/sdks/run.sh "${BINARY_UNDER_TEST:-$target/dist/orchestra}" ${QUICK:+--quick}

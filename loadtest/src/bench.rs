@@ -10,12 +10,12 @@ use std::{
 use crate::{
     answers,
     cluster::{self, BenchCluster, Loss},
-    edge, growth, idle, large_values, line, lists, local, neighbours, queues, reads, recall,
+    edge, growth, idle, large_values, line, lists, neighbours, queues, reads, recall,
     report::{
         Bench, Report,
         Target::{AtLeast, AtMost, Reference},
     },
-    router, slo, tokens,
+    router, tokens,
 };
 
 /// Most runs of a benchmark of sizes, each of which writes hundreds of megabytes or takes several seconds.
@@ -43,7 +43,6 @@ pub(crate) async fn run(args: BenchArgs) -> anyhow::Result<bool> {
     let directory = &args.directory;
     line(format!("{cores} cores, {} build, data below {}", build(), directory.display()));
     let mut suite = Suite { report: Report::new(std::io::stdout(), &args.only), runs: args.runs.get() };
-    suite.service_levels(directory).await?;
     suite.reused_answers(directory).await?;
     suite.agent_memory(directory).await?;
     suite.connections(directory).await?;
@@ -98,19 +97,6 @@ impl Suite {
             self.report.add(bench, runs.iter().map(|run| run[number]));
         }
         Ok(())
-    }
-
-    /// Cost of recording and reporting service levels.
-    async fn service_levels(&mut self, directory: &Path) -> anyhow::Result<()> {
-        let bench = Bench::new("SLO report of 30 days, three nodes, 100 series", "ms", AtMost(200.0));
-        self.measure(bench, async || Ok(slo::report())).await?;
-        let bench = Bench::new("one node, with SLO tracking vs. without", "ratio", AtLeast(0.95));
-        self.measure(bench, async || {
-            let without = local::throughput(directory, (256, 5), Arc::new(())).await?;
-            let with = local::throughput(directory, (256, 5), Arc::new(slo::SloObserver::new())).await?;
-            Ok(with / without)
-        })
-        .await
     }
 
     /// Cost of the loss of Redis.

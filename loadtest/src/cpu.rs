@@ -2,6 +2,12 @@
 
 use anyhow::Context as _;
 use procfs::process::{Process, Stat};
+use rustix::time::{ClockId, clock_gettime};
+
+/// Seconds that this process has used. `/proc` would round them to hundredths.
+pub(crate) fn own_seconds() -> anyhow::Result<f64> {
+    Ok(std::time::Duration::try_from(clock_gettime(ClockId::ProcessCPUTime))?.as_secs_f64())
+}
 
 /// Seconds that a process has used.
 pub(crate) fn process_seconds(pid: u32) -> anyhow::Result<f64> {

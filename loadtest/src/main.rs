@@ -13,6 +13,7 @@ mod edge;
 mod growth;
 mod idle;
 mod large_values;
+mod ledger;
 mod lists;
 mod load;
 mod local;
@@ -25,15 +26,12 @@ mod recall;
 mod report;
 mod router;
 mod scale;
-mod slo;
 mod soak;
 mod tokens;
 mod train;
 mod versus;
 
 use std::{io::Write as _, num::NonZeroUsize, process::ExitCode};
-
-use anyhow::Context as _;
 
 use clap::{Parser, Subcommand};
 
@@ -103,6 +101,13 @@ enum Command {
     /// Runs the sessions of `peers` with 1, 4 and 16 shards, and on 1, 3 and 5 nodes. Prints what a step costs in
     /// processor time, disk and network. Takes about three minutes.
     Scale(scale::ScaleArgs),
+    /// Measures the ledger's share of a step's processor time, and the time of a month's reports over 1,000 workflows.
+    /// Takes up to three minutes. Exit code 1 if a target is missed.
+    Ledger {
+        /// Directory for data, on a real file system, not one in memory.
+        #[arg(long, default_value = ".")]
+        directory: std::path::PathBuf,
+    },
     /// Runs the load of a scenario over HTTP, on existing nodes of this machine or on a new cluster, with a
     /// verdict. Exit code 1 if sessions failed, throughput was not steady, or an objective was breached.
     Run(load::RunArgs),
@@ -120,9 +125,6 @@ pub(crate) fn line(text: impl std::fmt::Display) {
 }
 
 fn main() -> anyhow::Result<ExitCode> {
-    if let Some(result) = evaluator::run_if_child() {
-        return result.map(|()| ExitCode::SUCCESS).context("evaluate");
-    }
     let passed = tokio::runtime::Runtime::new()?.block_on(run(Cli::parse().command))?;
     Ok(if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
@@ -146,6 +148,7 @@ async fn run(command: Command) -> anyhow::Result<bool> {
         }
         Command::Peers(args) => peers::run(args).await,
         Command::Scale(args) => scale::run(args).await.map(|()| true),
+        Command::Ledger { directory } => Box::pin(ledger::run(&directory)).await,
         Command::Train { directory } => train::run(&directory).await.map(|()| true),
         Command::Run(args) => load::run(args).await,
     }

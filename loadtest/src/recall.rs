@@ -71,7 +71,7 @@ fn texts() -> Vec<String> {
 /// Records that a node writes per second, for clients that write `at_once` at a time.
 pub(crate) async fn writes(directory: &Path, clients: usize, at_once: usize) -> anyhow::Result<f64> {
     let temp = tempfile::tempdir_in(directory)?;
-    let node = local::start_node(temp.path(), Arc::new(())).await?;
+    let node = local::start_node(temp.path()).await?;
     let group = node.groups()[&ShardId(0)].clone();
     let call = move |client: usize, number: u64| {
         let group = group.clone();
@@ -122,7 +122,7 @@ impl Filled {
     /// Also fills a Redis with the vectors, if one with vector sets is installed.
     pub(crate) async fn start(directory: &Path) -> anyhow::Result<Self> {
         let temp = tempfile::tempdir_in(directory)?;
-        let node = local::start_node(temp.path(), Arc::new(())).await?;
+        let node = local::start_node(temp.path()).await?;
         let group = node.groups()[&ShardId(0)].clone();
         let embedder = Arc::new(Sums::new());
         let texts: Vec<(usize, String)> = texts().into_iter().enumerate().collect();

@@ -41,7 +41,7 @@ pub(crate) struct Orchestra {
     http: reqwest::Client,
 }
 
-fn workflow(retention: Duration) -> String {
+pub(crate) fn workflow(retention: Duration) -> String {
     let tool = work::tool();
     format!(
         "\
