@@ -60,7 +60,7 @@ async fn check_provider(router: &Router, name: &str, base_url: &str) -> Finding 
             format!("{detail}, but calls have failed: its circuit is {}", circuit.name()),
             "run `orchestra doctor --probe` for the vendor's error",
         ),
-        (Ok(detail), _) => Finding::ok("provider", detail),
+        (Ok(detail), _) => Finding::ok("provider", detail + &crate::vendors::describe_prices(router, name)),
     };
     finding.about(name)
 }
