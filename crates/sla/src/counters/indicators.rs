@@ -13,7 +13,7 @@ use super::table::{OTHER, Table, unless_empty};
 use crate::{
     Kind,
     metrics::{Snapshot, Value},
-    prometheus::{self, Scope, seconds},
+    prometheus::{self, seconds},
 };
 
 /// Number of series beyond which new workflows are counted together.
@@ -161,9 +161,8 @@ fn without_tenant(labels: &[String; 6]) -> [String; 6] {
 
 /// The series of one indicator: tenant, workflow, role, provider and node, with their totals.
 pub(super) fn select(all: &Summed, indicator: Indicator) -> impl Iterator<Item = ([&str; 5], &Totals)> {
-    all.iter().filter_map(move |([name, labels @ ..], totals)| {
-        (name == indicator.name()).then(|| (labels.each_ref().map(String::as_str), totals))
-    })
+    let selected = all.iter().filter(move |([name, ..], _)| name == indicator.name());
+    selected.map(|([_, labels @ ..], totals)| (labels.each_ref().map(String::as_str), totals))
 }
 
 /// Adds a metric for each indicator, and one for the failures that histograms leave out.
