@@ -11,7 +11,7 @@ use storage::MetadataEntry;
 use crate::{
     gen_ai::ModelCalls,
     metrics::{CacheLookups, Commits, Metrics},
-    slos::Slos,
+    sla::Slos,
     traces::Traces,
 };
 
@@ -32,11 +32,17 @@ impl NodeObserver {
 }
 
 impl Observer for NodeObserver {
-    fn observe(&self, session: &ObservedSession<'_>, observation: Observation<'_>) {
-        self.slos.observe(session, observation);
-        if let (Some(traces), Observation::Appended { event, dispatched_at }) = (&self.traces, observation) {
+    fn observe(&self, session: Option<&ObservedSession<'_>>, observation: Observation<'_>) {
+        self.slos.observe(observation);
+        if let (Some(traces), Some(session)) = (&self.traces, session)
+            && let Observation::Appended { event, dispatched_at } = observation
+        {
             traces.applied(session, event, dispatched_at);
         }
+    }
+
+    fn observe_new(&self, observation: Observation<'_>) {
+        self.slos.counters().observe(observation);
     }
 
     fn applying(&self, shard: ShardId) {
@@ -46,11 +52,11 @@ impl Observer for NodeObserver {
     }
 
     fn probed(&self, node: NodeId, answered: bool, at: Timestamp) {
-        self.slos.probed(node, answered, at);
+        self.slos.record_probe(node, answered, at);
     }
 
     fn compared(&self, node: NodeId, equal: bool, at: Timestamp) {
-        self.slos.compared(node, equal, at);
+        self.slos.record_check(node, equal, at);
     }
 
     fn committed(&self, shard: ShardId, commands: usize, took: Duration) {
@@ -58,11 +64,11 @@ impl Observer for NodeObserver {
     }
 
     fn changes(&self, now: Timestamp) -> Vec<MetadataEntry> {
-        self.slos.changes(now)
+        self.slos.metadata_changes(now)
     }
 
     fn restore(&self, entries: Vec<MetadataEntry>) {
-        self.slos.restore(entries);
+        self.slos.restore_metadata(entries);
     }
 }
 

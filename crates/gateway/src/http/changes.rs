@@ -18,7 +18,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Keep-alive interval of an idle stream.
 const KEEP_ALIVE: Duration = Duration::from_secs(15);
 
-/// Sends a message whenever this node has applied something, so that a page can refresh. The message does not say
+/// Sends a message whenever this node has applied a change, so that a page can refresh. The message does not say
 /// what has changed, so that tenants learn nothing about each other.
 pub(super) async fn changes(
     State(gateway): State<Arc<Gateway>>,
@@ -31,7 +31,7 @@ pub(super) async fn changes(
 
 fn applied(gateway: &Gateway) -> u64 {
     let groups = gateway.node.groups();
-    groups.values().map(|group| group.progress().applied.unwrap_or(0)).fold(0, u64::wrapping_add)
+    groups.values().map(|group| group.activity().changed_index).fold(0, u64::wrapping_add)
 }
 
 fn follow(gateway: Arc<Gateway>, permit: WaitPermit) -> impl Stream<Item = Result<sse::Event, Infallible>> {

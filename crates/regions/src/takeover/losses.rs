@@ -105,7 +105,7 @@ fn tenure_after(tables: &impl Read, cluster: u128) -> Option<Tenure> {
 }
 
 impl Regions {
-    /// Reports the loss whenever this cluster has been replaced, if this node leads [`SHARD`]. Runs until it is aborted.
+    /// Reports the loss whenever this cluster has been replaced, if this node leads [`SHARD`]. Runs until aborted.
     pub(crate) async fn report_losses(self) {
         let (Some(partner), Some(group)) = (&self.partner, self.node.groups().get(&SHARD)) else { return };
         let mut reported = None;
@@ -124,7 +124,7 @@ impl Regions {
         }
     }
 
-    /// The epoch in which this cluster last ceased to be the owner. Even a hand-over may not have reached its successor.
+    /// The epoch in which this cluster last ceased to be the owner. Even a hand-over may not have arrived.
     fn replaced_in(&self) -> Option<Epoch> {
         let tables = self.node.groups().get(&SHARD)?.latest();
         tenure_after(&tables, self.node.identity().cluster).map(|next| next.epoch)

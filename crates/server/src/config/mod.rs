@@ -135,7 +135,7 @@ pub struct Config {
     pub providers: BTreeMap<String, Provider>,
     /// Fallback chain of each role: `provider/model`, first choice first.
     pub roles: BTreeMap<String, Vec<String>>,
-    /// Prices by `provider/model` or by model.
+    /// Prices by `provider/model` or by model. They have precedence over the list prices of known vendors.
     pub prices: BTreeMap<String, Price>,
     /// Cache of model answers.
     pub cache: Cache,
@@ -327,7 +327,7 @@ impl Config {
         self.tls.as_ref().map_or(Ok(()), Tls::check).map_err(Error::Invalid)?;
         self.check_dashboard().map_err(Error::Invalid)?;
         self.http.check().map_err(Error::Invalid)?;
-        self.sla.maintenance().map_err(|error| Error::Invalid(error.to_string()))?;
+        self.sla.check().map_err(Error::Invalid)?;
         self.trace_export().map_err(Error::Invalid)?;
         for (role, chain) in &self.roles {
             for link in chain {

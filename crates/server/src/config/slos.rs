@@ -6,6 +6,8 @@ use std::{
     time::Duration,
 };
 
+use ids::TRACE_LABEL;
+use machine::{ledger::LABELS_MAX, limits::NAME_BYTES_MAX};
 use providers::{Redactor, Secret};
 use serde::{Deserialize, Serialize};
 use telemetry::alerts::{self, HeartbeatOptions, Notifier};
@@ -24,6 +26,13 @@ pub struct Sla {
     /// against the objectives.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub maintenance: Vec<sla::maintenance::MaintenanceConfig>,
+    /// The longest time in which a shard may commit nothing without that being an outage, in seconds, 1 to 3,600. The
+    /// leader of each shard commits a tick twice as often. Configure every node alike. Default: 2.
+    pub tick_seconds: u64,
+    /// Up to 4 names of labels of sessions by which cost and service levels can be grouped, such as `team`. Each should
+    /// have few values. A change applies to the sessions that start afterwards. Configure every node alike.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub labels: Vec<String>,
     /// Whether the time in which every node was down is left out of the uptime, as it is for `dev`.
     #[serde(skip)]
     pub ignores_outages: bool,
@@ -31,11 +40,45 @@ pub struct Sla {
 
 impl Default for Sla {
     fn default() -> Self {
-        Self { tier: 3, objectives: None, maintenance: Vec::new(), ignores_outages: false }
+        Self {
+            tier: 3,
+            objectives: None,
+            maintenance: Vec::new(),
+            tick_seconds: 2,
+            labels: Vec::new(),
+            ignores_outages: false,
+        }
     }
 }
 
 impl Sla {
+    pub(super) fn check(&self) -> Result<(), String> {
+        if !(1..=3_600).contains(&self.tick_seconds) {
+            return Err(format!("sla.tick_seconds must be 1 to 3600; found {}", self.tick_seconds));
+        }
+        if self.labels.len() > LABELS_MAX {
+            return Err(format!("sla.labels takes at most {LABELS_MAX} names; found {}", self.labels.len()));
+        }
+        for (index, name) in self.labels.iter().enumerate() {
+            // A query separates its groupings by commas.
+            let has_separator = name.contains(|c: char| c == ',' || c.is_whitespace() || c.is_control());
+            if name.is_empty() || name.len() > NAME_BYTES_MAX || has_separator {
+                return Err(format!(
+                    "sla.labels: expected a name of 1 to {NAME_BYTES_MAX} bytes without commas or spaces; found {name:?}"
+                ));
+            }
+            if name == TRACE_LABEL {
+                return Err(format!(
+                    "sla.labels: {name:?} differs for every session; choose labels with few values"
+                ));
+            }
+            if self.labels[..index].contains(name) {
+                return Err(format!("sla.labels has {name:?} twice; name it once"));
+            }
+        }
+        self.maintenance().map(drop).map_err(|error| error.to_string())
+    }
+
     /// Parses the announced maintenance windows.
     ///
     /// # Errors
@@ -310,6 +353,23 @@ mod tests {
         assert!(refused("[alerts.heartbeat]\nevery_seconds = 9").contains("either url or url_env"));
         for url in ["wiki", "ftp://wiki", "https://wiki/?page=", "https://user:secret@wiki"] {
             assert!(refused(&format!("[alerts]\nrunbooks_url = {url:?}")).contains("runbooks_url"), "{url}");
+        }
+    }
+
+    #[test]
+    fn ticks_and_labels_are_checked() {
+        let check = |text: &str| Config::parse(&format!("[sla]\n{text}")).unwrap().sla.check();
+        assert_eq!(check("tick_seconds = 3600\nlabels = ['team', 'cost-center', 'a.b', 'c']"), Ok(()));
+        for (text, expected) in [
+            ("tick_seconds = 0", "1 to 3600"),
+            ("tick_seconds = 3601", "1 to 3600"),
+            ("labels = ['a', 'b', 'c', 'd', 'e']", "at most 4"),
+            ("labels = ['']", "expected a name"),
+            ("labels = ['a,b']", "without commas"),
+            ("labels = ['a', 'a']", "twice"),
+            (&format!("labels = ['{TRACE_LABEL}']"), "every session"),
+        ] {
+            assert!(check(text).unwrap_err().contains(expected), "{text}");
         }
     }
 

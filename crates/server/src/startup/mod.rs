@@ -13,7 +13,7 @@ mod upkeep;
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
-use consensus::{Leadership, Node, SystemClock};
+use consensus::{Group, Leadership, Node, SystemClock};
 use edge::{
     accept::{self, Gate},
     listeners::{listen, serve_http},
@@ -22,7 +22,7 @@ use gateway::{Gateway, http};
 use providers::{Redactor, simulated};
 use regions::Partner;
 use service::SkippingClock;
-use telemetry::{Logs, Metrics, ModelObserver, NodeObserver, alerts::Notifier};
+use telemetry::{Logs, Metrics, ModelObserver, NodeObserver, SlaTasks, alerts::Notifier};
 use tls::Tls;
 use tokio::{sync::watch, task::JoinHandle, time::Instant};
 use tokio_util::sync::CancellationToken;
@@ -39,6 +39,8 @@ use crate::{Config, doctor::Doctor, error::StartError, vendors};
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long it may take to record what the calls that are broken off have used.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a start waits for the first ticks, which need a quorum.
+const FIRST_TICK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A running node.
 pub struct Server {
@@ -47,6 +49,7 @@ pub struct Server {
     tasks: Vec<JoinHandle<()>>,
     /// Listeners on the shards. Aborted once `tasks` have ended.
     listeners: Vec<JoinHandle<()>>,
+    sla_tasks: SlaTasks,
     /// Cancelled once the node has decided to leave its cluster.
     restart: CancellationToken,
     vendor: Option<simulated::Server>,
@@ -100,10 +103,12 @@ impl Server {
         let node = &self.gateway.node;
         upgrade::pass(node, on_wait).await?;
         self.listeners.push(tokio::spawn(upgrade::complete(Arc::clone(node))));
-        // Only now, because the release of a node that the gate refuses could not read what this stores.
-        self.listeners.push(self.gateway.slos.attend(node));
         on_wait("waiting for every shard to have a leader");
         until_led(node).await;
+        // An owner that waits for its partner offers no tick yet.
+        if node.groups().values().all(Group::may_act) {
+            let _ = tokio::time::timeout(FIRST_TICK_TIMEOUT, node.until_started()).await;
+        }
         Ok(())
     }
 
@@ -157,6 +162,7 @@ impl Server {
         let name = options.member.name.clone();
         let skipping_clock = config.skips_time.then(Arc::<SkippingClock>::default);
         let node = Arc::new(Node::start(options, peer_listener, parts::clock(skipping_clock.clone())).await?);
+        let sla_tasks = slos.start(&node);
         let audit = audit::open(&config, &node, name, audit_options)?;
         traces.iter().for_each(|traces| traces.start(&node));
         let services = parts::services(&config, &node, router, tools, redis.as_ref()).await?;
@@ -202,7 +208,7 @@ impl Server {
                 rejoin::watch(Arc::clone(&gateway), config.node.join.clone(), tls, restart.clone());
             listeners.push(tokio::spawn(watching));
         }
-        Ok(Some(Self { gateway, stop, tasks, listeners, restart, vendor, http, grpc }))
+        Ok(Some(Self { gateway, stop, tasks, listeners, sla_tasks, restart, vendor, http, grpc }))
     }
 
     /// Cancelled once the node has to be stopped and started again, to become part of a new copy of its owner.
@@ -258,6 +264,7 @@ impl Server {
         self.gateway.node.drain().await;
         let left = drain.saturating_sub(began.elapsed());
         let _ = tokio::time::timeout(left, self.gateway.sessions.attended.finish()).await;
+        self.sla_tasks.stop().await;
         self.stop.send_replace(true);
         for task in self.tasks {
             let abort = task.abort_handle();

@@ -16,7 +16,7 @@ use service::{
     AgentMemory, Backups, Cache, Cluster, CopyKeys, Queues, Schedules, Sessions, Shards, WaitLimit,
     Workflows, capacity::Capacity, sessions,
 };
-use telemetry::{Alerts, Exporter, Logs, Metrics, Slos, Traces};
+use telemetry::{Alerts, Exporter, Logs, Metrics, SlaOptions, Slos, Traces};
 use tokio::sync::watch;
 use workers::{Timeouts, Workers};
 
@@ -87,13 +87,13 @@ pub(super) fn gateway(
         options,
     ));
     let schedules = Arc::new(Schedules::new(shards.clone(), Arc::clone(&sessions.starts)));
-    let memory = AgentMemory::new(
+    let memory = Arc::new(AgentMemory::new(
         shards.clone(),
         Arc::clone(&services.memory),
         Arc::clone(&quotas),
         wait_limit.clone(),
         stopping.clone(),
-    );
+    ));
     let queues = Arc::new(Queues::new(shards.clone(), Arc::clone(&services.workers)));
     let cache = Arc::new(Cache::new(shards.clone(), Arc::clone(&services.router), redis.clone()));
     let token_store = gateway::TokenStore::attach(service::StoredTokens::new(shards.clone()), &access.tokens);
@@ -114,6 +114,7 @@ pub(super) fn gateway(
         cluster: Arc::clone(&cluster),
         workflows: Arc::clone(&workflows),
         queues: Arc::clone(&queues),
+        memory: Arc::clone(&memory),
         budgets: Arc::clone(&budgets),
         quotas: Arc::clone(&quotas),
         backups: Arc::clone(&backups),
@@ -131,7 +132,7 @@ pub(super) fn gateway(
         sessions,
         workflows,
         schedules,
-        memory: Arc::new(memory),
+        memory,
         queues,
         budgets,
         quotas,
@@ -170,7 +171,15 @@ pub(super) fn slos(config: &Config, region: RegionId, http: SocketAddr) -> Resul
     let mut alerts = config.alerts.rules(&objectives).map_err(StartError::Alerts)?;
     sla::alert::link_runbooks(&mut alerts, &config.runbooks_url(http));
     let maintenance = config.sla.maintenance().map_err(StartError::Objectives)?;
-    Ok(Slos::new(region, objectives, alerts, maintenance).ignoring_outages(config.sla.ignores_outages))
+    let options = SlaOptions {
+        objectives,
+        alerts,
+        maintenance,
+        tick: Duration::from_secs(config.sla.tick_seconds),
+        labels: config.sla.labels.clone(),
+        ignores_outages: config.sla.ignores_outages || config.skips_time,
+    };
+    Ok(Slos::new(region, options))
 }
 
 /// Also reads the signing key, so that a wrong one fails the start of the node and not its first backup.
@@ -217,18 +226,7 @@ pub(super) async fn services(
     let workers = Arc::new(Workers::start(node.peers(), groups, node.clock(), timeouts));
     let redactor = router.redactor().clone();
     workers.streams().redact_with(move |text| redactor.take_redacted(text));
-    let prices = router.prices().clone();
-    workers.matching.price_with(move |call| {
-        let tokens = providers::Usage {
-            tokens_in: call.input_tokens,
-            tokens_out: call.output_tokens,
-            cached: call.cached_tokens,
-            cache_written: call.cache_written_tokens,
-            reasoning: call.reasoning_tokens,
-            estimated: false,
-        };
-        Some(prices.find(&call.provider, &call.model)?.usage(&tokens).cost_microusd)
-    });
+    vendors::price_reported_calls(&workers, &router);
     let evaluator = Arc::new(Evaluator::new(config.evaluation.options()));
     let result = evaluator.evaluate(&EvalRequest::Value("1 + 1".to_owned()), b"{}", || ()).await;
     result.map_err(StartError::Evaluation)?;
@@ -241,7 +239,7 @@ pub(super) async fn services(
     let (clock, guard, specs) = (node.clock(), Arc::new(guard), Arc::default());
     let cluster = node.identity().cluster;
     let cache = Arc::new(config.cache.policy(cluster));
-    let embedder = vendors::embedder(config, &router);
+    let embedder = vendors::embedder(config, &router, node);
     let above = config.memory.redis_above;
     let shared = redis.map(|redis| SharedVectors { redis: Arc::clone(redis), cluster, above });
     let mut memory = Memory::new(config.memory.index_mib << 20, embedder, shared);

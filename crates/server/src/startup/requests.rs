@@ -27,6 +27,7 @@ pub(super) fn serve(gateway: &Arc<Gateway>, doctor: Arc<Doctor>) {
 async fn respond(gateway: &Gateway, doctor: &Doctor, request: Bytes) -> Bytes {
     let body = match Question::decode(request).ok().and_then(|request| request.body) {
         Some(question::Body::Measured(wanted)) => answer::Body::Measured(gateway.exporter.respond(&wanted)),
+        Some(question::Body::Unsent(_)) => answer::Body::Unsent(gateway.slos.unsent()),
         Some(question::Body::Cache(_)) => {
             answer::Body::Cache(gateway.cache.local(gateway.metrics.cache_counts()))
         }

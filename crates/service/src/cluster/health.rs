@@ -45,6 +45,9 @@ impl Cluster {
         if status.draining {
             errors.push("draining: the node takes no new work, and may be about to stop".to_owned());
         }
+        if errors.is_empty() && self.node().is_starting() {
+            errors.push("starting: a shard that the node leads has not had its first tick".to_owned());
+        }
         errors
     }
 

@@ -4,11 +4,8 @@ use bytes::Bytes;
 use ids::Timestamp;
 use parking_lot::Mutex;
 use proto::envelope::{self, Kind};
-use sla::{message::Presence, outage};
+use sla::{message::Presence, release_0_4};
 use storage::MetadataEntry;
-
-/// Key of the presence in the node's metadata.
-pub(crate) const KEY: &[u8] = MetadataEntry::PRESENCE_KEY;
 
 /// Keeps the presence of this node across restarts.
 #[derive(Debug, Default)]
@@ -25,7 +22,7 @@ impl State {
     fn at(&mut self, now: Timestamp) -> &mut Presence {
         let presence = match self.presence.take() {
             Some(presence) if self.is_resumed => Presence { until: now.0, ..presence },
-            before => outage::resume(before, now),
+            before => release_0_4::resume(before, now),
         };
         self.is_resumed = true;
         self.presence.insert(presence)
@@ -56,7 +53,7 @@ impl Attendance {
         let mut state = self.0.lock();
         state.presence.as_ref()?;
         let value = envelope::seal(Kind::Measured, &*state.at(now));
-        Some(MetadataEntry { key: Bytes::from_static(KEY), value: Some(value) })
+        Some(MetadataEntry { key: Bytes::from_static(MetadataEntry::PRESENCE_KEY), value: Some(value) })
     }
 }
 
