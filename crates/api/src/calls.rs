@@ -8,7 +8,7 @@ use serde_json::Value;
 use crate::{
     endpoint::{Describe, Endpoint},
     operations::Operation,
-    sessions::{Failure, Tokens, default_limit},
+    sessions::{Charge, Failure, Tokens, default_limit},
     text::Text,
 };
 
@@ -150,4 +150,7 @@ pub struct TriedModel {
     pub error: Option<Failure>,
     /// A sentence for everything that was left out of the request or moved into the prompt.
     pub adjustments: Vec<String>,
+    /// What this model used and cost. Absent before feature level 5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub charge: Option<Charge>,
 }

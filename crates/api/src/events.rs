@@ -99,8 +99,8 @@ pub struct Event {
     /// The path of the step that it is about.
     pub step: Option<String>,
     /// The fields depend on the type. In the `report` of an agent, each of the `calls` has `answer`, what the model
-    /// wrote if that could not be used, and `adjustments`, a sentence for everything that was left out or moved into
-    /// the prompt.
+    /// wrote if that could not be used; `adjustments`, a sentence for everything that was left out or moved into the
+    /// prompt; and from feature level 5 on `charge`, its tokens, its cost and the source of its price.
     #[schemars(extend("type" = "object"))]
     pub data: Value,
     /// The hash over the event and the previous hash.

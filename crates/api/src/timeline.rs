@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     endpoint::{Describe, Endpoint},
     operations::Operation,
-    sessions::{Failure, SessionUsage, Step},
+    sessions::{Charge, Failure, SessionUsage, Step},
     text::Text,
     workflows::GraphNode,
 };
@@ -151,6 +151,9 @@ pub struct ProviderCall {
     /// The code of its failure.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
+    /// What it used and cost. Absent before feature level 5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub charge: Option<Charge>,
 }
 
 /// Where the time and the money of a session went. Steps that run at once share that time evenly, and waits count only

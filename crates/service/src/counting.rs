@@ -40,6 +40,7 @@ impl Counting {
                 session: id(number),
                 tenant: tenant.into(),
                 workflow: "task".into(),
+                version: 0,
                 definition: self.definition,
                 input: "null".into(),
                 labels: Vec::new(),

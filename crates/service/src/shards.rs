@@ -4,8 +4,8 @@ use std::{sync::Arc, time::Duration};
 
 use api::{ApiError, Result};
 use consensus::{Group, Node};
-use futures_util::TryFutureExt as _;
-use ids::{SessionId, ShardId};
+use futures_util::{TryFutureExt as _, future::try_join_all};
+use ids::{SessionId, ShardId, Timestamp};
 use machine::{Command, Key, Outcome, Read as _, Row};
 use storage::View;
 
@@ -72,6 +72,22 @@ impl Shards {
 
     pub(crate) async fn read(&self, group: &Group) -> Result<()> {
         self.node.read(group).await.map_err(errors::request)
+    }
+
+    /// Catches up with all shards, and returns when the first of them began its ledger.
+    ///
+    /// # Errors
+    ///
+    /// A shard cannot be read, or keeps no ledger at its feature level.
+    pub async fn read_ledger_start(&self) -> Result<Timestamp> {
+        let starts = self.node.groups().values().map(|group| async move {
+            self.read(group).await?;
+            let view = group.latest();
+            let head = machine::ledger::read_head(&view);
+            view.check().map_err(errors::storage)?;
+            head.map(|head| head.since).ok_or_else(api::cost::no_ledger)
+        });
+        Ok(try_join_all(starts).await?.into_iter().min().unwrap_or_default())
     }
 
     pub(crate) fn shard_of(&self, hash: u128) -> ShardId {

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use api::{
     Text,
     events::Event,
-    sessions::{Failure, Pause, SessionUsage, Summary, Tokens},
+    sessions::{Charge, Failure, Pause, SessionUsage, Summary, Tokens},
 };
 use bytes::Bytes;
 use ids::{Digest, Seq, SessionId, StepId, Timestamp};
 use machine::{
-    Approver, Definition, EventData, FailureClass, NewWait, NodeKind, Read, Report, SavedResult, SessionRow,
-    StepDetail, StepRow, StepStatus, TokenDetails, Wait, WaitKind,
+    Approver, Definition, EventData, FailureClass, Key, NewWait, NodeKind, Read, Report, Row, SavedResult,
+    SessionRow, StepDetail, StepRow, StepStatus, TokenDetails, Usage, Wait, WaitKind,
 };
 use serde_json::{Value, json};
 
@@ -111,8 +111,29 @@ pub(crate) fn unusable_answer(view: &impl Read, id: SessionId, session: &Session
 /// What a session has used together with its descendants.
 pub(crate) fn usage(row: &SessionRow) -> SessionUsage {
     let machine::SessionUsage { steps, models, .. } = row.total_usage();
-    let machine::Usage { tokens_in, tokens_out, cost_microusd } = models;
+    let Usage { tokens_in, tokens_out, cost_microusd } = models;
     SessionUsage { steps, tokens_in, tokens_out, cost_microusd }
+}
+
+/// What the calls of a session itself have used. Its row also counts those that it has copied from an original.
+pub(crate) fn own_usage(view: &impl Read, id: SessionId, row: &SessionRow) -> Usage {
+    /// Number of events that are in memory at a time.
+    const BATCH: usize = 64;
+    let mut since_copy: Option<Usage> = None;
+    let end = if row.usage.models == Usage::default() { Seq(0) } else { row.next_seq };
+    for from in (0..end.0).step_by(BATCH) {
+        for (_, found) in view.scan(&Key::Event(id, Seq(from)), &Key::Event(id, end), BATCH) {
+            let Row::Event(event, _) = found else { continue };
+            if matches!(event.data, EventData::SessionImported { .. }) {
+                since_copy = Some(Usage::default());
+            } else if let Some((sum, report)) = since_copy.as_mut().zip(event.data.report()) {
+                *sum += report.usage;
+            }
+        }
+    }
+    let mut own = since_copy.unwrap_or(row.usage.models);
+    own += row.stopped;
+    own
 }
 
 pub(crate) fn summary(id: SessionId, row: Arc<SessionRow>) -> Summary {
@@ -125,6 +146,7 @@ pub(crate) fn summary(id: SessionId, row: Arc<SessionRow>) -> Summary {
         id: Text(id),
         status: Text(row.status),
         workflow: row.workflow,
+        version: Some(row.account.version).filter(|version| *version > 0),
         definition: Text(row.definition),
         durability: row.durability.name().into(),
         created_at: Text(row.created_at),
@@ -133,6 +155,7 @@ pub(crate) fn summary(id: SessionId, row: Arc<SessionRow>) -> Summary {
         labels: row.labels,
         events: row.next_seq.0,
         usage,
+        own_usage: None,
         error: row.error.map(|error| to_failure(&error.failure)),
         progress: None,
     }
@@ -154,15 +177,19 @@ pub(crate) fn to_failure(failure: &machine::Failure) -> Failure {
 
 pub(crate) fn tokens(report: &Report) -> Tokens {
     let TokenDetails { cached, cache_written, reasoning, estimated } = report.token_details;
-    let machine::Usage { tokens_in, tokens_out, .. } = report.usage;
+    let Usage { tokens_in, tokens_out, .. } = report.usage;
     Tokens { tokens_in, tokens_out, cached, cache_written, reasoning, estimated }
 }
 
 fn report_json(report: &Report) -> Value {
     let call = |call: &machine::Call| {
-        json!({"provider": call.provider, "model": call.model, "latency_ms": call.latency_ms,
+        let mut json = json!({"provider": call.provider, "model": call.model, "latency_ms": call.latency_ms,
             "error": call.failure.as_ref().map(to_failure), "answer": call.answer,
-            "adjustments": call.adjustments})
+            "adjustments": call.adjustments});
+        if let Some(charge) = call.charge {
+            json["charge"] = json!(Charge::from(charge));
+        }
+        json
     };
     let mut json = json!(tokens(report));
     json["provider"] = report.provider.as_str().into();

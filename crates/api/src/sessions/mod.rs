@@ -17,8 +17,8 @@ pub use self::{
         default_limit, is_stale, parse_id,
     },
     responses::{
-        Approvers, Audit, Circuit, Description, Failure, ModelUse, PendingStep, Progress, Session,
-        SessionPage, SessionUsage, Shown, Step, Summary, Tokens,
+        Approvers, Audit, Charge, Circuit, Description, Failure, ModelUse, PendingStep, Progress, Session,
+        SessionPage, SessionUsage, Shown, Step, StepCall, Summary, Tokens,
     },
     start::{
         BATCH_STARTS_MAX, BatchRequest, BatchResult, BatchResults, StartQuery, StartRequest, StartResponse,

@@ -71,7 +71,7 @@ pub struct SessionQuery {
 }
 
 /// Selects a page of sessions.
-#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ListQuery {
     /// The page size; values outside 1 to 500 are clamped.
@@ -137,6 +137,10 @@ pub struct ListQuery {
     #[serde(default, skip_serializing_if = "Not::not")]
     #[schemars(extend("default" = false))]
     pub progress: bool,
+    /// Include the `own_usage` of each session, for which its events are read.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    #[schemars(extend("default" = false))]
+    pub own_usage: bool,
 }
 
 impl Default for ListQuery {
@@ -158,6 +162,7 @@ impl Default for ListQuery {
             consistency: None,
             orphaned: false,
             progress: false,
+            own_usage: false,
         }
     }
 }

@@ -3,13 +3,13 @@
 use std::{borrow::Cow, collections::BTreeMap};
 
 use ids::{Digest, SessionId, StepId, Timestamp};
-use machine::{SessionStatus, StepStatus};
+use machine::{Pricing, SessionStatus, StepStatus};
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use serde_json::{Map, Value};
 
 use super::pauses::Pause;
-use crate::text::Text;
+use crate::{budgets::Spend, text::Text};
 
 /// A session without its input, output and steps.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
@@ -21,6 +21,10 @@ pub struct Summary {
     pub status: Text<SessionStatus>,
     /// The name of its workflow.
     pub workflow: String,
+    /// The version of the named workflow that it runs. Absent for a built-in workflow, for one that was given in full,
+    /// and if the session began before feature level 5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub version: Option<u32>,
     /// The digest of the workflow's source.
     pub definition: Text<Digest>,
     /// `degraded` is a `geo` session whose latest state no other region may have, by an operator's decision.
@@ -40,6 +44,10 @@ pub struct Summary {
     pub events: u64,
     /// What it has used of its budget, together with its descendants.
     pub usage: SessionUsage,
+    /// Only in a list that asks for it: what its own calls have used, without those of its descendants and those that
+    /// a fork or an import has copied. These add up over sessions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub own_usage: Option<Spend>,
     /// Why it failed.
     pub error: Option<Failure>,
     /// The latest report of a worker, while a task runs.
@@ -199,6 +207,60 @@ pub struct ModelUse {
     pub simulated: bool,
     /// Whether the last answer came from the cache, so that no model was called.
     pub from_cache: bool,
+    /// The calls that `cost_microusd` adds up, oldest first. Absent before feature level 5.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub calls: Vec<StepCall>,
+}
+
+/// A step's call of a model.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+pub struct StepCall {
+    /// The provider.
+    pub provider: String,
+    /// The model.
+    pub model: String,
+    /// What the call used and cost.
+    pub charge: Charge,
+}
+
+/// What one call of a model used, at the price of its moment.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+pub struct Charge {
+    /// Tokens sent to the model.
+    pub tokens_in: u64,
+    /// Tokens that the model has written.
+    pub tokens_out: u64,
+    /// The part of `tokens_in` that was read from the provider's cache.
+    pub tokens_cached: u64,
+    /// The part of `tokens_in` that was written to the provider's cache.
+    pub tokens_cache_written: u64,
+    /// The part of `tokens_out` that was reasoning.
+    pub tokens_reasoning: u64,
+    /// The cost, in millionths of a US dollar.
+    pub cost_microusd: u64,
+    /// The source of the price: none, the configuration, the built-in table, or a worker.
+    #[schemars(extend("enum" = Pricing::ALL.map(Pricing::name)))]
+    pub pricing: Cow<'static, str>,
+    /// Whether some counts are estimates because the provider did not report them.
+    pub estimated: bool,
+    /// Whether the call was cut off, so that the vendor may have billed more.
+    pub interrupted: bool,
+}
+
+impl From<machine::Charge> for Charge {
+    fn from(machine::Charge { usage, token_details, pricing, is_interrupted }: machine::Charge) -> Self {
+        Self {
+            tokens_in: usage.tokens_in,
+            tokens_out: usage.tokens_out,
+            tokens_cached: token_details.cached,
+            tokens_cache_written: token_details.cache_written,
+            tokens_reasoning: token_details.reasoning,
+            cost_microusd: usage.cost_microusd,
+            pricing: pricing.name().into(),
+            estimated: token_details.estimated,
+            interrupted: is_interrupted,
+        }
+    }
 }
 
 /// The tokens of model calls, and how they were counted.

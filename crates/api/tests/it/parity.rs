@@ -50,7 +50,7 @@ const DIFFERENCES: &[(&[Operation], Difference)] = &[
     (&[StartSession], HttpOnly(&["request.id", "response.position", "response.warnings"])),
     (&[StartSessions], HttpOnly(&["response.results.body.position", "response.results.body.warnings"])),
     (&[ListSessions, ListSessionEvents], HttpOnly(&["request.consistency"])),
-    (&[ListSessions], HttpOnly(&["request.orphaned", "request.progress"])),
+    (&[ListSessions], HttpOnly(&["request.orphaned", "request.progress", "request.own_usage"])),
     (&[AuditSession], HttpOnly(&["response.id"])),
     (&[ListWorkflows], HttpOnly(&["response.workflows.applied_at"])),
     (&[GetWorkflow], HttpOnly(&["response.versions", "response.inputs", "response.graph"])),

@@ -1,5 +1,7 @@
 //! What the models of a session were asked and have answered, from its events and their transcripts.
 
+use std::sync::Arc;
+
 use api::{
     ApiError, Result, Text,
     calls::{CALLS_PAGE_MAX, CallPage, CallsQuery, ModelCall, ToolUse, TriedModel},
@@ -8,9 +10,10 @@ use api::{
 use bytes::Bytes;
 use engine::values::Values;
 use ids::{ScopeId, Seq, SessionId};
-use machine::{Event, EventData, Read, Report};
+use machine::{Definition, Event, EventData, NodeKind, Read, Report};
 use providers::{Redactor, Turn};
 use serde_json::{Value, json};
+use workflow::{Format, Spec, SpecCache, Task};
 
 use super::Reads;
 use crate::{
@@ -35,12 +38,15 @@ impl Reads {
             owned?
         };
         let (group, redactor) = (group.clone(), self.providers.redactor().clone());
+        let specs = Arc::clone(&self.specs);
         // A transcript may have megabytes.
         let reading = read_in_turn(move || -> Result<CallPage> {
             let view = group.session_view(id);
             let values = Values::new(&view, id, &definition);
             let text_bytes_max = if query.full { usize::MAX } else { TEXT_BYTES_MAX };
-            let reader = Reader { view: &view, values, id, redactor, text_bytes_max, bytes: 0 };
+            let (definition, specs) = (&*definition, &*specs);
+            let reader =
+                Reader { view: &view, values, definition, specs, id, redactor, text_bytes_max, bytes: 0 };
             let page = reader.page(&query, row.next_seq);
             view.check().map_err(errors::storage)?;
             page
@@ -55,6 +61,8 @@ impl Reads {
 struct Reader<'a, R> {
     view: &'a R,
     values: Values<'a, R>,
+    definition: &'a Definition,
+    specs: &'a SpecCache,
     id: SessionId,
     redactor: Redactor,
     text_bytes_max: usize,
@@ -69,15 +77,23 @@ impl<R: Read> Reader<'_, R> {
             (query.limit.clamp(1, CALLS_PAGE_MAX), end.0.min(next.saturating_add(PAGE_EVENTS_MAX)));
         while next < until && calls.len() < limit && self.bytes < PAGE_BYTES {
             let event = self.view.event(self.id, Seq(next)).ok_or_else(|| self.removed())?;
-            // The report of a memory step has only what an embedding cost.
             let report =
                 event.data.report().filter(|report| !report.calls.is_empty() || report.cached.is_some());
-            if let Some(report) = report {
+            if let Some(report) = report.filter(|_| !self.is_embedding(&event)) {
                 calls.push(self.call(&event, report)?);
             }
             next += 1;
         }
         Ok(CallPage { calls, next: (next < end.0).then_some(next) })
+    }
+
+    /// Whether the calls of an event have asked for vectors, which are no answer to read.
+    fn is_embedding(&self, event: &Event) -> bool {
+        let Some(node) = event.step.map(|step| step.node) else { return false };
+        let is_memory = |node: &machine::Node| matches!(node.kind, NodeKind::Memory);
+        let asks_for_vectors = |spec: Arc<Spec>| matches!(&spec.task, Task::Agent(agent) if matches!(agent.output, Format::Vectors));
+        self.definition.nodes.get(usize::from(node)).is_some_and(is_memory)
+            || self.specs.get(self.definition, node).is_ok_and(asks_for_vectors)
     }
 
     fn call(&mut self, event: &Event, report: &Report) -> Result<ModelCall> {
@@ -178,6 +194,7 @@ impl<R: Read> Reader<'_, R> {
             latency_ms: call.latency_ms,
             error: call.failure.as_ref().map(|failure| Failure { answer, ..show::to_failure(failure) }),
             adjustments: call.adjustments.clone(),
+            charge: call.charge.map(Into::into),
         }
     }
 

@@ -29,6 +29,8 @@ pub struct Filter {
     failed_queue: Option<String>,
     /// Only sessions of these shards that have changed since.
     changed: Option<BTreeMap<ShardId, Timestamp>>,
+    /// Whether the matches are shown with their own usage.
+    pub(super) shows_own_usage: bool,
 }
 
 impl Filter {
@@ -61,6 +63,7 @@ impl Filter {
             text: query.text.as_deref().map(Needle::new).transpose()?,
             failed_queue: query.failed_queue.clone(),
             changed: None,
+            shows_own_usage: query.own_usage,
         })
     }
 
@@ -69,7 +72,7 @@ impl Filter {
         Self { changed: Some(since), ..self }
     }
 
-    /// Whether the filter selects every session.
+    /// Whether the filter selects every session, and needs nothing but its row.
     pub(super) fn is_empty(&self) -> bool {
         *self == Self::default()
     }

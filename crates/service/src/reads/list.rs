@@ -237,7 +237,8 @@ impl Search<'_> {
             walk.geo.push((sort_key, row.updated_at));
         }
         if self.filter.matches_state(&walk.view, id, &row, self.now) {
-            walk.found.push((sort_key, show::summary(id, row)));
+            let own_usage = self.filter.shows_own_usage.then(|| show::own_usage(&walk.view, id, &row).into());
+            walk.found.push((sort_key, Summary { own_usage, ..show::summary(id, row) }));
         }
     }
 

@@ -233,6 +233,7 @@ impl Track {
             model: call.model.clone(),
             latency_ms: call.latency_ms,
             error: call.failure.as_ref().map(|failure| failure.code.clone()),
+            charge: call.charge.map(Into::into),
         };
         span.calls = event.data.report().iter().flat_map(|report| &report.calls).map(call).collect();
         (span.attempt, span.seq, span.error) = (Some(attempt.0), Some(event.seq.0), error);

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use api::{
     ApiError, Result, Text,
-    sessions::{ModelUse, Step},
+    sessions::{ModelUse, Step, StepCall},
     timeline::{STEPS_PAGE_MAX, SpanKind, StepPage, StepsQuery, TimedStep},
     workflows::GraphNode,
 };
@@ -120,6 +120,7 @@ pub(super) fn build_steps(
             cost_microusd: report.usage.cost_microusd,
             simulated: report.simulated,
             from_cache: report.cached.is_some(),
+            calls: report.calls.into_iter().filter_map(charged_call).collect(),
         });
         Step {
             id: values.path(step),
@@ -143,10 +144,14 @@ pub(super) fn build_steps(
     steps
 }
 
+fn charged_call(call: machine::Call) -> Option<StepCall> {
+    Some(StepCall { charge: call.charge?.into(), provider: call.provider, model: call.model })
+}
+
 /// All turns of an agent together.
 #[derive(Default)]
 struct Turns {
-    /// The last report, with the usage of all.
+    /// The last report, with the usage and the calls of all.
     report: Option<Box<Report>>,
     /// The number of turns that called tools.
     count: u16,
@@ -171,6 +176,7 @@ fn read_turns(view: &impl Read, id: SessionId, row: &StepRow) -> Turns {
             (Some(total), Some(report)) => {
                 total.usage += report.usage;
                 total.token_details += report.token_details;
+                total.calls.splice(..0, report.calls);
             }
             (None, report) => turns.report = report,
             (Some(_), None) => {}

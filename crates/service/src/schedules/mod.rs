@@ -25,7 +25,7 @@ use crate::{
     errors,
     shards::Shards,
     starts::{Begin, Start, Starts, check_budget},
-    workflows::WorkflowRef,
+    workflows::{Release, WorkflowRef},
 };
 
 /// Maximum number of schedules per page. The input of each has up to 16 KiB.
@@ -86,7 +86,7 @@ impl Schedules {
             return Err(invalid(format!("cron: {:?} matches no time", schedule.cron)));
         }
         // What would prevent a start is reported now, and not at the first slot.
-        let (definition, mut start) = self.start_of(tenant, &schedule).await?;
+        let (_, definition, mut start) = self.start_of(tenant, &schedule).await?;
         self.starts.declared_begin(&definition, &mut start).await?;
         let declared = self.starts.workflows.declared(&definition);
         self.starts.capacity.check_files(&start.input)?;
@@ -127,7 +127,7 @@ impl Schedules {
     ) -> Result<SessionId> {
         let group = self.group_of_schedule(tenant, name)?;
         self.shards.read(group).await?;
-        let (_, mut start) = self.start_of(tenant, &find(group, tenant, name)?.schedule).await?;
+        let (_, _, mut start) = self.start_of(tenant, &find(group, tenant, name)?.schedule).await?;
         start.labels.extend(LABELS.map(str::to_owned).into_iter().zip([name, "manual"].map(str::to_owned)));
         start.idempotency_key = key.map(|key| format!("schedule/{:032x}", hash(&[name, "manual", key])));
         start.starter = starter;
@@ -190,7 +190,7 @@ impl Schedules {
         (schedule, slot): (&Schedule, Timestamp),
         command: impl FnOnce(SlotAction) -> Command,
     ) -> Result<bool> {
-        let (definition, mut start) = self.start_of(tenant, schedule).await?;
+        let (release, definition, mut start) = self.start_of(tenant, schedule).await?;
         let values = [name.to_owned(), slot.to_string()];
         start.labels.extend(LABELS.map(str::to_owned).into_iter().zip(values));
         let begin = self.starts.declared_begin(&definition, &mut start).await?.unwrap_or_default();
@@ -204,13 +204,7 @@ impl Schedules {
         let id = SessionId::mint(region, group.shard(), self.shards.node().clock().wall(), rand::random());
         // Only the log can tell of them: nobody waits for a response.
         self.starts.workflows.roles.check(&definition);
-        let prepared = self.starts.prepare(
-            tenant,
-            id,
-            (schedule.workflow.clone(), &definition),
-            Some(&begin),
-            &mut start,
-        )?;
+        let prepared = self.starts.prepare(tenant, id, (release, &definition), Some(&begin), &mut start)?;
         let _reservation = self.starts.admit(tenant, prepared.durability)?;
         let command = command(SlotAction::Start(Box::new(prepared)));
         let outcome = self.starts.propose_start(group, definition, command).await?;
@@ -239,9 +233,9 @@ impl Schedules {
     }
 
     /// The workflow of a schedule, and the request that starts one of its sessions.
-    async fn start_of(&self, tenant: &str, schedule: &Schedule) -> Result<(Arc<Definition>, Start)> {
+    async fn start_of(&self, tenant: &str, schedule: &Schedule) -> Result<(Release, Arc<Definition>, Start)> {
         let workflow = WorkflowRef::Name(schedule.workflow.clone());
-        let (_, definition) = self.starts.workflows.definition(tenant, &workflow).await?;
+        let (release, definition) = self.starts.workflows.definition(tenant, &workflow).await?;
         let start = Start {
             workflow,
             input: serde_json::from_slice::<serde_json::Value>(&schedule.input).unwrap_or_default().into(),
@@ -255,7 +249,7 @@ impl Schedules {
             is_outside_home_region: false,
             starter: schedule.starter.as_deref().map(Arc::from),
         };
-        Ok((definition, start))
+        Ok((release, definition, start))
     }
 
     /// The first slot from now on, by the clock of the shard.

@@ -42,7 +42,7 @@ use crate::{
     session_store::SessionStore,
     shards::Shards,
     waits::WaitLimit,
-    workflows::{WorkflowRef, Workflows},
+    workflows::{Release, WorkflowRef, Workflows},
 };
 
 /// Starts the tenants' sessions. Starts that wait are woken by the tasks of [`Self::watch_ended`].
@@ -98,11 +98,8 @@ impl Starts {
             self.workflows.check_policy(tenant, &definition)?;
         }
         // A built-in workflow has no misspelt roles, and its user may well leave some of them to `default`.
-        let warnings = self
-            .workflows
-            .roles
-            .check(&definition)
-            .filter(|_| workflow::builtin(&workflow) != Some(definition.source.as_str()));
+        let warnings =
+            self.workflows.roles.check(&definition).filter(|_| !workflow::is_builtin(&definition.source));
         let declared = self.declared_begin(&definition, start).await?;
         let choice = self.choose_shard(tenant, start, declared.as_ref())?;
         check_budget(start.limits, &definition)?;
@@ -126,7 +123,7 @@ impl Starts {
         &self,
         tenant: &str,
         id: SessionId,
-        (workflow, definition): (String, &Definition),
+        (workflow, definition): (Release, &Definition),
         begin: Option<&Begin>,
         start: &mut Start,
     ) -> Result<StartSession> {
@@ -147,7 +144,8 @@ impl Starts {
         Ok(StartSession {
             session: id,
             tenant: tenant.into(),
-            workflow,
+            workflow: workflow.name,
+            version: workflow.version,
             definition: definition.hash,
             limits: self.capacity.bounded(start.limits)?,
             durability: start.durability.unwrap_or(declared.durability),

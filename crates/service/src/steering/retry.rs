@@ -59,7 +59,7 @@ impl Steering {
         } else {
             WorkflowRef::Source(source.clone())
         };
-        let (_, corrected) = self.workflows.definition(tenant, &workflow).await?;
+        let (release, corrected) = self.workflows.definition(tenant, &workflow).await?;
         self.workflows.check_policy(tenant, &corrected)?;
         let (wanted, allowed) =
             (corrected.limits.duration_ms, self.capacity.capped(corrected.limits).duration_ms);
@@ -70,9 +70,8 @@ impl Steering {
         }
         check(Some(&corrected))?;
         self.workflows.put(group, Arc::clone(&corrected)).await?;
-        self.store
-            .propose_once(group, id, &request, Command::Correct { session: id, definition: corrected.hash })
-            .await
+        let correct = Command::Correct { session: id, definition: corrected.hash, version: release.version };
+        self.store.propose_once(group, id, &request, correct).await
     }
 }
 

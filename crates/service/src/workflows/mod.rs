@@ -35,6 +35,14 @@ pub enum WorkflowRef {
     Source(String),
 }
 
+/// The workflow under which a session is counted.
+#[derive(Debug, Clone)]
+pub(crate) struct Release {
+    pub(crate) name: String,
+    /// 0 for a built-in workflow, or one that is given in full.
+    pub(crate) version: u32,
+}
+
 /// Compiles workflows, and keeps them under their names in shard 0.
 pub struct Workflows {
     shards: Shards,
@@ -63,20 +71,23 @@ impl Workflows {
         &self,
         tenant: &str,
         workflow: &WorkflowRef,
-    ) -> Result<(String, Arc<Definition>)> {
+    ) -> Result<(Release, Arc<Definition>)> {
         match workflow {
             WorkflowRef::Source(source) => {
                 let definition = Box::pin(self.compile("workflow", source)).await?;
-                Ok((definition.name.clone(), definition))
+                Ok((Release { name: definition.name.clone(), version: 0 }, definition))
             }
             WorkflowRef::Name(name) => {
                 let group = self.shards.group(ShardId(0))?;
-                if let Some(definition) = named(group, tenant, name)? {
-                    return Ok((name.clone(), definition));
-                }
-                // This replica may lag behind: catch up, then look again.
-                Box::pin(self.shards.read(group)).await?;
-                Ok((name.clone(), self.named_or_builtin(group, tenant, name)?))
+                let (version, definition) = match named(group, tenant, name)? {
+                    Some(found) => found,
+                    None => {
+                        // This replica may lag behind: catch up, then look again.
+                        Box::pin(self.shards.read(group)).await?;
+                        self.named_or_builtin(group, tenant, name)?
+                    }
+                };
+                Ok((Release { name: name.clone(), version }, definition))
             }
         }
     }
@@ -180,14 +191,14 @@ impl Workflows {
             .map_err(|error| ApiError::new(error::INVALID_WORKFLOW, error.to_string()))
     }
 
-    fn named_or_builtin(&self, group: &Group, tenant: &str, name: &str) -> Result<Arc<Definition>> {
-        if let Some(definition) = named(group, tenant, name)? {
-            return Ok(definition);
+    fn named_or_builtin(&self, group: &Group, tenant: &str, name: &str) -> Result<(u32, Arc<Definition>)> {
+        if let Some(found) = named(group, tenant, name)? {
+            return Ok(found);
         }
-        let source = workflow::builtin(name).ok_or_else(|| {
+        let source = workflow::builtin(name, group.latest().shard().machine_version).ok_or_else(|| {
             ApiError::new(error::UNKNOWN_WORKFLOW, format!("no workflow is named {name:?}"))
         })?;
-        self.compile_here(name, source)
+        Ok((0, self.compile_here(name, source)?))
     }
 
     /// Lists the tenant's workflows and the built-in ones.
@@ -263,7 +274,7 @@ impl Workflows {
         view.check().map_err(errors::storage)?;
         let definition = match (stored, version) {
             (Some(definition), _) => definition,
-            (None, None) => self.named_or_builtin(group, tenant, name)?,
+            (None, None) => self.named_or_builtin(group, tenant, name)?.1,
             (None, Some(version)) => {
                 return Err(ApiError::not_found(format!("version {version} of workflow {name:?}")));
             }
@@ -296,16 +307,18 @@ impl Workflows {
     }
 }
 
-/// Resolves a name on this replica.
-fn named(group: &Group, tenant: &str, name: &str) -> Result<Option<Arc<Definition>>> {
+/// Resolves a name to its version and definition on this replica.
+fn named(group: &Group, tenant: &str, name: &str) -> Result<Option<(u32, Arc<Definition>)>> {
     // Hot path of every start. Needs no consistent view: definitions are immutable, and only the name's row
     // changes.
     let view = group.latest();
     let row = view.get(&Key::Workflow(tenant.into(), name.into()));
-    let definition = match row {
-        Some(Row::Workflow(row)) => view.definition(row.definition),
+    let found = match row {
+        Some(Row::Workflow(row)) => {
+            view.definition(row.definition).map(|definition| (row.version, definition))
+        }
         _ => None,
     };
     view.check().map_err(errors::storage)?;
-    Ok(definition)
+    Ok(found)
 }
