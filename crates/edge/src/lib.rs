@@ -7,6 +7,7 @@
 
 pub mod accept;
 pub mod batch;
+pub mod billing;
 mod cors;
 mod json;
 pub mod listeners;

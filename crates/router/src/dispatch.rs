@@ -17,6 +17,7 @@ use tokio::time::Instant;
 use tonic::Status;
 
 use crate::{
+    billing,
     callers::Caller,
     catalog,
     forward::{Outgoing, RETRY_TIMEOUT, has_code, is_unavailable},
@@ -107,6 +108,9 @@ async fn route(
             Operation::GetServiceLevels => Box::pin(sla::report(router, caller, request)).await,
             Operation::GetServiceLevelSeries => Box::pin(sla::series(router, caller, request)).await,
             Operation::GetServiceLevelHistory => Box::pin(sla::history(router, caller, request)).await,
+            Operation::GetCost => Box::pin(billing::cost(router, caller, request)).await,
+            Operation::ListBilledCalls => Box::pin(billing::calls(router, caller, request)).await,
+            Operation::GetStatement => Box::pin(billing::statement(router, caller, request)).await,
             _ => Box::pin(list::answer(router, caller, request)).await,
         },
         (Subject::Other(Placement::Nearest), None) => {

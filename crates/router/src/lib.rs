@@ -14,6 +14,7 @@
 //!   health.
 //! - **Not here:** checks of tokens, Raft, or stored data.
 
+mod billing;
 mod callers;
 mod calls;
 mod catalog;

@@ -6,7 +6,7 @@ use super::Statement;
 use crate::{cost::CostFigures, spreadsheet};
 
 /// The columns before those of cost and sessions.
-const COLUMNS: [&str; 21] = [
+const COLUMNS: [&str; 22] = [
     "tenant",
     "month",
     "final",
@@ -25,6 +25,7 @@ const COLUMNS: [&str; 21] = [
     "target",
     "value",
     "unit",
+    "compliance",
     "budget_left",
     "n",
     "failed",

@@ -236,7 +236,9 @@ fn objective_row(objective: &StatementObjective) -> Vec<Cell> {
         State::InsufficientData => ("unknown", "too little data"),
     };
     let achieved = figure(optional(objective.value, number));
-    let mut row = vec![text(&objective.name), figure(target), achieved, (class, verdict.to_owned())];
+    let region = objective.region.map(|number| format!(" (region {number})")).unwrap_or_default();
+    let mut row =
+        vec![text(objective.name.clone() + &region), figure(target), achieved, (class, verdict.to_owned())];
     row.extend([objective.p50, objective.p95, objective.p99].map(|ms| figure(optional(ms, duration))));
     row.extend([objective.n, objective.failed].map(figure));
     row.push(figure(optional(objective.budget_left, |left| format!("{:.1} %", 100.0 * left))));

@@ -83,7 +83,10 @@ impl StatementQuery {
         let current = Span::Month.slot(now);
         let has_previous = records_since.is_some_and(|since| Span::Month.slot(since) < current);
         let default = || Period::month(Span::Month.begin(current - u64::from(has_previous)), now);
-        Ok(Period::parse(self.month.as_deref(), None, None, now)?.unwrap_or_else(default))
+        // The error names the parameter by which reports take a month.
+        let named = Period::parse(self.month.as_deref(), None, None, now)
+            .map_err(|error| ApiError::invalid(error.to_string().replacen("window:", "month:", 1)))?;
+        Ok(named.unwrap_or_else(default))
     }
 }
 
@@ -128,6 +131,9 @@ pub struct Statement {
 pub struct StatementObjective {
     /// Its name.
     pub name: String,
+    /// The number of the only region that has to meet it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub region: Option<u16>,
     /// The indicator.
     pub indicator: Cow<'static, str>,
     /// The statistic, such as p95, mean or ratio.
@@ -161,9 +167,10 @@ pub struct StatementObjective {
 impl From<Outcome> for StatementObjective {
     fn from(outcome: Outcome) -> Self {
         let Outcome { name, indicator, statistic, comparator, target, unit, state, value, .. } = outcome;
-        let Outcome { n, failed, p50, p95, p99, compliance, budget_left, .. } = outcome;
+        let Outcome { region, n, failed, p50, p95, p99, compliance, budget_left, .. } = outcome;
         Self {
             name,
+            region,
             indicator,
             statistic,
             comparator,

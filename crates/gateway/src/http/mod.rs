@@ -4,6 +4,7 @@ mod approvals;
 mod attended;
 mod audit;
 mod backups;
+mod billing;
 pub mod bootstrap;
 mod budgets;
 mod cache;

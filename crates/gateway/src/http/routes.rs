@@ -11,9 +11,9 @@ use axum::{
 };
 
 use super::{
-    approvals, audit, backups, budgets, cache, calls, changes, clock, cluster, conversations, doctor, events,
-    health, history, large, mcp, memory, middleware, openai, schedules, sessions, slos, standby, status,
-    stream, system, tenants, timeline, tokens, workers, workflows,
+    approvals, audit, backups, billing, budgets, cache, calls, changes, clock, cluster, conversations,
+    doctor, events, health, history, large, mcp, memory, middleware, openai, schedules, sessions, slos,
+    standby, status, stream, system, tenants, timeline, tokens, workers, workflows,
 };
 use crate::state::Gateway;
 
@@ -145,6 +145,10 @@ fn handler(operation: Operation, method: MethodFilter) -> Option<MethodRouter<Ar
         Operation::ListAlerts => on(method, slos::alerts),
         Operation::GetServiceLevels => on(method, slos::report),
         Operation::GetMeasurements => on(method, slos::measurements),
+        Operation::GetCost => on(method, billing::cost),
+        Operation::ListBilledCalls => on(method, billing::calls),
+        Operation::GetLedger => on(method, billing::ledger),
+        Operation::GetStatement => on(method, billing::statement),
         Operation::ListOrphans => on(method, standby::orphans),
         Operation::GetCluster => on(method, cluster::status),
         Operation::FoundCluster => on(method, cluster::init),
