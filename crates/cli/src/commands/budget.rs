@@ -1,6 +1,9 @@
 //! Budgets on the command line: amounts such as `cost_usd=5`, and pauses in words.
 
-use api::sessions::{Budget, Pause, Raise};
+use api::{
+    display::dollars,
+    sessions::{Budget, Pause, Raise},
+};
 use machine::PauseReason;
 
 use crate::output::text;
@@ -98,10 +101,6 @@ pub(super) const TENANT_ADVICE: &str = "it goes on by itself next month, or once
 /// Whether the limit of a pause is that of the tenant.
 pub(super) fn is_tenant_budget(pause: &Pause) -> bool {
     [PauseReason::TENANT_COST, PauseReason::TENANT_TOKENS].contains(&pause.reason.as_str())
-}
-
-pub(super) fn dollars(microusd: u64) -> String {
-    format!("${}.{:06}", microusd / 1_000_000, microusd % 1_000_000)
 }
 
 /// The name of the limit of a pause as `--raise` takes it, what was spent, and the limit.

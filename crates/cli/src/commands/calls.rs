@@ -1,9 +1,11 @@
 //! `sessions calls`.
 
-use api::calls::{CallRequest, CallsQuery, LIST, ModelCall};
+use api::{
+    calls::{CallRequest, CallsQuery, LIST, ModelCall},
+    display::dollars,
+};
 use serde_json::Value;
 
-use super::budget::dollars;
 use crate::{
     Remote,
     output::{Format, line, message, text},

@@ -220,7 +220,10 @@ async fn status(remote: &Remote) -> anyhow::Result<ExitCode> {
     });
     table(&["node", "id", "version", "level", "HTTP", "gRPC", "peer"], rows);
     let rows = status.shards.iter().map(|(number, shard)| {
-        let leader = shard.leader.map(|leader| names(&status, &[leader]));
+        let leader = match shard.quorum {
+            Some(false) => Some("no quorum".to_owned()),
+            _ => shard.leader.map(|leader| names(&status, &[leader])),
+        };
         let (voters, learners) = (names(&status, &shard.voters), names(&status, &shard.learners));
         [text(number), text(&leader), text(&voters), text(&learners), text(&shard.position)]
     });

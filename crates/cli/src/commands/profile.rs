@@ -1,11 +1,11 @@
 //! `sessions profile`.
 
-use api::timeline::{PROFILE, StepProfile};
-
-use super::{
-    budget::dollars,
-    sla::{duration, percent},
+use api::{
+    display::{dollars, duration},
+    timeline::{PROFILE, StepProfile},
 };
+
+use super::sla::percent;
 use crate::{
     Remote,
     client::Reply,

@@ -46,11 +46,16 @@ pub(super) async fn save(args: SaveArgs) -> anyhow::Result<()> {
         )
     })?;
     let content = values::content(part)?;
-    if args.path == Path::new("-") {
-        output::file_content(&content);
+    write(&args.path, &content, args.force)
+}
+
+/// Writes a file, or standard output for `-`. Only with `force` does it replace other content.
+pub(super) fn write(path: &Path, content: &[u8], force: bool) -> anyhow::Result<()> {
+    if path == Path::new("-") {
+        output::file_content(content);
         return Ok(());
     }
-    let is_free = args.force || overwrite::is_safe(&args.path, |found| *found == content[..])?;
-    ensure!(is_free, "{} exists, so nothing was written; --force replaces it", args.path.display());
-    std::fs::write(&args.path, content).with_context(|| args.path.display().to_string())
+    let is_free = force || overwrite::is_safe(path, |found| found == content)?;
+    ensure!(is_free, "{} exists, so nothing was written; --force replaces it", path.display());
+    std::fs::write(path, content).with_context(|| path.display().to_string())
 }

@@ -49,13 +49,15 @@ pub(crate) enum Command {
         #[command(flatten)]
         remote: Remote,
     },
-    /// Count sessions by workflow and version, with their durations and their cost.
+    /// Count sessions by workflow and version, with their durations and their cost. Reads the ledger, as `sla cost`
+    /// does. With --limit or a filter other than --workflow, or before feature level 5, it reads the sessions that are
+    /// kept, and counts each by its present status.
     Stats {
         #[command(flatten)]
         filter: Box<FilterArgs>,
-        /// Count at most this many, beginning with the newest.
-        #[arg(long, default_value_t = 10_000)]
-        limit: usize,
+        /// Count at most this many, beginning with the newest; 10000 by default if a filter needs the sessions.
+        #[arg(long)]
+        limit: Option<usize>,
         #[command(flatten)]
         remote: Remote,
     },
@@ -208,7 +210,7 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
             list(&ListQuery { limit, orphaned, progress, ..filter.into_query() }, &remote).await?;
         }
         Command::Stats { filter, limit, remote } => {
-            super::stats::run(ListQuery { limit, ..filter.into_query() }, &remote).await?;
+            super::stats::run(filter.into_query(), limit, &remote).await?;
         }
         Command::Profile { id, remote } => super::profile::run(&id, &remote).await?,
         Command::Get { id, stale, remote } => {

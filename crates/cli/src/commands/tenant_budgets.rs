@@ -2,10 +2,13 @@
 
 use std::process::ExitCode;
 
-use api::budgets::{self, BudgetList, BudgetQuery, SetBudgetRequest};
+use api::{
+    budgets::{self, BudgetList, BudgetQuery, SetBudgetRequest},
+    display::dollars,
+};
 use clap::Subcommand;
 
-use super::budget::{Amount, amount, dollars};
+use super::budget::{Amount, amount};
 use crate::{
     Remote,
     output::{Format, json, line, table, text},

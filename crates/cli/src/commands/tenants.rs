@@ -4,12 +4,13 @@ use std::{collections::BTreeMap, process::ExitCode, time::Duration};
 
 use api::{
     WholeNumber,
+    display::dollars,
     tenants::{self, COST, QuotaUse, SetQuotasRequest, TOKENS, TenantList, TenantQuery, TenantState},
 };
 use clap::Subcommand;
 use machine::{Quota, TenantStatus};
 
-use super::budget::{Amount, amount, dollars};
+use super::budget::{Amount, amount};
 use crate::{
     Remote,
     output::{Format, json, line, table, text},

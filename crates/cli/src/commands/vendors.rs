@@ -124,7 +124,9 @@ pub(super) fn configuration(vendors: &[Vendor]) -> String {
     put("[roles]");
     put(&format!("default = [{}]", links.join(", ")));
     put("");
-    put("# US dollars per million tokens, to show the cost of sessions. A limit of cost needs them.");
+    put(
+        "# US dollars per million tokens, instead of the vendor's list price. A limit of cost needs one of them.",
+    );
     put(&format!("# [prices.{}]", links[0]));
     put("# input_usd = 1.0");
     put("# output_usd = 5.0");
