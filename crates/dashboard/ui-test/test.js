@@ -11,6 +11,7 @@ import { checkAgents } from './agents.js';
 import { checkApprovals } from './approvals.js';
 import { checkEdits } from './edits.js';
 import { checkFailures } from './failures.js';
+import { checkFigures } from './figures.js';
 import { checkHandlers } from './handlers.js';
 import { openShop, TOKEN, trade } from './shop.js';
 import { chrome, flaws, link, section, TIMEOUT_MS, until } from './tools.js';
@@ -47,6 +48,7 @@ const pagesOf = (ids) => ({
   'service-levels': '/sla/support%20answers',
   uptime: '/sla/uptime?window=1h',
   cost: '/cost?window=1h',
+  'cost-by-model': '/cost?window=3d&by=model',
   report: '/report',
   cluster: '/cluster',
   regions: '/regions',
@@ -61,8 +63,8 @@ const browser = await chrome();
 
 const isLoaded = () => document.querySelector('h1') && !document.querySelector('.loading, .chart:empty');
 
-async function open({ base, call }, width, colorScheme = 'light') {
-  const page = await browser.newPage({ viewport: { width, height: 800 }, colorScheme });
+async function open({ base, call }, width, colorScheme = 'light', timezoneId = undefined) {
+  const page = await browser.newPage({ viewport: { width, height: 800 }, colorScheme, timezoneId });
   page.setDefaultTimeout(TIMEOUT_MS);
   // The history of the pictures has put the node's clock ahead.
   if (pictures) await page.clock.setSystemTime((await call('GET', '/v1/sla')).at);
@@ -156,6 +158,7 @@ try {
   await operate(page, shop);
   await checkLargeSession(page, shop);
   await page.close();
+  await checkFigures(shop);
   await checkAgents(shop);
   await checkHandlers(shop);
   await checkEdits(shop);

@@ -1,11 +1,15 @@
 // Numbers and times as people read them.
 
+import type { Charge } from './api.generated';
+
 type Maybe = number | null | undefined;
 
 export const NONE = '–';
 const WHOLE = new Intl.NumberFormat('en');
 const CLOCK = new Intl.DateTimeFormat(undefined, { timeStyle: 'medium', hourCycle: 'h23' });
 const DAY = new Intl.DateTimeFormat(undefined, { dateStyle: 'medium' });
+const UTC_DAY = new Intl.DateTimeFormat(undefined, { dateStyle: 'medium', timeZone: 'UTC' });
+const UTC_CLOCK = new Intl.DateTimeFormat(undefined, { timeStyle: 'medium', hourCycle: 'h23', timeZone: 'UTC' });
 
 // At most `digits` decimals, without zeros at the end.
 const round = (value: number, digits: number) => String(Number(value.toFixed(digits)));
@@ -36,6 +40,19 @@ export function usd(micros: Maybe): string {
   const digits = micros === 0 || micros >= 1e6 ? 2 : micros >= 100 ? 4 : 6;
   return `$${(micros / 1e6).toLocaleString('en', { minimumFractionDigits: 2, maximumFractionDigits: digits })}`;
 }
+
+// Why the cost of a call may differ from what its vendor bills.
+export function caveats(charge?: Charge | null): string[] {
+  if (!charge) return [];
+  const { pricing, estimated, interrupted } = charge;
+  return [pricing === 'unpriced' && pricing, estimated && 'estimated', interrupted && 'interrupted'].filter(
+    (caveat) => caveat !== false,
+  );
+}
+
+// The days and months of the ledger are those of UTC, wherever the reader is.
+export const utcDay = (at: string): string => `${UTC_DAY.format(new Date(at))} UTC`;
+export const utcTime = (at: string): string => `${UTC_DAY.format(new Date(at))}, ${UTC_CLOCK.format(new Date(at))} UTC`;
 
 // A time of day, with the date unless it is today. A time that the browser cannot read stays as it is.
 export function time(at: string | number): string {

@@ -3,7 +3,7 @@
 import type { JSX } from 'preact';
 import { useEffect, useRef, useState } from 'preact/hooks';
 import type Plot from 'uplot';
-import { time } from '../format';
+import { time, utcDay } from '../format';
 
 // `color` is a custom property of the style sheet. Bars of later lines are drawn over those of earlier ones,
 // and `own` has what a bar adds to those in front of it.
@@ -18,6 +18,7 @@ type Props = {
   // What the chart shows, for those who cannot see it.
   label: string;
   points: { at: string }[];
+  slotSeconds: number;
   lines: Line[];
   format: (value: number) => string;
   height?: number;
@@ -29,11 +30,21 @@ export const PALETTE = ['--accent', '--teal', '--amber', '--pink', '--sky', '--q
 
 const HOURS = new Intl.DateTimeFormat(undefined, { timeStyle: 'short', hourCycle: 'h23' });
 const DAYS = new Intl.DateTimeFormat(undefined, { day: 'numeric', month: 'short' });
+const UTC_DAYS = new Intl.DateTimeFormat(undefined, { day: 'numeric', month: 'short', timeZone: 'UTC' });
+const DAY_SECONDS = 86_400;
+const TICK_PX = 70;
 const DARK = matchMedia('(prefers-color-scheme: dark)');
 
 const paint = (color: string) => () => getComputedStyle(document.body).getPropertyValue(color);
 
-function options(Library: typeof Plot, { lines, format }: Props): Omit<Plot.Options, 'width' | 'height'> {
+// Slots of a day begin at midnight UTC, which west of Greenwich is on the date before. So their ticks are at the slots.
+const DAILY_AXIS: Plot.Axis = {
+  splits: ({ data: [times], width }) =>
+    [...times].filter((_, slot) => slot % Math.ceil((TICK_PX * times.length) / width) === 0),
+  values: (_, ticks) => ticks.map((at) => UTC_DAYS.format(1000 * at)),
+};
+
+function options(Library: typeof Plot, { lines, format, slotSeconds }: Props): Omit<Plot.Options, 'width' | 'height'> {
   const font = `11px ${getComputedStyle(document.body).fontFamily}`;
   const axis = { font, stroke: paint('--quiet'), ticks: { show: false } };
   const areWhole = lines.every(({ shape }) => shape === 'bars');
@@ -43,22 +54,15 @@ function options(Library: typeof Plot, { lines, format }: Props): Omit<Plot.Opti
     if (shape !== 'bars') return { stroke, width: 2, points: { show: true, size: 4, fill: stroke } };
     return { fill: stroke, width: 0, points: { show: false }, paths: Library.paths.bars?.({ size: [0.75, 32] }) };
   });
-  const label = (at: number, step: number) =>
-    (step >= 86_400 || new Date(1000 * at).getHours() + new Date(1000 * at).getMinutes() === 0 ? DAYS : HOURS).format(
-      1000 * at,
-    );
+  const label = (at: number) =>
+    (new Date(1000 * at).getHours() + new Date(1000 * at).getMinutes() === 0 ? DAYS : HOURS).format(1000 * at);
   return {
     legend: { show: false },
     padding: [10, 12, 0, 0],
     cursor: { y: false, drag: { x: false, y: false }, points: { show: false } },
     scales: {
       // Half a slot on either side leaves room for the outer bars.
-      x: {
-        range: ({ data: [times] }, min, max) => [
-          min - ((times[1] ?? min) - min) / 2,
-          max + ((times[1] ?? min) - min) / 2,
-        ],
-      },
+      x: { range: ({ data: [times] }) => [(times[0] ?? 0) - slotSeconds / 2, (times.at(-1) ?? 0) + slotSeconds / 2] },
       y: { range: (_, min, max) => [Math.min(0, min ?? 0), max > 0 ? 1.08 * max : 1] },
     },
     series: [{}, ...series],
@@ -66,9 +70,10 @@ function options(Library: typeof Plot, { lines, format }: Props): Omit<Plot.Opti
       {
         ...axis,
         size: 28,
-        space: 70,
+        space: TICK_PX,
         grid: { show: false },
-        values: (_, ticks, __, ___, step) => ticks.map((at) => label(at, step)),
+        values: (_, ticks) => ticks.map(label),
+        ...(slotSeconds >= DAY_SECONDS && DAILY_AXIS),
       },
       {
         ...axis,
@@ -81,7 +86,7 @@ function options(Library: typeof Plot, { lines, format }: Props): Omit<Plot.Opti
 }
 
 export function Chart(props: Props): JSX.Element {
-  const { label, points, lines, format, height = 180, onPick } = props;
+  const { label, points, slotSeconds, lines, format, height = 180, onPick } = props;
   const place = useRef<HTMLDivElement>(null);
   const latest = useRef(props);
   latest.current = props;
@@ -109,7 +114,7 @@ export function Chart(props: Props): JSX.Element {
       setPlot(made);
     });
     return () => gone.abort();
-  }, [lines.map((line) => line.label).join('\n'), height]);
+  }, [lines.map((line) => line.label).join('\n'), height, slotSeconds]);
   useEffect(
     () => plot?.setData([points.map(({ at }) => Date.parse(at) / 1000), ...lines.map(({ values }) => values)]),
     [plot, points],
@@ -134,7 +139,7 @@ export function Chart(props: Props): JSX.Element {
             </span>
           );
         })}
-        {at && <span>{time(at)}</span>}
+        {at && <span>{slotSeconds >= DAY_SECONDS ? utcDay(at) : time(at)}</span>}
       </p>
     </div>
   );

@@ -127,16 +127,21 @@ export function Form({ submit, onSubmit, onCancel, danger, beside, children }: F
   );
 }
 
-type SearchProps = Children & { query: URLSearchParams; onSearch?: (entries: Entries) => void };
+type SearchProps = Children & { query: URLSearchParams; submit?: string; onSearch?: (entries: Entries) => void };
 
 // Fields that show parameters of the address, and by default set them.
-export function Search({ query, onSearch = (entries) => go(changed(entries)), children }: SearchProps): JSX.Element {
+export function Search({
+  query,
+  submit = 'Search',
+  onSearch = (entries) => go(changed(entries)),
+  children,
+}: SearchProps): JSX.Element {
   return (
     <search key={String(query)}>
       <form class="fields" onSubmit={(event) => onSearch(entriesOf(event))}>
         {children}
         <button type="submit" class="primary">
-          Search
+          {submit}
         </button>
       </form>
     </search>

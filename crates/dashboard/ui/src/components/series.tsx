@@ -2,11 +2,11 @@
 
 import type { JSX } from 'preact';
 import { get, type Parameters, withQuery } from '../api';
-import type { Objective, Trend } from '../api.generated';
-import { count, ms, percent } from '../format';
+import type { Cost, Objective, ServiceLevels, Trend } from '../api.generated';
+import { count, ms, percent, plural, usd } from '../format';
 import { go, link } from '../location';
 import { Chart, type Line } from './chart';
-import { Tabs } from './layout';
+import { type Children, Stat, Tabs } from './layout';
 
 const WINDOWS = ['5m', '1h', '6h', '24h', '3d', '30d', 'month'];
 
@@ -15,6 +15,10 @@ export const getSeries = ({ region, ...parameters }: Parameters, signal: AbortSi
 
 export const measure = ({ unit }: Pick<Objective, 'unit'>, value: number | null): string =>
   unit === 'share' ? percent(value) : ms(value);
+
+// A number of measurements. From feature level 5 on, those of uptime are seconds.
+export const amount = (report: ServiceLevels, indicator: string, n: number | null): string =>
+  indicator === 'uptime' && report.downtime_minutes != null && n !== null ? `${count(n)} s` : count(n);
 
 export const objectiveLink = (name: string, parameters: Parameters = {}): string =>
   link(`/sla/${encodeURIComponent(name)}`, parameters);
@@ -55,6 +59,7 @@ export function Outcomes({ series, workflow }: { series: Trend; workflow?: strin
     <Chart
       label={label}
       points={points}
+      slotSeconds={series.slot_seconds}
       lines={lines}
       format={count}
       onPick={(index) => go(sessionsOf(series, index, { workflow }))}
@@ -81,5 +86,36 @@ export function Percentiles({
   if (objective)
     lines.push({ label: 'Target', values: points.map(() => objective.target), color: '--red', shape: 'dashed' });
   const label = `P50 ${ms(total.p50)}, P95 ${ms(total.p95)} and P99 ${ms(total.p99)} in ${series.window}`;
-  return <Chart label={label} points={points} lines={lines} format={ms} height={height} onPick={onPick} />;
+  return (
+    <Chart
+      label={label}
+      points={points}
+      slotSeconds={series.slot_seconds}
+      lines={lines}
+      format={ms}
+      height={height}
+      onPick={onPick}
+    />
+  );
+}
+
+// `children` are the note below the cost.
+export function CostTotals({ cost, href, children }: Children & { cost: Cost; href?: string }): JSX.Element {
+  const { unpriced_calls: unpriced, estimated_calls: estimated, interrupted_calls: interrupted } = cost;
+  return (
+    <div class="stats">
+      <Stat label="Cost" value={usd(cost.cost_microusd)} href={href}>
+        {children}
+      </Stat>
+      <Stat label="Calls" value={count(cost.calls)} tone={unpriced > 0 && 'wait'}>
+        {count(unpriced)} unpriced, {count(estimated)} estimated, {count(interrupted)} interrupted
+      </Stat>
+      <Stat label="Tokens" value={count(cost.tokens_in + cost.tokens_out)}>
+        {count(cost.tokens_in)} in, {count(cost.tokens_out)} out
+      </Stat>
+      <Stat label="Saved by the cache" value={usd(cost.saved_microusd)}>
+        {plural(cost.cache_hits, 'answer')}
+      </Stat>
+    </div>
+  );
 }

@@ -61,7 +61,7 @@ function Tables({ cluster, replicas }: { cluster: Api.Cluster; replicas: Api.Rep
           rows={shards}
           columns={[
             ['Shard', (of) => of.shard],
-            ['Leader', (of) => name(of.leader)],
+            ['Leader', (of) => (of.quorum === false ? <State name="no quorum" tone="bad" /> : name(of.leader))],
             ['Voters', (of) => of.voters.map(name).join(', '), 'text'],
             ['Term', (of) => of.term, 'number'],
             ['Committed', (of) => count(of.committed), 'number'],

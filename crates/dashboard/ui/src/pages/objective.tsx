@@ -4,19 +4,22 @@ import type { JSX } from 'preact';
 import { get, type Parameters, withQuery } from '../api';
 import type * as Api from '../api.generated';
 import { Chart } from '../components/chart';
-import { Await, Empty, Filter, Head, Missing, Panel, Stat, State, Tabs, toneOf } from '../components/layout';
-import { getSeries, measure, Percentiles, sessionsOf, Windows } from '../components/series';
+import { Await, Empty, Filter, Head, Missing, Pager, Panel, Stat, State, Tabs, toneOf } from '../components/layout';
+import { amount, getSeries, measure, Percentiles, sessionsOf, Windows } from '../components/series';
 import { Table } from '../components/table';
-import { count, ms, percent, plural, time } from '../format';
+import { count, ms, percent, time } from '../format';
 import { useLoad } from '../load';
 import { changed, go, link, type PageProps } from '../location';
 import { Budget, promise } from './sla';
 
-const GROUPS = ['workflow', 'provider', 'role', 'tenant', 'region'];
+const GROUPS = ['workflow', 'model', 'provider', 'role', 'tenant', 'region'];
 // The indicators whose measurements belong to sessions.
 const OF_SESSIONS = [
+  'session_start',
   'session_init',
   'session_completion',
+  'session_cancellation',
+  'session_retry',
   'agent_response',
   'task_duration',
   'provider_fallback',
@@ -62,7 +65,7 @@ function Histogram({ series, target, search }: { series: Api.Trend; target: numb
   );
 }
 
-function Groups({ series, by }: { series: Api.Trend; by: string }): JSX.Element {
+function Groups({ series, by, query }: { series: Api.Trend; by: string; query: URLSearchParams }): JSX.Element {
   const options = GROUPS.map((name): [string, string] => [name, name]);
   return (
     <Panel title={`By ${by}`} aside={<Tabs compact label="Groups" parameter="by" current={by} options={options} />}>
@@ -89,16 +92,18 @@ function Groups({ series, by }: { series: Api.Trend; by: string }): JSX.Element 
           ['Budget left', (group) => <Budget left={group.budget_left} />],
         ]}
       />
-      {series.groups_omitted > 0 && <p class="quiet">And {count(series.groups_omitted)} with fewer measurements.</p>}
+      <Pager query={query} next={series.next_offset?.toString()} />
     </Panel>
   );
 }
 
 function Details({
+  report,
   objective,
   series,
   query,
 }: {
+  report: Api.ServiceLevels;
   objective: Api.Objective;
   series: Api.Trend;
   query: URLSearchParams;
@@ -107,6 +112,9 @@ function Details({
   const { points } = total;
   const { target, burn, exhausted_in_seconds: exhausted, worst_minute: worst } = objective;
   const isShare = objective.unit === 'share';
+  // With a ratio, `n` includes the failures.
+  const measured = isShare ? total.n : total.n + total.failed;
+  const show = (n: number | null) => amount(report, series.indicator, n);
   const search: Search = OF_SESSIONS.includes(series.indicator)
     ? (index, filter) => sessionsOf(series, index, { workflow: query.get('workflow'), ...filter })
     : undefined;
@@ -120,8 +128,8 @@ function Details({
         <Stat label={objective.statistic} value={measure(objective, objective.value)} tone={toneOf(objective.state)}>
           target {measure(objective, target)}
         </Stat>
-        <Stat label="Missed the target" value={count(total.missed)}>
-          of {count(total.n + total.failed)}; {count(total.failed)} failed
+        <Stat label="Missed the target" value={show(total.missed)}>
+          of {show(measured)}; {show(total.failed)} failed
         </Stat>
         <Stat
           label="Error budget left"
@@ -143,17 +151,13 @@ function Details({
         {isShare ? (
           <Panel title="Measurements">
             <Chart
-              label={`${plural(total.n + total.failed, 'measurement')}, of which ${count(total.missed)} missed`}
+              label={`${show(measured)} measured, of which ${show(total.missed)} missed`}
               points={points}
+              slotSeconds={series.slot_seconds}
               format={count}
               onPick={pick}
               lines={[
-                {
-                  label: 'Measured',
-                  values: points.map(({ n, failed }) => n + failed),
-                  color: '--accent',
-                  shape: 'bars',
-                },
+                { label: 'Measured', values: points.map(({ n }) => n), color: '--accent', shape: 'bars' },
                 { label: 'Missed', values: points.map(({ missed }) => missed), color: '--red', shape: 'bars' },
               ]}
             />
@@ -167,6 +171,7 @@ function Details({
           <Chart
             label={`The budget burns at ${rate(total.burn)} the rate that would use it up`}
             points={points}
+            slotSeconds={series.slot_seconds}
             format={rate}
             onPick={pick}
             lines={[
@@ -190,7 +195,10 @@ export function ObjectivePage({ name, query }: PageProps): JSX.Element {
     ]),
   );
   const grouped = useLoad(String(query), (signal) =>
-    getSeries({ objective: name, window, by, ...Object.fromEntries(filters) }, signal),
+    getSeries(
+      { objective: name, window, by, offset: query.get('cursor'), points: 'false', ...Object.fromEntries(filters) },
+      signal,
+    ),
   );
   const objective = loaded.data?.[0].objectives.find((of) => of.name === name);
   return (
@@ -219,9 +227,11 @@ export function ObjectivePage({ name, query }: PageProps): JSX.Element {
         </p>
       )}
       <Await loaded={loaded}>
-        {([, series]) => objective && <Details objective={objective} series={series} query={query} />}
+        {([report, series]) =>
+          objective && <Details report={report} objective={objective} series={series} query={query} />
+        }
       </Await>
-      {loaded.data && <Await loaded={grouped}>{(series) => <Groups series={series} by={by} />}</Await>}
+      {loaded.data && <Await loaded={grouped}>{(series) => <Groups series={series} by={by} query={query} />}</Await>}
     </>
   );
 }

@@ -35,7 +35,7 @@ function clusterProblems(cluster: Api.Cluster | null): (string | false | null)[]
   const shards = Object.values(cluster.shards);
   const leaderless = shards.filter(({ leader }) => leader === null).length;
   return [
-    leaderless > 0 && `${leaderless} of ${shards.length} shards have no leader`,
+    leaderless > 0 && `${leaderless} of ${shards.length} shards have no leader with a quorum`,
     cluster.writes_stopped && `Writes are stopped: ${cluster.writes_stopped}`,
     cluster.refused && `This node was refused: ${cluster.refused}`,
     ...Object.entries(cluster.broken).map(([shard, why]) => `Shard ${shard} of this node has stopped: ${why}`),

@@ -1,14 +1,12 @@
-// All objectives at a glance, the alerts, and the report of the month.
+// All objectives at a glance, and the alerts.
 
 import type { JSX } from 'preact';
-import { get, getBlob, may, withQuery } from '../api';
+import { get, may, withQuery } from '../api';
 import type * as Api from '../api.generated';
-import { Act } from '../components/forms';
 import { Await, Head, Meter, Missing, Notice, Panel, State, Time } from '../components/layout';
-import { measure, objectiveLink, Windows } from '../components/series';
+import { amount, measure, objectiveLink, Windows } from '../components/series';
 import { type Column, regionColumn, Table } from '../components/table';
-import { save } from '../components/values';
-import { count, ms, percent } from '../format';
+import { ms, percent } from '../format';
 import { useLoad } from '../load';
 import type { PageProps } from '../location';
 
@@ -30,7 +28,8 @@ export function silentNodes(
   return (counted ?? nodes.map(name)).join(', ');
 }
 
-export const promise = (of: Api.Objective): string => `${of.statistic} ${of.comparator} ${measure(of, of.target)}`;
+export const promise = (of: Api.Objective): string =>
+  `${of.statistic} ${of.comparator} ${measure(of, of.target)}${of.region == null ? '' : ` in region ${of.region}`}`;
 
 export function Budget({ left }: { left: number | null }): JSX.Element {
   if (left === null) return <>–</>;
@@ -42,7 +41,7 @@ export function Budget({ left }: { left: number | null }): JSX.Element {
   );
 }
 
-function Gaps({ report }: { report: Api.ServiceLevels }): JSX.Element {
+export function Gaps({ report }: { report: Api.ServiceLevels }): JSX.Element {
   const silent = silentNodes(report, String);
   const periods = report.maintenance.map(({ when, now }) => (now ? `${when} (now)` : when)).join('; ');
   return (
@@ -80,14 +79,14 @@ function Objectives({ report, window }: { report: Api.ServiceLevels; window: str
         ['P50', (of) => ms(of.p50), 'number'],
         ['P95', (of) => ms(of.p95), 'number'],
         ['P99', (of) => ms(of.p99), 'number'],
-        ['Measured', (of) => count(of.n), 'number'],
+        ['Measured', (of) => amount(report, of.indicator, of.n), 'number'],
         ['Budget left', (of) => <Budget left={of.budget_left} />],
       ]}
     />
   );
 }
 
-function ByRegion({ objectives, regions }: Api.ServiceLevels): JSX.Element | null {
+export function ByRegion({ objectives, regions }: Api.ServiceLevels): JSX.Element | null {
   if (!regions) return null;
   const outcome = (of?: Api.Objective) =>
     of && (
@@ -177,7 +176,7 @@ export function ServiceLevels({ query }: PageProps): JSX.Element {
               </Panel>
             )}
             <details class="panel fold">
-              <summary>All measurements of the last {report.series_window}</summary>
+              <summary>All measurements in {report.series_window}</summary>
               <Table
                 rows={report.series}
                 columns={[
@@ -185,13 +184,13 @@ export function ServiceLevels({ query }: PageProps): JSX.Element {
                   [
                     'Of',
                     (of) =>
-                      [report.regions && `region ${of.region}`, of.tenant, of.workflow, of.role, of.provider]
+                      [report.regions && `region ${of.region}`, of.tenant, of.workflow, of.role, of.provider, of.node]
                         .filter(Boolean)
                         .join(' · '),
                     'text',
                   ],
-                  ['Measured', (of) => count(of.n), 'number'],
-                  ['Failed', (of) => count(of.failed), 'number'],
+                  ['Measured', (of) => amount(report, of.indicator, of.n), 'number'],
+                  ['Failed', (of) => amount(report, of.indicator, of.failed), 'number'],
                   ['P50', (of) => ms(of.p50), 'number'],
                   ['P95', (of) => ms(of.p95), 'number'],
                   ['P99', (of) => ms(of.p99), 'number'],
@@ -199,50 +198,6 @@ export function ServiceLevels({ query }: PageProps): JSX.Element {
                 ]}
               />
             </details>
-          </>
-        )}
-      </Await>
-    </>
-  );
-}
-
-export function Report(): JSX.Element {
-  const loaded = useLoad('', (signal) => get<Api.ServiceLevels>('/v1/sla?window=month', signal));
-  const at = loaded.data?.at;
-  const month = at && new Date(at).toLocaleDateString('en', { month: 'long', year: 'numeric', timeZone: 'UTC' });
-  const download = async () =>
-    save(await getBlob('/v1/sla?window=month&format=csv'), `service-levels-${at?.slice(0, 7)}.csv`);
-  return (
-    <>
-      <Head
-        title="Monthly report"
-        about={at && `Service levels of ${month} in UTC, until ${new Date(at).toUTCString()}.`}
-      >
-        {at && <Act action={download}>Download as CSV</Act>}
-        <button type="button" onClick={() => print()}>
-          Print
-        </button>
-      </Head>
-      <Await loaded={loaded}>
-        {(report) => (
-          <>
-            <Gaps report={report} />
-            <Panel title="Objectives">
-              <Table
-                rows={report.objectives}
-                columns={[
-                  ['Objective', (of) => <strong>{of.name}</strong>, 'text'],
-                  ['Promised', promise],
-                  ['Reached', (of) => measure(of, of.value), 'number'],
-                  ['State', (of) => <State name={of.state} />],
-                  ['Measured', (of) => count(of.n), 'number'],
-                  ['Failed', (of) => count(of.failed), 'number'],
-                  ['Within target', (of) => percent(of.compliance), 'number'],
-                  ['Budget left', (of) => percent(of.budget_left, 0), 'number'],
-                ]}
-              />
-            </Panel>
-            <ByRegion {...report} />
           </>
         )}
       </Await>

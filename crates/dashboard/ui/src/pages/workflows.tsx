@@ -1,20 +1,19 @@
 // The workflows, and for each its graph, its statistics, its versions and a form to start it.
 
 import type { JSX } from 'preact';
-import { get, getExact, may, path, withQuery } from '../api';
+import { get, getExact, may, type Parameters, path, whoAmI, withQuery } from '../api';
 import type * as Api from '../api.generated';
 import { Graph } from '../components/graph';
-import { Await, Empty, Head, Panel, Tabs, Time } from '../components/layout';
-import { getSeries, Outcomes, Percentiles, Windows } from '../components/series';
+import { Await, Empty, Head, Missing, Notice, Panel, Tabs, Time } from '../components/layout';
+import { CostTotals, getSeries, Outcomes, Percentiles, Windows } from '../components/series';
 import { findSessions, SessionTable } from '../components/sessions';
 import { StartForm } from '../components/start';
 import { Table } from '../components/table';
-import { count, ms, percent, sum, took, usd } from '../format';
+import { count, ms, percent, plural, usd, utcDay } from '../format';
 import { useLoad } from '../load';
 import { changed, link, type PageProps, workflowLink } from '../location';
 
-// How many of the latest sessions the statistics of versions are made of.
-const SAMPLE = 500;
+const GROUPS_MAX = 1000;
 const DIFF_MS = 1000;
 const VIEWS: [string, string][] = [
   ['', 'Start'],
@@ -26,19 +25,30 @@ const VIEWS: [string, string][] = [
 const getWorkflow = (name: string, version: string | number | null, signal: AbortSignal) =>
   getExact<Api.Workflow>(withQuery(path`/v1/workflows/${name}`, { version }), signal);
 
+// Workflows belong to a tenant, so those of others with the same name are left out even for an admin.
+const getOwnSeries = (parameters: Parameters, signal: AbortSignal) =>
+  getSeries({ ...parameters, tenant: whoAmI()?.tenant }, signal);
+
+async function byWorkflow(indicator: string, window: string, signal: AbortSignal) {
+  const groups = new Map<string, Api.TrendGroup>();
+  const parameters = { indicator, window, by: 'workflow', limit: GROUPS_MAX, points: 'false' };
+  for (let offset = may('sla.read') ? 0 : null; offset !== null; ) {
+    const page: Api.Trend = await getOwnSeries({ ...parameters, offset }, signal);
+    for (const group of page.groups) groups.set(group.name, group);
+    offset = page.next_offset ?? null;
+  }
+  return groups;
+}
+
 export function Workflows({ query }: PageProps): JSX.Element {
   const window = query.get('window') || '24h';
-  const loaded = useLoad(window, (signal) => {
-    const byWorkflow = async (indicator: string) => {
-      const series = may('sla.read') ? await getSeries({ indicator, window, by: 'workflow' }, signal) : null;
-      return new Map(series?.groups.map((group) => [group.name, group]));
-    };
-    return Promise.all([
+  const loaded = useLoad(window, (signal) =>
+    Promise.all([
       get<Api.WorkflowList>('/v1/workflows', signal),
-      byWorkflow('session_completion'),
-      byWorkflow('agent_response'),
-    ]);
-  });
+      byWorkflow('session_completion', window, signal),
+      byWorkflow('agent_response', window, signal),
+    ]),
+  );
   return (
     <>
       <Head
@@ -83,6 +93,7 @@ export function Workflows({ query }: PageProps): JSX.Element {
                 ['P50', ({ ran }) => ms(ran?.p50), 'number'],
                 ['P95', ({ ran }) => ms(ran?.p95), 'number'],
                 ['Cost', ({ name }) => usd(answered.get(name)?.cost_microusd), 'number'],
+                ['With children', ({ name }) => usd(answered.get(name)?.cost_with_children_microusd), 'number'],
               ]}
             />
           </div>
@@ -94,10 +105,10 @@ export function Workflows({ query }: PageProps): JSX.Element {
 
 function Statistics({ name: workflow, query }: PageProps): JSX.Element {
   const window = query.get('window') || '24h';
-  const series = useLoad(
-    window,
-    async (signal) => may('sla.read') && getSeries({ indicator: 'session_completion', window, workflow }, signal),
-  );
+  const series = useLoad(window, async (signal) => {
+    const read = (indicator: string) => getOwnSeries({ indicator, window, workflow }, signal);
+    return may('sla.read') && Promise.all([read('session_completion'), read('agent_response')]);
+  });
   const latest = useLoad('', (signal) => findSessions({ workflow }, 10, signal));
   return (
     <>
@@ -105,14 +116,19 @@ function Statistics({ name: workflow, query }: PageProps): JSX.Element {
       <Await loaded={series}>
         {(found) =>
           found && (
-            <div class="halves">
-              <Panel title="Sessions">
-                <Outcomes series={found} workflow={workflow} />
-              </Panel>
-              <Panel title="Duration">
-                <Percentiles series={found} />
-              </Panel>
-            </div>
+            <>
+              <CostTotals cost={found[1].total}>
+                {usd(found[1].total.cost_with_children_microusd)} with children
+              </CostTotals>
+              <div class="halves">
+                <Panel title="Sessions">
+                  <Outcomes series={found[0]} workflow={workflow} />
+                </Panel>
+                <Panel title="Duration">
+                  <Percentiles series={found[0]} />
+                </Panel>
+              </div>
+            </>
           )
         }
       </Await>
@@ -155,21 +171,31 @@ function Difference({ name, from, to }: { name: string; from: number; to: Api.Wo
   );
 }
 
+// The sessions and the cost of each version, over all that the ledger has kept.
+async function getVersionFigures(workflow: string, signal: AbortSignal): Promise<Api.CostReport> {
+  const { tenant, kept_since: since } = await get<Api.LedgerStatus>('/v1/sla/ledger', signal);
+  return get(withQuery('/v1/sla/cost', { by: 'version', tenant, workflow, since }), signal);
+}
+
 function Versions({ workflow, query }: { workflow: Api.Workflow; query: URLSearchParams }): JSX.Element {
   const { name, version: shown = 0, versions = [] } = workflow;
-  const sample = useLoad('', (signal) => findSessions({ workflow: name }, SAMPLE, signal), { once: true });
-  const runs = Map.groupBy(sample.data?.sessions ?? [], ({ definition }) => definition);
+  const { data: report, error } = useLoad(name, async (signal) =>
+    may('sla.read') && versions.length > 0 ? getVersionFigures(name, signal) : undefined,
+  );
+  const groups = new Map(report?.groups.map((group) => [group.key.version, group]));
   const from = Number(query.get('from')) || versions.find(({ version }) => version < shown)?.version;
   const rows = versions.map((version) => {
-    const sessions = runs.get(version.definition) ?? [];
-    const durations = sessions
-      .filter(({ status }) => status === 'completed')
-      .map((of) => took(of.created_at, of.ended_at));
-    return { ...version, sessions, median: durations.sort((a, b) => a - b)[Math.floor(durations.length / 2)] };
+    const { sessions, cost_microusd: cost } = groups.get(version.version) ?? {};
+    return { ...version, sessions, cost };
   });
+  const { completed = 0, failed = 0, canceled = 0 } = groups.get(null)?.sessions ?? {};
+  const unversioned = completed + failed + canceled;
+  const about = report && <span class="quiet">since {utcDay(report.period.since)}; cost without children</span>;
   return (
     <>
-      <Panel title="Versions" aside={<span class="quiet">figures of the latest {SAMPLE} sessions</span>}>
+      <Notice>{error && `Cannot load the figures: ${error.message}`}</Notice>
+      <Missing what="sessions" from={[report ?? {}]} />
+      <Panel title="Versions" aside={about}>
         <Table
           rows={rows}
           empty="A built-in workflow has no versions."
@@ -184,17 +210,13 @@ function Versions({ workflow, query }: { workflow: Api.Workflow; query: URLSearc
                 ),
             ],
             ['Applied', (row) => <Time at={row.applied_at} />],
-            ['Sessions', ({ sessions }) => sample.data && count(sessions.length), 'number'],
-            [
-              'Failed',
-              ({ sessions }) => sample.data && count(sessions.filter(({ status }) => status === 'failed').length),
-              'number',
-            ],
-            ['Median', ({ median }) => ms(median), 'number'],
+            ['Sessions', ({ sessions }) => report && count(sessions?.started ?? 0), 'number'],
+            ['Failed', ({ sessions }) => report && count(sessions?.failed ?? 0), 'number'],
+            ['Median', ({ sessions }) => ms(sessions?.p50), 'number'],
+            ['Cost', ({ cost }) => usd(cost), 'number'],
             [
               'Mean cost',
-              ({ sessions }) =>
-                sessions.length ? usd(sum(sessions, ({ usage }) => usage.cost_microusd) / sessions.length) : null,
+              ({ sessions, cost = 0 }) => (sessions?.started ? usd(cost / sessions.started) : null),
               'number',
             ],
             [
@@ -203,6 +225,7 @@ function Versions({ workflow, query }: { workflow: Api.Workflow; query: URLSearc
             ],
           ]}
         />
+        {unversioned > 0 && <p class="quiet">And {plural(unversioned, 'session')} without a recorded version.</p>}
       </Panel>
       {from && <Difference name={name} from={from} to={workflow} />}
     </>

@@ -153,6 +153,7 @@ function Summary({ session }: Props): JSX.Element {
     <Facts
       facts={[
         ['Started', <Time key="at" at={session.created_at} />],
+        ['Version', session.version],
         ['By', session.labels['orchestra.starter']],
         ['Took', ms(took(session.created_at, session.ended_at))],
         ['Steps', count(usage.steps)],

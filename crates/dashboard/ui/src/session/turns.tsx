@@ -5,7 +5,7 @@ import { useState } from 'preact/hooks';
 import type { CallRequest, Failure, ModelCall, ToolUse } from '../api.generated';
 import { type Children, State } from '../components/layout';
 import { Json, Large, Prose, Text } from '../components/values';
-import { count, ms, plural, sum, usd } from '../format';
+import { caveats, count, ms, plural, sum, usd } from '../format';
 import { type Block, blocksOf } from './messages';
 
 // What the node puts in the middle of a long text.
@@ -180,6 +180,7 @@ export function Turn({ call, wholeUrl, saved, children }: TurnProps): JSX.Elemen
     call.attempt > 1 && `attempt ${call.attempt}`,
     `${count(usage.tokens_in)} in, ${count(usage.tokens_out)} out`,
     call.from_cache ? 'cached' : usd(call.cost_microusd),
+    ...caveats(last?.charge),
     last && ms(sum(models, (model) => model.latency_ms)),
   ];
   const fallbacks = (call.from_cache ? models : models.slice(0, -1)).filter((model) => model.error);
@@ -209,9 +210,10 @@ export function Turn({ call, wholeUrl, saved, children }: TurnProps): JSX.Elemen
       )}
       <Message from="assistant" about={about}>
         {isRaw && <Json value={call} mayBeShortened />}
-        {fallbacks.map(({ provider, model, latency_ms: latency, error }) => (
+        {fallbacks.map(({ provider, model, latency_ms: latency, error, charge }) => (
           <p key={provider + model} class="notice wait">
-            Fell back from {provider}/{model} after {ms(latency)}: {error?.code}
+            Fell back from {provider}/{model} after {ms(latency)}
+            {charge?.cost_microusd ? ` and ${usd(charge.cost_microusd)}` : ''}: {error?.code}
           </p>
         ))}
         {call.reasoning && <BlockText kind="reasoning" text={call.reasoning} />}

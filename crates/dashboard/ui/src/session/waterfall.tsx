@@ -5,7 +5,7 @@ import { useEffect, useMemo, useRef, useState } from 'preact/hooks';
 import type { Span } from '../api.generated';
 import { Empty, Panel, Tabs, Time, toneOf } from '../components/layout';
 import { Table } from '../components/table';
-import { count, ms, plural, usd } from '../format';
+import { caveats, count, ms, plural, usd } from '../format';
 import { changed } from '../location';
 import { Entry } from './conversation';
 import { beganAt, partName, type SessionStore, type Step, stepName } from './store';
@@ -70,7 +70,10 @@ function rowsOf(store: SessionStore, parent: Step | null, depth: number): Row[] 
 
 function Attempts({ step, now }: { step: Step; now: number }): JSX.Element {
   const models = ({ calls }: Span) =>
-    calls?.map(({ provider, model, error }) => `${provider}/${model}${error ? ` (${error})` : ''}`);
+    calls?.map(({ provider, model, error, charge }) => {
+      const notes = [error, charge && usd(charge.cost_microusd), ...caveats(charge)].filter(Boolean).join(', ');
+      return `${provider}/${model}${notes && ` (${notes})`}`;
+    });
   return (
     <Table
       rows={(step.spans ?? []).slice(-100)}
