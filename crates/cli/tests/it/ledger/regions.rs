@@ -64,6 +64,6 @@ async fn a_router_adds_up_the_regions_and_bills_nothing_while_one_is_missing() {
     assert_eq!(cost["total"]["cost_microusd"], 3 * CALL);
     client.command(4, "sla cost --window 3d").await;
     for path in [statement.as_str(), "/v1/sla/cost?window=3d&format=csv", "/v1/sla/calls?window=3d"] {
-        assert!(client.refusal(path, 503).await.contains("us"), "{path}");
+        assert!(client.refusal(path, 503).await.contains(": us"), "{path}");
     }
 }
