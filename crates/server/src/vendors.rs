@@ -143,7 +143,7 @@ pub(crate) fn embedder(config: &Config, router: &Arc<Router>, node: &Node) -> Op
     Some(Arc::new(TenantEmbedder::new(Arc::clone(router), link, node.groups().clone(), node.clock())))
 }
 
-/// Lets the router's prices apply to the calls whose workers report no cost.
+/// Lets the router's prices apply to the calls that workers report.
 pub(crate) fn price_reported_calls(workers: &Workers, router: &Arc<Router>) {
     let router = Arc::clone(router);
     workers.matching.price_with(move |call| {

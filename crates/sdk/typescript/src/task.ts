@@ -11,7 +11,7 @@ export type Handler<Input = Value> = (task: Task<Input>) => unknown;
 /** What a session runs: the workflow of this name, or a single task for the workers of a queue. */
 export type Target = string | { queue: string };
 
-/** What a call of a model has used. Without `costUsd`, the node applies its own price of the model. */
+/** What a call of a model has used. Its cost is the node's configured price, else `costUsd`, else the list price. */
 export type Usage = Given<messages.ModelUsage>;
 
 export type ErrorClass = abstract new (...parameters: never[]) => Error;

@@ -55,17 +55,18 @@ enum Halt {
 }
 
 impl Matching {
-    /// Sets the prices of the calls whose workers report no cost. Only the first call has an effect.
+    /// Sets the node's prices. A configured one replaces the cost that a worker reports. Only the first call has an effect.
     pub fn price_with(&self, pricing: impl Fn(&ModelUsage) -> (u64, Pricing) + Send + Sync + 'static) {
         self.pricing.get_or_init(|| Box::new(pricing));
     }
 
     fn cost(&self, usage: &ModelUsage) -> (u64, Pricing) {
-        match (usage.cost_microusd, self.pricing.get()) {
-            (Some(cost), _) => (cost, Pricing::Reported),
-            (None, Some(lookup)) => lookup(usage),
-            (None, None) => (0, Pricing::Unpriced),
-        }
+        let own = self.pricing.get().map_or((0, Pricing::Unpriced), |lookup| lookup(usage));
+        // Adapters report list prices, which a negotiated one must replace.
+        usage
+            .cost_microusd
+            .filter(|_| own.1 != Pricing::Configured)
+            .map_or(own, |cost| (cost, Pricing::Reported))
     }
 
     /// The failure of a task under a limit of cost, if it has saved a call whose cost is unknown.

@@ -87,7 +87,7 @@ class Usage:
     cache_written_tokens: int = 0
     reasoning_tokens: int = 0
     cost_usd: float | None = None
-    """By default, the node uses its own price of the model, or else 0."""
+    """A price that the node has configured replaces it. By default, the list price of the model, or else 0."""
 
 
 def usage_fields(usage: Usage) -> dict[str, Any]:
