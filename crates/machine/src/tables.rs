@@ -300,8 +300,8 @@ pub enum Row {
     LedgerSource(ledger::SourceRow),
     /// Of [`Key::OpenCell`] and [`Key::Cell`].
     Cell(Arc<ledger::CellRow>),
-    /// Of [`Key::Outage`]: its beginning.
-    Outage(Timestamp),
+    /// Of [`Key::Outage`]: its beginning, and whether it is downtime.
+    Outage(Timestamp, bool),
     /// Of [`Key::BilledCall`].
     BilledCall(Box<ledger::BilledCall>),
     /// Of [`Key::Tenant`].

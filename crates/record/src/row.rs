@@ -103,7 +103,7 @@ pub(super) fn encode(row: &Row, out: &mut Vec<u8>) {
         Row::LedgerHead(head) => seal(out, &ledger::encode_head(head)),
         Row::LedgerSource(row) => seal(out, &ledger::encode_source(*row)),
         Row::Cell(row) => seal(out, &ledger::encode_cell_row(row)),
-        Row::Outage(from) => seal(out, &storage::OutageRow { began_at: from.0 }),
+        Row::Outage(from, counts) => seal(out, &storage::OutageRow { began_at: from.0, counts: *counts }),
         Row::BilledCall(row) => seal(out, &ledger::encode_call(row)),
         Row::Tenant(row) => seal(out, &tenant::encode_row(row)),
         Row::Tally(tally) => seal(out, &tenant::encode_tally(*tally)),
@@ -193,7 +193,10 @@ pub(super) fn decode(key: &Key, bytes: &[u8]) -> Result<Row, Error> {
         Key::LedgerHead => Row::LedgerHead(Arc::new(ledger::decode_head(unseal(bytes)?)?)),
         Key::LedgerSource(_) => Row::LedgerSource(ledger::decode_source(unseal(bytes)?)),
         Key::OpenCell(..) | Key::Cell(..) => Row::Cell(Arc::new(ledger::decode_cell_row(unseal(bytes)?)?)),
-        Key::Outage(_) => Row::Outage(Timestamp(unseal::<storage::OutageRow>(bytes)?.began_at)),
+        Key::Outage(_) => {
+            let storage::OutageRow { began_at, counts } = unseal(bytes)?;
+            Row::Outage(Timestamp(began_at), counts)
+        }
         Key::BilledCall(..) => Row::BilledCall(Box::new(ledger::decode_call(unseal(bytes)?)?)),
         Key::Tenant(_) => Row::Tenant(Box::new(tenant::decode_row(unseal(bytes)?)?)),
         Key::Tally(_) => Row::Tally(tenant::decode_tally(unseal(bytes)?)),

@@ -309,7 +309,7 @@ mod tests {
         collector.record(SeriesRef::new(Indicator::AgentResponse), NOW, &sample);
         collector.take().iter().for_each(|cell| measured.add_cell(cell));
         let since = Timestamp(NOW.0 - seconds * 1_000_000);
-        let outages = vec![Outage { from: since, until: since.plus_millis(60_000) }];
+        let outages = vec![Outage { from: since, until: since.plus_millis(60_000), counts: true }];
         let ticks = Ticks { since, ticked_at: NOW, tick_ms: 2_000, outages };
         measured.add_uptime(&query.plan(&scope).unwrap(), &[ticks], &[], NOW);
         measured.records_since = Some(since);

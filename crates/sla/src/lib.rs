@@ -42,7 +42,9 @@ pub use collector::Collector;
 pub use cost::Cost;
 pub use counters::Counters;
 pub use indicator::Kind;
-pub use machine::ledger::{Cell, Counts, Detail, Histogram, Indicator, Sample, Series, SeriesRef, Span, Spending};
+pub use machine::ledger::{
+    Cell, Counts, Detail, Histogram, Indicator, Sample, Series, SeriesRef, Span, Spending,
+};
 pub use maintenance::Maintenance;
 pub use measured::{Measured, Takeover};
 pub use metrics::RESPONSE_SECONDS;

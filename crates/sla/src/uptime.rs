@@ -49,7 +49,7 @@ pub(crate) struct Timeline {
     recorded: Range<u64>,
     /// When a shard was down. The ranges are disjoint and in order.
     gaps: Vec<Range<u64>>,
-    /// The parts of the gaps that are outside maintenance.
+    /// The parts of the gaps that count, and are outside maintenance.
     outages: Vec<Range<u64>>,
     /// When the oldest open gap began.
     pub(crate) stalled_since: Option<Timestamp>,
@@ -63,11 +63,12 @@ impl Timeline {
         // Like a recorded gap, an open one begins when the next tick was due.
         let stalled_since =
             stalled.map(|shard| shard.ticked_at.plus_millis((shard.tick_ms / 2).into())).min();
-        let ended = shards.iter().flat_map(|shard| &shard.outages).map(|outage| (outage.from, outage.until));
-        let gaps = ended.chain(stalled_since.map(|since| (since, now)));
-        let gaps = union(gaps.map(|(from, until)| overlap(&(second(from)..second(until)), &recorded)));
+        let ended = shards.iter().flat_map(|shard| &shard.outages).copied();
+        let all = ended.chain(stalled_since.map(|from| ledger::Outage { from, until: now, counts: true }));
+        let seconds = |gap: ledger::Outage| overlap(&(second(gap.from)..second(gap.until)), &recorded);
+        let gaps = union(all.clone().map(seconds));
         let mut outages = Vec::new();
-        for gap in &gaps {
+        for gap in &union(all.filter(|gap| gap.counts).map(seconds)) {
             let mut from = gap.start;
             for excused in union(maintenance.iter().flat_map(|period| period.occurrences(gap))) {
                 outages.push(from..excused.start);
@@ -79,7 +80,7 @@ impl Timeline {
         Some(Self { recorded, gaps, outages, stalled_since })
     }
 
-    /// The seconds of a slot in which all shards were up, and those of outages. A gap during maintenance is neither.
+    /// The seconds of a slot in which all shards were up, and those of outages. Any other gap is neither.
     pub(crate) fn counts(&self, slot: Range<Timestamp>) -> Counts {
         let slot = overlap(&(second(slot.start)..second(slot.end)), &self.recorded);
         let within =
@@ -136,8 +137,11 @@ mod tests {
 
     /// A shard whose times are given in seconds before now.
     fn shard(since: u64, ticked: u64, outages: &[(u64, u64)]) -> Ticks {
-        let outages =
-            outages.iter().map(|&(from, until)| ledger::Outage { from: ago(from), until: ago(until) });
+        let outages = outages.iter().map(|&(from, until)| ledger::Outage {
+            from: ago(from),
+            until: ago(until),
+            counts: true,
+        });
         Ticks { since: ago(since), ticked_at: ago(ticked), tick_ms: 2_000, outages: outages.collect() }
     }
 
@@ -155,6 +159,14 @@ mod tests {
 
     fn health(measured: &Measured) -> Condition {
         Verdict::new(&[objective("uptime")], measured, NOW).state
+    }
+
+    #[test]
+    fn the_time_before_a_restore_is_neither_up_nor_down() {
+        let mut restored = shard(1_000, 1, &[(900, 890), (500, 100)]);
+        restored.outages[1].counts = false;
+        let measured = measured(&[restored], &[]);
+        assert_eq!((seconds(&measured, Window::Hour), measured.outages.len()), ((590, 10), 1));
     }
 
     #[test]

@@ -28,7 +28,7 @@ fn february() -> Statement {
     add_session(&mut measured, session("a&b", "ask"), at, ("local", 0));
     add_session(&mut measured, session("a&b", "march"), NOW, ("<m>", 5));
     add_session(&mut measured, session("rival", "secret"), at, ("<m>", 7));
-    let outages = vec![Outage { from: at, until: at.plus_millis(90_000) }];
+    let outages = vec![Outage { from: at, until: at.plus_millis(90_000), counts: true }];
     let ticks = Ticks { since, ticked_at: NOW, tick_ms: 2_000, outages };
     measured.add_uptime(&ServiceLevels::plan(&scope, Some(month)), &[ticks], &[], NOW);
     let report = ServiceLevels::new(&scope, Some(month), &measured).unwrap();

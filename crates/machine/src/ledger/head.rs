@@ -38,8 +38,11 @@ impl Head {
     #[must_use]
     pub fn open_outage(&self, now: Timestamp) -> Option<Outage> {
         let period_ms = u64::from(self.tick_ms);
-        (period_ms > 0 && now > self.ticked_at.plus_millis(period_ms))
-            .then(|| Outage { from: self.ticked_at.plus_millis(period_ms / 2), until: now })
+        (period_ms > 0 && now > self.ticked_at.plus_millis(period_ms)).then(|| Outage {
+            from: self.ticked_at.plus_millis(period_ms / 2),
+            until: now,
+            counts: true,
+        })
     }
 }
 
@@ -58,13 +61,15 @@ pub struct Outage {
     pub from: Timestamp,
     /// Time of the tick that ended it.
     pub until: Timestamp,
+    /// Whether it is downtime. If not, it is no uptime either: nobody knows what happened, as before a restore.
+    pub counts: bool,
 }
 
 /// The recorded outages that overlap a period, whole and in order.
 pub fn read_outages(tables: &impl Read, period: Range<Timestamp>) -> Vec<Outage> {
     let [from, to] = [period.start.0.saturating_add(1), u64::MAX].map(|until| Key::Outage(Timestamp(until)));
     let outages = rows(tables, from..to).filter_map(|row| match row {
-        (Key::Outage(until), Row::Outage(from)) => Some(Outage { from, until }),
+        (Key::Outage(until), Row::Outage(from, counts)) => Some(Outage { from, until, counts }),
         _ => None,
     });
     outages.take_while(|outage| outage.from < period.end).collect()

@@ -33,7 +33,7 @@ pub enum LedgerUpdate {
         tick_ms: u32,
         /// Names of at most [`LABELS_MAX`] labels. A session takes them at its start, a child also from its parent.
         labels: Vec<String>,
-        /// Whether a gap since the last tick that is longer than its period is an outage.
+        /// Whether a gap since the last tick that is longer than its period is downtime, or left out of the uptime.
         counts_gap: bool,
     },
     /// Adds cells, unless their source has sent this batch or a later one.
@@ -112,8 +112,8 @@ pub(crate) fn update(tables: &mut impl Tables, now: Timestamp, update: &LedgerUp
         LedgerUpdate::Tick { tick_ms, labels, counts_gap } => {
             check_len("labels of the ledger", labels.len(), LABELS_MAX)?;
             labels.iter().try_for_each(|name| check_len("label", name.len(), limits::NAME_BYTES_MAX))?;
-            if let Some(outage) = head.open_outage(now).filter(|_| *counts_gap) {
-                tables.put(Key::Outage(outage.until), Row::Outage(outage.from));
+            if let Some(outage) = head.open_outage(now) {
+                tables.put(Key::Outage(outage.until), Row::Outage(outage.from, *counts_gap));
             }
             (head.ticked_at, head.tick_ms) = (now, *tick_ms);
             head.labels.clone_from(labels);

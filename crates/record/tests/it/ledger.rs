@@ -127,7 +127,7 @@ pub(crate) fn rows(session_row: &SessionRow, step_row: StepRow) -> Vec<(Key, Row
         (Key::LedgerSource(1), Row::LedgerSource(SourceRow { batch: 848, at: Timestamp(849) })),
         (Key::OpenCell(1, "t".into(), 2), cell.clone()),
         (Key::Cell(Span::Day, 1, Detail::Full, "t".into(), 2), cell),
-        (Key::Outage(Timestamp(851)), Row::Outage(Timestamp(850))),
+        (Key::Outage(Timestamp(851)), Row::Outage(Timestamp(850), true)),
         (Key::BilledCall(Month(0), "t".into(), call.at, 1, 2), Row::BilledCall(Box::new(call))),
         with(account),
         with(Account { is_kept: true, ..Account::default() }),

@@ -275,7 +275,7 @@ pub(crate) fn rows() -> Vec<(String, Key, Row)> {
             Row::LedgerHead(_) => "LedgerHead".to_owned(),
             Row::LedgerSource(_) => "LedgerSource".to_owned(),
             Row::Cell(_) => "Cell".to_owned(),
-            Row::Outage(_) => "Outage".to_owned(),
+            Row::Outage(..) => "Outage".to_owned(),
             Row::BilledCall(_) => "BilledCall".to_owned(),
             Row::Tenant(_) => "Tenant".to_owned(),
             Row::Tally(_) => "Tally".to_owned(),

@@ -45,15 +45,15 @@ fn a_row_that_is_taken_and_put_again_keeps_every_change() {
     for round in 1..=3 {
         let mut batch = db.batch(shard);
         for _ in 0..2 {
-            let count = if let Some(Row::Outage(from)) = batch.take(&key) { from.0 } else { 0 };
-            batch.put(key.clone(), Row::Outage(Timestamp(count + 1)));
+            let count = if let Some(Row::Outage(from, _)) = batch.take(&key) { from.0 } else { 0 };
+            batch.put(key.clone(), Row::Outage(Timestamp(count + 1), true));
         }
         batch.commit(b"").unwrap();
         if round == 2 {
             db.write_out(shard).unwrap();
         }
     }
-    assert_eq!(db.view(shard).get(&key), Some(Row::Outage(Timestamp(6))));
+    assert_eq!(db.view(shard).get(&key), Some(Row::Outage(Timestamp(6), true)));
 }
 
 #[test]

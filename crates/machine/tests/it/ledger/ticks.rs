@@ -172,11 +172,12 @@ fn a_gap_above_the_period_is_an_outage_from_when_a_tick_was_due() {
     }
     shard.now = shard.now.plus_millis(60_000);
     shard.update(LedgerUpdate::Tick { tick_ms: 2_000, labels: Vec::new(), counts_gap: false });
-    let outage = Outage { from: BEGIN.plus_millis(12_000), until: BEGIN.plus_millis(13_001) };
-    assert_eq!(read_outages(&shard, BEGIN..shard.now), [outage]);
+    let outage = Outage { from: BEGIN.plus_millis(12_000), until: BEGIN.plus_millis(13_001), counts: true };
+    let unknown = Outage { from: outage.until.plus_millis(1_000), until: shard.now, counts: false };
+    assert_eq!(read_outages(&shard, BEGIN..shard.now), [outage, unknown]);
     assert_eq!(read_outages(&shard, Timestamp(outage.until.0 - 1)..outage.until), [outage]);
     assert!(read_outages(&shard, BEGIN..outage.from).is_empty());
-    assert!(read_outages(&shard, outage.until..shard.now).is_empty());
+    assert_eq!(read_outages(&shard, outage.until..shard.now), [unknown]);
     shard.tick_after(500 * DAY_MS);
     assert!(read_outages(&shard, BEGIN..outage.until).is_empty());
 }
