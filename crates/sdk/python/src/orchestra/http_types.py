@@ -22,6 +22,7 @@ class Description(TypedDict):
     id: str
     status: Literal['queued', 'running', 'waiting', 'completed', 'failed', 'canceled']
     workflow: str
+    version: NotRequired[int]
     definition: str
     durability: Literal['local', 'geo', 'degraded']
     created_at: str
@@ -30,6 +31,7 @@ class Description(TypedDict):
     labels: dict[str, str]
     events: int
     usage: Usage
+    own_usage: NotRequired[Spend]
     error: Failure | None
     progress: NotRequired[Progress]
     parent: NotRequired[str]
@@ -86,6 +88,7 @@ class Session(TypedDict):
     id: str
     status: Literal['queued', 'running', 'waiting', 'completed', 'failed', 'canceled']
     workflow: str
+    version: NotRequired[int]
     definition: str
     durability: Literal['local', 'geo', 'degraded']
     created_at: str
@@ -94,6 +97,7 @@ class Session(TypedDict):
     labels: dict[str, str]
     events: int
     usage: Usage
+    own_usage: NotRequired[Spend]
     error: Failure | None
     progress: NotRequired[Progress]
     parent: NotRequired[str]
@@ -136,6 +140,13 @@ class Usage(TypedDict):
     tokens_in: int
     tokens_out: int
     cost_microusd: int
+
+
+class Spend(TypedDict):
+    """What was spent on models."""
+
+    cost_microusd: int
+    tokens: int
 
 
 Failure = TypedDict("Failure", {
@@ -258,6 +269,7 @@ class TriedModel(TypedDict):
     latency_ms: int
     error: Failure | None
     adjustments: list[str]
+    charge: NotRequired[Charge]
 
 
 class Tokens(TypedDict):
@@ -306,6 +318,7 @@ class Step(TypedDict):
     cost_microusd: NotRequired[int]
     simulated: NotRequired[bool]
     from_cache: NotRequired[bool]
+    calls: NotRequired[list[StepCall]]
     child: NotRequired[str]
     error: NotRequired[Failure]
 
@@ -322,13 +335,6 @@ class Worker(TypedDict):
     region: NotRequired[str]
 
 
-class Spend(TypedDict):
-    """What was spent on models."""
-
-    cost_microusd: int
-    tokens: int
-
-
 class Approvers(TypedDict):
     """Who may decide an approval, and who has approved it so far."""
 
@@ -336,3 +342,25 @@ class Approvers(TypedDict):
     not_starter: bool
     count: int
     approved: list[str]
+
+
+class Charge(TypedDict):
+    """What one call of a model used, at the price of its moment."""
+
+    tokens_in: int
+    tokens_out: int
+    tokens_cached: int
+    tokens_cache_written: int
+    tokens_reasoning: int
+    cost_microusd: int
+    pricing: Literal['unpriced', 'configured', 'table', 'reported']
+    estimated: bool
+    interrupted: bool
+
+
+class StepCall(TypedDict):
+    """A step's call of a model."""
+
+    provider: str
+    model: str
+    charge: Charge

@@ -10,6 +10,11 @@ export type Session = {
   status: "queued" | "running" | "waiting" | "completed" | "failed" | "canceled";
   /** The name of its workflow. */
   workflow: string;
+  /**
+   * The version of the named workflow that it runs. Absent for a built-in workflow, for one that was given in
+   * full, and if the session began before feature level 5.
+   */
+  version?: number;
   /** The digest of the workflow's source. */
   definition: string;
   /** `degraded` is a `geo` session whose latest state no other region may have, by an operator's decision. */
@@ -26,6 +31,11 @@ export type Session = {
   events: number;
   /** What it has used of its budget, together with its descendants. */
   usage: Usage;
+  /**
+   * Only in a list that asks for it: what its own calls have used, without those of its descendants and those
+   * that a fork or an import has copied. These add up over sessions.
+   */
+  own_usage?: Spend;
   /** Why it failed. */
   error: Failure | null;
   /** The latest report of a worker, while a task runs. */
@@ -69,6 +79,11 @@ export type SessionSummary = {
   status: "queued" | "running" | "waiting" | "completed" | "failed" | "canceled";
   /** The name of its workflow. */
   workflow: string;
+  /**
+   * The version of the named workflow that it runs. Absent for a built-in workflow, for one that was given in
+   * full, and if the session began before feature level 5.
+   */
+  version?: number;
   /** The digest of the workflow's source. */
   definition: string;
   /** `degraded` is a `geo` session whose latest state no other region may have, by an operator's decision. */
@@ -85,6 +100,11 @@ export type SessionSummary = {
   events: number;
   /** What it has used of its budget, together with its descendants. */
   usage: Usage;
+  /**
+   * Only in a list that asks for it: what its own calls have used, without those of its descendants and those
+   * that a fork or an import has copied. These add up over sessions.
+   */
+  own_usage?: Spend;
   /** Why it failed. */
   error: Failure | null;
   /** The latest report of a worker, while a task runs. */
@@ -105,6 +125,11 @@ export type Description = {
   status: "queued" | "running" | "waiting" | "completed" | "failed" | "canceled";
   /** The name of its workflow. */
   workflow: string;
+  /**
+   * The version of the named workflow that it runs. Absent for a built-in workflow, for one that was given in
+   * full, and if the session began before feature level 5.
+   */
+  version?: number;
   /** The digest of the workflow's source. */
   definition: string;
   /** `degraded` is a `geo` session whose latest state no other region may have, by an operator's decision. */
@@ -121,6 +146,11 @@ export type Description = {
   events: number;
   /** What it has used of its budget, together with its descendants. */
   usage: Usage;
+  /**
+   * Only in a list that asks for it: what its own calls have used, without those of its descendants and those
+   * that a fork or an import has copied. These add up over sessions.
+   */
+  own_usage?: Spend;
   /** Why it failed. */
   error: Failure | null;
   /** The latest report of a worker, while a task runs. */
@@ -278,6 +308,14 @@ export type Usage = {
   cost_microusd: number;
 };
 
+/** What was spent on models. */
+export type Spend = {
+  /** Cost in millionths of a US dollar. */
+  cost_microusd: number;
+  /** Tokens sent and received. */
+  tokens: number;
+};
+
 /** Why a session or a step failed. */
 export type Failure = {
   /** Whether another attempt may succeed, cannot succeed, or would exceed a limit. */
@@ -375,6 +413,8 @@ export type Step = {
   simulated?: boolean;
   /** Whether the last answer came from the cache, so that no model was called. */
   from_cache?: boolean;
+  /** The calls that `cost_microusd` adds up, oldest first. Absent before feature level 5. */
+  calls?: StepCall[];
   /** The child that its latest attempt has started. */
   child?: string;
   /** Its latest failure. */
@@ -518,6 +558,16 @@ export type Tokens = {
   estimated: boolean;
 };
 
+/** A step's call of a model. */
+export type StepCall = {
+  /** The provider. */
+  provider: string;
+  /** The model. */
+  model: string;
+  /** What the call used and cost. */
+  charge: Charge;
+};
+
 /** What an agent asked, with its templates rendered and its expressions evaluated. */
 export type CallRequest = {
   /** The system message. */
@@ -574,12 +624,28 @@ export type TriedModel = {
   error: Failure | null;
   /** A sentence for everything that was left out of the request or moved into the prompt. */
   adjustments: string[];
+  /** What this model used and cost. Absent before feature level 5. */
+  charge?: Charge;
 };
 
-/** What was spent on models. */
-export type Spend = {
-  /** Cost in millionths of a US dollar. */
+/** What one call of a model used, at the price of its moment. */
+export type Charge = {
+  /** Tokens sent to the model. */
+  tokens_in: number;
+  /** Tokens that the model has written. */
+  tokens_out: number;
+  /** The part of `tokens_in` that was read from the provider's cache. */
+  tokens_cached: number;
+  /** The part of `tokens_in` that was written to the provider's cache. */
+  tokens_cache_written: number;
+  /** The part of `tokens_out` that was reasoning. */
+  tokens_reasoning: number;
+  /** The cost, in millionths of a US dollar. */
   cost_microusd: number;
-  /** Tokens sent and received. */
-  tokens: number;
+  /** The source of the price: none, the configuration, the built-in table, or a worker. */
+  pricing: "unpriced" | "configured" | "table" | "reported";
+  /** Whether some counts are estimates because the provider did not report them. */
+  estimated: boolean;
+  /** Whether the call was cut off, so that the vendor may have billed more. */
+  interrupted: boolean;
 };

@@ -1150,7 +1150,10 @@ export interface ModelUsage {
   /** Tokens sent that were written to the provider's cache. */
   cache_written_tokens: number;
   reasoning_tokens: number;
-  /** In millionths of a US dollar. Without it, the node uses its own price of the model, or else 0. */
+  /**
+   * In millionths of a US dollar. A price that the node has configured replaces it. Without either, the list
+   * price counts.
+   */
   cost_microusd?: number;
 }
 
