@@ -220,7 +220,7 @@ impl Memory {
         self.search_with(namespace, query, None).await
     }
 
-    /// Searches as [`Memory::search`] does. `text_embedder` takes the place of the node's own for the text of the query,
+    /// Searches as [`Memory::search`] does. `text_embedder` replaces the node's own for the text of the query,
     /// so that the caller can pay for that. The vectors of records serve all searches.
     ///
     /// # Errors

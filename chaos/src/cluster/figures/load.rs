@@ -81,8 +81,14 @@ impl Course {
 }
 
 fn workflows(version: u32) -> [Value; 3] {
-    let agent = |role: &str| json!({"id": role, "agent": {"role": role, "prompt": format!("{} version {version}", prompt(role))}});
-    let child = |id: &str| json!({"id": id, "child": {"workflow": "ask", "input": format!("{{'key': input.key + '.{id}'}}")}});
+    let agent = |role: &str| {
+        let prompt = format!("{} version {version}", prompt(role));
+        json!({"id": role, "agent": {"role": role, "prompt": prompt}})
+    };
+    let child = |id: &str| {
+        let input = format!("{{'key': input.key + '.{id}'}}");
+        json!({"id": id, "child": {"workflow": "ask", "input": input}})
+    };
     let approval = json!({"id": "sign_off", "wait": {"approval": "writer"}});
     let retry = json!({"max_attempts": 2, "backoff": "constant", "delay": "20ms"});
     [

@@ -91,7 +91,10 @@ impl<R: Read> Reader<'_, R> {
     fn is_embedding(&self, event: &Event) -> bool {
         let Some(node) = event.step.map(|step| step.node) else { return false };
         let is_memory = |node: &machine::Node| matches!(node.kind, NodeKind::Memory);
-        let asks_for_vectors = |spec: Arc<Spec>| matches!(&spec.task, Task::Agent(agent) if matches!(agent.output, Format::Vectors));
+        let asks_for_vectors = |spec: Arc<Spec>| match &spec.task {
+            Task::Agent(agent) => matches!(agent.output, Format::Vectors),
+            _ => false,
+        };
         self.definition.nodes.get(usize::from(node)).is_some_and(is_memory)
             || self.specs.get(self.definition, node).is_ok_and(asks_for_vectors)
     }

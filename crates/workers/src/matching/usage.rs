@@ -54,19 +54,21 @@ enum Halt {
     Failed(Failure),
 }
 
+/// Chooses between the node's cost of a call and the worker's. Adapters report list prices, which a configured price
+/// must replace.
+fn choose_cost(own: (u64, Pricing), reported: Option<u64>) -> (u64, Pricing) {
+    reported.filter(|_| own.1 != Pricing::Configured).map_or(own, |cost| (cost, Pricing::Reported))
+}
+
 impl Matching {
-    /// Sets the node's prices. A configured one replaces the cost that a worker reports. Only the first call has an effect.
+    /// Sets the node's prices. Only the first call has an effect.
     pub fn price_with(&self, pricing: impl Fn(&ModelUsage) -> (u64, Pricing) + Send + Sync + 'static) {
         self.pricing.get_or_init(|| Box::new(pricing));
     }
 
     fn cost(&self, usage: &ModelUsage) -> (u64, Pricing) {
         let own = self.pricing.get().map_or((0, Pricing::Unpriced), |lookup| lookup(usage));
-        // Adapters report list prices, which a negotiated one must replace.
-        usage
-            .cost_microusd
-            .filter(|_| own.1 != Pricing::Configured)
-            .map_or(own, |cost| (cost, Pricing::Reported))
+        choose_cost(own, usage.cost_microusd)
     }
 
     /// The failure of a task under a limit of cost, if it has saved a call whose cost is unknown.
@@ -186,5 +188,18 @@ impl Matching {
             OnExceeded::Stop => Halt::Failed(reason.failure()),
             OnExceeded::Pause => Halt::Paused(root, reason),
         }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_configured_price_wins_over_a_reported_cost_and_that_over_the_table() {
+        assert_eq!(choose_cost((1, Pricing::Configured), Some(2)), (1, Pricing::Configured));
+        assert_eq!(choose_cost((1, Pricing::Table), Some(2)), (2, Pricing::Reported));
+        assert_eq!(choose_cost((0, Pricing::Unpriced), Some(2)), (2, Pricing::Reported));
+        assert_eq!(choose_cost((1, Pricing::Table), None), (1, Pricing::Table));
     }
 }

@@ -1151,8 +1151,8 @@ export interface ModelUsage {
   cache_written_tokens: number;
   reasoning_tokens: number;
   /**
-   * In millionths of a US dollar. A price that the node has configured replaces it. Without either, the list
-   * price counts.
+   * In millionths of a US dollar. A price that the node has configured replaces it. By default, the list
+   * price.
    */
   cost_microusd?: number;
 }
