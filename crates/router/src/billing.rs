@@ -15,7 +15,7 @@ use axum::{http::Method, response::Response};
 use edge::billing;
 use ids::Timestamp;
 use serde::de::DeserializeOwned;
-use sla::Measured;
+use sla::{Measured, Period};
 use tokio::task::block_in_place;
 
 use crate::{
@@ -30,6 +30,9 @@ pub(crate) async fn cost(router: &Shared, caller: &Caller, request: &Outgoing) -
     let query: CostQuery = query(request)?;
     let request = query.request((router.clock)())?;
     let ledgers = ask::<LedgerStatus>(router, caller, cost::LEDGER.route().path).await?;
+    if ledgers.missing.is_empty() {
+        check_tenant(router, caller, &ledgers.regions, query.tenant.as_deref()).await?;
+    }
     let CostQuery { window, since, until, tenant, .. } = query.clone();
     let (detail, by_slot) = (Some(CellDetail::Full), Some(request.has_days));
     let wanted = MeasurementsQuery { window, since, until, tenant, detail, by_slot, ..Default::default() };
@@ -66,7 +69,11 @@ async fn read_page(
 ) -> Result<BilledCallPage, ApiError> {
     let records_since = match query.cursor {
         Some(_) => None,
-        None => records_since(&ledgers(&router, &caller).await?),
+        None => {
+            let ledgers = ledgers(&router, &caller).await?;
+            check_tenant(&router, &caller, &ledgers, query.tenant.as_deref()).await?;
+            records_since(&ledgers)
+        }
     };
     let (position, limit) = (query.position(records_since, (router.clock)())?, query.page_size());
     // The cursor gives all regions the same period, also one whose records begin after it.
@@ -88,6 +95,7 @@ pub(crate) async fn statement(
     let (query, now) = (query::<StatementQuery>(request)?, (router.clock)());
     let ledgers = ledgers(router, caller).await?;
     let month = query.period(records_since(&ledgers), now)?;
+    check_tenant(router, caller, &ledgers, query.tenant.as_deref()).await?;
     let own_tenant = ledgers.into_iter().next().map(|(_, ledger)| ledger.tenant);
     let tenant = query.tenant.filter(|tenant| !tenant.is_empty()).or(own_tenant).unwrap_or_default();
     let window = Some(month.name().into_owned());
@@ -138,6 +146,24 @@ async fn ask<T: DeserializeOwned>(
 async fn ledgers(router: &Shared, caller: &Caller) -> Result<Vec<(String, LedgerStatus)>, ApiError> {
     let Answers { regions, missing } = ask(router, caller, cost::LEDGER.route().path).await?;
     require_all(&missing).map(|()| regions)
+}
+
+/// Refuses another tenant than the caller's if no region has a record of it.
+async fn check_tenant(
+    router: &Shared,
+    caller: &Caller,
+    ledgers: &[(String, LedgerStatus)],
+    tenant: Option<&str>,
+) -> Result<(), ApiError> {
+    let is_other =
+        |tenant: &&str| !tenant.is_empty() && ledgers.iter().all(|(_, ledger)| ledger.tenant != *tenant);
+    let Some(tenant) = tenant.filter(is_other) else { return Ok(()) };
+    let now = (router.clock)();
+    let (since, detail) = (Some(Period::kept(now).since.to_string()), Some(CellDetail::Totals));
+    let wanted = MeasurementsQuery { since, tenant: Some(tenant.to_owned()), detail, ..Default::default() };
+    let collected = collect(router, caller, &wanted).await?;
+    require_all(&collected.missing)?;
+    cost::check_tenant(tenant, &measured(&collected), now)
 }
 
 fn records_since(ledgers: &[(String, LedgerStatus)]) -> Option<Timestamp> {

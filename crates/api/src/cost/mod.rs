@@ -6,6 +6,7 @@ mod report;
 use ids::Timestamp;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use sla::{Detail, Indicator, Measured, Period};
 
 pub use self::{
     calls::{BilledCall, BilledCallPage, BilledCallsQuery, CallPosition},
@@ -63,6 +64,29 @@ pub struct LedgerStatus {
 #[must_use]
 pub fn no_ledger() -> ApiError {
     ApiError::needs_level("reports of cost, lists of calls and statements need")
+}
+
+/// Refuses a name of which no region has any record, so that a typing error gives no bill of zero. The measurements
+/// are the tenant's totals of all months that are kept.
+///
+/// # Errors
+///
+/// The tenant has no session, call or request there.
+pub fn check_tenant(tenant: &str, regions: &[(&str, &Measured)], now: Timestamp) -> Result<(), ApiError> {
+    let is_known = |measured: &Measured, indicator| {
+        measured
+            .cells(indicator, Period::kept(now), Detail::Totals)
+            .any(|(_, series, _)| series.tenant == tenant)
+    };
+    if regions
+        .iter()
+        .any(|(_, measured)| Indicator::ALL.into_iter().any(|indicator| is_known(measured, indicator)))
+    {
+        return Ok(());
+    }
+    Err(ApiError::invalid(format!(
+        "tenant: {tenant:?} has no session, call or request on record; `orchestra sla cost --by tenant` lists the names"
+    )))
 }
 
 #[cfg(test)]

@@ -184,9 +184,7 @@ impl CostRequest<'_> {
             let cells =
                 INDICATORS.into_iter().flat_map(|kind| measured.cells(kind, self.period, Detail::Full));
             for (at, series, counts) in cells {
-                let labels = [&series.workflow, &series.role, &series.provider, &series.model];
-                if !filters.iter().zip(labels).all(|(filter, label)| filter.is_none_or(|name| name == label))
-                {
+                if !is_selected(filters, series) {
                     continue;
                 }
                 total.add(series.indicator, counts);
@@ -229,6 +227,16 @@ impl CostRequest<'_> {
         }
         Ok(in_any(&|measured| measured.check(self.period))?)
     }
+}
+
+/// Whether a series passes the filters for workflow, role, provider and model. A model may be named as in a role.
+fn is_selected([workflow, role, provider, model]: [Option<&str>; 4], series: &Series) -> bool {
+    let is_model =
+        |name: &str| name == series.model || name.split_once('/') == Some((&series.provider, &series.model));
+    [(workflow, &series.workflow), (role, &series.role), (provider, &series.provider)]
+        .into_iter()
+        .all(|(filter, label)| filter.is_none_or(|name| name == label))
+        && model.is_none_or(is_model)
 }
 
 /// The cells of a group, added up.

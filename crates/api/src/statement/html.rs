@@ -195,7 +195,13 @@ impl Statement {
             let row =
                 |group: &CostGroup| cost_row(keys.iter().map(|(key, _)| label(group, key)), &group.figures);
             let total = cost_row(["Total", ""].into_iter().take(keys.len()).map(text), &self.total);
-            page.table(&titles, &groups.iter().map(row).collect::<Vec<_>>(), Some(total));
+            // A call that was lost with a node has no model, and is only counted below.
+            let used = groups.iter().filter(|group| {
+                group.figures.cost.calls > 0
+                    || group.key.values().any(|name| !name.is_null())
+                    || group.figures.cost.cost_microusd > 0
+            });
+            page.table(&titles, &used.map(row).collect::<Vec<_>>(), Some(total));
         }
         page.markup("<h2>Calls to reconcile</h2>");
         let cost = &self.total.cost;
@@ -247,7 +253,8 @@ fn objective_row(objective: &StatementObjective) -> Vec<Cell> {
 
 fn cost_row(labels: impl Iterator<Item = Cell>, CostFigures { cost, .. }: &CostFigures) -> Vec<Cell> {
     let counts = [cost.calls, cost.tokens_in, cost.tokens_cached, cost.tokens_out, cost.tokens_reasoning];
-    labels.chain(counts.map(figure)).chain([figure(dollars(cost.cost_microusd))]).collect()
+    let unpriced = if cost.unpriced_calls > 0 { " + unpriced" } else { "" };
+    labels.chain(counts.map(figure)).chain([figure(dollars(cost.cost_microusd) + unpriced)]).collect()
 }
 
 fn label(group: &CostGroup, key: &str) -> Cell {

@@ -7,6 +7,7 @@ use api::{
     cost::{BilledCallPage, BilledCallsQuery, CostQuery, LedgerStatus},
     statement::{Statement, StatementQuery},
 };
+use auth::Principal;
 use axum::{
     extract::{Query, State, rejection::QueryRejection},
     response::Response,
@@ -30,6 +31,7 @@ pub(super) async fn cost(
     let tenant = shown_tenant(&caller, query.tenant.as_deref())?;
     let (ledger, _) = open(&gateway).await?;
     let request = query.request(ledger.now())?;
+    check_tenant(&ledger, &caller, tenant).await?;
     let measured = ledger.measure(&Plan::new(&[request.period], Detail::Full), tenant).await?;
     block_in_place(|| {
         let report = request.report(&[(gateway.slos.region(), &measured)])?;
@@ -44,6 +46,10 @@ pub(super) async fn calls(
 ) -> Result<Response, ApiError> {
     let Query(mut query) = query?;
     query.tenant = shown_tenant(&caller, query.tenant.as_deref())?.map(str::to_owned);
+    // A router always sends a cursor, and the tenant may be known in another region only.
+    if query.cursor.is_none() {
+        check_tenant(&open(&gateway).await?.0, &caller, query.tenant.as_deref()).await?;
+    }
     billing::calls(query, move |query| Box::pin(read_page(Arc::clone(&gateway), query))).await
 }
 
@@ -86,6 +92,7 @@ pub(super) async fn statement(
     let tenant = shown_tenant(&caller, query.tenant.as_deref())?.unwrap_or(&caller.tenant);
     let (ledger, _) = open(&gateway).await?;
     let month = query.period(records_since(&ledger).await?, ledger.now())?;
+    check_tenant(&ledger, &caller, Some(tenant)).await?;
     let report = ledger.report(Some(month), Some(tenant)).await?;
     let measured = ledger.measure(&Plan::new(&[month], Detail::Full), Some(tenant)).await?;
     block_in_place(|| {
@@ -111,6 +118,14 @@ async fn open(gateway: &Gateway) -> Result<(Ledger<'_>, Timestamp), ApiError> {
     let ledger = gateway.slos.ledger(&gateway.node).await;
     ledger.require_complete()?;
     Ok((ledger, since))
+}
+
+/// Refuses another tenant than the caller's if it has no record at all.
+async fn check_tenant(ledger: &Ledger<'_>, caller: &Principal, tenant: Option<&str>) -> Result<(), ApiError> {
+    let Some(tenant) = tenant.filter(|tenant| *tenant != caller.tenant) else { return Ok(()) };
+    let measured =
+        ledger.measure(&Plan::new(&[Period::kept(ledger.now())], Detail::Totals), Some(tenant)).await?;
+    api::cost::check_tenant(tenant, &[("", &measured)], ledger.now())
 }
 
 /// When the records begin, including those that were carried over into the ledger.

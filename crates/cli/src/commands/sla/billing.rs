@@ -160,6 +160,8 @@ const CALL_TITLES: [&str; 11] = [
 ];
 
 fn call_row(call: &BilledCall) -> [String; CALL_TITLES.len()] {
+    let mark = |applies, mark| if applies { mark } else { "" };
+    let marks = (mark(call.charge.estimated, ", estimated"), mark(call.charge.interrupted, ", interrupted"));
     [
         text(&call.at),
         text(&call.tenant),
@@ -167,7 +169,7 @@ fn call_row(call: &BilledCall) -> [String; CALL_TITLES.len()] {
         text(&call.provider),
         text(&call.model),
         dollars(call.charge.cost_microusd),
-        text(&call.charge.pricing),
+        text(&call.charge.pricing) + marks.0 + marks.1,
         text(&call.charge.tokens_in),
         text(&call.charge.tokens_out),
         text(&call.error),
@@ -183,7 +185,7 @@ pub(crate) struct StatementArgs {
     /// The tenant; by default that of the token.
     #[arg(long)]
     tenant: Option<String>,
-    /// The format; by default html, or json with `--output json`.
+    /// The format; by default that of the file's extension, else html, or json with `--output json`.
     #[arg(long, value_enum)]
     format: Option<Document>,
     /// File to write, or `-` for standard output.
@@ -209,7 +211,8 @@ enum Document {
 
 pub(super) async fn statement(args: StatementArgs) -> anyhow::Result<()> {
     let StatementArgs { month, tenant, format, file, force, remote } = args;
-    let format = match (format, remote.output) {
+    let named = file.extension().and_then(|extension| Document::from_str(extension.to_str()?, true).ok());
+    let format = match (format.or(named), remote.output) {
         (Some(Document::Json), _) | (None, Format::Json) => StatementFormat::Json,
         (Some(Document::Csv), _) => StatementFormat::Csv,
         (Some(Document::Html) | None, _) => StatementFormat::Html,

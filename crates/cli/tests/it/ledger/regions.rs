@@ -57,6 +57,9 @@ async fn a_router_adds_up_the_regions_and_bills_nothing_while_one_is_missing() {
     let statement = format!("/v1/sla/statement?month={month}");
     assert_eq!(client.get(&statement).await["total"]["cost_microusd"], billed * CALL);
     client.refusal("/v1/sla/cost?window=2001-01", 400).await;
+    for route in ["cost", "calls", "statement"] {
+        assert!(client.refusal(&format!("/v1/sla/{route}?tenant=typo"), 400).await.contains("no session"));
+    }
 
     drop(us);
     client.until("/v1/regions", |list| columns(&list["regions"], &["acting"]) == json!([[1], [0]])).await;
