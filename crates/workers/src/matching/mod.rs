@@ -7,6 +7,7 @@ mod nodes;
 mod offer;
 mod outcome;
 mod output;
+mod refused;
 mod save;
 mod show;
 mod usage;

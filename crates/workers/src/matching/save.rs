@@ -14,6 +14,7 @@ use proto::{
 use super::{
     Matching,
     outcome::{belongs_to, code},
+    refused::BilledPart,
 };
 use crate::{
     TaskId,
@@ -57,9 +58,13 @@ impl Matching {
             return refused("revoked", "there is no such task".to_owned());
         }
         let (count, unpriced) = (after as usize + results.len(), self.unpriced(&results));
+        let billed = BilledPart::list(after, &results);
         let results: Vec<SavedResult> = match results.into_iter().map(|of| self.result(of)).collect() {
             Ok(results) => results,
-            Err(problem) => return refused("malformed_result", problem),
+            Err(problem) => {
+                Box::pin(self.count_refused(group, id, billed)).await?;
+                return refused("malformed_result", problem);
+            }
         };
         let has_usage = results.iter().any(|saved| saved.report().is_some());
         let resolve = ResolveStep {
@@ -70,7 +75,11 @@ impl Matching {
             resolution: Resolution::Saved { after, results },
             report: None,
         };
-        match group.propose_here(Command::ResolveStep(resolve)).await {
+        let proposed = group.propose_here(Command::ResolveStep(resolve)).await;
+        if matches!(proposed, Ok((Outcome::Refused(_), _))) {
+            Box::pin(self.count_refused(group, id, billed)).await?;
+        }
+        match proposed {
             Ok((Outcome::Refused(Refusal::TooLarge { what, limit }), _)) => {
                 refused("result_too_large", format!("{what} exceeds the limit of {limit}"))
             }

@@ -196,18 +196,20 @@ impl Pool {
     }
 
     /// Has a task's leader save results, across leader changes, and tells the worker.
-    async fn save(self: Arc<Self>, worker: u64, id: TaskId, tenant: String, save: api::Save) {
+    async fn save(self: Arc<Self>, worker: u64, id: TaskId, tenant: String, mut save: api::Save) {
         let lengths = save.results.iter().map(|saved| match &saved.result {
             Some(saved_result::Result::OutputJson(json)) => json.len(),
             _ => 0,
         });
         let longest = lengths.max().unwrap_or(0);
+        let too_large = oversize(("result_too_large", "a result"), longest);
+        if too_large.is_some() {
+            // The leader refuses parts without results, and counts their calls of models.
+            save.results.iter_mut().for_each(|saved| saved.result = None);
+        }
         let saved = loop {
-            if let Some(refused) = oversize(("result_too_large", "a result"), longest) {
-                break api::Saved { task: save.task.clone(), refused: Some(refused), journal: None };
-            }
             match self.save_at_leader(id, &tenant, offload(longest, || save.clone())).await {
-                Some(saved) => break saved,
+                Some(saved) => break api::Saved { refused: too_large.or(saved.refused), ..saved },
                 None => tokio::time::sleep(RETRY_PAUSE).await,
             }
             // Without its worker, nobody waits for the answer. The worker asks again wherever it connects next.
