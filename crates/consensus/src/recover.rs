@@ -242,7 +242,7 @@ fn sessions_of(command: &Command) -> Vec<SessionId> {
         Command::StartSession(start) => vec![start.session],
         Command::ResolveStep(resolve) => vec![resolve.session],
         Command::Resume(resume) => vec![resume.session],
-        Command::Redispatch(steps) | Command::Suspect { steps, .. } => {
+        Command::Redispatch(steps) | Command::GiveBack(steps) | Command::Suspect { steps, .. } => {
             steps.iter().map(|(session, _)| *session).collect()
         }
         Command::Signal { session, .. }

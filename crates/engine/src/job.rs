@@ -200,9 +200,23 @@ impl Job {
         }
     }
 
-    /// Gives the step back to the machine, which raises its dispatch.
+    /// Gives the step back to the machine, which raises its dispatch and counts no call as lost.
     pub(crate) async fn redispatch(&self) {
-        while !Box::pin(workers::redispatch(&self.context.group, &[self.work])).await {}
+        let (group, Work { session, step, dispatch, .. }) = (&self.context.group, self.work);
+        loop {
+            // After an error, the dispatch may have been raised already.
+            let is_current = {
+                let view = group.latest();
+                let is_current = view.step(session, step).is_some_and(|row| row.dispatch == dispatch);
+                view.check().ok().map(|()| is_current)
+            };
+            let command = Command::GiveBack(vec![(session, step)]);
+            match is_current {
+                Some(false) => return,
+                Some(true) if Box::pin(group.propose_here(command)).await.is_ok() => return,
+                _ => tokio::time::sleep(REPROPOSE_PAUSE).await,
+            }
+        }
     }
 
     /// Proposes an outcome until the result is known. On this node only: if another one leads, the work has already

@@ -51,7 +51,8 @@ pub(crate) fn apply_one<T: Tables>(
             ledger::bill::count_stopped(tables, now, (*session, *step), calls)
         }
         Command::ResolveStep(resolve) => resolve::resolve(tables, now, resolve, effects),
-        Command::Redispatch(steps) => redispatch::redispatch(tables, now, steps, effects),
+        Command::Redispatch(steps) => redispatch::redispatch(tables, now, steps, true, effects),
+        Command::GiveBack(steps) => redispatch::redispatch(tables, now, steps, false, effects),
         Command::Suspect { end, steps } => suspect::suspect(tables, now, *end, steps, effects),
         Command::Signal { session, name, payload, id } => {
             signal::signal(tables, now, (*session, name, payload, *id), effects)
@@ -66,14 +67,14 @@ pub(crate) fn apply_one<T: Tables>(
         Command::Correct { session, definition, version } => {
             retry::retry(tables, now, *session, Some((*definition, *version)), effects)
         }
-        Command::Import { session, tenant, stage } => {
-            stages::stage(tables, now, (*session, tenant), stage, effects)
+        Command::Import { session, tenant, stage, version } => {
+            stages::stage(tables, now, (*session, tenant), (stage, *version), effects)
         }
         Command::Delete { session } => expiry::delete(tables, now, *session, effects),
         Command::SetArchiving(archives) => expiry::set_archiving(tables, now, *archives, effects),
         Command::Archived(sessions) => expiry::archived(tables, now, sessions, effects),
-        Command::ImportSession { session, tenant, history, durability } => {
-            import::import(tables, now, *session, (tenant, *durability), history, effects)
+        Command::ImportSession { session, tenant, history, durability, version } => {
+            import::import(tables, now, *session, (tenant, *durability), (history, *version), effects)
         }
         Command::Token(update) => token::update(tables, now, update),
         Command::PutChunk(put) => chunk::lifetime::put(tables, now, put),

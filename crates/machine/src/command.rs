@@ -70,6 +70,9 @@ pub enum Command {
     ResolveStep(ResolveStep),
     /// Raises the fencing token of steps whose work may have been lost with an earlier leader.
     Redispatch(Vec<(SessionId, StepId)>),
+    /// Raises the fencing token of steps that their leader gives back itself, so that no call of theirs is lost.
+    /// Releases before feature level 5 read it as `Redispatch`.
+    GiveBack(Vec<(SessionId, StepId)>),
     /// Lists the steps that a node was evaluating when it ended uncleanly; since feature level 3. A step fails
     /// after [`crate::limits::SUSPICIONS_MAX`] such ends.
     Suspect {
@@ -137,6 +140,8 @@ pub enum Command {
         tenant: String,
         /// The stage. It may be repeated.
         stage: Arc<ImportStage>,
+        /// The version of the session's workflow, or 0. Only that of the last stage counts, since feature level 5.
+        version: u32,
     },
     /// Removes a session that has ended, with everything about it; since feature level 3.
     Delete {
@@ -159,6 +164,8 @@ pub enum Command {
         history: Arc<History>,
         /// What must have the state of the new one before anybody learns of it.
         durability: Durability,
+        /// The version of its workflow; 0 for none. Ignored below feature level 5.
+        version: u32,
     },
     /// Applies a command about a session once, however often it is sent; since feature level 3. A different
     /// request under the same key is refused.

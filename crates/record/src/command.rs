@@ -50,9 +50,10 @@ pub(super) fn encode(command: &Command) -> storage::Command {
             })
         }
         Command::ResolveStep(resolve) => Kind::ResolveStep(encode_resolve(resolve)),
-        Command::Redispatch(steps) => {
-            Kind::Redispatch(storage::Redispatch { steps: steps.iter().map(encode_step).collect() })
-        }
+        Command::Redispatch(steps) | Command::GiveBack(steps) => Kind::Redispatch(storage::Redispatch {
+            steps: steps.iter().map(encode_step).collect(),
+            is_given_back: matches!(command, Command::GiveBack(_)),
+        }),
         Command::Unreferenced { definitions, at } => Kind::Unreferenced(storage::Unreferenced {
             definitions: definitions.iter().map(|&definition| digest(definition)).collect(),
             at: at.0,
@@ -93,16 +94,17 @@ pub(super) fn encode(command: &Command) -> storage::Command {
             definition: digest(*definition),
             version: *version,
         }),
-        Command::Import { session: id, tenant, stage } => {
-            Kind::ImportStage(Box::new(import::encode_stage(*id, tenant, stage)))
+        Command::Import { session: id, tenant, stage, version } => {
+            Kind::ImportStage(Box::new(import::encode_stage(*id, tenant, stage, *version)))
         }
         Command::Delete { session: id } => Kind::Delete(session(*id)),
-        Command::ImportSession { session: id, tenant, history: of, durability: needed } => {
+        Command::ImportSession { session: id, tenant, history: of, durability: needed, version } => {
             Kind::ImportSession(Box::new(storage::ImportSession {
                 session: session(*id),
                 tenant: tenant.clone(),
                 history: Some(history::encode(of)),
                 durability: durability(*needed),
+                version: *version,
             }))
         }
         Command::Once { session: id, id: request, command } => Kind::Once(Box::new(storage::Once {
@@ -293,6 +295,7 @@ pub(super) fn decode(command: storage::Command) -> Result<Command, Error> {
             calls: common::to_calls(calls)?,
         },
         Kind::ResolveStep(resolve) => Command::ResolveStep(decode_resolve(resolve)?),
+        Kind::Redispatch(of) if of.is_given_back => Command::GiveBack(decode_steps(of.steps)?),
         Kind::Redispatch(redispatch) => Command::Redispatch(decode_steps(redispatch.steps)?),
         Kind::Unreferenced(found) => Command::Unreferenced {
             definitions: found.definitions.iter().map(|bytes| to_digest(bytes)).collect::<Result<_, _>>()?,
@@ -343,6 +346,7 @@ pub(super) fn decode(command: storage::Command) -> Result<Command, Error> {
             tenant: import.tenant,
             history: Arc::new(history::decode(import.history.ok_or_else(|| missing("a history"))?)?),
             durability: to_durability(import.durability)?,
+            version: import.version,
         },
         Kind::Once(once) => Command::Once {
             session: to_session(&once.session)?,

@@ -131,7 +131,12 @@ pub(super) fn stage_len(stage: &ImportStage, event_bytes: usize) -> usize {
     }
 }
 
-pub(super) fn encode_stage(id: SessionId, tenant: &str, stage: &ImportStage) -> storage::ImportStage {
+pub(super) fn encode_stage(
+    id: SessionId,
+    tenant: &str,
+    stage: &ImportStage,
+    version: u32,
+) -> storage::ImportStage {
     let stage = match stage {
         ImportStage::Begin { head, durability: needed } => import_stage::Stage::Begin(import_stage::Begin {
             head: Some(encode_head(head)),
@@ -142,7 +147,7 @@ pub(super) fn encode_stage(id: SessionId, tenant: &str, stage: &ImportStage) -> 
         }
         ImportStage::Events(part) => import_stage::Stage::Events(encode_part(part)),
     };
-    storage::ImportStage { session: session(id), tenant: tenant.to_owned(), stage: Some(stage) }
+    storage::ImportStage { session: session(id), tenant: tenant.to_owned(), stage: Some(stage), version }
 }
 
 pub(super) fn decode_stage(import: storage::ImportStage) -> Result<Command, Error> {
@@ -158,6 +163,7 @@ pub(super) fn decode_stage(import: storage::ImportStage) -> Result<Command, Erro
         session: to_session(&import.session)?,
         tenant: import.tenant,
         stage: Arc::new(stage),
+        version: import.version,
     })
 }
 

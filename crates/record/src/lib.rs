@@ -173,7 +173,9 @@ pub fn command_len(command: &Command) -> usize {
             history.events.len() * BASE + values.chain(items).sum::<usize>()
         }
         Command::Import { stage, .. } => import::stage_len(stage, BASE),
-        Command::Redispatch(steps) | Command::Suspect { steps, .. } => steps.len() * 32,
+        Command::Redispatch(steps) | Command::GiveBack(steps) | Command::Suspect { steps, .. } => {
+            steps.len() * 32
+        }
         Command::Archived(sessions) => sessions.len() * 36,
         Command::Unreferenced { definitions, .. } => definitions.len() * 34,
         Command::Audit(update) => audit::update_len(update),

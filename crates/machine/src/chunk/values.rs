@@ -112,6 +112,7 @@ impl Command {
             | Self::ApplyWorkflow { .. }
             | Self::Unreferenced { .. }
             | Self::Redispatch(_)
+            | Self::GiveBack(_)
             | Self::ClaimKey { .. }
             | Self::CountStopped { .. }
             | Self::Ledger(_)

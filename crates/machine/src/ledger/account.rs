@@ -88,18 +88,13 @@ pub(crate) fn open(tables: &impl Tables, row: &SessionRow, version: u32) -> Acco
 }
 
 /// Opens the account of a copy whose rows are in the shard. Unless it has ended, it counts as started now.
-pub(crate) fn open_copy(tables: &mut impl Tables, now: Timestamp, id: SessionId, origin: SessionId) {
+pub(crate) fn open_copy(tables: &mut impl Tables, now: Timestamp, id: SessionId, version: u32) {
     let Some(mut row) = tables.session(id).map(Arc::unwrap_or_clone) else { return };
-    let original = tables.session(origin).filter(|original| {
-        original.tenant == row.tenant
-            && original.workflow == row.workflow
-            && original.definition == row.definition
-    });
     row.account = Account {
         awaits_work: row.status == SessionStatus::Queued,
         has_ended: row.status.is_ended(),
         timers: count_timers(&*tables, id, &row),
-        ..open(&*tables, &row, original.map_or(0, |original| original.account.version))
+        ..open(&*tables, &row, version)
     };
     if !row.status.is_ended() {
         let series = row.account.series(Indicator::SessionStart, &row);

@@ -91,13 +91,16 @@ impl<T: Tables> Update<'_, T> {
                 let (provider, model) = last.map_or(("", ""), |call| (&call.provider, &call.model));
                 self.measure_call(Indicator::AgentResponse, (step, provider, model), Sample::outcome(false));
             }
-            // Its call may have been billed, but nobody knows for how much.
-            EventData::StepRedispatched { .. } if is_agent => {
-                let spending = Spending { interrupted_calls: 1, ..Spending::default() };
-                let sample = Sample { spending, ..Sample::default() };
-                self.measure_call(Indicator::AgentResponse, (step, "", ""), sample);
-            }
             _ => {}
+        }
+    }
+
+    /// Counts the call that an earlier leader may have begun for a step. Nobody knows for how much it was billed.
+    pub(crate) fn measure_lost_call(&mut self, step: StepId) {
+        if !self.tables.is_replay() && self.definition.node(step.node).role.is_some() {
+            let spending = Spending { interrupted_calls: 1, ..Spending::default() };
+            let sample = Sample { spending, ..Sample::default() };
+            self.measure_call(Indicator::AgentResponse, (step, "", ""), sample);
         }
     }
 

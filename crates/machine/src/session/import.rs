@@ -25,7 +25,7 @@ pub(crate) fn import<T: Tables>(
     now: Timestamp,
     id: SessionId,
     (owner, durability): (&str, Durability),
-    history: &History,
+    (history, version): (&History, u32),
     effects: &mut Vec<Effect>,
 ) -> Result {
     if let Some(row) = tables.session(id) {
@@ -68,7 +68,7 @@ pub(crate) fn import<T: Tables>(
             publish(tables, now.plus_millis(definition.retention_ms), (key.clone(), row.clone()), effects);
         }
     }
-    admit(tables, now, (id, history.origin), history.lock.clone(), effects);
+    admit(tables, now, (id, version), history.lock.clone(), effects);
     Ok(Outcome::Started { session: id, created: true })
 }
 
@@ -90,11 +90,11 @@ pub(super) fn check_lock(
 pub(super) fn admit<T: Tables>(
     tables: &mut T,
     now: Timestamp,
-    (id, origin): (SessionId, SessionId),
+    (id, version): (SessionId, u32),
     lock: Option<Lock>,
     effects: &mut Vec<Effect>,
 ) {
-    account::open_copy(tables, now, id, origin);
+    account::open_copy(tables, now, id, version);
     let Ok(mut update) = Update::load_any(tables, now, id, effects) else { return };
     if lock.is_none() && update.row.status != SessionStatus::Queued {
         return;

@@ -26,7 +26,7 @@ pub(crate) fn stage<T: Tables>(
     tables: &mut T,
     now: Timestamp,
     (id, tenant): (SessionId, &str),
-    stage: &ImportStage,
+    (stage, version): (&ImportStage, u32),
     effects: &mut Vec<Effect>,
 ) -> Result {
     if let Some(row) = tables.session(id) {
@@ -43,7 +43,7 @@ pub(crate) fn stage<T: Tables>(
         ImportStage::Begin { head, .. } if *head != row.head => return Err(Refusal::KeyReused(id)),
         ImportStage::Begin { .. } => {}
         ImportStage::Chunks(digests) => row.chunks += hold_chunks(tables, id, digests)?,
-        ImportStage::Events(part) => return advance(tables, now, (id, row), part, effects),
+        ImportStage::Events(part) => return advance(tables, now, (id, row), (part, version), effects),
     }
     keep(tables, now, (id, row), effects);
     Ok(Outcome::Done)
@@ -120,7 +120,7 @@ fn advance<T: Tables>(
     tables: &mut T,
     now: Timestamp,
     (id, mut row): (SessionId, ImportRow),
-    part: &HistoryPart,
+    (part, version): (&HistoryPart, u32),
     effects: &mut Vec<Effect>,
 ) -> Result {
     let mut marked = Vec::new();
@@ -156,7 +156,7 @@ fn advance<T: Tables>(
             publish(tables, now.plus_millis(retention_ms), (*key, staged), effects);
         }
     }
-    admit(tables, now, (id, row.head.origin), row.head.lock, effects);
+    admit(tables, now, (id, version), row.head.lock, effects);
     Ok(Outcome::Started { session: id, created: true })
 }
 

@@ -122,8 +122,13 @@ fn the_retention_of_an_imported_session_starts_over() {
     for number in [2, 3] {
         let (session, history) = (session(number), Arc::clone(&history));
         let durability = Durability::Local;
-        let result =
-            script.apply(Command::ImportSession { session, tenant: "acme".into(), history, durability });
+        let result = script.apply(Command::ImportSession {
+            session,
+            tenant: "acme".into(),
+            history,
+            durability,
+            version: 0,
+        });
         assert!(result.starts_with("created"), "{result}");
     }
     run(&mut script, &["delete 1", "delete 3", "advance 999"]);

@@ -110,7 +110,7 @@ impl Shard {
 
     fn import(&mut self, tenant: &str, history: History) -> Result<Outcome, Refusal> {
         let (session, history, durability) = (session(9), Arc::new(history), Durability::Local);
-        self.run(Command::ImportSession { session, tenant: tenant.into(), history, durability })
+        self.run(Command::ImportSession { session, tenant: tenant.into(), history, durability, version: 0 })
     }
 
     fn cancel(&mut self, unique: u128) {

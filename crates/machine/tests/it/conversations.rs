@@ -180,7 +180,9 @@ fn a_copy_of_a_session_adds_nothing() {
             items: BTreeMap::new(),
         });
         let (session, durability) = (session(unique), Durability::Local);
-        shard.run(Command::ImportSession { session, tenant: "t".into(), history, durability }).unwrap();
+        shard
+            .run(Command::ImportSession { session, tenant: "t".into(), history, durability, version: 0 })
+            .unwrap();
     }
     assert_eq!(shard.resolve(shard.reply("3".into())), Err(Refusal::WrongResolution));
     assert_eq!((shard.row(), shard.rows()), (before, 3));

@@ -230,7 +230,10 @@ fn no_step_starts_beyond_a_session_limit(change: &Change<'_>) {
             "{work:?} exceeds a limit: {row:?}"
         );
         // Work re-sent by a new leader and retries requested by a client are not new steps.
-        let is_repeated = matches!(change.input.command, Command::Redispatch(_) | Command::Retry { .. });
+        let is_repeated = matches!(
+            change.input.command,
+            Command::Redispatch(_) | Command::GiveBack(_) | Command::Retry { .. }
+        );
         if is_repeated || change.is_imported(work.session) {
             continue;
         }

@@ -100,7 +100,13 @@ fn repetitions_copies_and_removals_change_no_spend() {
     world.apply(resolve.clone());
     world.apply(resolve);
     let (history, durability) = (Arc::new(world.history(session(0))), Durability::Local);
-    world.apply(Command::ImportSession { session: session(1), tenant: "t".into(), history, durability });
+    world.apply(Command::ImportSession {
+        session: session(1),
+        tenant: "t".into(),
+        history,
+        durability,
+        version: 0,
+    });
     world.apply(Command::Delete { session: session(0) });
     assert_eq!([world.status(0), world.status(1)], [None, Some(SessionStatus::Completed)]);
     assert_eq!(months(&world.tables), ["1970-01 7"]);

@@ -44,7 +44,8 @@ pub(crate) fn history(tables: &MemoryTables, id: SessionId) -> History {
 }
 
 fn stage(tables: &mut MemoryTables, now: Timestamp, stage: ImportStage) -> Output {
-    let command = Command::Import { session: copy(), tenant: "other".into(), stage: Arc::new(stage) };
+    let command =
+        Command::Import { session: copy(), tenant: "other".into(), stage: Arc::new(stage), version: 0 };
     apply(tables, &Input { now, command })
 }
 
@@ -103,6 +104,7 @@ pub(crate) fn check_stages_equal_one_command(tables: &MemoryTables, now: Timesta
         tenant,
         history: Arc::new(history.clone()),
         durability: Durability::Geo,
+        version: 0,
     };
     let effects = apply(&mut expected, &Input { now, command }).effects;
     for events_max in [1, 7] {

@@ -138,6 +138,7 @@ fn the_copy_of_a_waiting_task_goes_on_without_the_children_of_the_original() {
         tenant,
         history,
         durability: Durability::Local,
+        version: 0,
     });
     let is_copy = |of: &Work| (of.session, of.step) == (session(50), work.step);
     let copy = world.pending().into_iter().find(is_copy).expect("the copy asks its worker again");

@@ -105,7 +105,10 @@ fn imports_count_and_removals_give_everything_back() {
     run(&mut world, Command::Tally);
     world.work(LEAF);
     let (history, durability) = (Arc::new(world.history(session(0))), Durability::Local);
-    run(&mut world, Command::ImportSession { session: session(1), tenant: "t".into(), history, durability });
+    run(
+        &mut world,
+        Command::ImportSession { session: session(1), tenant: "t".into(), history, durability, version: 0 },
+    );
     run(&mut world, write(1, "a"));
     run(&mut world, update("t", TenantUpdate::Forget));
     let tally = read_tally(&world.tables, "t");

@@ -418,7 +418,7 @@ fn a_copy_starts_only_the_children_that_had_not_finished() {
     let import = |world: &mut World, number| {
         let (history, tenant) = (Arc::new(world.history(session(0))), "t".into());
         let (session, durability) = (session(number), Durability::Local);
-        world.apply(Command::ImportSession { session, tenant, history, durability });
+        world.apply(Command::ImportSession { session, tenant, history, durability, version: 0 });
     };
     world.work(LEAF);
     import(&mut world, 50);

@@ -45,6 +45,7 @@ pub(crate) fn commands() -> Vec<Command> {
         session,
         tenant: "t".into(),
         stage: Arc::new(stage),
+        version: 0,
     }));
     commands
 }

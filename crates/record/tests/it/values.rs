@@ -250,7 +250,7 @@ pub(crate) fn commands() -> Vec<(String, Command)> {
 
 fn import(durability: Durability) -> Command {
     let history = Arc::new(history());
-    Command::ImportSession { session: session(), tenant: "t".into(), history, durability }
+    Command::ImportSession { session: session(), tenant: "t".into(), history, durability, version: 0 }
 }
 
 pub(crate) fn ownership() -> OwnershipRow {
@@ -265,7 +265,7 @@ fn command_name(command: &Command) -> &'static str {
         Command::ClaimKey { .. } => "ClaimKey",
         Command::CountStopped { .. } => "CountStopped",
         Command::ResolveStep(_) => "ResolveStep",
-        Command::Redispatch(_) => "Redispatch",
+        Command::Redispatch(_) | Command::GiveBack(_) => "Redispatch",
         Command::Suspect { .. } => "Suspect",
         Command::Unreferenced { .. } => "Unreferenced",
         Command::Signal { .. } => "Signal",

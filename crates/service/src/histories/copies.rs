@@ -40,6 +40,20 @@ impl Histories {
         };
         Err(ApiError::new(error::CONFLICT, format!("this cluster has session {origin} too, and {detail}")))
     }
+
+    /// The workflow version of a copy with this definition: that of its original, if this cluster has it. Otherwise 0.
+    pub(super) async fn copy_version(
+        &self,
+        tenant: &str,
+        origin: SessionId,
+        definition: Digest,
+    ) -> Result<u32> {
+        let Ok(group) = self.shards.group_of(origin) else { return Ok(0) };
+        self.shards.read(group).await?;
+        let original =
+            self.store.row_of(origin).filter(|row| row.tenant == tenant && row.definition == definition);
+        Ok(original.map_or(0, |row| row.account.version))
+    }
 }
 
 /// The lock that a copy takes, of the one that its original has. It has no part in the original's conversation.

@@ -251,12 +251,14 @@ impl Histories {
         if history.needs_level_5() {
             self.shards.check_level(group, Feature::LastingEffects.level(), "the session needs").await?;
         }
+        let version = self.copy_version(tenant, history.origin, definition.hash).await?;
         let history = Arc::new(history);
         let command = Command::ImportSession {
             session: id,
             tenant: tenant.to_owned(),
             history: Arc::clone(&history),
             durability,
+            version,
         };
         let outcome = match record::command_len(&command) {
             bytes if bytes > limits::IMPORT_BYTES_MAX => Err(too_large(&format!("about {bytes} bytes"))),

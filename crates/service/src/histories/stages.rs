@@ -13,8 +13,8 @@ use consensus::{Group, StoreError};
 use futures_util::future::try_join_all;
 use ids::{Digest, Seq, SessionId, ShardId};
 use machine::{
-    Command, Definition, Durability, Feature, History, HistoryHead, HistoryPart, ImportRow, ImportStage, Key,
-    Outcome, Read, Row, chunk_digest, is_chunked, limits, value_len,
+    Command, Definition, Durability, EventData, Feature, History, HistoryHead, HistoryPart, ImportRow,
+    ImportStage, Key, Outcome, Read, Row, chunk_digest, is_chunked, limits, value_len,
 };
 use tokio::task::block_in_place;
 
@@ -122,7 +122,7 @@ impl Histories {
         while let Some(piece) = exporter.next_piece()? {
             match piece {
                 Piece::Chunks(digests) if id.shard() == source.shard() => {
-                    self.propose_stage(target, Arc::new(ImportStage::Chunks(digests))).await?;
+                    self.propose_stage(target, Arc::new(ImportStage::Chunks(digests)), 0).await?;
                 }
                 Piece::Chunks(digests) => {
                     let texts = block_in_place(|| exporter.texts(&digests))?;
@@ -177,11 +177,17 @@ impl Histories {
         head.limits = self.capacity.capped(head.limits);
         self.workflows.put(target.group, definition).await?;
         head.lock = copies::supported(target.group, head.lock);
-        self.propose_stage(target, Arc::new(ImportStage::Begin { head, durability })).await.map(drop)
+        self.propose_stage(target, Arc::new(ImportStage::Begin { head, durability }), 0).await.map(drop)
     }
 
-    async fn propose_stage(&self, target: Target<'_>, stage: Arc<ImportStage>) -> Result<Outcome> {
-        let command = Command::Import { session: target.id, tenant: target.tenant.to_owned(), stage };
+    async fn propose_stage(
+        &self,
+        target: Target<'_>,
+        stage: Arc<ImportStage>,
+        version: u32,
+    ) -> Result<Outcome> {
+        let command =
+            Command::Import { session: target.id, tenant: target.tenant.to_owned(), stage, version };
         self.shards.propose(target.group, command).await
     }
 
@@ -202,7 +208,7 @@ impl Histories {
             StoreError::Rejected(rejection) => errors::propose(rejection),
             StoreError::Refused(refusal) => refusal.into(),
         })?;
-        self.propose_stage(target, Arc::new(ImportStage::Chunks(digests))).await.map(drop)
+        self.propose_stage(target, Arc::new(ImportStage::Chunks(digests)), 0).await.map(drop)
     }
 
     /// Replays a part, in as many stages as that takes. `workflow` is the source of its correction, or empty.
@@ -223,15 +229,34 @@ impl Histories {
                 .await?;
         }
         let Some(last) = part.events.last().map(|event| event.seq) else { return Ok(None) };
+        let version = self.version_after(target, &part).await?;
         let stage = Arc::new(ImportStage::Events(part));
         while target.row().is_none_or(|row| row.next <= last) {
             if let Outcome::Started { session, created } =
-                self.propose_stage(target, Arc::clone(&stage)).await?
+                self.propose_stage(target, Arc::clone(&stage), version).await?
             {
                 return self.starts.respond_to_copy(target.group, session, created).await.map(Some);
             }
         }
         Ok(None)
+    }
+
+    /// The workflow version of the session that a part completes; 0 for any earlier part.
+    async fn version_after(&self, target: Target<'_>, part: &HistoryPart) -> Result<u32> {
+        if target.row().is_none() {
+            // This replica may not have applied the first stage yet.
+            self.shards.read(target.group).await?;
+        }
+        let is_last = |row: &ImportRow| {
+            part.events.last().is_some_and(|event| event.seq.0.saturating_add(1) == row.head.events)
+        };
+        let Some(row) = target.row().filter(is_last) else { return Ok(0) };
+        let corrected = part.events.iter().rev().find_map(|event| match event.data {
+            EventData::SessionCorrected { definition, .. } => Some(definition),
+            _ => None,
+        });
+        let definition = corrected.or_else(|| row.definitions.last().copied()).unwrap_or(row.head.definition);
+        self.copy_version(target.tenant, row.head.origin, definition).await
     }
 }
 

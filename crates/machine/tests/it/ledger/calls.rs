@@ -121,6 +121,23 @@ fn answers_from_the_cache_and_calls_that_were_cut_off_are_counted_apart() {
 }
 
 #[test]
+fn an_agent_that_is_given_back_has_lost_no_call() {
+    let commands =
+        [Command::Redispatch, Command::GiveBack].map(|new| new(vec![(session(1), StepId::default())]));
+    let [lost, given_back] = commands.map(|command| {
+        [4, 5].map(|level| {
+            let mut script = shard(level, AGENT);
+            run(&mut script, "start 1");
+            assert!(script.apply(command.clone()).starts_with("done"));
+            script
+        })
+    });
+    assert!(lost[0].tables.iter().eq(given_back[0].tables.iter()));
+    assert_eq!([&lost[1], &given_back[1]].map(|script| spending(script).interrupted_calls), [1, 0]);
+    assert_eq!(lost[1].tables.session(session(1)), given_back[1].tables.session(session(1)));
+}
+
+#[test]
 fn the_call_of_a_worker_counts_once_however_often_it_is_saved() {
     let mut script = shard(5, "{id: a, task: {queue: q}}");
     run(&mut script, "start 1; save 1 0.0 ask 1 used=9; save 1 0.0 ask 1 used=9");

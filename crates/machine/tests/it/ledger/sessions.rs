@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use machine::{
-    Command, Durability, Key, Read as _, StartSession,
+    Command, Durability, ImportStage, Key, Read as _, StartSession,
     ledger::{Indicator, LedgerUpdate},
 };
 
@@ -92,7 +92,7 @@ fn a_copy_counts_from_its_own_start_and_only_if_it_goes_on() {
     let copy = |script: &mut Script, number| {
         let (history, tenant) = (Arc::new(history(&script.tables, session(1))), "acme".into());
         let (session, durability) = (session(number), Durability::Local);
-        script.apply(Command::ImportSession { session, tenant, history, durability });
+        script.apply(Command::ImportSession { session, tenant, history, durability, version: 0 });
     };
     run(&mut script, "start 1; advance 1000; complete 1 0.0 1 cost=7");
     copy(&mut script, 2);
@@ -101,6 +101,31 @@ fn a_copy_counts_from_its_own_start_and_only_if_it_goes_on() {
     assert_eq!(counted_sessions(&script.tables), [2, 2, 0, 0, 0]);
     assert_eq!(measured(&script, Indicator::SessionCompletion), (2, 0, 1_010));
     assert_eq!(total(&script.tables, Indicator::AgentResponse).spending.usage.cost_microusd, 9);
+}
+
+#[test]
+fn a_copy_in_another_shard_has_the_version_of_its_command_since_feature_level_5() {
+    for (level, expected) in [(4, 0), (5, 7)] {
+        let mut source = shard(level, VALUE);
+        run(&mut source, "start 1");
+        let history = Arc::new(history(&source.tables, session(1)));
+        let (mut script, durability, version) = (shard(level, VALUE), Durability::Local, 7);
+        let (head, parts) = (*history).clone().into_parts(9).unwrap();
+        let tenant = String::from("acme");
+        script.apply(Command::ImportSession {
+            session: session(2),
+            tenant: tenant.clone(),
+            history,
+            durability,
+            version,
+        });
+        let begin = ImportStage::Begin { head, durability };
+        for stage in std::iter::once(begin).chain(parts.into_iter().map(ImportStage::Events)).map(Arc::new) {
+            script.apply(Command::Import { session: session(3), tenant: tenant.clone(), stage, version });
+        }
+        let versions = [2, 3].map(|number| script.tables.session(session(number)).unwrap().account.version);
+        assert_eq!(versions, [expected; 2]);
+    }
 }
 
 #[test]

@@ -122,7 +122,7 @@ impl World {
         // The chunks of another tenant come only in stages.
         let owner = if self.tables.session(origin).unwrap().usage.chunks > 0 { "t" } else { "other" };
         let (tenant, durability) = (owner.into(), Durability::Geo);
-        let command = Command::ImportSession { session: new, tenant, history, durability };
+        let command = Command::ImportSession { session: new, tenant, history, durability, version: 0 };
         let mut world = Self {
             tables: self.tables.clone(),
             replica: self.tables.clone(),
@@ -151,6 +151,7 @@ impl World {
             tenant,
             history,
             durability: Durability::Local,
+            version: 0,
         });
         assert_eq!(world.tables.session(again).map(|of| of.status), Some(row.status));
     }
