@@ -156,6 +156,7 @@ pub(crate) fn summary(id: SessionId, row: Arc<SessionRow>) -> Summary {
         events: row.next_seq.0,
         usage,
         own_usage: None,
+        working_ms: None,
         error: row.error.map(|error| to_failure(&error.failure)),
         progress: None,
     }

@@ -48,6 +48,9 @@ pub struct Summary {
     /// a fork or an import has copied. These add up over sessions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub own_usage: Option<Spend>,
+    /// With `own_usage`, once it has ended: how long it has run without waits for people, in milliseconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub working_ms: Option<f64>,
     /// Why it failed.
     pub error: Option<Failure>,
     /// The latest report of a worker, while a task runs.

@@ -49,6 +49,12 @@ impl Statement {
             json!({"value": self.uptime, "unit": "share", "minutes": self.downtime_minutes}),
         ));
         rows.extend(self.outages.iter().map(|outage| ("outage", json!(outage))));
+        rows.extend(self.takeovers.iter().map(|takeover| {
+            (
+                "takeover",
+                json!({"from": takeover.at, "region": takeover.region, "failed": takeover.lost_sessions}),
+            )
+        }));
         rows.extend(self.maintenance.iter().map(|period| ("maintenance", json!({"name": period}))));
         rows.extend(self.workflows.iter().map(|group| ("workflow", group.to_row())));
         rows.extend(self.models.iter().map(|group| ("model", group.to_row())));

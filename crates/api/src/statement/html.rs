@@ -92,6 +92,16 @@ impl Statement {
         if let Some(since) = self.recorded_since {
             page.element("p", "notice", &format!("The records begin at {}.", time(since.0)));
         }
+        for takeover in self.takeovers.iter().filter(|takeover| takeover.lost_sessions != Some(0)) {
+            let lost =
+                takeover.lost_sessions.map_or_else(|| "not known".to_owned(), |count| count.to_string());
+            let notice = format!(
+                "A standby took over at {}, so the calls just before that may be missing from the cost. Sessions that \
+                 lost changes: {lost}.",
+                time(takeover.at.0)
+            );
+            page.element("p", "notice", &notice);
+        }
         let count = |state| self.objectives.iter().filter(|objective| objective.state == state).count();
         let (met, breached) = (count(State::Met), count(State::Breached));
         let tiles = [

@@ -15,7 +15,7 @@ use crate::{
     endpoint::{Describe, Endpoint},
     error::{ApiError, Result},
     operations::Operation,
-    sla::{OutageSummary, Outcome, ServiceLevels, State},
+    sla::{OutageSummary, Outcome, ServiceLevels, State, TakeoverSummary},
     text::Text,
 };
 
@@ -116,6 +116,8 @@ pub struct Statement {
     pub downtime_minutes: Option<f64>,
     /// The outages, oldest first.
     pub outages: Vec<OutageSummary>,
+    /// The forced takeovers. The sessions and calls that one has lost are in no figure.
+    pub takeovers: Vec<TakeoverSummary>,
     /// The announced periods of maintenance in the month, in words.
     pub maintenance: Vec<String>,
     /// All sessions and calls.
@@ -224,6 +226,7 @@ impl Statement {
             uptime: (up + down > 0).then(|| up as f64 / (up + down) as f64),
             downtime_minutes: report.downtime_minutes,
             outages: report.outages,
+            takeovers: report.takeovers,
             maintenance: maintenance.into_iter().collect(),
             total: workflows.total,
             workflows: workflows.groups,

@@ -63,6 +63,22 @@ fn a_page_has_the_figures_and_only_text_from_users() {
 }
 
 #[test]
+fn a_takeover_that_may_have_lost_calls_is_named() {
+    let with = |lost_sessions| {
+        let takeover = TakeoverSummary { at: Text(NOW), epoch: 2, lost_sessions, region: None };
+        Statement { takeovers: vec![takeover], ..february() }
+    };
+    assert!(with(None).to_html().contains("lost changes: not known"));
+    assert!(with(Some(7)).to_html().contains("lost changes: 7"));
+    assert!(!with(Some(0)).to_html().contains("took over"));
+    assert!(
+        parse_csv(&with(Some(7)).to_csv())
+            .iter()
+            .any(|row| row["section"] == "takeover" && row["failed"] == "7")
+    );
+}
+
+#[test]
 fn the_sections_of_a_table_agree() {
     let rows = parse_csv(&february().to_csv());
     let column = |section: &str, name: &str| -> Value {

@@ -222,12 +222,14 @@ impl Stats {
         sessions: &[&Summary],
     ) -> Self {
         let with = |status| sessions.iter().filter(move |session| session.status.0 == status);
-        let took = |session: &&Summary| Some(session.ended_at?.since(session.created_at.0));
+        let elapsed =
+            |session: &Summary| Some(session.ended_at?.since(session.created_at.0).as_secs_f64() * 1e3);
+        let took = |session: &&Summary| session.working_ms.or_else(|| elapsed(session));
         let mut durations: Vec<_> = with(SessionStatus::Completed).filter_map(took).collect();
-        durations.sort_unstable();
+        durations.sort_unstable_by(f64::total_cmp);
         let percentile = |percent: usize| {
             let rank = (durations.len() * percent).div_ceil(100).checked_sub(1)?;
-            Some(durations[rank].as_secs_f64() * 1e3)
+            Some(durations[rank])
         };
         let sum = |amount: fn(&Spend) -> u64| {
             sessions
@@ -293,6 +295,13 @@ mod tests {
         let mut sessions = [session(1, None, 10), session(2, Some(1), 7), session(3, Some(2), 4)];
         fill_own_usage(&mut sessions);
         assert_eq!(sessions.map(|session| session.own_usage.unwrap().cost_microusd), [3, 3, 4]);
+    }
+
+    #[test]
+    fn a_wait_for_a_person_is_in_no_percentile() {
+        let ended_at = Some(Text(Timestamp::from_millis(3_600_000)));
+        let approved = Summary { ended_at, working_ms: Some(20.0), ..session(1, None, 0) };
+        assert_eq!(Stats::from_sessions(("w", None, approved.definition), &[&approved]).p95_ms, Some(20.0));
     }
 
     #[test]

@@ -39,27 +39,24 @@ async fn a_statement_is_final_once_its_month_is_over() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_mistyped_name_gives_no_bill_of_zero() {
     let (node, temp) = (Dev::start("").await, tempfile::tempdir().unwrap());
-    node.client("acme", "tenant-admin").run(&asks("letters", "writer"), "completed").await;
+    node.client("a", "tenant-admin").run(&asks("letters", "writer"), "completed").await;
     for route in ["cost", "calls", "statement"] {
-        let refusal = node.admin.refusal(&format!("/v1/sla/{route}?tenant=Acme"), 400).await;
-        assert!(refusal.contains("\"Acme\" has no session"), "{route}: {refusal}");
+        let refusal = node.admin.refusal(&format!("/v1/sla/{route}?tenant=A"), 400).await;
+        assert!(refusal.contains("\"A\" has no session"), "{route}: {refusal}");
     }
     for model in ["plain", "cheap/plain"] {
-        let cost = node.admin.get(&format!("/v1/sla/cost?tenant=acme&model={model}")).await;
+        let cost = node.admin.get(&format!("/v1/sla/cost?tenant=a&model={model}")).await;
         assert_eq!(cost["total"]["cost_microusd"], CALL, "{model}");
     }
     let file = temp.path().join("month.csv");
     node.admin
-        .command(0, &format!("sla statement --tenant acme --month 2060-03 --file {}", file.display()))
+        .command(0, &format!("sla statement --tenant a --month 2060-03 --file {}", file.display()))
         .await;
-    assert_eq!(rows(&std::fs::read_to_string(file).unwrap())[0]["tenant"], "acme");
+    assert_eq!(rows(&std::fs::read_to_string(file).unwrap())[0]["tenant"], "a");
 
     // A month without sessions has a statement like any other.
     node.skip_to("2060-05-02T08:00:00Z").await;
-    assert_eq!(
-        node.admin.get("/v1/sla/statement?tenant=acme&month=2060-04").await["total"]["cost_microusd"],
-        0
-    );
+    assert_eq!(node.admin.get("/v1/sla/statement?tenant=a&month=2060-04").await["total"]["cost_microusd"], 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
