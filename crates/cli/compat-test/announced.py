@@ -39,6 +39,7 @@ BREAKS = (
     ),
     Break("Write `--ask-approval`", findings=("flag `orchestra start --approve` is gone",)),
     Break("Import `workers.proto`", findings=(" by way of orchestra/v1/tasks.proto is gone",)),
+    Break("For probes, use `node_availability`", findings=("label node of orchestra_uptime_total is gone",)),
 )
 
 

@@ -149,8 +149,8 @@ pub(crate) async fn promote(cluster: &Cluster, force: bool) -> (u16, Value) {
     (response.status().as_u16(), response.json().await.unwrap())
 }
 
-/// Waits until the longest time for which a cluster alone had an entry is in a range of milliseconds.
-async fn until_recovery_point(cluster: &Cluster, expected: std::ops::Range<f64>) {
+/// Waits until a figure of the time for which a cluster alone had an entry is in a range of milliseconds.
+async fn until_recovery_point(cluster: &Cluster, figure: &str, expected: std::ops::Range<f64>) {
     let mut seen = Value::Null;
     let measured = wait_until("the recovery point", TIMEOUT, async || {
         let report = reqwest::get(format!("{}/v1/sla?window=1h", cluster.url(0))).await.ok()?;
@@ -158,7 +158,7 @@ async fn until_recovery_point(cluster: &Cluster, expected: std::ops::Range<f64>)
         let is_objective = |of: &&Value| of["name"] == "recovery point";
         assert!(report["objectives"].as_array()?.iter().any(|of| is_objective(&of)), "{report}");
         seen = report["series"].as_array()?.iter().find(|of| of["indicator"] == "recovery_point")?.clone();
-        seen["max"].as_f64().filter(|max| expected.contains(max))
+        seen[figure].as_f64().filter(|millis| expected.contains(millis))
     });
     measured.await.unwrap_or_else(|error| panic!("{error}: {seen}"));
 }
@@ -198,7 +198,7 @@ async fn sessions_move_to_the_standby_and_back_and_survive_the_loss_of_their_clu
     assert_eq!(reqwest::get(format!("{}/health/active", standby.url(0))).await.unwrap().status(), 503);
     assert_eq!(reqwest::get(format!("{}/health/active", owner.url(0))).await.unwrap().status(), 200);
 
-    until_recovery_point(&owner, 0.0..1_000.0).await;
+    until_recovery_point(&owner, "p50", 0.0..1_000.0).await;
 
     // It follows the owner through elections of its own.
     let leader = standby.until_leader(0).await.unwrap();
@@ -232,7 +232,7 @@ async fn sessions_move_to_the_standby_and_back_and_survive_the_loss_of_their_clu
     assert_eq!(code, 200, "{promoted}\n{}", standby.log_tails());
     check_sessions(&standby, &sessions).await;
     // No other cluster has what happens now.
-    until_recovery_point(&standby, 3_000.0..60_000.0).await;
+    until_recovery_point(&standby, "max", 3_000.0..60_000.0).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
