@@ -32,6 +32,7 @@ class Description(TypedDict):
     events: int
     usage: Usage
     own_usage: NotRequired[Spend]
+    working_ms: NotRequired[float]
     error: Failure | None
     progress: NotRequired[Progress]
     parent: NotRequired[str]
@@ -98,6 +99,7 @@ class Session(TypedDict):
     events: int
     usage: Usage
     own_usage: NotRequired[Spend]
+    working_ms: NotRequired[float]
     error: Failure | None
     progress: NotRequired[Progress]
     parent: NotRequired[str]

@@ -36,6 +36,8 @@ export type Session = {
    * that a fork or an import has copied. These add up over sessions.
    */
   own_usage?: Spend;
+  /** With `own_usage`, once it has ended: how long it has run without waits for people, in milliseconds. */
+  working_ms?: number;
   /** Why it failed. */
   error: Failure | null;
   /** The latest report of a worker, while a task runs. */
@@ -105,6 +107,8 @@ export type SessionSummary = {
    * that a fork or an import has copied. These add up over sessions.
    */
   own_usage?: Spend;
+  /** With `own_usage`, once it has ended: how long it has run without waits for people, in milliseconds. */
+  working_ms?: number;
   /** Why it failed. */
   error: Failure | null;
   /** The latest report of a worker, while a task runs. */
@@ -151,6 +155,8 @@ export type Description = {
    * that a fork or an import has copied. These add up over sessions.
    */
   own_usage?: Spend;
+  /** With `own_usage`, once it has ended: how long it has run without waits for people, in milliseconds. */
+  working_ms?: number;
   /** Why it failed. */
   error: Failure | null;
   /** The latest report of a worker, while a task runs. */
