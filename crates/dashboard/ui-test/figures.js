@@ -5,7 +5,11 @@ import { button, download, section, until } from './tools.js';
 
 async function checkVersions(page, { call, visit }) {
   // The third version has the source of the first.
-  for (const [value, runs] of [[1, 3], [2, 2], [1, 1]]) {
+  for (const [value, runs] of [
+    [1, 3],
+    [2, 2],
+    [1, 1],
+  ]) {
     await call('POST', '/v1/workflows', `name: greet\nsteps: [{id: say, value: '${value}'}]`);
     for (let run = 0; run < runs; run += 1) {
       await call('POST', '/v1/sessions?wait_ms=60000', { workflow: 'greet', input: null });
