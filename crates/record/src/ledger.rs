@@ -21,7 +21,7 @@ use proto::{
 };
 
 pub(super) fn encode_update(update: &LedgerUpdate) -> storage::UpdateLedger {
-    use storage::update_ledger::{Calls, CarryOver, Measure, Tick};
+    use storage::update_ledger::{Calls, CarryOver, Measure, Salvage, Tick, salvage};
     let update = match update {
         LedgerUpdate::Tick { tick_ms, labels, counts_gap } => {
             Update::Tick(Tick { tick_ms: *tick_ms, labels: labels.clone(), counts_gap: *counts_gap })
@@ -41,6 +41,14 @@ pub(super) fn encode_update(update: &LedgerUpdate) -> storage::UpdateLedger {
             role: role.clone(),
             calls: calls.iter().map(call).collect(),
         }),
+        LedgerUpdate::Salvage(calls) => {
+            let row = |(cursor, call): &(CallCursor, BilledCall)| salvage::Row {
+                origin: optional_u128(cursor.origin),
+                number: cursor.number,
+                call: Some(encode_call(call)),
+            };
+            Update::Salvage(Salvage { rows: calls.iter().map(row).collect() })
+        }
     };
     storage::UpdateLedger { update: Some(update) }
 }
@@ -67,7 +75,16 @@ pub(super) fn decode_update(update: storage::UpdateLedger) -> Result<LedgerUpdat
             role: made.role,
             calls: to_calls(made.calls)?,
         },
+        Update::Salvage(salvage) => {
+            LedgerUpdate::Salvage(salvage.rows.into_iter().map(decode_salvaged).collect::<Result<_, _>>()?)
+        }
     })
+}
+
+fn decode_salvaged(row: storage::update_ledger::salvage::Row) -> Result<(CallCursor, BilledCall), Error> {
+    let call = decode_call(row.call.ok_or_else(|| missing("a salvaged call"))?)?;
+    let (tenant, origin) = (call.series.tenant.clone(), to_optional_u128(&row.origin)?);
+    Ok((CallCursor { tenant, at: call.at, origin, number: row.number }, call))
 }
 
 /// Approximate encoded size of an update. `base` is the allowance for each cell and call.
@@ -78,6 +95,7 @@ pub(super) fn update_len(update: &LedgerUpdate, base: usize) -> usize {
             cells.iter().map(|cell| 2 * base + 4 * cell.counts.durations.buckets().len()).sum()
         }
         LedgerUpdate::Calls { calls, .. } => calls.len() * base,
+        LedgerUpdate::Salvage(calls) => 2 * calls.len() * base,
     }
 }
 
@@ -164,6 +182,7 @@ fn encode_counts(Counts { good, bad, durations, spending }: &Counts) -> storage:
         unpriced_calls: spending.unpriced_calls,
         estimated_calls: spending.estimated_calls,
         interrupted_calls: spending.interrupted_calls,
+        repeated_attempts: spending.repeated_attempts,
         cache_hits: spending.cache_hits,
         saved_microusd: spending.saved_microusd,
     }
@@ -191,6 +210,7 @@ fn decode_counts(counts: Option<storage::LedgerCounts>) -> Result<Counts, Error>
             unpriced_calls: counts.unpriced_calls,
             estimated_calls: counts.estimated_calls,
             interrupted_calls: counts.interrupted_calls,
+            repeated_attempts: counts.repeated_attempts,
             cache_hits: counts.cache_hits,
             saved_microusd: counts.saved_microusd,
         },

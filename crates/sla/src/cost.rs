@@ -32,9 +32,12 @@ pub struct Cost {
     /// Calls whose tokens are estimates.
     #[serde(default)]
     pub estimated_calls: u64,
-    /// Calls that were stopped, or lost with a leader. The vendor may have billed more than is known of them.
+    /// Calls that were stopped, or cut off by a crash. The vendor may have billed more than is known of them.
     #[serde(default)]
     pub interrupted_calls: u64,
+    /// Attempts of agents that a new leader has sent again. Their earlier calls count once the former leader is back.
+    #[serde(default)]
+    pub repeated_attempts: u64,
     /// Answers that came from the cluster's cache.
     #[serde(default)]
     pub cache_hits: u64,
@@ -56,6 +59,7 @@ impl From<Spending> for Cost {
             unpriced_calls: spending.unpriced_calls,
             estimated_calls: spending.estimated_calls,
             interrupted_calls: spending.interrupted_calls,
+            repeated_attempts: spending.repeated_attempts,
             cache_hits: spending.cache_hits,
             saved_microusd: spending.saved_microusd,
         }

@@ -60,9 +60,7 @@ impl Timeline {
     pub(crate) fn new(shards: &[Ticks], maintenance: &[Maintenance], now: Timestamp) -> Option<Self> {
         let recorded = second(shards.iter().map(|shard| shard.since).min()?)..second(now);
         let stalled = shards.iter().filter(|shard| shard.ticked_at.plus_millis(shard.tick_ms.into()) < now);
-        // Like a recorded gap, an open one begins when the next tick was due.
-        let stalled_since =
-            stalled.map(|shard| shard.ticked_at.plus_millis((shard.tick_ms / 2).into())).min();
+        let stalled_since = stalled.map(|shard| shard.ticked_at).min();
         let ended = shards.iter().flat_map(|shard| &shard.outages).copied();
         let all = ended.chain(stalled_since.map(|from| ledger::Outage { from, until: now, counts: true }));
         let seconds = |gap: ledger::Outage| overlap(&(second(gap.from)..second(gap.until)), &recorded);
@@ -171,7 +169,7 @@ mod tests {
 
     #[test]
     fn downtime_is_the_union_of_all_gaps_in_slots_of_every_length() {
-        let measured = measured(&[shard(1_000, 1, &[(500, 400)]), shard(1_000, 21, &[(450, 380)])], &[]);
+        let measured = measured(&[shard(1_000, 1, &[(500, 400)]), shard(1_000, 20, &[(450, 380)])], &[]);
         let expected = [(500, 380, false), (20, 0, true)].map(|(from, until, is_open)| Outage {
             from: ago(from),
             until: ago(until),

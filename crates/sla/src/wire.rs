@@ -55,6 +55,7 @@ pub(crate) fn encode(series: SeriesRef<'_>, counts: &Counts) -> message::Series 
         unpriced_calls: spending.unpriced_calls,
         estimated_calls: spending.estimated_calls,
         interrupted_calls: spending.interrupted_calls,
+        repeated_attempts: spending.repeated_attempts,
         cache_hits: spending.cache_hits,
         saved_microusd: spending.saved_microusd,
     }
@@ -94,6 +95,7 @@ pub(crate) fn decode(sent: &message::Series) -> Option<(Series, Counts)> {
         unpriced_calls: sent.unpriced_calls,
         estimated_calls: sent.estimated_calls,
         interrupted_calls: sent.interrupted_calls,
+        repeated_attempts: sent.repeated_attempts,
         cache_hits: sent.cache_hits,
         saved_microusd: sent.saved_microusd,
     };

@@ -331,13 +331,14 @@ pub struct SessionCounts {
 
 impl CostFigures {
     /// The columns of [`Self::to_row`].
-    pub(crate) const COLUMNS: [&str; 21] = [
+    pub(crate) const COLUMNS: [&str; 22] = [
         "cost_usd",
         "cost_microusd",
         "calls",
         "unpriced_calls",
         "estimated_calls",
         "interrupted_calls",
+        "repeated_attempts",
         "tokens_in",
         "tokens_out",
         "tokens_cached",

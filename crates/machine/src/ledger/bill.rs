@@ -105,6 +105,14 @@ pub(super) fn outside_sessions(
     Bill { at, series, step: None, origin: id, numbers: Some(0..0) }.add(tables, &report_with(calls));
 }
 
+/// Counts a call that another history of the shard has under this key. Its session may not exist in this one.
+pub(super) fn salvage(tables: &mut impl Tables, key: Key, call: &BilledCall) {
+    spend::add(tables, call.at, &call.series.tenant, call.charge.usage);
+    let sample = Sample { spending: call.charge.into(), ..Sample::default() };
+    cells::record(tables, (call.series.as_ref(), call.at), sample, true);
+    tables.put(key, Row::BilledCall(Box::new(call.clone())));
+}
+
 /// A report of these calls, with the sum of their charges.
 fn report_with(calls: &[Call]) -> Report {
     let mut report = Report { calls: calls.to_vec(), ..Report::default() };
@@ -125,7 +133,7 @@ struct Bill<'a> {
 }
 
 impl Bill<'_> {
-    /// The only place where cost is counted, so that the ledger and the budgets agree.
+    /// Counts cost for the ledger and the budgets together, so that they agree.
     fn add(&mut self, tables: &mut impl Tables, report: &Report) {
         spend::add(tables, self.at, self.series.tenant, report.usage);
         if let Some(cached) = report.cached {

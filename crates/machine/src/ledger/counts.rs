@@ -81,8 +81,10 @@ pub struct Spending {
     pub unpriced_calls: u64,
     /// Calls whose tokens are estimates.
     pub estimated_calls: u64,
-    /// Calls that were stopped, or lost with a leader. The vendor may have billed more than is known of them.
+    /// Calls that were stopped, or cut off by a crash. The vendor may have billed more than is known of them.
     pub interrupted_calls: u64,
+    /// Attempts of agents that a new leader has sent again. Only the former leader knows which calls they had made.
+    pub repeated_attempts: u64,
     /// Answers that came from the cache.
     pub cache_hits: u64,
     /// What the answers from the cache would have cost, in millionths of a US dollar.
@@ -118,6 +120,7 @@ impl AddAssign for Spending {
             (&mut self.unpriced_calls, more.unpriced_calls),
             (&mut self.estimated_calls, more.estimated_calls),
             (&mut self.interrupted_calls, more.interrupted_calls),
+            (&mut self.repeated_attempts, more.repeated_attempts),
             (&mut self.cache_hits, more.cache_hits),
             (&mut self.saved_microusd, more.saved_microusd),
         ] {

@@ -38,8 +38,8 @@ impl Head {
     #[must_use]
     pub fn open_outage(&self, now: Timestamp) -> Option<Outage> {
         let period_ms = u64::from(self.tick_ms);
-        (period_ms > 0 && now > self.ticked_at.plus_millis(period_ms)).then(|| Outage {
-            from: self.ticked_at.plus_millis(period_ms / 2),
+        (period_ms > 0 && now > self.ticked_at.plus_millis(period_ms)).then_some(Outage {
+            from: self.ticked_at,
             until: now,
             counts: true,
         })
@@ -57,7 +57,7 @@ pub fn read_head(tables: &impl Read) -> Option<Arc<Head>> {
 /// A time in which a shard committed no tick.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Outage {
-    /// When the first missing tick was due.
+    /// Time of the last tick before it. That one may itself have waited for the outage to end.
     pub from: Timestamp,
     /// Time of the tick that ended it.
     pub until: Timestamp,

@@ -95,10 +95,10 @@ impl<T: Tables> Update<'_, T> {
         }
     }
 
-    /// Counts the call that an earlier leader may have begun for a step. Nobody knows for how much it was billed.
-    pub(crate) fn measure_lost_call(&mut self, step: StepId) {
+    /// Counts the attempt that an earlier leader may have begun for a step. That node reports its calls, if it survives.
+    pub(crate) fn measure_repeated_attempt(&mut self, step: StepId) {
         if !self.tables.is_replay() && self.definition.node(step.node).role.is_some() {
-            let spending = Spending { interrupted_calls: 1, ..Spending::default() };
+            let spending = Spending { repeated_attempts: 1, ..Spending::default() };
             let sample = Sample { spending, ..Sample::default() };
             self.measure_call(Indicator::AgentResponse, (step, "", ""), sample);
         }

@@ -31,5 +31,5 @@ pub use self::{
     histogram::Histogram,
     series::{Indicator, Series, SeriesRef},
     span::{Detail, Span},
-    update::{LABELS_MAX, LedgerUpdate, SourceRow, last_batch},
+    update::{LABELS_MAX, LedgerUpdate, SALVAGED_MAX, SourceRow, last_batch},
 };

@@ -5,7 +5,7 @@ use core::ops::Range;
 
 use ids::Timestamp;
 
-use super::{CallCursor, Cell, Head, Span, bill, cells, oldest_call, read_head};
+use super::{BilledCall, CallCursor, Cell, Head, Span, bill, cells, oldest_call, read_head};
 use crate::{
     Call, Key, Outcome, Read, Row, Tables,
     apply::{Result, check_len},
@@ -14,6 +14,8 @@ use crate::{
 
 /// Maximum number of labels that sessions are counted by.
 pub const LABELS_MAX: usize = 4;
+/// Maximum number of calls in a [`LedgerUpdate::Salvage`].
+pub const SALVAGED_MAX: usize = 256;
 
 /// Number of open cells that a tick folds for each second of its period and each minute that folding is behind.
 const FOLDED_PER_SECOND: usize = 128;
@@ -65,6 +67,8 @@ pub enum LedgerUpdate {
         /// The calls, with their charges.
         calls: Vec<Call>,
     },
+    /// Counts calls that a former owner of the shard has recorded, unless the shard has their rows.
+    Salvage(Vec<(CallCursor, BilledCall)>),
 }
 
 /// What a source of [`LedgerUpdate::Measure`] has sent.
@@ -150,6 +154,16 @@ pub(crate) fn update(tables: &mut impl Tables, now: Timestamp, update: &LedgerUp
             if *at >= oldest_call(now) && tables.get(&first.into_key()).is_none() {
                 head.first_open_minute = head.first_open_minute.min(Span::Minute.slot(*at));
                 bill::outside_sessions(tables, (*id, *at), (tenant, role), calls);
+            }
+        }
+        LedgerUpdate::Salvage(calls) => {
+            check_len("salvaged calls", calls.len(), SALVAGED_MAX)?;
+            for (cursor, call) in calls.iter().filter(|(_, call)| call.at >= oldest_call(now)) {
+                let key = cursor.clone().into_key();
+                if tables.get(&key).is_none() {
+                    head.first_open_minute = head.first_open_minute.min(Span::Minute.slot(call.at));
+                    bill::salvage(tables, key, call);
+                }
             }
         }
     }

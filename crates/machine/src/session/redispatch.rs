@@ -27,7 +27,7 @@ pub(crate) fn redispatch<T: Tables>(
         row.dispatch = Dispatch(row.dispatch.0 + 1);
         update.event(Some(step), EventData::StepRedispatched { dispatch: row.dispatch });
         if may_be_lost {
-            update.measure_lost_call(step);
+            update.measure_repeated_attempt(step);
         }
         update.row.active -= 1; // `dispatch_step` counts it again.
         update.dispatch_step(step, row);

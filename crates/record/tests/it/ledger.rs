@@ -50,6 +50,7 @@ fn counts() -> Counts {
         unpriced_calls: 809,
         estimated_calls: 810,
         interrupted_calls: 811,
+        repeated_attempts: 850,
         cache_hits: 812,
         saved_microusd: 813,
     };
@@ -58,6 +59,18 @@ fn counts() -> Counts {
         counts.durations.record_n(micros, count);
     }
     counts
+}
+
+fn billed_call() -> BilledCall {
+    BilledCall {
+        at: Timestamp(841),
+        session: Some(session()),
+        step: Some(step()),
+        series: series(Indicator::AgentResponse),
+        latency_ms: 842,
+        failure: Some("cut".into()),
+        charge: charge(Pricing::Table),
+    }
 }
 
 pub(crate) fn commands() -> Vec<Command> {
@@ -70,6 +83,10 @@ pub(crate) fn commands() -> Vec<Command> {
         LedgerUpdate::Measure { source: 821, batch: 822, cells: Indicator::ALL.map(empty).into() },
         LedgerUpdate::CarryOver { cells: Span::ALL.map(cell).into(), is_last: true },
         LedgerUpdate::Calls { id: 823, at: Timestamp(824), tenant: "t".into(), role: "r".into(), calls },
+        LedgerUpdate::Salvage(vec![(
+            CallCursor { tenant: "t".into(), at: billed_call().at, origin: 848, number: 849 },
+            billed_call(),
+        )]),
     ];
     let first = definition().nodes.remove(0);
     let repairs = NodeKind::Loop { block: 1, iterations_max: 825, fail_when_exhausted: false, repairs: true };
@@ -97,15 +114,7 @@ pub(crate) fn rows(session_row: &SessionRow, step_row: StepRow) -> Vec<(Key, Row
         first_outage: Timestamp(837),
         first_call: CallCursor { tenant: "t".into(), at: Timestamp(838), origin: 839, number: 840 },
     };
-    let call = BilledCall {
-        at: Timestamp(841),
-        session: Some(session()),
-        step: Some(step()),
-        series: series(Indicator::AgentResponse),
-        latency_ms: 842,
-        failure: Some("cut".into()),
-        charge: charge(Pricing::Table),
-    };
+    let call = billed_call();
     let account = Account {
         is_kept: true,
         version: 843,

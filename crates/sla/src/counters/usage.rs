@@ -44,7 +44,7 @@ pub(super) fn collect(snapshot: &mut Snapshot, all: &BTreeMap<[String; 3], Model
     add("orchestra_model_unpriced_calls", help, |usage| usage.spending.unpriced_calls);
     let help = "Calls whose tokens are estimates";
     add("orchestra_model_estimated_calls", help, |usage| usage.spending.estimated_calls);
-    let help = "Calls that were stopped or lost, for which the vendor may bill more than is counted";
+    let help = "Calls that were stopped or cut off, for which the vendor may bill more than is counted";
     add("orchestra_model_interrupted_calls", help, |usage| usage.spending.interrupted_calls);
     let help = "Cost of all calls, including failed ones and embeddings, in millionths of a US dollar";
     add("orchestra_model_cost_microusd", help, |usage| usage.spending.usage.cost_microusd);

@@ -102,6 +102,11 @@ pub(super) fn print_caveats(cost: &Cost) {
         ),
         ("estimated calls", cost.estimated_calls, "their providers reported no tokens".to_owned()),
         ("interrupted calls", cost.interrupted_calls, "their providers may have billed more".to_owned()),
+        (
+            "repeated attempts",
+            cost.repeated_attempts,
+            "their earlier calls count once the former leader is back".to_owned(),
+        ),
         ("answers from the cache", cost.cache_hits, format!("they saved {}", dollars(cost.saved_microusd))),
     ];
     for (kind, count, meaning) in counts.into_iter().filter(|(_, count, _)| *count > 0) {

@@ -103,7 +103,7 @@ fn answers_from_the_cache_and_calls_that_were_cut_off_are_counted_apart() {
     let cached = Some(CachedAnswer { age_ms: 1, saved_microusd: 40 });
     resolve(&mut script, ("complete", &["1"]), Report { cached, ..Report::default() });
     let mut expected =
-        Spending { cache_hits: 1, saved_microusd: 40, interrupted_calls: 1, ..Spending::default() };
+        Spending { cache_hits: 1, saved_microusd: 40, repeated_attempts: 1, ..Spending::default() };
     assert_eq!(spending(&script), expected);
 
     let tokens = Usage { tokens_in: 5, ..Usage::default() };
@@ -121,7 +121,7 @@ fn answers_from_the_cache_and_calls_that_were_cut_off_are_counted_apart() {
 }
 
 #[test]
-fn an_agent_that_is_given_back_has_lost_no_call() {
+fn an_agent_that_is_given_back_repeats_no_attempt() {
     let commands =
         [Command::Redispatch, Command::GiveBack].map(|new| new(vec![(session(1), StepId::default())]));
     let [lost, given_back] = commands.map(|command| {
@@ -133,7 +133,7 @@ fn an_agent_that_is_given_back_has_lost_no_call() {
         })
     });
     assert!(lost[0].tables.iter().eq(given_back[0].tables.iter()));
-    assert_eq!([&lost[1], &given_back[1]].map(|script| spending(script).interrupted_calls), [1, 0]);
+    assert_eq!([&lost[1], &given_back[1]].map(|script| spending(script).repeated_attempts), [1, 0]);
     assert_eq!(lost[1].tables.session(session(1)), given_back[1].tables.session(session(1)));
 }
 
@@ -143,6 +143,27 @@ fn the_call_of_a_worker_counts_once_however_often_it_is_saved() {
     run(&mut script, "start 1; save 1 0.0 ask 1 used=9; save 1 0.0 ask 1 used=9");
     let counts = sum(&script.tables, |series| series.role == "worker");
     assert_eq!((counts.good, counts.spending.calls, counts.spending.usage.tokens_in), (1, 1, 9));
+}
+
+#[test]
+fn the_calls_of_a_lost_history_are_salvaged_once() {
+    let [mut former, mut owner] = [(); 2].map(|()| shard(5, AGENT));
+    for script in [&mut former, &mut owner] {
+        let (tenant, role, calls) = ("t".into(), "embedding".into(), vec![call("shared", 7)]);
+        let update = LedgerUpdate::Calls { id: 1, at: Timestamp(5), tenant, role, calls };
+        script.apply(Command::Ledger(Box::new(update)));
+    }
+    run(&mut former, "start 1");
+    resolve(&mut former, ("complete", &["1"]), fallback());
+    let calls = |script: &Script| read_calls(&script.tables, Timestamp(0)..Month(0).end(), None, None, 9);
+    run(&mut owner, "advance 600000");
+    owner.apply(super::tick());
+    for _ in 0..2 {
+        owner.apply(Command::Ledger(Box::new(LedgerUpdate::Salvage(calls(&former)))));
+        owner.apply(super::tick());
+        assert_eq!((calls(&owner), spending(&owner)), (calls(&former), spending(&former)));
+        assert_eq!(check_cost(&owner.tables, Month(0)), usage(209));
+    }
 }
 
 #[test]

@@ -165,15 +165,15 @@ fn ticks_fold_and_remove_in_bounded_steps_and_then_scan_nothing() {
 }
 
 #[test]
-fn a_gap_above_the_period_is_an_outage_from_when_a_tick_was_due() {
+fn a_gap_above_the_period_is_an_outage_from_the_last_tick() {
     let mut shard = Shard::new(&[5]);
     for ms in [9_000, 2_000, 2_001] {
         shard.tick_after(ms);
     }
     shard.now = shard.now.plus_millis(60_000);
     shard.update(LedgerUpdate::Tick { tick_ms: 2_000, labels: Vec::new(), counts_gap: false });
-    let outage = Outage { from: BEGIN.plus_millis(12_000), until: BEGIN.plus_millis(13_001), counts: true };
-    let unknown = Outage { from: outage.until.plus_millis(1_000), until: shard.now, counts: false };
+    let outage = Outage { from: BEGIN.plus_millis(11_000), until: BEGIN.plus_millis(13_001), counts: true };
+    let unknown = Outage { from: outage.until, until: shard.now, counts: false };
     assert_eq!(read_outages(&shard, BEGIN..shard.now), [outage, unknown]);
     assert_eq!(read_outages(&shard, Timestamp(outage.until.0 - 1)..outage.until), [outage]);
     assert!(read_outages(&shard, BEGIN..outage.from).is_empty());
