@@ -1,16 +1,14 @@
 //! Turns the texts of agent memory into vectors with one of the node's providers, and has each call counted.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
-use consensus::{Clock, Group};
-use ids::ShardId;
-use machine::{Call, Command, Feature, Read as _, Report, ledger::LedgerUpdate};
+use machine::{Call, Feature, Read as _, Report};
 use memory::{EmbedError, EmbedFuture, Embedder};
 use parking_lot::Mutex;
 use providers::{CallError, Caller, Link, Router, Supervisor};
-use tokio::{runtime::Handle, time::Instant};
+use tokio::time::Instant;
 
-use crate::{bill, job::Job};
+use crate::{CallRecorder, TenantCalls, job::Job};
 
 /// The role under which the ledger counts embeddings.
 const ROLE: &str = "embedding";
@@ -20,23 +18,17 @@ const RATE_LIMIT_PAUSE: Duration = Duration::from_secs(1);
 /// Embeds texts outside sessions, such as records. The ledger counts its calls for their tenant.
 pub struct TenantEmbedder {
     router: Arc<Router>,
-    groups: BTreeMap<ShardId, Group>,
-    clock: Arc<dyn Clock>,
+    recorder: Arc<CallRecorder>,
     link: Link,
     /// The link as it is configured.
     name: String,
 }
 
 impl TenantEmbedder {
-    /// Creates an embedder with a model of the router, for the region that has these shards.
+    /// Creates an embedder with a model of the router.
     #[must_use]
-    pub fn new(
-        router: Arc<Router>,
-        link: Link,
-        groups: BTreeMap<ShardId, Group>,
-        clock: Arc<dyn Clock>,
-    ) -> Self {
-        Self { name: format!("{}/{}", link.provider, link.model), router, groups, clock, link }
+    pub fn new(router: Arc<Router>, link: Link, recorder: Arc<CallRecorder>) -> Self {
+        Self { name: format!("{}/{}", link.provider, link.model), router, recorder, link }
     }
 }
 
@@ -47,7 +39,7 @@ impl Embedder for TenantEmbedder {
 
     fn embed<'a>(&'a self, tenant: &'a str, texts: Vec<String>, timeout: Duration) -> EmbedFuture<'a> {
         Box::pin(async move {
-            let supervisor = TenantCalls { embedder: self, tenant };
+            let supervisor = TenantCalls::new(&self.recorder, tenant, ROLE);
             let caller = Caller { tenant, supervisor: Some(&supervisor), ..Caller::default() };
             let (result, _) =
                 self.router.embed(&self.link, caller, &texts, Some(Instant::now() + timeout)).await;
@@ -59,32 +51,6 @@ impl Embedder for TenantEmbedder {
 impl std::fmt::Debug for TenantEmbedder {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("TenantEmbedder").field("model", &self.name).finish_non_exhaustive()
-    }
-}
-
-/// Proposes each call of a tenant to the ledger, in a task of its own.
-struct TenantCalls<'a> {
-    embedder: &'a TenantEmbedder,
-    tenant: &'a str,
-}
-
-impl Supervisor for TenantCalls<'_> {
-    fn ended(&self, call: &Call) {
-        let TenantEmbedder { groups, clock, .. } = self.embedder;
-        // Any shard will do. One that this node leads needs no forwarding, and a stop of the node waits for it.
-        let group = groups.values().find(|group| group.is_leader()).or_else(|| groups.values().next());
-        let group = group.filter(|group| group.latest().shard().has(Feature::Ledger));
-        let (Some(group), Ok(runtime)) = (group.cloned(), Handle::try_current()) else { return };
-        let (tenant, calls) = (self.tenant.to_owned(), vec![call.clone()]);
-        let update =
-            LedgerUpdate::Calls { id: rand::random(), at: clock.wall(), tenant, role: ROLE.into(), calls };
-        let (in_flight, usage) = (group.begin_call(), call.charge.unwrap_or_default().usage);
-        runtime.spawn(async move {
-            if !bill::count(&group, Command::Ledger(Box::new(update))).await {
-                tracing::warn!(?usage, "cannot count the usage of an embedding");
-            }
-            drop(in_flight);
-        });
     }
 }
 
@@ -113,6 +79,10 @@ impl Embedder for StepEmbedder<'_> {
 }
 
 impl Supervisor for StepEmbedder<'_> {
+    fn progressed(&self, call: &Call) {
+        self.job.bill.lock().note_progress(call);
+    }
+
     fn ended(&self, call: &Call) {
         self.job.bill.lock().add(call);
     }

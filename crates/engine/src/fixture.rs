@@ -20,7 +20,7 @@ use providers::{
 use tempfile::TempDir;
 use workers::{Timeouts, Workers};
 
-use crate::{Guard, Services, job::Context};
+use crate::{CallRecorder, Guard, Services, job::Context};
 
 const SHARD: ShardId = ShardId(0);
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
@@ -31,7 +31,7 @@ pub(crate) struct Fixture {
     /// The definition of the sessions that it starts.
     pub(crate) definition: Digest,
     node: Node,
-    _temp: TempDir,
+    pub(crate) temp: TempDir,
 }
 
 impl Fixture {
@@ -52,6 +52,7 @@ impl Fixture {
             workers,
             evaluator: Arc::new(Evaluator::new(evaluator::Options::of_this_program(Limits::DEFAULT))),
             guard: Arc::new(Guard::open(temp.path(), group.node(), StartNumber(1), BTreeSet::new()).unwrap()),
+            recorder: Arc::new(CallRecorder::open(temp.path(), node.groups().clone(), node.clock()).unwrap()),
             specs: Arc::default(),
             cache: Arc::default(),
             memory: Arc::new(memory::Memory::new(1 << 20, None, None)),
@@ -63,13 +64,18 @@ impl Fixture {
             tools: Arc::default(),
         };
         let context = Arc::new(Context::new(group, services));
-        let mut fixture = Self { context, definition: Digest::default(), node, _temp: temp };
+        let mut fixture = Self { context, definition: Digest::default(), node, temp };
         fixture.definition = fixture.define("task").await;
         fixture
     }
 
     pub(crate) fn group(&self) -> &Group {
         &self.context.group
+    }
+
+    /// The recorder that the node would have if it crashed now, and started again.
+    pub(crate) fn recorder_after_crash(&self) -> Arc<CallRecorder> {
+        Arc::new(CallRecorder::open(self.temp.path(), self.node.groups().clone(), self.node.clock()).unwrap())
     }
 
     /// Raises the shard to the feature level of this release.

@@ -1,7 +1,6 @@
 //! One dispatch of a step on its shard's leader: how it reads its rows, and how it proposes its outcome.
 
 use std::{
-    mem::take,
     sync::{
         Arc, OnceLock,
         atomic::{AtomicBool, Ordering},
@@ -87,12 +86,12 @@ pub(crate) struct StepRows<'a> {
 impl Job {
     pub(crate) fn new(context: Arc<Context>, work: Work) -> Self {
         Self {
+            bill: Mutex::new(Bill::new(Arc::clone(&context), work)),
             context,
             work,
             unreadable: AtomicBool::new(false),
             slot: OnceLock::new(),
             arguments: OnceLock::new(),
-            bill: Mutex::default(),
         }
     }
 
@@ -294,7 +293,7 @@ impl Drop for Job {
         if bill.is_open()
             && let Ok(runtime) = Handle::try_current()
         {
-            runtime.spawn(take(bill).record(self.context.group.clone(), self.work));
+            runtime.spawn(bill.split_off(bill.reservations.len()).record());
         }
     }
 }

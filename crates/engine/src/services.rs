@@ -9,7 +9,7 @@ use providers::Router;
 use workers::Workers;
 use workflow::SpecCache;
 
-use crate::{CachePolicy, FileLimit, Guard, StepAdmission, TenantAccounts};
+use crate::{CachePolicy, CallRecorder, FileLimit, Guard, StepAdmission, TenantAccounts};
 
 /// Services that all engines of a node share.
 #[derive(Clone)]
@@ -24,6 +24,8 @@ pub struct Services {
     pub evaluator: Arc<Evaluator>,
     /// Holds back steps that may crash the node.
     pub guard: Arc<Guard>,
+    /// Has the calls of models counted that no outcome has.
+    pub recorder: Arc<CallRecorder>,
     /// Parsed specifications of steps.
     pub specs: Arc<SpecCache>,
     /// Which answers of providers may be used again.

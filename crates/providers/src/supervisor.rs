@@ -24,6 +24,9 @@ pub trait Supervisor: Sync {
         Box::pin(ready(()))
     }
 
+    /// A call is about to be sent, or has gone on for another second. It has what would count if it were cut off now.
+    fn progressed(&self, _call: &Call) {}
+
     /// A call that was made has ended, or its future is being dropped. These are the calls of a report that have a
     /// charge, in the same order.
     fn ended(&self, call: &Call);

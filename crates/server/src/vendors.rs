@@ -7,9 +7,8 @@ use std::{
     time::Duration,
 };
 
-use consensus::Node;
 use edge::listeners::ListenError;
-use engine::TenantEmbedder;
+use engine::{CallRecorder, TenantEmbedder};
 use memory::Embedder;
 use providers::{
     BreakerOptions, HttpOptions, HttpProvider, Link, Price, Prices, PromptCacheTtl, ProviderOptions,
@@ -137,10 +136,14 @@ fn shared_answers(config: &Config, redis: Arc<Redis>) -> Result<Arc<dyn SharedSt
 }
 
 /// Turns the texts of agent memory into vectors, if the configuration names a model for that.
-pub(crate) fn embedder(config: &Config, router: &Arc<Router>, node: &Node) -> Option<Arc<dyn Embedder>> {
+pub(crate) fn embedder(
+    config: &Config,
+    router: &Arc<Router>,
+    recorder: &Arc<CallRecorder>,
+) -> Option<Arc<dyn Embedder>> {
     let (provider, model) = config.memory.embed.as_ref()?.split_once('/')?;
     let link = Link { provider: provider.into(), model: model.into() };
-    Some(Arc::new(TenantEmbedder::new(Arc::clone(router), link, node.groups().clone(), node.clock())))
+    Some(Arc::new(TenantEmbedder::new(Arc::clone(router), link, Arc::clone(recorder))))
 }
 
 /// Lets the router's prices apply to the calls that workers report.

@@ -17,6 +17,7 @@ mod batch;
 mod blobs;
 mod buffer;
 mod cache;
+mod call_journal;
 mod checkpoint;
 mod digest;
 mod directory;
@@ -43,6 +44,7 @@ mod view;
 mod write;
 
 pub use batch::Batch;
+pub use call_journal::{CallJournal, CallSlot, UnrecordedCall};
 pub use checkpoint::CheckpointFile;
 pub use digest::{RowDigest, ScrubResult};
 pub use directory::{Directory, Identity};

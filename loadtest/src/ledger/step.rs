@@ -1,4 +1,5 @@
 //! Applies the sessions of [`crate::peers`] to a shard with the ledger, and to one at the feature level before it.
+//! With the ledger, each call also passes through the journal of calls.
 //!
 //! The difference includes the other features of that level, so the ledger itself costs at most that much.
 
@@ -6,13 +7,13 @@ use std::{collections::VecDeque, path::Path, sync::Arc};
 
 use anyhow::{anyhow, ensure};
 use bytes::Bytes;
-use ids::{RegionId, SessionId, ShardId, Timestamp};
+use ids::{RegionId, Seq, SessionId, ShardId, Timestamp};
 use machine::{
     Admission, Call, Charge, Command, Definition, Durability, Effect, Feature, Input, Outcome, Pricing,
     Report, Resolution, ResolveStep, SessionLimits, StartSession, Usage, Work, ledger::LedgerUpdate,
 };
 use serde_json::json;
-use storage::{StateDb, StateOptions};
+use storage::{CallJournal, StateDb, StateOptions, UnrecordedCall};
 use tempfile::TempDir;
 
 use crate::{
@@ -46,6 +47,7 @@ struct Due {
 
 struct Shard {
     state: StateDb,
+    journal: CallJournal,
     definition: Arc<Definition>,
     has_ledger: bool,
     now: Timestamp,
@@ -67,6 +69,7 @@ impl Shard {
         batch.commit(b"applied")?;
         Ok(Self {
             state,
+            journal: CallJournal::open(directory.path())?.0,
             definition,
             has_ledger: Feature::Ledger.is_in(level),
             now,
@@ -104,10 +107,21 @@ impl Shard {
         // Durations spread over many buckets of a histogram, as those of real models do.
         let latency_ms = ((session * TURNS + answers) * 7_919 % 20_000) as u64;
         let report = (!work.external).then(|| Box::new(self.report(latency_ms)));
+        if let Some(report) = report.as_ref().filter(|_| self.has_ledger) {
+            self.journal(work, &report.calls);
+        }
         let started_at = Timestamp(self.now.0 - 1_000 * latency_ms);
         let Work { step, dispatch, .. } = work;
         let resolve = ResolveStep { session: work.session, step, dispatch, started_at, resolution, report };
         Due { command: Command::ResolveStep(resolve), session, answers }
+    }
+
+    /// Writes a call and clears it, as a node does before its request and after its outcome.
+    fn journal(&self, Work { session, step, dispatch, .. }: Work, calls: &[Call]) {
+        let command = Command::CountStopped { session, step, calls: calls.to_vec() }.once(session, 1, 0);
+        let (slot, outcome) = (self.journal.take_slot(), Some((dispatch, Seq(0))));
+        self.journal.write(&slot, &UnrecordedCall { shard: SHARD, command, outcome });
+        self.journal.clear(slot);
     }
 
     fn report(&self, latency_ms: u64) -> Report {

@@ -3,7 +3,7 @@
 //! The sessions of the tree come first, and then the tenant. The job's bill keeps the reservations until the shard has
 //! recorded what the call has used.
 
-use std::{mem::take, pin::pin};
+use std::pin::pin;
 
 use futures_util::{FutureExt as _, future::BoxFuture};
 use ids::SessionId;
@@ -14,7 +14,7 @@ use providers::Supervisor;
 
 use super::embedding;
 use crate::{
-    bill::{Bill, without},
+    bill::without,
     job::{Job, REPROPOSE_PAUSE, StepRows},
     permits::Permit,
     reservations::{Budget, Denial},
@@ -198,16 +198,9 @@ async fn reserve_again(job: &Job, claim: &Claim) -> Verdict {
         return verdict;
     }
     // A job that waited with its reservations would wait for itself.
-    let earlier = {
-        let mut bill = job.bill.lock();
-        let mut earlier = Bill::default();
-        earlier.reservations = bill.reservations.drain(..held).collect();
-        (earlier.call, earlier.unrecorded) = (bill.call.take(), take(&mut bill.unrecorded));
-        bill.recorded += earlier.unrecorded.len();
-        earlier
-    };
+    let earlier = job.bill.lock().split_off(held);
     // In a task of its own, which finishes even if the job is stopped.
-    let _ = tokio::spawn(earlier.record(job.context.group.clone(), job.work)).await;
+    let _ = tokio::spawn(earlier.record()).await;
     reserving.await
 }
 
@@ -246,6 +239,10 @@ impl Supervisor for Attempt<'_> {
 
     fn until_resumed(&self) -> BoxFuture<'_, ()> {
         Box::pin(self.job.context.group.until_calls_may_begin())
+    }
+
+    fn progressed(&self, call: &Call) {
+        self.job.bill.lock().note_progress(call);
     }
 
     fn ended(&self, call: &Call) {

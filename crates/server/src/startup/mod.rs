@@ -167,6 +167,7 @@ impl Server {
         traces.iter().for_each(|traces| traces.start(&node));
         let services = parts::services(&config, &node, router, tools, redis.as_ref()).await?;
         let guard_task = tokio::spawn(Arc::clone(&services.guard).report_suspects(node.groups().clone()));
+        let recorder_task = tokio::spawn(Arc::clone(&services.recorder).run());
         let ((stop, stopping), grpc_port) = (watch::channel(false), grpc.port());
         let foundation = Foundation {
             access: &access,
@@ -199,7 +200,7 @@ impl Server {
         let serve_partner = |streams| gateway.regions.clone().serve_quic(streams, config.http.limits());
         tasks.extend(quic.map(serve_partner).map(tokio::spawn));
         let mut listeners = gateway.sessions.starts.watch_ended(&gateway.metrics.sessions_ended);
-        listeners.extend([guard_task, reloading.detach()]);
+        listeners.extend([guard_task, recorder_task, reloading.detach()]);
         let slos = Arc::clone(&gateway.slos);
         listeners.extend(gateway.regions.start(move |at, age| slos.record_recovery_point(at, age)));
         let restart = CancellationToken::new();

@@ -4,7 +4,7 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use auth::RateLimits;
 use consensus::Node;
-use engine::{Engine, FileLimit, Guard, Services};
+use engine::{CallRecorder, Engine, FileLimit, Guard, Services};
 use evaluator::{EvalRequest, Evaluator};
 use gateway::Gateway;
 use ids::{RegionId, StartNumber};
@@ -235,11 +235,13 @@ pub(super) async fn services(
     let (me, start) = (node.identity().node, StartNumber(node.status().starts));
     let guard = Guard::open(&config.node.data_dir, me, start, quarantined)
         .map_err(|error| StartError::Node(consensus::Error::from(error)))?;
+    let recorder = CallRecorder::open(&config.node.data_dir, node.groups().clone(), node.clock());
+    let recorder = Arc::new(recorder.map_err(|error| StartError::Node(consensus::Error::from(error)))?);
     let sweep = Duration::from_secs(config.node.sweep_seconds);
     let (clock, guard, specs) = (node.clock(), Arc::new(guard), Arc::default());
     let cluster = node.identity().cluster;
     let cache = Arc::new(config.cache.policy(cluster));
-    let embedder = vendors::embedder(config, &router, node);
+    let embedder = vendors::embedder(config, &router, &recorder);
     let above = config.memory.redis_above;
     let shared = redis.map(|redis| SharedVectors { redis: Arc::clone(redis), cluster, above });
     let mut memory = Memory::new(config.memory.index_mib << 20, embedder, shared);
@@ -255,6 +257,7 @@ pub(super) async fn services(
         workers,
         evaluator,
         guard,
+        recorder,
         specs,
         cache,
         memory,

@@ -1,0 +1,259 @@
+//! Records the calls of models that no outcome of a step has recorded, however long that takes.
+//!
+//! A call is in the node's journal from just before its request is sent until a shard has it. So it counts even if the
+//! shard has no quorum for an hour, or if the node crashes and comes back.
+
+use std::{collections::BTreeMap, mem::take, path::Path, sync::Arc, time::Duration};
+
+use consensus::{Clock, Group, ProposeError};
+use futures_util::{StreamExt as _, stream};
+use ids::{Dispatch, Seq, SessionId, ShardId, StepId, Timestamp};
+use machine::{
+    Call, Command, EventData, Failure, Feature, Key, Outcome, Read, Row, StepStatus, ledger::LedgerUpdate,
+};
+use offload::offload;
+use parking_lot::Mutex;
+use providers::Supervisor;
+use storage::{CallJournal, CallSlot, UnrecordedCall};
+use tokio::{
+    runtime::Handle,
+    time::{sleep, timeout},
+};
+
+/// How long a call keeps its reservations, and holds up a hand-over, while it cannot be recorded.
+const PROMPT_TIMEOUT: Duration = Duration::from_secs(30);
+const REPROPOSE_PAUSE: Duration = Duration::from_millis(50);
+/// Pause before the calls that are overdue are tried again.
+const OVERDUE_PAUSE: Duration = Duration::from_millis(250);
+/// Number of overdue calls that are proposed at a time.
+const OVERDUE_AT_ONCE: usize = 64;
+/// Number of events that are read at once.
+const EVENTS_PER_PAGE: usize = 256;
+
+/// Has each call of a node counted exactly once.
+pub struct CallRecorder {
+    pub(crate) journal: CallJournal,
+    groups: BTreeMap<ShardId, Group>,
+    clock: Arc<dyn Clock>,
+    /// The calls of earlier runs, and those that could not be recorded promptly.
+    overdue: Mutex<Vec<(CallSlot, UnrecordedCall)>>,
+}
+
+impl std::fmt::Debug for CallRecorder {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("CallRecorder").finish_non_exhaustive()
+    }
+}
+
+/// Why a call is not recorded yet.
+enum Obstacle {
+    /// The shard has no leader, no quorum or no room.
+    Passing,
+    /// The node is stopping, or another cluster owns the shard.
+    Lasting,
+}
+
+impl CallRecorder {
+    /// Opens the journal in the data directory of a node that has these shards.
+    ///
+    /// # Errors
+    ///
+    /// The journal cannot be read.
+    pub fn open(
+        directory: &Path,
+        groups: BTreeMap<ShardId, Group>,
+        clock: Arc<dyn Clock>,
+    ) -> Result<Self, storage::Error> {
+        let (journal, overdue) = CallJournal::open(directory)?;
+        Ok(Self { journal, groups, clock, overdue: Mutex::new(overdue) })
+    }
+
+    /// Records the calls that are overdue. Runs until aborted.
+    pub async fn run(self: Arc<Self>) {
+        loop {
+            let overdue = take(&mut *self.overdue.lock());
+            stream::iter(overdue).for_each_concurrent(OVERDUE_AT_ONCE, |entry| self.retry(entry)).await;
+            sleep(OVERDUE_PAUSE).await;
+        }
+    }
+
+    async fn retry(&self, (slot, call): (CallSlot, UnrecordedCall)) {
+        let is_done = self.try_record(&call).await.is_ok();
+        self.settle(slot, call, is_done);
+    }
+
+    /// Records calls that have ended, in order. Those that take too long are left to [`Self::run`].
+    pub(crate) async fn record(&self, calls: Vec<(CallSlot, UnrecordedCall)>) {
+        calls.iter().for_each(|(slot, call)| self.journal.write(slot, call));
+        let mut recorded = 0;
+        let record_all = async {
+            while let Some((_, call)) = calls.get(recorded) {
+                match self.try_record(call).await {
+                    Ok(()) => recorded += 1,
+                    Err(Obstacle::Passing) => sleep(REPROPOSE_PAUSE).await,
+                    Err(Obstacle::Lasting) => return,
+                }
+            }
+        };
+        let _ = timeout(PROMPT_TIMEOUT, record_all).await;
+        for (number, (slot, call)) in calls.into_iter().enumerate() {
+            self.settle(slot, call, number < recorded);
+        }
+    }
+
+    fn settle(&self, slot: CallSlot, call: UnrecordedCall, is_done: bool) {
+        if is_done {
+            self.journal.clear(slot);
+        } else {
+            self.overdue.lock().push((slot, call));
+        }
+    }
+
+    async fn try_record(&self, call: &UnrecordedCall) -> Result<(), Obstacle> {
+        // The directory may have served another region before.
+        let Some(group) = self.groups.get(&call.shard) else { return Ok(()) };
+        if !group.is_owned() {
+            return Err(Obstacle::Lasting);
+        }
+        if let Some((outcome, (session, step))) = call.outcome.zip(caller(&call.command)) {
+            group.linearize().await.map_err(|_| Obstacle::Passing)?;
+            let view = group.session_view(session);
+            // A session may have any number of events.
+            let is_counted = offload(usize::MAX, || has_reported(&view, (session, step), outcome));
+            if is_counted.filter(|_| view.check().is_ok()).ok_or(Obstacle::Passing)? {
+                return Ok(());
+            }
+        }
+        match group.propose(call.command.clone()).await {
+            Ok(Outcome::Refused(refusal)) => tracing::warn!(?refusal, "cannot count a call of a model"),
+            Ok(_) => {}
+            Err(ProposeError::Stopped | ProposeError::NotOwner) => return Err(Obstacle::Lasting),
+            Err(_) => return Err(Obstacle::Passing),
+        }
+        Ok(())
+    }
+}
+
+/// The step whose call a command counts.
+fn caller(command: &Command) -> Option<(SessionId, StepId)> {
+    match command {
+        Command::Once { command, .. } => caller(command.as_deref()?),
+        Command::CountStopped { session, step, .. } => Some((*session, *step)),
+        _ => None,
+    }
+}
+
+/// Whether the outcome of a dispatch was applied with its report. `None` while it still may be.
+fn has_reported(
+    view: &impl Read,
+    (id, step): (SessionId, StepId),
+    (dispatch, since): (Dispatch, Seq),
+) -> Option<bool> {
+    let is_running = view.session(id).is_some_and(|session| !session.status.is_ended());
+    let row = view.step(id, step).filter(|_| is_running);
+    if row.is_some_and(|row| row.status == StepStatus::Ready && row.dispatch == dispatch) {
+        return None;
+    }
+    let is_outcome = |(_, row): &(Key, Row)| {
+        let Row::Event(event, _) = row else { return false };
+        let (EventData::StepCompleted { dispatch: ended, report, .. }
+        | EventData::StepFailed { dispatch: ended, report, .. }
+        | EventData::ToolsCalled { dispatch: ended, report, .. }) = &event.data
+        else {
+            return false;
+        };
+        event.step == Some(step) && *ended == dispatch && report.is_some()
+    };
+    let mut from = since;
+    loop {
+        let page = view.scan(&Key::Event(id, from), &Key::Event(id, Seq(u64::MAX)), EVENTS_PER_PAGE);
+        match page.last() {
+            _ if page.iter().any(is_outcome) => return Some(true),
+            Some((Key::Event(_, last), _)) => from = Seq(last.0 + 1),
+            _ => return Some(false),
+        }
+    }
+}
+
+/// What the ledger keeps of a call. The journal is not encrypted, so it must get nothing that a vendor has written.
+pub(crate) fn without_texts(call: &Call) -> Call {
+    Call {
+        provider: call.provider.clone(),
+        model: call.model.clone(),
+        latency_ms: call.latency_ms,
+        failure: call
+            .failure
+            .as_ref()
+            .map(|failure| Failure::new(failure.class, &failure.code, String::new())),
+        charge: call.charge,
+        ..Call::default()
+    }
+}
+
+/// Has calls outside sessions counted for a tenant. It follows one call at a time.
+pub struct TenantCalls<'a> {
+    recorder: &'a Arc<CallRecorder>,
+    tenant: &'a str,
+    role: &'static str,
+    running: Mutex<Option<TenantCall<'a>>>,
+}
+
+/// A call in flight, with what identifies it in the ledger.
+struct TenantCall<'a> {
+    group: &'a Group,
+    id: u128,
+    at: Timestamp,
+    slot: CallSlot,
+}
+
+impl<'a> TenantCalls<'a> {
+    /// The ledger counts the calls under `role`.
+    #[must_use]
+    pub fn new(recorder: &'a Arc<CallRecorder>, tenant: &'a str, role: &'static str) -> Self {
+        Self { recorder, tenant, role, running: Mutex::new(None) }
+    }
+
+    /// The call in flight or a new one, and its entry in the journal. `None` if the cluster has no ledger yet.
+    fn entry(&self, call: &Call) -> Option<(TenantCall<'a>, UnrecordedCall)> {
+        let CallRecorder { journal, groups, clock, .. } = &**self.recorder;
+        let running = self.running.lock().take().or_else(|| {
+            // Any shard will do. One that this node leads needs no forwarding, and a stop of the node waits for it.
+            let group = groups.values().find(|group| group.is_leader()).or_else(|| groups.values().next());
+            let group = group.filter(|group| group.latest().shard().has(Feature::Ledger))?;
+            Some(TenantCall { group, id: rand::random(), at: clock.wall(), slot: journal.take_slot() })
+        })?;
+        let (tenant, role, calls) = (self.tenant.into(), self.role.into(), vec![without_texts(call)]);
+        let update = LedgerUpdate::Calls { id: running.id, at: running.at, tenant, role, calls };
+        let (shard, command) = (running.group.shard(), Command::Ledger(Box::new(update)));
+        Some((running, UnrecordedCall { shard, command, outcome: None }))
+    }
+}
+
+impl Supervisor for TenantCalls<'_> {
+    fn progressed(&self, call: &Call) {
+        let Some((running, entry)) = self.entry(call) else { return };
+        self.recorder.journal.write(&running.slot, &entry);
+        *self.running.lock() = Some(running);
+    }
+
+    fn ended(&self, call: &Call) {
+        let (Some((running, entry)), Ok(runtime)) = (self.entry(call), Handle::try_current()) else { return };
+        let (recorder, in_flight, slot) =
+            (Arc::clone(self.recorder), running.group.begin_call(), running.slot);
+        // The caller may get its answer, and the node crash, before the task has run.
+        recorder.journal.write(&slot, &entry);
+        runtime.spawn(async move {
+            recorder.record(vec![(slot, entry)]).await;
+            drop(in_flight);
+        });
+    }
+}
+
+impl Drop for TenantCalls<'_> {
+    fn drop(&mut self) {
+        // A call that has not ended by now was not made.
+        if let Some(running) = self.running.get_mut().take() {
+            self.recorder.journal.clear(running.slot);
+        }
+    }
+}
