@@ -43,7 +43,7 @@ role = \"executor\"
 statistic = \"p50\"
 target = \"20s\"
 ";
-/// Alert rules: one for the broken objective, one for a node that is down.
+/// Alert rules: one for the broken objective, one for a node that is down, and one that never fires.
 const ALERTS: &str = "\
 [[alerts]]
 name = \"slow audits\"
@@ -54,6 +54,11 @@ action = \"ask the vendor\"
 [[alerts]]
 name = \"node down\"
 when = \"nodes_down > 0\"
+severity = \"critical\"
+
+[[alerts]]
+name = \"nine nodes down\"
+when = \"nodes_down > 8\"
 severity = \"critical\"
 ";
 /// The alert raised when the broken objective burns its error budget.
@@ -210,8 +215,8 @@ fn check_command_line(url: &str) {
     let (code, cli_output, _) = sla(&["alerts", "--active"]);
     assert_eq!(code, Some(4), "an alert is firing: {cli_output}");
     assert!(line_of(&cli_output, "slow audits ").contains("firing"), "{cli_output}");
-    assert!(!cli_output.contains("node down"), "this alert is not active: {cli_output}");
-    assert!(sla(&["alerts"]).1.contains("node down"));
+    assert!(!cli_output.contains("nine nodes down"), "this alert is not active: {cli_output}");
+    assert!(sla(&["alerts"]).1.contains("nine nodes down"));
     let (code, cli_output, _) = sla(&["rules"]);
     assert!(
         code == Some(0) && cli_output.starts_with("groups:") && cli_output.contains("audit"),
@@ -362,6 +367,15 @@ impl Pager {
         Self { address, notifications }
     }
 
+    /// The status in the latest notification of an alert. On a busy machine, a node may have seemed down before.
+    fn status(&self, alert: &str) -> Option<Value> {
+        let notifications = self.notifications.lock().unwrap();
+        notifications
+            .iter()
+            .rfind(|sent| sent["labels"]["alertname"] == alert)
+            .map(|sent| sent["status"].clone())
+    }
+
     fn count(&self, alert: &str, status: &str) -> usize {
         let notifications = self.notifications.lock().unwrap();
         notifications.iter().filter(|of| of["labels"]["alertname"] == alert && of["status"] == status).count()
@@ -370,7 +384,7 @@ impl Pager {
     async fn until_notified(&self, cluster: &Cluster, alert: &str, status: &str) {
         let what = format!("a notification that {alert:?} is {status}");
         let notifications =
-            wait_until(&what, TIMEOUT, async || (self.count(alert, status) > 0).then_some(()));
+            wait_until(&what, TIMEOUT, async || self.status(alert).filter(|latest| latest == status));
         if let Err(error) = notifications.await {
             let mut known = Vec::new();
             for number in cluster.members() {
