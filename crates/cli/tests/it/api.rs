@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use chaos::api::Api;
 use providers::simulated::Options;
 use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
 
-use testkit::wait_until;
+use testkit::{NodeProcess, free_address, wait_until};
 
 use crate::fixture::{Fixture, RARE_TICKS, TIMEOUT};
 
@@ -281,10 +282,10 @@ async fn tokens_isolate_tenants() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn sigterm_drains_and_exits_cleanly() {
-    let options = Options { latency_min_ms: 1_500, latency_max_ms: 1_500, ..Default::default() };
-    let node = Fixture::with_vendor(options, vec![], "").await;
+    let node = Fixture::start("").await;
+    node.vendor.hold_streams(true);
     let one = json!({"name": "one", "steps": [{"id": "a", "agent": {"role": "r", "prompt": "p"}}]});
-    node.start_inline(&one, &json!(null)).await;
+    let id = node.start_inline(&one, &json!(null)).await;
     let Fixture { node, vendor, temp, .. } = node;
     // Draining drops work that has not begun, so wait until the call is in flight.
     let begun = wait_until("the call to be in flight", TIMEOUT, async || {
@@ -306,14 +307,18 @@ async fn sigterm_drains_and_exits_cleanly() {
             not_ready.await.unwrap(),
             json!({"status": "not ready", "readable": true, "writable": true, "errors": [draining]})
         );
-        assert_eq!(chaos::crash::counts(&vendor).await.unwrap().completed, 0);
+        vendor.hold_streams(false);
     };
     let (code, ()) = tokio::join!(node.stop(Duration::from_secs(60)), meanwhile);
     assert_eq!(code.unwrap(), Some(0));
-    // The call in flight was finished, not aborted: the vendor answered in full.
-    let counts = chaos::crash::counts(&vendor).await.unwrap();
-    assert_eq!((counts.calls, counts.completed), (1, 1));
-    drop(temp);
+    // The call in flight was finished, not aborted: the session completes without another one.
+    let config = std::fs::read_to_string(temp.path().join("config.toml")).unwrap();
+    let (http, grpc) = (free_address().unwrap(), free_address().unwrap());
+    let node = NodeProcess::start(temp.path(), http, grpc, &config).await.unwrap();
+    let (api, path) = (Api::new(&node.url()).unwrap(), format!("/v1/sessions/{id}"));
+    let completed = async || api.get(&path).await.ok().filter(|session| session["status"] == "completed");
+    wait_until("the session to complete", TIMEOUT, completed).await.unwrap();
+    assert_eq!(chaos::crash::counts(&vendor).await.unwrap().calls, 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -92,6 +92,8 @@ async fn the_command_line_works_against_a_node() {
     let list = run(&node, &["sessions", "list", "--output", "json"]);
     let list: Value = serde_json::from_slice(&list.stdout).unwrap();
     let id = list["sessions"][0]["id"].as_str().unwrap().to_owned();
+    // Its exports are compared below, so it must get no further event.
+    node.until(&id, &["completed", "failed"]).await;
     for args in [
         vec!["sessions", "get", &id],
         vec!["sessions", "describe", &id],

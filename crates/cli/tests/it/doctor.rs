@@ -29,6 +29,8 @@ use crate::{
 const SMALL: &str = "[node]\nshards = 2\ndisk_free_min_mib = 1\n";
 /// Checks that may warn because of the machine that runs the tests.
 const HOST_CHECKS: [&str; 4] = ["disk space", "disk sync", "file system", "round trip to"];
+/// Checks that fail for as long as a node stalls.
+const STALL_CHECKS: [&str; 4] = ["node", "quorum", "response", "link to"];
 const DAY: Duration = Duration::from_secs(86_400);
 
 /// A check, its verdict, and a text that its subject, node or detail contains.
@@ -72,7 +74,16 @@ impl Doctor {
 
     /// Asserts that nothing is wrong, and that these checks have run.
     async fn finds_nothing(&self, checks: &[&str]) {
-        let findings = self.findings().await;
+        // A node that stalls on a busy machine does not respond, and its shards elect other leaders.
+        let shows_stall =
+            |finding: &Finding| finding.status == Failed && STALL_CHECKS.contains(&finding.check.as_str());
+        let mut findings = Vec::new();
+        let settled = wait_until("all nodes to respond and be ready", TIMEOUT, async || {
+            findings = self.findings().await;
+            (!findings.iter().any(shows_stall)).then_some(())
+        })
+        .await;
+        assert!(settled.is_ok(), "{findings:#?}");
         for finding in &findings {
             // A busy machine also makes probes late, which burns the budget of a cluster that is seconds old.
             let is_noise =
@@ -149,8 +160,13 @@ async fn the_doctor_names_the_faults_of_five_nodes() {
     doctor
         .finds_nothing(&["link to", "quorum", "redundancy", "configuration drift", "open files", "memory"])
         .await;
-    let printed = text(&doctor.run(&[]).await);
-    assert!(printed.contains("ok      quorum: on 5 nodes") && printed.contains(" 0 failed"), "{printed}");
+    let mut printed = String::new();
+    let is_clean = wait_until("a report without a stalled node", TIMEOUT, async || {
+        printed = text(&doctor.run(&[]).await);
+        (printed.contains("ok      quorum: on 5 nodes") && printed.contains(" 0 failed")).then_some(())
+    })
+    .await;
+    assert!(is_clean.is_ok(), "{printed}");
 
     let drain = reqwest::Client::new().post(format!("{}/v1/cluster/drain", cluster.url(1)));
     drain.send().await.unwrap().error_for_status().unwrap();

@@ -11,6 +11,7 @@ use std::{
 use chaos::api::Api;
 use serde_json::{Value, json};
 use testkit::{Cluster, wait_until};
+use tokio::sync::watch;
 
 use crate::{
     fixture::{TIMEOUT, any_port},
@@ -26,14 +27,19 @@ const SESSIONS: usize = 6;
 struct Vendor {
     url: String,
     calls: Arc<AtomicUsize>,
+    /// While this is set, calls wait, and their latency begins only afterwards.
+    is_holding: watch::Sender<bool>,
 }
 
 impl Vendor {
     async fn start() -> Self {
         let calls = Arc::new(AtomicUsize::new(0));
         let counted = Arc::clone(&calls);
+        let (is_holding, held) = watch::channel(false);
         let answer = async move || {
             counted.fetch_add(1, SeqCst);
+            let mut held = held.clone();
+            drop(held.wait_for(|is_holding| !is_holding).await);
             tokio::time::sleep(LATENCY).await;
             let answer = json!({"choices": [{"message": {"content": "Yes."}, "finish_reason": "stop"}]});
             ([("content-type", "application/json")], answer.to_string())
@@ -41,7 +47,7 @@ impl Vendor {
         let listener = tokio::net::TcpListener::bind(any_port()).await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         tokio::spawn(axum::serve(listener, axum::Router::new().fallback(answer)).into_future());
-        Self { url, calls }
+        Self { url, calls, is_holding }
     }
 
     fn config(&self, concurrency: usize) -> String {
@@ -84,7 +90,8 @@ fn ask() -> Value {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_transfer_a_drain_and_a_removal_wait_for_the_calls_in_flight() {
     let (temp, vendor) = (tempfile::tempdir().unwrap(), Vendor::start().await);
-    let config = format!("[node]\nshards = 1\n{}", vendor.config(SESSIONS));
+    // By default, a leader that stalls for a second is replaced, and such a change does make its calls again.
+    let config = format!("[node]\nshards = 1\nheartbeat_ms = 1000\n{}", vendor.config(SESSIONS));
     let cluster = Cluster::start(temp.path(), 3, &config).await.unwrap();
     let post = json!({"id": "pay", "http": {"post": vendor.url}});
     for (round, step) in [ask(), post, ask()].iter().enumerate() {
@@ -121,8 +128,16 @@ async fn a_node_that_stops_answers_the_chat_that_another_node_runs() {
 async fn a_node_that_stops_begins_no_call_of_its_backlog() {
     let (temp, vendor) = (tempfile::tempdir().unwrap(), Vendor::start().await);
     let mut cluster = Cluster::start(temp.path(), 1, &vendor.config(2)).await.unwrap();
+    vendor.is_holding.send_replace(true);
     let sessions = vendor.begin(&cluster.url(0), &ask(), 2).await;
-    assert_eq!(cluster.stop(0).await.unwrap(), Some(0));
+    let ready = format!("{}/health/ready", cluster.url(0));
+    let release = async {
+        let is_draining = async || reqwest::get(&ready).await.ok()?.text().await.ok()?.find("draining");
+        wait_until("the node to drain", TIMEOUT, is_draining).await.unwrap();
+        vendor.is_holding.send_replace(false);
+    };
+    let (code, ()) = tokio::join!(cluster.stop(0), release);
+    assert_eq!(code.unwrap(), Some(0));
     assert!(vendor.calls.load(SeqCst) < SESSIONS);
     cluster.restart(0).await.unwrap();
     assert_eq!(vendor.finish(&cluster.url(0), sessions).await, SESSIONS);

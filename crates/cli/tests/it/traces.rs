@@ -150,7 +150,9 @@ fn check_calls_of_grpc(spans: &[Span]) {
 async fn a_session_is_one_connected_trace_across_nodes() {
     let (otlp, received) = receiver().await;
     let temp = tempfile::tempdir().unwrap();
-    let config = format!("[node]\nshards = 4\n[simulated]\nenabled = true\n[traces]\notlp = \"{otlp}\"\n");
+    // By default, a leader that stalls for a second is replaced, and its steps would have more spans, or fewer.
+    let node = "[node]\nshards = 4\nheartbeat_ms = 1000\n";
+    let config = format!("{node}[simulated]\nenabled = true\n[traces]\notlp = \"{otlp}\"\n");
     let mut cluster = Cluster::start(temp.path(), 3, &config).await.unwrap();
     cluster.until_balanced().await.unwrap();
     let apis: Vec<Api> = cluster.urls().iter().map(|url| Api::new(url).unwrap()).collect();
