@@ -38,6 +38,7 @@ mod pair;
 pub mod poison;
 pub use net::packets_per_second;
 pub use pair::{Shape, Transport};
+mod relay;
 pub mod report;
 pub mod scenario;
 mod scratch;

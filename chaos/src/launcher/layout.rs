@@ -96,7 +96,6 @@ impl Layout {
             let urls: Vec<String> = self.sites_for(region).flat_map(|site| site.hosts.http_urls()).collect();
             config += &format!("[regions.{name}]\nnumber = {}\nurls = {urls:?}\n", region + 1);
         }
-        let directory = directory.join(format!("router-{name}"));
-        Router { directory, address: *address, prefix: prefix.clone(), config, process: None }
+        Router::new(directory.join(format!("router-{name}")), *address, prefix.clone(), config)
     }
 }

@@ -42,6 +42,11 @@ pub(crate) struct Router {
 }
 
 impl Router {
+    /// A router that has yet to be started.
+    pub(crate) fn new(directory: PathBuf, address: SocketAddr, prefix: Vec<String>, config: String) -> Self {
+        Self { directory, address, prefix, config, process: None }
+    }
+
     pub(crate) fn url(&self) -> String {
         format!("http://{}", self.address)
     }

@@ -13,7 +13,6 @@
 mod home;
 mod load;
 mod regions;
-mod relay;
 mod starts;
 mod status;
 mod story;

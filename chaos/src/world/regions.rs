@@ -6,10 +6,11 @@ use anyhow::Context as _;
 use futures_util::future::try_join_all;
 use testkit::{Cluster, positions};
 
-use super::{relay::Relay, wait::until};
+use super::wait::until;
 use crate::{
     api::Api,
     launcher::{Deployment, KnownHosts, Layout, NAMES, RouterSite, Site},
+    relay::Relay,
     standbys::has_reached,
 };
 
@@ -42,7 +43,7 @@ impl Regions {
                 let location = (region + distance) % NAMES.len();
                 let hosts = KnownHosts::on_loopback(directory, nodes)?;
                 let in_front = try_join_all(hosts.nodes.iter().map(|host| Relay::start(host.grpc))).await?;
-                let replication_urls = in_front.iter().map(|relay| relay.url.clone()).collect();
+                let replication_urls = in_front.iter().map(Relay::url).collect();
                 let partner_settings = format!("location = {:?}\n", NAMES[location]);
                 sites.push(Site { region, location, hosts, replication_urls, partner_settings });
                 relays.push(in_front);

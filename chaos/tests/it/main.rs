@@ -136,7 +136,7 @@ async fn figures_are_right(seed: u64, quick: bool) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn figures_are_exact_after_kills_and_a_replacement() {
+async fn figures_are_exact_after_kills_a_partition_and_a_replacement() {
     figures_are_right(1, true).await;
 }
 

@@ -1,21 +1,35 @@
 //! Compares the ledger's row for each call with the vendors' bill.
 //!
-//! A session whose calls were not cut off has exactly the rows of its bill. Otherwise, nobody outside the node knows
-//! how much of an answer had arrived, so those rows are checked against bounds, and then count as facts. That lets all
-//! other places be compared exactly.
+//! Each item of the bill has exactly one row. Nobody outside the node knows how much of an interrupted answer had
+//! arrived, so such a row may have fewer tokens than its item, and then counts as a fact. That lets all other places be
+//! compared exactly.
+//!
+//! An attempt calls each model at most once. So each cut of a session explains:
+//!
+//! - one interrupted row for each model, or one missing row if the fault has lost the node's journal;
+//! - one interrupted row without an item, for a request that had not reached the vendor.
 
 use std::collections::BTreeMap;
 
 use serde_json::Value;
 
 use super::{
+    downtime::Period,
     table::text,
     truth::{Fact, Facts, Labels, Session, TEAM},
-    vendor::{ATTEMPT_CALLS_MAX, ATTEMPT_COST_MAX, Bill, Usage},
+    vendor::{Bill, TOKENS_MIN, Usage},
 };
 
+/// The calls of one session, role and model.
+#[derive(Default)]
+struct Calls<'a> {
+    billed: Vec<Usage>,
+    whole: Vec<(Usage, &'a Value)>,
+    interrupted: Vec<(Usage, &'a Value)>,
+}
+
 fn read_row(row: &Value) -> (Labels, Usage) {
-    let names = ["tenant", "workflow", "version", "root_workflow", "role", "provider", "model"];
+    let names = ["region", "tenant", "workflow", "version", "root_workflow", "role", "provider", "model"];
     let mut labels: Labels = names.map(|name| (name, text(&row[name]))).into();
     labels.insert(TEAM, text(&row["labels"]["team"]));
     if labels["root_workflow"].is_empty() {
@@ -26,60 +40,91 @@ fn read_row(row: &Value) -> (Labels, Usage) {
     (labels, Usage { tokens_in, tokens_out, cost_microusd })
 }
 
-/// Adds the calls to the facts, and returns what is wrong with `rows`. `interrupted` is the number of calls that the
-/// ledger reports as interrupted.
-pub(super) fn reconcile(
-    (sessions, bill): (&[Session], &Bill),
-    (rows, interrupted): (&[Value], u64),
+/// Adds the calls to the facts, and returns what is wrong with `rows`. In the periods `lossy`, a fault has lost the
+/// journal of the calls in flight.
+pub(super) fn reconcile<'a>(
+    sessions: impl Iterator<Item = &'a Session>,
+    (bill, lossy): (&Bill, &[Period]),
+    rows: &[Value],
     facts: &mut Facts,
 ) -> Vec<String> {
     let mut by_session: BTreeMap<String, Vec<&Value>> = BTreeMap::new();
     for row in rows {
         by_session.entry(text(&row["session"])).or_default().push(row);
+        let (labels, usage) = read_row(row);
+        facts.extend((row["interrupted"] == true).then(|| (labels.clone(), Fact::Interrupted)));
+        facts.push((labels, Fact::Call(usage)));
     }
     let mut differences = Vec::new();
     for session in sessions {
         let rows = by_session.remove(&session.id).unwrap_or_default();
-        let found = reconcile_session(session, bill, &rows, facts).into_iter();
+        let found = reconcile_session(session, (bill, lossy), &rows).into_iter();
         differences.extend(found.map(|difference| format!("{} ({}) {difference}", session.id, session.key)));
     }
     differences.extend(by_session.keys().map(|id| format!("{id:?} has calls, but no client has started it")));
+    differences
+}
 
-    let billed: u64 = bill.values().flatten().map(|item| item.usage.cost_microusd).sum();
-    let listed: u64 = rows.iter().map(|row| read_row(row).1.cost_microusd).sum();
-    if billed.abs_diff(listed) > interrupted * ATTEMPT_COST_MAX {
-        differences
-            .push(format!("the calls cost {listed} instead of {billed}, with {interrupted} interrupted"));
+fn reconcile_session(session: &Session, (bill, lossy): (&Bill, &[Period]), rows: &[&Value]) -> Vec<String> {
+    let mut by_labels: BTreeMap<Labels, Calls<'_>> = BTreeMap::new();
+    for item in bill.get(&session.key).into_iter().flatten() {
+        let labels = session.call_labels(&item.role, item.provider, item.model);
+        by_labels.entry(labels).or_default().billed.push(item.usage);
     }
-    // The old leader may report the calls that it has stopped, and the new one the step that it has inherited.
-    let cuts: u64 = sessions.iter().map(Session::cuts).sum();
-    if interrupted > cuts * (ATTEMPT_CALLS_MAX + 1) {
-        differences.push(format!("{interrupted} calls are interrupted, but at most {cuts} attempts were"));
+    for &row in rows {
+        let (labels, usage) = read_row(row);
+        let calls = by_labels.entry(labels).or_default();
+        if row["interrupted"] == true { &mut calls.interrupted } else { &mut calls.whole }.push((usage, row));
+    }
+    let (cuts, lossy_cuts) = (session.cuts(), session.repetitions_within(lossy));
+    let (mut unsent, mut differences) = (0, Vec::new());
+    for (labels, mut calls) in by_labels {
+        let (provider, interrupted) = (&labels["provider"], calls.interrupted.len());
+        let is_own = session.labels.iter().all(|(name, value)| labels.get(name) == Some(value));
+        calls.remove_pairs(provider);
+        for (usage, row) in calls.whole.iter().chain(&calls.interrupted) {
+            let is_unreachable = row["error"] == "unreachable" && usage.cost_microusd == 0;
+            let is_prompt =
+                usage.tokens_in <= TOKENS_MIN && *usage == Usage::priced(provider, usage.tokens_in, 0);
+            let is_unsent = row["interrupted"] == true && is_prompt;
+            unsent += usize::from(is_unsent);
+            if !(is_own && (is_unreachable || is_unsent)) {
+                differences.push(format!("has a call that is not on the bill: {row}"));
+            }
+        }
+        let missing = calls.billed.len();
+        if missing > lossy_cuts {
+            differences.push(format!("lacks calls that are on the bill of {provider}: {:?}", calls.billed));
+        } else if interrupted + missing > cuts {
+            differences.push(format!(
+                "has {interrupted} interrupted and {missing} lost calls of {provider} after {cuts} cuts"
+            ));
+        }
+    }
+    if unsent > cuts {
+        differences.push(format!("has {unsent} calls that no vendor has received after {cuts} cuts"));
+    }
+    let (whole, committed) =
+        (rows.iter().filter(|row| row["interrupted"] != true).count(), session.committed_calls());
+    if whole < committed {
+        differences.push(format!("has {whole} whole calls, but its events have {committed}"));
     }
     differences
 }
 
-fn reconcile_session(session: &Session, bill: &Bill, rows: &[&Value], facts: &mut Facts) -> Vec<String> {
-    let items = bill.get(&session.key).into_iter().flatten();
-    let mut unlisted: Vec<(Labels, Usage)> =
-        items.map(|item| (session.call_labels(&item.role, item.provider, item.model), item.usage)).collect();
-    let (is_cut, mut differences) = (session.cuts() > 0, Vec::new());
-    for row in rows {
-        let call = read_row(row);
-        let is_own = session.labels.iter().all(|(name, value)| call.0.get(name) == Some(value));
-        let is_partial = is_cut && row["interrupted"] == true && call.1.cost_microusd <= ATTEMPT_COST_MAX;
-        let is_unsent = row["error"] == "unreachable" && call.1.cost_microusd == 0;
-        if let Some(index) = unlisted.iter().position(|billed| *billed == call) {
-            unlisted.swap_remove(index);
-        } else if !(is_own && (is_partial || is_unsent)) {
-            differences.push(format!("has a call that is not on the bill: {row}"));
-            continue;
+impl Calls<'_> {
+    /// Removes each row that has an item, and that item. Equal usage pairs first, because an estimate fits any item.
+    fn remove_pairs(&mut self, provider: &str) {
+        let mut take = |fits: &dyn Fn(&Usage) -> bool| {
+            self.billed.iter().position(fits).map(|index| self.billed.swap_remove(index)).is_some()
+        };
+        for rows in [&mut self.whole, &mut self.interrupted] {
+            rows.retain(|(usage, _)| !take(&|billed| billed == usage));
         }
-        facts.push((call.0, Fact::Call(call.1)));
+        self.interrupted.retain(|(usage, _)| {
+            let Usage { tokens_in, tokens_out, .. } = *usage;
+            *usage != Usage::priced(provider, tokens_in, tokens_out)
+                || !take(&|billed| tokens_in <= billed.tokens_in && tokens_out <= billed.tokens_out)
+        });
     }
-    let whole = rows.iter().filter(|row| row["interrupted"] != true).count();
-    if whole < session.committed_calls() || !(is_cut || unlisted.is_empty()) {
-        differences.push(format!("lacks calls that are on the bill: {unlisted:?}"));
-    }
-    differences
 }

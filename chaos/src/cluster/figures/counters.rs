@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 
 use super::truth::{Facts, Figure};
 
-const COUNTERS: [(&str, Figure); 4] = [
+const COUNTERS: [(&str, Figure); 6] = [
+    ("orchestra_model_calls_total", Figure::Calls),
+    ("orchestra_model_interrupted_calls_total", Figure::Interrupted),
     ("orchestra_model_cost_microusd_total", Figure::Cost),
     ("orchestra_model_tokens_total", Figure::Tokens),
     ("orchestra_session_completion_seconds_count", Figure::Completed),
@@ -29,6 +31,11 @@ impl Counters {
     /// Keeps the last metrics of a process that is about to end.
     pub(super) fn keep(&mut self, url: &str, metrics: &str) {
         self.0.insert(url.to_owned(), self.totals(url, metrics));
+    }
+
+    /// Begins anew for a node that has lost its disk, and with it the knowledge of what it has counted.
+    pub(super) fn forget(&mut self, url: &str) {
+        self.0.remove(url);
     }
 
     /// What is wrong with the metrics of a node. It may have missed some facts, unless it `has_seen_all`.

@@ -4,6 +4,7 @@
 //! commit. The upper one is the time without a prompt commit in every shard, which a slow prober only widens.
 
 use std::{
+    collections::BTreeMap,
     ops::Range,
     sync::{Arc, Mutex, PoisonError},
     time::Duration,
@@ -14,12 +15,10 @@ use rustix::time::{ClockId, clock_gettime};
 use serde_json::{Value, json};
 use tokio::{sync::watch, task::JoinSet};
 
-use super::truth::micros;
+use super::{table::text, truth::micros};
 
 /// The default of `sla.tick_seconds`.
 pub(super) const TICK: Duration = Duration::from_secs(2);
-/// Reports have outages in whole seconds.
-const RESOLUTION: Duration = Duration::from_secs(1);
 /// A probe that takes longer proves nothing, and a longer time between two probes may be part of an outage.
 const PROMPT: Duration = Duration::from_millis(500);
 const PROBE_PAUSE: Duration = Duration::from_millis(150);
@@ -125,22 +124,18 @@ impl Bounds {
         [&self.certain, &self.possible].map(|periods| overlaps(periods, &(since..u64::MAX)).into_iter().sum())
     }
 
-    /// What is wrong with the `outages`, the `downtime_minutes` and the objective `uptime` of a report or a statement.
-    pub(super) fn differences(&self, report: &Value) -> anyhow::Result<Vec<String>> {
-        let mut outages = Vec::new();
-        for outage in report["outages"].as_array().into_iter().flatten() {
-            outages.push(micros(&outage["from"])?..micros(&outage["until"])?);
-        }
+    /// What is wrong with the outages of a region, each by more than a tick.
+    fn differences(&self, outages: &[Period]) -> Vec<String> {
         let mut differences = Vec::new();
         for fault in &self.certain {
-            let (down, listed) = (length(fault), overlaps(&outages, fault).into_iter().sum::<Duration>());
-            if listed + TICK + RESOLUTION < down {
+            let (down, listed) = (length(fault), overlaps(outages, fault).into_iter().sum::<Duration>());
+            if listed + TICK < down {
                 let from = ids::Timestamp(fault.start);
                 differences
                     .push(format!("the outages have {listed:.1?} of the {down:.1?} of downtime from {from}"));
             }
         }
-        for outage in &outages {
+        for outage in outages {
             let (gaps, listed) = (overlaps(&self.possible, outage), length(outage));
             let most: Duration = gaps.iter().map(|gap| *gap + TICK).sum();
             if listed > most.max(TICK) {
@@ -149,17 +144,32 @@ impl Bounds {
                     .push(format!("the outage from {from} lasts {listed:.1?}, but probes only {gaps:.1?}"));
             }
         }
-        let listed = outages.iter().map(length).sum::<Duration>().as_secs_f64();
-        let minutes = report["downtime_minutes"].as_f64().context("there is no downtime_minutes")?;
-        let mut objectives = report["objectives"].as_array().into_iter().flatten();
-        let uptime = objectives.find(|objective| objective["name"] == "uptime");
-        let failed = uptime.and_then(|uptime| uptime["failed"].as_f64()).context("there is no uptime")?;
-        for (name, seconds) in [("downtime_minutes", 60.0 * minutes), ("the uptime", failed)] {
-            if seconds.round() != listed {
-                differences
-                    .push(format!("{name} has {seconds:.1} s of downtime, and the outages {listed:.1} s"));
-            }
-        }
-        Ok(differences)
+        differences
     }
+}
+
+/// What is wrong with the `outages`, the `downtime_minutes` and the objective `uptime` of a report or a statement.
+/// `regions` has the bounds by the names that the outages have: a node gives none, and a router adds its regions up.
+pub(super) fn differences(regions: &BTreeMap<String, Bounds>, report: &Value) -> anyhow::Result<Vec<String>> {
+    let mut outages: BTreeMap<String, Vec<Period>> = BTreeMap::new();
+    for outage in report["outages"].as_array().into_iter().flatten() {
+        let period = micros(&outage["from"])?..micros(&outage["until"])?;
+        outages.entry(text(&outage["region"])).or_default().push(period);
+    }
+    let listed = outages.values().flatten().map(length).sum::<Duration>().as_secs_f64();
+    let mut differences = Vec::new();
+    for (region, bounds) in regions {
+        differences.extend(bounds.differences(&outages.remove(region).unwrap_or_default()));
+    }
+    differences.extend(outages.keys().map(|region| format!("the unknown region {region:?} has outages")));
+    let minutes = report["downtime_minutes"].as_f64().context("there is no downtime_minutes")?;
+    let mut objectives = report["objectives"].as_array().into_iter().flatten();
+    let uptime = objectives.find(|objective| objective["name"] == "uptime");
+    let failed = uptime.and_then(|uptime| uptime["failed"].as_f64()).context("there is no uptime")?;
+    for (name, seconds) in [("downtime_minutes", 60.0 * minutes), ("the uptime", failed)] {
+        if seconds.round() != listed {
+            differences.push(format!("{name} has {seconds:.1} s of downtime, and the outages {listed:.1} s"));
+        }
+    }
+    Ok(differences)
 }

@@ -14,7 +14,7 @@ use tokio::{sync::watch, time::Instant};
 
 use super::{
     site::{ADMIN, SHARDS, TENANTS, token},
-    truth::{Labels, Session, TEAM, ends},
+    truth::{Labels, Loss, Session, TEAM, ends},
     vendor::{Mishap, Vendors, prompt},
 };
 use crate::cluster::agents::Client;
@@ -49,9 +49,10 @@ enum Course {
 }
 
 impl Course {
-    /// Those that a fault may hit at any moment. If a node dies right after `Stop`, nothing tells of that call.
-    const ANY_TIME: [Self; 8] = [
+    /// Those that a fault may hit at any moment.
+    const ANY_TIME: [Self; 9] = [
         Self::Complete,
+        Self::Stop,
         Self::WithChildren,
         Self::Fail,
         Self::Retry,
@@ -98,12 +99,12 @@ fn workflows(version: u32) -> [Value; 3] {
     ]
 }
 
-fn labels(tenant: &str, workflow: &str, version: u32, team: &str) -> Labels {
+fn labels(region: RegionId, (tenant, team): (&str, &str), (workflow, version): (&str, u32)) -> Labels {
     let labels = [("tenant", tenant), ("workflow", workflow), ("root_workflow", workflow), (TEAM, team)];
     labels
         .map(|(name, value)| (name, value.into()))
         .into_iter()
-        .chain([("version", version.to_string())])
+        .chain([("region", region.0.to_string()), ("version", version.to_string())])
         .collect()
 }
 
@@ -117,6 +118,7 @@ pub(super) struct Started {
 /// The clients, and their history.
 pub(super) struct Load<'a> {
     vendors: &'a Vendors,
+    region: RegionId,
     admin: Client,
     /// One for each of [`TENANTS`].
     clients: Vec<Client>,
@@ -127,13 +129,18 @@ pub(super) struct Load<'a> {
 
 impl<'a> Load<'a> {
     /// `urls` has the nodes that are in rotation.
-    pub(super) fn new(vendors: &'a Vendors, urls: &watch::Receiver<Vec<String>>) -> anyhow::Result<Self> {
+    pub(super) fn new(
+        vendors: &'a Vendors,
+        region: RegionId,
+        urls: &watch::Receiver<Vec<String>>,
+    ) -> anyhow::Result<Self> {
         let client = |tenant: &str| {
             let urls = urls.clone();
             Client::new(move || urls.borrow().clone(), Some(&token(tenant)), None)
         };
         Ok(Self {
             vendors,
+            region,
             admin: client(ADMIN)?,
             clients: TENANTS.into_iter().map(client).collect::<anyhow::Result<_>>()?,
             version: Cell::new(0),
@@ -163,14 +170,15 @@ impl<'a> Load<'a> {
         self.admin.apply(PROBE.to_owned()).await?;
         let mut ids = Vec::new();
         for shard in 0..SHARDS {
-            let id = SessionId::new(RegionId(0), ShardId(shard), 1).to_string();
+            let id = SessionId::new(self.region, ShardId(shard), 1).to_string();
             self.admin.post("/v1/sessions", None, &json!({"workflow": "probe", "id": id})).await?;
-            let labels = labels(ADMIN, "probe", 1, "");
+            let labels = labels(self.region, (ADMIN, ""), ("probe", 1));
             self.sessions.borrow_mut().push(Session {
                 id: id.clone(),
                 key: id.clone(),
                 labels,
                 events: Vec::new(),
+                loss: None,
             });
             ids.push(id);
         }
@@ -179,15 +187,36 @@ impl<'a> Load<'a> {
 
     /// Runs a session of every course for each tenant, all at once.
     pub(super) async fn run_each_course(&self) -> anyhow::Result<()> {
-        let courses = Course::ANY_TIME.into_iter().chain([Course::Stop]);
-        let all = courses.flat_map(|course| (0..TENANTS.len()).map(move |tenant| (tenant, course)));
+        let all = Course::ANY_TIME
+            .into_iter()
+            .flat_map(|course| (0..TENANTS.len()).map(move |tenant| (tenant, course)));
         try_join_all(all.map(|(tenant, course)| self.run(tenant, course))).await.map(drop)
     }
 
-    /// Runs sessions until `is_over` is set.
-    pub(super) async fn keep_busy(&self, is_over: &Cell<bool>) -> anyhow::Result<()> {
+    /// Runs each course and signals the probed sessions, all of which a takeover is about to lose.
+    pub(super) async fn run_lost(&self) -> anyhow::Result<()> {
+        let kept = self.sessions();
+        self.run_each_course().await?;
+        self.sessions.borrow_mut()[kept.len()..]
+            .iter_mut()
+            .for_each(|session| session.loss = Some(Loss::Whole));
+        for (index, session) in
+            kept.iter().enumerate().filter(|(_, session)| session.labels["tenant"] == ADMIN)
+        {
+            self.admin
+                .post(&format!("/v1/sessions/{}/signal", session.id), None, &json!({"name": "probe"}))
+                .await?;
+            self.sessions.borrow_mut()[index].loss = Some(Loss::Signals);
+        }
+        Ok(())
+    }
+
+    /// Runs sessions until `is_over` is set. If the fault `loses_calls`, none is canceled during a call: no repeated
+    /// attempt would tell of that one.
+    pub(super) async fn keep_busy(&self, is_over: &Cell<bool>, loses_calls: bool) -> anyhow::Result<()> {
         let client = async |client: usize| {
             let courses = Course::ANY_TIME.into_iter().cycle().skip(3 * client);
+            let courses = courses.filter(|course| !(loses_calls && *course == Course::Stop));
             for course in courses.take_while(|_| !is_over.get()) {
                 self.run(client % TENANTS.len(), course).await?;
             }
@@ -196,18 +225,20 @@ impl<'a> Load<'a> {
         try_join_all((0..BUSY_CLIENTS).map(client)).await.map(drop)
     }
 
-    /// Starts a session for each tenant, and waits until its call is in flight. It stays so until [`Load::finish`].
+    /// Starts a session in each shard, and waits until its call is in flight. It stays so until [`Load::finish`].
     pub(super) async fn start_hanging(&self) -> anyhow::Result<Vec<Started>> {
-        try_join_all((0..TENANTS.len()).map(|tenant| self.start(tenant, Course::Hang))).await
+        let start =
+            |shard| self.start(usize::from(shard) % TENANTS.len(), Course::Hang, Some(ShardId(shard)));
+        try_join_all((0..SHARDS).map(start)).await
     }
 
     async fn run(&self, tenant: usize, course: Course) -> anyhow::Result<()> {
-        Box::pin(self.finish(self.start(tenant, course).await?)).await
+        Box::pin(self.finish(self.start(tenant, course, None).await?)).await
     }
 
-    async fn start(&self, tenant: usize, course: Course) -> anyhow::Result<Started> {
+    async fn start(&self, tenant: usize, course: Course, shard: Option<ShardId>) -> anyhow::Result<Started> {
         let number = self.started.replace(self.started.get() + 1);
-        let (key, team) = (format!("{course:?}-{number}"), TEAMS[number % TEAMS.len()]);
+        let (key, team) = (format!("{course:?}-{}-{number}", self.region.0), TEAMS[number % TEAMS.len()]);
         let mishap = match course {
             Course::Fail | Course::Retry | Course::RetryInVain => Some(Mishap::BreakOff),
             Course::Hang | Course::Stop => Some(Mishap::Hang),
@@ -216,14 +247,21 @@ impl<'a> Load<'a> {
         if let Some(mishap) = mishap {
             self.vendors.begin_mishap(&key, mishap);
         }
-        let body = json!({"workflow": course.workflow(), "input": {"key": key}, "labels": {"team": team}});
-        let id = self.clients[tenant].start(&key, &body).await?;
+        let mut body =
+            json!({"workflow": course.workflow(), "input": {"key": key}, "labels": {"team": team}});
+        let id = if let Some(shard) = shard {
+            let id = SessionId::new(self.region, shard, number as u128).to_string();
+            body["id"] = id.as_str().into();
+            self.clients[tenant].post("/v1/sessions", None, &body).await.map(|_| id)?
+        } else {
+            self.clients[tenant].start(&key, &body).await?
+        };
         if mishap == Some(Mishap::Hang) {
             let is_called = async || self.vendors.has_billed(&key).then_some(());
             wait_until(&format!("the call of {id} ({key})"), TIMEOUT, is_called).await?;
         }
-        let labels = labels(TENANTS[tenant], course.workflow(), self.version.get(), team);
-        Ok(Started { tenant, course, session: Session { id, key, labels, events: Vec::new() } })
+        let labels = labels(self.region, (TENANTS[tenant], team), (course.workflow(), self.version.get()));
+        Ok(Started { tenant, course, session: Session { id, key, labels, events: Vec::new(), loss: None } })
     }
 
     /// Takes a session along its course, and adds it and its children to the history.
@@ -273,7 +311,13 @@ impl<'a> Load<'a> {
             let key = key.with_context(|| format!("the child {child} has no key"))?.to_owned();
             let mut labels = session.labels.clone();
             labels.insert("workflow", "ask".to_owned());
-            self.sessions.borrow_mut().push(Session { id: child.to_owned(), key, labels, events });
+            self.sessions.borrow_mut().push(Session {
+                id: child.to_owned(),
+                key,
+                labels,
+                events,
+                loss: None,
+            });
         }
         session.events = events;
         self.sessions.borrow_mut().push(session);

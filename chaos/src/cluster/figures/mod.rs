@@ -1,16 +1,21 @@
 //! `figures`: an oracle for service levels and cost. After each fault, it recomputes them from the clients' histories
-//! and the vendors' bill, and compares them with every place that reports them, at every node.
+//! and the vendors' bill, and compares them with every place that reports them: at every node, and at a router that
+//! adds a second region.
 //!
-//! | checked after every fault | by |
+//! | checked after each of `faults.rs` | by |
 //! |---|---|
-//! | each call has one row, as billed; what is missing is bounded by the interrupted calls | `calls.rs` |
+//! | each billed call has one row, unless the journal of its node was lost while it was in flight | `calls.rs` |
 //! | counts, tokens and cost are equal, and percentiles within 1 %, in all of `places.rs` | `table.rs` |
 //! | each outage is listed, within one tick, and no other | `downtime.rs` |
+//! | a former owner reports how many sessions a takeover has lost, of which only the calls count | `evidence.rs` |
 //! | Prometheus is never told more than has happened, and without faults all of it | `counters.rs` |
 
 mod calls;
 mod counters;
 mod downtime;
+mod evidence;
+mod faults;
+mod links;
 mod load;
 mod places;
 mod site;
@@ -20,48 +25,39 @@ mod tests;
 mod truth;
 mod vendor;
 
-use std::{cell::Cell, time::Duration};
+use std::{cell::Cell, path::Path, time::Duration};
 
 use anyhow::Context as _;
 use futures_util::{
     FutureExt as _,
     future::{join_all, try_join_all},
 };
-use ids::Timestamp;
+use ids::{RegionId, Timestamp};
 use machine::Month;
-use rand::{SeedableRng as _, rngs::StdRng, seq::SliceRandom as _};
 use testkit::WithLogs as _;
 use tokio::time::{Instant, sleep};
 
 use self::{
-    downtime::{Bounds, Prober, now},
+    downtime::{Bounds, Period, Prober, now},
+    evidence::Evidence,
+    faults::Fault,
     load::Load,
-    places::{Reader, Reports},
-    site::{Fault, Site},
-    truth::{Facts, Session},
-    vendor::{Bill, Vendors},
+    places::Reader,
+    site::Site,
+    truth::Figure,
+    vendor::Vendors,
 };
 use crate::{
     Verdict,
+    launcher::Router,
     scratch::{self, keep_if_failed},
 };
 
-/// The faults of a cluster of three nodes. A quick run has the first few.
-const OF_NODES: [Fault; 7] = [
-    Fault::KillAll,
-    Fault::Replace,
-    Fault::KillNode,
-    Fault::Restart,
-    Fault::LoseQuorum,
-    Fault::Pause,
-    Fault::StopWrites,
-];
-const QUICK_FAULTS: usize = 3;
-/// These come last and in this order, because each leaves the clusters that the next one needs.
-const OF_CLUSTERS: [Fault; 3] = [Fault::Restore, Fault::Move, Fault::Takeover];
-/// The faults with these numbers hit a cluster that has just become idle. The others hit calls in flight.
-const WHILE_IDLE: [usize; 2] = [2, 6];
-/// How long a node may take to catch up, and to close its last outage.
+/// The region that the faults hit, and the number of its nodes.
+const HOME: (RegionId, usize) = (RegionId(1), 3);
+/// The region that gives the router something to add.
+const ABROAD: (RegionId, usize) = (RegionId(2), 1);
+/// How long a node may take to catch up, to record the calls of its journal, and to close its last outage.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL: Duration = Duration::from_millis(300);
 
@@ -71,7 +67,7 @@ pub struct Options {
     /// Seed for the order of the faults, and for the vendors' answers.
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
-    /// Only kill one node, kill all, and replace one.
+    /// Only kill one node, kill all, cut one off and replace one, and ask no router.
     #[arg(long)]
     pub quick: bool,
 }
@@ -80,18 +76,25 @@ pub struct Options {
 ///
 /// # Errors
 ///
-/// The cluster does not start, so there is no verdict.
+/// A region does not start, so there is no verdict.
 pub async fn run(Options { seed, quick }: Options) -> anyhow::Result<Verdict> {
-    let mut faults = OF_NODES[..if quick { QUICK_FAULTS } else { OF_NODES.len() }].to_vec();
-    faults.shuffle(&mut StdRng::seed_from_u64(seed));
-    faults.extend(OF_CLUSTERS.into_iter().filter(|_| !quick));
-
     let (temp, vendors) = (scratch::directory("figures")?, Vendors::start(seed).await?);
-    let mut site = Site::start(temp.path(), &vendors.config()).await?;
+    let (mut faults, began) = (faults::schedule(seed, quick), now());
     let mut verdict = Verdict { lines: vec![format!("seed {seed}")], ..Verdict::default() };
-    let judged = judge(&mut site, &vendors, &faults, &mut verdict).boxed_local().await;
-    verdict.record_error(judged.with_logs(|| site.owner.log_tails()));
-    drop(site);
+    let (mut home, mut abroad) = (Region::start(temp.path(), HOME, &vendors).boxed_local().await?, None);
+    if !quick {
+        let other = abroad.insert(Region::start(temp.path(), ABROAD, &vendors).boxed_local().await?);
+        home.site.start_router(&other.site).await?;
+        if !home.site.prepare_power_cut()? {
+            faults.retain(|fault| *fault != Fault::PowerCut);
+            verdict.lines.push("NOT RUN: a power cut requires a disk that can be mounted".to_owned());
+        }
+    }
+    let mut oracle =
+        Oracle { home, abroad, vendors: &vendors, began, lossy: Vec::new(), has_returned: false };
+    let judged = oracle.judge(&faults, &mut verdict).boxed_local().await;
+    verdict.record_error(judged.with_logs(|| oracle.home.site.owner.log_tails()));
+    drop(oracle);
     if !verdict.passed() {
         verdict
             .lines
@@ -100,84 +103,91 @@ pub async fn run(Options { seed, quick }: Options) -> anyhow::Result<Verdict> {
     Ok(keep_if_failed(verdict, temp))
 }
 
-async fn judge(
-    site: &mut Site,
-    vendors: &Vendors,
-    faults: &[Fault],
-    verdict: &mut Verdict,
-) -> anyhow::Result<()> {
-    let (began, rotation) = (now(), site.rotation.subscribe());
-    let load = Load::new(vendors, &rotation)?;
-    let prober = Prober::start(&site.http, &rotation, &load.start_probed().await?);
-    let oracle = Oracle { load: &load, vendors, prober, began, snapshots: site.snapshots_installed() };
-    load.apply_next_version().await?;
-    load.run_each_course().await?;
-    load.apply_next_version().await?;
-    oracle.check(site, None, verdict).await;
-    for (number, &fault) in (1..).zip(faults) {
-        if !verdict.passed() {
-            break;
-        }
-        let injected = inject(site, &load, fault, WHILE_IDLE.contains(&number)).boxed_local().await;
-        injected.with_context(|| format!("fault {number}: {fault:?}"))?;
-        oracle.check(site, Some(fault), verdict).await;
+/// A region with its clients.
+struct Region<'a> {
+    site: Site,
+    load: Load<'a>,
+    prober: Prober,
+    /// The number of snapshots that were installed before the first session.
+    snapshots: usize,
+}
+
+impl<'a> Region<'a> {
+    async fn start(directory: &Path, size: (RegionId, usize), vendors: &'a Vendors) -> anyhow::Result<Self> {
+        let site = Site::start(directory, size, &vendors.config()).await?;
+        let (rotation, snapshots) = (site.rotation.subscribe(), site.snapshots_installed());
+        let load = Load::new(vendors, site.region, &rotation)?;
+        let prober = Prober::start(&site.http, &rotation, &load.start_probed().await?);
+        Ok(Self { site, load, prober, snapshots })
     }
-    Ok(())
-}
 
-/// Injects a fault right after some sessions or among them, and waits until all have ended.
-async fn inject(site: &mut Site, load: &Load<'_>, fault: Fault, is_idle: bool) -> anyhow::Result<()> {
-    let is_over = Cell::new(is_idle || fault.loses_writes());
-    let strike = async {
-        load.run_each_course().await?;
-        let hanging = if is_idle || fault.is_planned() { Vec::new() } else { load.start_hanging().await? };
-        site.inject(fault).boxed_local().await?;
-        is_over.set(true);
-        try_join_all(hanging.into_iter().map(|started| load.finish(started))).await
-    };
-    tokio::try_join!(strike, load.keep_busy(&is_over)).map(drop)
-}
+    /// Runs sessions of the first version of the workflows, and applies the second.
+    async fn run_first_version(&self) -> anyhow::Result<()> {
+        self.load.apply_next_version().await?;
+        self.load.run_each_course().await?;
+        self.load.apply_next_version().await
+    }
 
-/// What has happened, as far as it can be known without the ledger.
-struct Evidence {
-    sessions: Vec<Session>,
-    bill: Bill,
-    downtime: Bounds,
-}
+    /// Injects a fault after some sessions and among others, and waits until all have ended. Returns when it began.
+    async fn inject(&mut self, fault: Fault) -> anyhow::Result<u64> {
+        let Self { site, load, .. } = self;
+        let is_over = Cell::new(!fault.hits_calls() || fault.loses_writes());
+        let strike = async {
+            load.run_each_course().await?;
+            let hanging = if fault.hits_calls() { load.start_hanging().await? } else { Vec::new() };
+            if fault == Fault::Takeover {
+                site.cut_off_standby().await?;
+                load.run_lost().await?;
+            }
+            let began = now();
+            site.inject(fault).boxed_local().await?;
+            is_over.set(true);
+            try_join_all(hanging.into_iter().map(|started| load.finish(started))).await.map(|_| began)
+        };
+        Ok(tokio::try_join!(strike, load.keep_busy(&is_over, fault.loses_calls()))?.0)
+    }
 
-impl Evidence {
-    /// The facts, and what is wrong with the reports of a node.
-    fn compare(&self, reports: &Reports) -> anyhow::Result<(Facts, Vec<String>)> {
-        let mut facts = Facts::new();
-        self.sessions.iter().try_for_each(|session| session.add_facts(&mut facts))?;
-        let rows = (&reports.calls[..], reports.interrupted_calls);
-        let mut differences = calls::reconcile((&self.sessions, &self.bill), rows, &mut facts);
-        differences.extend(reports.tables.iter().flat_map(|table| table.differences(&facts)));
-        for (place, report) in &reports.with_outages {
-            let found = self.downtime.differences(report).with_context(|| place.clone())?;
-            differences.extend(found.into_iter().map(|difference| format!("{place}: {difference}")));
-        }
-        Ok((facts, differences))
+    fn downtime(&self) -> Bounds {
+        Bounds::new(self.site.outages.clone(), [self.prober.gaps(), self.site.forgotten.clone()].concat())
     }
 }
 
 struct Oracle<'a> {
-    load: &'a Load<'a>,
+    home: Region<'a>,
+    /// A run with a router has it.
+    abroad: Option<Region<'a>>,
     vendors: &'a Vendors,
-    prober: Prober,
-    /// When the first session was started, in microseconds.
+    /// When the run began, in microseconds.
     began: u64,
-    /// The number of snapshots that were installed before that.
-    snapshots: usize,
+    /// As in [`Evidence`].
+    lossy: Vec<Period>,
+    has_returned: bool,
 }
 
 impl Oracle<'_> {
-    /// Checks every node, while no session is under way.
-    async fn check(&self, site: &Site, after: Option<Fault>, verdict: &mut Verdict) {
+    async fn judge(&mut self, faults: &[Fault], verdict: &mut Verdict) -> anyhow::Result<()> {
+        try_join_all([&self.home].into_iter().chain(&self.abroad).map(Region::run_first_version)).await?;
+        self.check(None, verdict).await;
+        for (number, &fault) in (1..).zip(faults) {
+            if !verdict.passed() {
+                break;
+            }
+            let injected = self.home.inject(fault).boxed_local().await;
+            let began = injected.with_context(|| format!("fault {number}: {fault:?}"))?;
+            self.lossy.extend(fault.loses_calls().then(|| began..now()));
+            self.has_returned |= fault == Fault::Return;
+            self.check(Some(fault), verdict).await;
+        }
+        Ok(())
+    }
+
+    /// Checks the router and every node, while no session is under way.
+    async fn check(&self, after: Option<Fault>, verdict: &mut Verdict) {
         let when = after.map_or_else(|| "before any fault".to_owned(), |fault| format!("after {fault:?}"));
-        let (urls, until) = (site.owner.urls(), Instant::now() + SETTLE_TIMEOUT);
-        let check_node = async |url: &String| loop {
-            let compared = self.compare(site, url, after.is_none()).boxed_local().await;
+        let (site, until) = (&self.home.site, Instant::now() + SETTLE_TIMEOUT);
+        let urls: Vec<String> = site.router.iter().map(Router::url).chain(site.owner.urls()).collect();
+        let check_at = async |url: &String| loop {
+            let compared = self.compare(url, after.is_none()).boxed_local().await;
             let (line, differences) =
                 compared.unwrap_or_else(|error| (String::new(), vec![format!("{error:#}")]));
             if differences.is_empty() || Instant::now() >= until {
@@ -186,42 +196,56 @@ impl Oracle<'_> {
             sleep(POLL).await;
         };
         let mut summary = String::new();
-        for (url, (line, differences)) in urls.iter().zip(join_all(urls.iter().map(check_node)).await) {
-            verdict.violations.extend(differences.iter().map(|found| format!("{when}, at {url}: {found}")));
+        for (url, (line, differences)) in urls.iter().zip(join_all(urls.iter().map(check_at)).await) {
+            let place = if self.is_router(url) { "the router" } else { url };
+            verdict.violations.extend(differences.iter().map(|found| format!("{when}, at {place}: {found}")));
             summary = line;
         }
         let seconds = downtime::length(&(self.began..now())).as_secs();
         verdict.lines.push(format!("{seconds:>4} s, {when}: {summary}"));
     }
 
-    /// Returns a summary of what a node reports, and what is wrong with it.
-    async fn compare(
-        &self,
-        site: &Site,
-        url: &str,
-        is_unharmed: bool,
-    ) -> anyhow::Result<(String, Vec<String>)> {
-        let month = Month::containing(Timestamp(self.began));
-        let month = (month == Month::containing(Timestamp(now()))).then_some(month);
-        let (reports, metrics) = (Reader::read(&site.http, url, month).await?, site.metrics(url).await?);
-        let downtime =
-            Bounds::new(site.outages.clone(), [self.prober.gaps(), site.forgotten.clone()].concat());
-        let evidence = Evidence { sessions: self.load.sessions(), bill: self.vendors.bill(), downtime };
-        let (facts, mut differences) = evidence.compare(&reports)?;
-        // A node that falls behind gets a snapshot, whose entries it never applies.
-        let has_seen_all = is_unharmed && site.snapshots_installed() == self.snapshots;
-        differences.extend(site.counters.differences(url, &metrics, &facts, has_seen_all));
+    fn is_router(&self, url: &str) -> bool {
+        self.home.site.router.as_ref().is_some_and(|router| router.url() == url)
+    }
 
-        let [held, probed] = evidence.downtime.totals(self.began);
+    fn evidence(&self, is_router: bool) -> Evidence {
+        let (bill, lossy, has_returned) = (self.vendors.bill(), self.lossy.clone(), self.has_returned);
+        let mut evidence = Evidence { bill, lossy, has_returned, ..Evidence::default() };
+        for region in [&self.home].into_iter().chain(self.abroad.iter().filter(|_| is_router)) {
+            let name = if is_router { region.site.region.0.to_string() } else { String::new() };
+            evidence.sessions.extend(region.load.sessions());
+            evidence.downtime.insert(name, region.downtime());
+        }
+        evidence
+    }
+
+    /// Returns a summary of what a node or the router reports, and what is wrong with it.
+    async fn compare(&self, url: &str, is_unharmed: bool) -> anyhow::Result<(String, Vec<String>)> {
+        let (site, month) = (&self.home.site, Month::containing(Timestamp(self.began)));
+        let month = (month == Month::containing(Timestamp(now()))).then_some(month);
+        let reports = Reader::read(&site.http, url, month).await?;
+        let metrics = if self.is_router(url) { None } else { Some(site.metrics(url).await?) };
+        let evidence = self.evidence(self.is_router(url));
+        let (facts, mut differences) = evidence.compare(&reports)?;
+        if let Some(metrics) = metrics {
+            // A node that falls behind gets a snapshot, whose entries it never applies.
+            let has_seen_all = is_unharmed && site.snapshots_installed() == self.home.snapshots;
+            differences.extend(site.counters.differences(url, &metrics, &facts, has_seen_all));
+        }
+
+        let [held, probed] = self.home.downtime().totals(self.began);
         let minutes =
-            reports.with_outages.first().and_then(|(_, report)| report["downtime_minutes"].as_f64());
+            reports.with_outages.first().and_then(|report| report.body["downtime_minutes"].as_f64());
+        let billed = evidence.sessions.iter().filter_map(|session| evidence.bill.get(&session.key));
+        let [interrupted, repeated] = [Figure::Interrupted, Figure::Repeated]
+            .map(|figure| figure.value(facts.iter().map(|(_, fact)| *fact)).unwrap_or_default());
         let summary = format!(
-            "{} sessions; {} calls billed, {} listed, {} interrupted; down for {:.1} s (held {held:.1?}, \
-             probed {probed:.1?}); {} tables",
+            "{} sessions; {} calls billed, {} listed, {interrupted} interrupted; {repeated} attempts repeated; down \
+             for {:.1} s (held {held:.1?}, probed {probed:.1?}); {} tables",
             evidence.sessions.len(),
-            evidence.bill.values().map(Vec::len).sum::<usize>(),
+            billed.map(Vec::len).sum::<usize>(),
             reports.calls.len(),
-            reports.interrupted_calls,
             60.0 * minutes.unwrap_or_default(),
             reports.tables.len()
         );

@@ -1,13 +1,13 @@
-//! Reads every place of a node that reports figures. Between them, they use the ledger's minutes, hours, days and
+//! Reads every place of a node or a router that reports figures. Between them, they use the ledger's minutes, hours, days and
 //! months, in detail and as totals, as the administrator and as each tenant.
 
-use anyhow::{Context as _, ensure};
+use anyhow::ensure;
 use machine::Month;
 use serde_json::{Map, Value, json};
 
 use super::{
     site::{ADMIN, TENANTS, orchestra, token},
-    table::{Columns, Table},
+    table::{Columns, Table, text},
     truth::{Figure, Labels, TEAM},
 };
 
@@ -32,6 +32,8 @@ pub(super) const SPENDING: Columns = &[
     ("/tokens_in", Figure::TokensIn),
     ("/tokens_out", Figure::TokensOut),
     ("/calls", Figure::Calls),
+    ("/interrupted_calls", Figure::Interrupted),
+    ("/repeated_attempts", Figure::Repeated),
 ];
 pub(super) const SESSIONS: Columns = &[
     ("/sessions/started", Figure::Started),
@@ -60,9 +62,9 @@ const OBJECTIVES: [(&str, Columns); 3] =
 
 /// An answer of a node, and whose figures it should have.
 pub(super) struct Answer {
-    place: String,
-    filter: Labels,
-    body: Value,
+    pub(super) place: String,
+    pub(super) filter: Labels,
+    pub(super) body: Value,
 }
 
 impl Answer {
@@ -97,16 +99,28 @@ impl Answer {
         table
     }
 
-    fn objectives(&self) -> [Table; 3] {
-        OBJECTIVES.map(|(name, columns)| self.table("/objectives", &[], columns).only("name", name))
+    fn objectives(&self, pointer: &str) -> [Table; 3] {
+        OBJECTIVES.map(|(name, columns)| self.table(pointer, &[], columns).only("name", name))
+    }
+
+    /// The objectives of each region, which only a router reports.
+    fn regions(&self) -> Vec<Table> {
+        let mut tables = Vec::new();
+        for (index, region) in self.rows("/regions").iter().enumerate() {
+            for mut table in self.objectives(&format!("/regions/{index}/objectives")) {
+                table.filter.insert("region", text(&region["region"]));
+                tables.push(table);
+            }
+        }
+        tables
     }
 
     /// The objectives and the series of a report.
     fn service_levels(&self) -> impl Iterator<Item = Table> {
         let series = |indicator, by, columns| self.table("/series", by, columns).only("indicator", indicator);
-        let agents = &["tenant", "workflow", "role", "provider"][..];
-        self.objectives().into_iter().chain([
-            series("session_completion", &agents[..2], COMPLETIONS),
+        let agents = &["region", "tenant", "workflow", "role", "provider"][..];
+        self.objectives("/objectives").into_iter().chain(self.regions()).chain([
+            series("session_completion", &agents[..3], COMPLETIONS),
             series("agent_response", agents, RESPONSES),
             series("agent_response", agents, COST),
         ])
@@ -125,18 +139,17 @@ fn parse_csv(text: &str) -> anyhow::Result<Vec<Value>> {
     Ok(reader.records().map(|record| record.map(row)).collect::<Result<_, _>>()?)
 }
 
-/// All that one node reports.
+/// All that one node or router reports.
 #[derive(Default)]
 pub(super) struct Reports {
     pub(super) tables: Vec<Table>,
-    /// The reports and statements, which list outages, each with its place.
-    pub(super) with_outages: Vec<(String, Value)>,
+    /// The reports and statements, which list outages and takeovers.
+    pub(super) with_outages: Vec<Answer>,
     /// The row of each call.
     pub(super) calls: Vec<Value>,
-    pub(super) interrupted_calls: u64,
 }
 
-/// Asks one node.
+/// Asks one node or router.
 pub(super) struct Reader<'a> {
     http: &'a reqwest::Client,
     url: &'a str,
@@ -181,7 +194,7 @@ impl<'a> Reader<'a> {
 
     fn add_report(&mut self, report: Answer) {
         self.reports.tables.extend(report.service_levels().chain([report.table("/cost", &[], SPENDING)]));
-        self.reports.with_outages.push((report.place, report.body));
+        self.reports.with_outages.push(report);
     }
 
     async fn read_calls(&mut self) -> anyhow::Result<()> {
@@ -203,6 +216,7 @@ impl<'a> Reader<'a> {
         let rows = parse_csv(&self.text(path, ADMIN).await?)?;
         let (mut objectives, series): (Vec<Value>, Vec<Value>) =
             rows.into_iter().partition(|row| !row["objective"].is_null());
+        objectives.retain(|row| row["region"].is_null());
         objectives.iter_mut().for_each(|row| row["name"] = row["objective"].take());
         let csv = Answer::new(path, ADMIN, json!({"objectives": objectives, "series": series}));
         self.reports.tables.extend(csv.service_levels());
@@ -249,8 +263,6 @@ impl<'a> Reader<'a> {
                 .tables
                 .extend([cost.table("/total", &[], columns), cost.table("/groups", &by, columns)]);
         }
-        let interrupted = cost.body["total"]["interrupted_calls"].as_u64();
-        self.reports.interrupted_calls = interrupted.context("the cost has no interrupted_calls")?;
 
         let path = "/v1/sla/cost?window=24h&by=role,provider,model&format=csv";
         let csv = Answer::new(path, TENANTS[0], parse_csv(&self.text(path, TENANTS[0]).await?)?.into());
@@ -275,7 +287,10 @@ impl<'a> Reader<'a> {
         let report = self.get("/v1/sla", ADMIN).await?;
         self.add_report(report);
         let budgets = self.get("/v1/budgets?all_tenants=true", ADMIN).await?;
-        self.reports.tables.push(budgets.table("/budgets", &["tenant"], BUDGETS));
+        // Each region has budgets of its own, which a router lists side by side.
+        let is_merged = budgets.body["budgets"][0]["region"].is_string();
+        let by = if is_merged { &["tenant", "region"][..] } else { &["tenant"] };
+        self.reports.tables.push(budgets.table("/budgets", by, BUDGETS));
         for tenant in TENANTS {
             let statement = self.get(&format!("/v1/sla/statement?month={month}"), tenant).await?;
             let tables = &mut self.reports.tables;
@@ -284,8 +299,8 @@ impl<'a> Reader<'a> {
                 tables.push(statement.table("/workflows", &["workflow"], columns));
             }
             tables.push(statement.table("/models", &["provider", "model"], SPENDING));
-            tables.extend(statement.objectives());
-            self.reports.with_outages.push((statement.place, statement.body));
+            tables.extend(statement.objectives("/objectives"));
+            self.reports.with_outages.push(statement);
         }
         Ok(())
     }

@@ -1,27 +1,35 @@
-//! The clusters of a run, and the faults that hit them.
+//! The clusters of a region, and the injection of faults into them.
 
 use std::{
     path::{Path, PathBuf},
+    sync::PoisonError,
     time::Duration,
 };
 
 use anyhow::{Context as _, ensure};
-use futures_util::future::join_all;
+use futures_util::future::{join_all, try_join_all};
+use ids::RegionId;
 use serde_json::{Value, json};
-use testkit::{Cluster, binary, wait_until};
+use testkit::{Cluster, binary, free_address, wait_until};
 use tokio::{process::Command, sync::watch, time::sleep};
 
 use super::{
     counters::Counters,
     downtime::{Period, TICK, now},
+    faults::Fault,
+    links::Links,
 };
-use crate::{launcher::KnownHosts, standbys::until_copied};
+use crate::{
+    disk::Disk,
+    launcher::{Disks, KnownHosts, Router},
+    relay::Relay,
+    standbys::until_copied,
+};
 
 pub(super) const SHARDS: u16 = 2;
 /// The tenant of the administrator, who sees the figures of all.
 pub(super) const ADMIN: &str = "default";
 pub(super) const TENANTS: [&str; 2] = ["shop", "bank"];
-const NODES: usize = 3;
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a cluster is kept from committing.
 const OUTAGE: Duration = TICK.saturating_mul(2);
@@ -29,43 +37,6 @@ const OUTAGE: Duration = TICK.saturating_mul(2);
 const ABSENCE: Duration = Duration::from_millis(1_500);
 const DISK_FREE_MIN: &str = "disk_free_min_mib = 1\n";
 const SNAPSHOT_INSTALLED: &str = "installed snapshot";
-
-/// A fault or a planned change, after which all figures must be right.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Fault {
-    /// SIGKILL the leader of shard 0.
-    KillNode,
-    /// SIGKILL all nodes.
-    KillAll,
-    /// SIGTERM the leader of shard 0.
-    Restart,
-    /// SIGKILL all nodes but the leader of shard 0.
-    LoseQuorum,
-    /// SIGSTOP the leader of shard 0.
-    Pause,
-    /// Every node finds its disk too full.
-    StopWrites,
-    /// A new node gets a snapshot, and the leader of shard 0 is removed.
-    Replace,
-    /// The cluster is lost after a backup, from which a single node is restored.
-    Restore,
-    /// The restored cluster gets a standby, and hands its sessions over to that.
-    Move,
-    /// SIGKILL the owner, and force its standby to take over.
-    Takeover,
-}
-
-impl Fault {
-    /// Whether it waits for the calls in flight.
-    pub(super) fn is_planned(self) -> bool {
-        matches!(self, Self::Restart | Self::Replace | Self::Move)
-    }
-
-    /// Whether it loses what is committed just before it.
-    pub(super) fn loses_writes(self) -> bool {
-        matches!(self, Self::Restore | Self::Takeover)
-    }
-}
 
 pub(super) fn token(tenant: &str) -> String {
     format!("a-token-for-figures-of-the-tenant-{tenant}")
@@ -98,7 +69,7 @@ fn hosts(directory: &Path, count: usize) -> anyhow::Result<KnownHosts> {
 }
 
 /// The configuration of a node, which ends within `[node]`. Its log is so short that a new node needs a snapshot.
-fn node_config(vendors: &str) -> String {
+fn node_config(region: RegionId, vendors: &str) -> String {
     let mut config = format!("[log]\nlevel = \"warn,consensus::net::snapshots=info\"\n{vendors}");
     for tenant in TENANTS.into_iter().chain([ADMIN]) {
         let is_admin = tenant == ADMIN;
@@ -107,20 +78,35 @@ fn node_config(vendors: &str) -> String {
     }
     format!(
         "{config}[sla]\nlabels = [\"team\"]\n\
-         [node]\nshards = {SHARDS}\nflush_seconds = 1\nlog_entries_kept = 20\ndrain_seconds = 3\n{DISK_FREE_MIN}"
+         [node]\nregion = {}\nshards = {SHARDS}\nflush_seconds = 1\nlog_entries_kept = 20\ndrain_seconds = 3\n\
+         {DISK_FREE_MIN}",
+        region.0
     )
 }
 
-fn partner_table(partner: &KnownHosts) -> String {
-    format!("[partner]\nurls = {:?}\ntoken_env = \"TOKEN_{ADMIN}\"\n", partner.grpc_urls())
+fn partner_table(partner: &Relay) -> String {
+    format!("[partner]\nurls = [{:?}]\ntoken_env = \"TOKEN_{ADMIN}\"\n", partner.url())
+}
+
+async fn until_started(router: &mut Router, http: &reqwest::Client) -> anyhow::Result<()> {
+    router.start()?;
+    let url = router.url();
+    router.process()?.until_ready(http, &url).await
 }
 
 /// The cluster that owns the sessions, and what its faults have done to it. Dropping it kills all nodes.
 pub(super) struct Site {
+    pub(super) region: RegionId,
     pub(super) owner: Cluster,
     standby: Option<Cluster>,
+    pub(super) router: Option<Router>,
+    /// The hosts of the first cluster, with a spare one.
+    first_hosts: KnownHosts,
+    links: Links,
     /// The hosts of the restored cluster and of its standby.
     later_hosts: [KnownHosts; 2],
+    /// The relays through which these two reach each other.
+    later_relays: Vec<Relay>,
     directory: PathBuf,
     config: String,
     /// A client with the administrator's token.
@@ -132,25 +118,64 @@ pub(super) struct Site {
     pub(super) outages: Vec<Period>,
     /// Periods whose commits may have been lost afterwards, and their ticks with them.
     pub(super) forgotten: Vec<Period>,
+    /// When the standby last had all that its owner had.
+    copied_at: u64,
 }
 
 impl Site {
     /// `vendors` are the tables of the vendors.
-    pub(super) async fn start(directory: &Path, vendors: &str) -> anyhow::Result<Self> {
-        let (config, first) = (node_config(vendors), Box::new(hosts(directory, NODES + 1)?));
-        let owner = Box::pin(Cluster::start_on(first, &directory.join("first"), NODES, &config)).await?;
+    pub(super) async fn start(
+        directory: &Path,
+        (region, nodes): (RegionId, usize),
+        vendors: &str,
+    ) -> anyhow::Result<Self> {
+        let (directory, config) =
+            (directory.join(format!("region-{}", region.0)), node_config(region, vendors));
+        let mut first_hosts = hosts(&directory, nodes + 1)?;
+        let links = Links::start(&mut first_hosts).await?;
+        let later_hosts = [hosts(&directory, 1)?, hosts(&directory, 1)?];
+        let later_relays =
+            try_join_all(later_hosts.iter().map(|hosts| Relay::start(hosts.nodes[0].grpc))).await?;
+        let (first, at) = (Box::new(first_hosts.clone()), directory.join("first"));
+        let owner = Box::pin(Cluster::start_on(first, &at, nodes, &config)).await?;
         Ok(Self {
+            region,
             rotation: watch::Sender::new(owner.urls()),
             owner,
             standby: None,
-            later_hosts: [hosts(directory, 1)?, hosts(directory, 1)?],
-            directory: directory.to_owned(),
+            router: None,
+            first_hosts,
+            links,
+            later_hosts,
+            later_relays,
+            directory,
             config,
             http: testkit::client(Some(&token(ADMIN)), None)?.timeout(TIMEOUT).build()?,
             counters: Counters::default(),
             outages: Vec::new(),
             forgotten: Vec::new(),
+            copied_at: 0,
         })
+    }
+
+    /// Starts a router for this region and another one. Their names are their numbers, which nodes report instead.
+    pub(super) async fn start_router(&mut self, other: &Self) -> anyhow::Result<()> {
+        let address = free_address()?;
+        let mut config = format!("region = \"{}\"\nlisten = \"{address}\"\n", self.region.0);
+        let all = [&self.first_hosts].into_iter().chain(&self.later_hosts).flat_map(KnownHosts::http_urls);
+        for (RegionId(number), urls) in [(self.region, all.collect()), (other.region, other.owner.urls())] {
+            config += &format!("[regions.{number}]\nnumber = {number}\nurls = {urls:?}\n");
+        }
+        let router = Router::new(self.directory.join("router"), address, Vec::new(), config);
+        until_started(self.router.insert(router), &self.http).await
+    }
+
+    /// Gives the future standby a disk that can lose power. Returns whether this machine can mount one.
+    pub(super) fn prepare_power_cut(&mut self) -> anyhow::Result<bool> {
+        let probe = tempfile::tempdir_in(&self.directory)?;
+        let can_mount = Disk::mount(probe.path(), 0).is_some();
+        self.later_hosts[1].disks = can_mount.then(Disks::default);
+        Ok(can_mount)
     }
 
     pub(super) fn snapshots_installed(&self) -> usize {
@@ -167,11 +192,11 @@ impl Site {
         match fault {
             Fault::KillNode => {
                 self.kill(&[leader]).await?;
-                sleep(ABSENCE).await;
+                self.stay_away(leader).await?;
                 self.spawn(&[leader])?;
             }
-            Fault::KillAll | Fault::LoseQuorum => {
-                let is_killed = |node: &usize| fault == Fault::KillAll || *node != leader;
+            Fault::KillAll | Fault::KillIdle | Fault::LoseQuorum => {
+                let is_killed = |node: &usize| fault != Fault::LoseQuorum || *node != leader;
                 let killed: Vec<usize> = members.into_iter().filter(is_killed).collect();
                 self.kill(&killed).await?;
                 self.stay_down().await;
@@ -183,32 +208,61 @@ impl Site {
                 ensure!(code == Some(0), "a drained node exited with code {code:?}");
                 self.spawn(&[leader])?;
             }
+            Fault::Transfer => self.owner.transfer(0).await?,
             Fault::Pause => {
                 self.owner.pause(leader)?;
-                sleep(ABSENCE).await;
+                self.stay_away(leader).await?;
                 self.owner.resume(leader)?;
+            }
+            Fault::Isolate => {
+                self.links.isolate(&[leader]);
+                self.stay_away(leader).await?;
+                self.links.heal();
+            }
+            Fault::IsolateAll => {
+                self.links.isolate(&members);
+                self.stay_down().await;
+                self.links.heal();
             }
             Fault::StopWrites => self.stop_writes(&members).await?,
             Fault::Replace => self.replace(leader).await?,
+            Fault::LoseDisk => self.lose_disk(leader).await?,
+            Fault::KillRouter => {
+                let router = self.router.as_mut().context("there is no router")?;
+                router.kill()?;
+                until_started(router, &self.http).await?;
+            }
             Fault::Restore => Box::pin(self.restore(&members)).await?,
             Fault::Move => {
-                let [owner, standby] = &self.later_hosts;
-                let config = format!("{}standby = true\n{}", self.config, partner_table(owner));
-                self.standby = Some(standby.start(&self.directory.join("standby"), &config).await?);
+                let config =
+                    format!("{}standby = true\n{}", self.config, partner_table(&self.later_relays[0]));
+                self.standby =
+                    Some(self.later_hosts[1].start(&self.directory.join("standby"), &config).await?);
                 self.until_copied().await?;
                 self.promote(false).await?;
             }
+            Fault::PowerCut => self.cut_power(leader).await?,
             Fault::Takeover => {
-                let copied = now();
-                self.until_copied().await?;
                 self.kill(&members).await?;
-                self.forgotten.push(copied..now());
+                self.forgotten.push(self.copied_at..now());
                 self.stay_down().await;
                 self.promote(true).await?;
+            }
+            Fault::Return => {
+                self.later_relays.iter().for_each(|relay| relay.set_cut(false));
+                self.standby.as_mut().context("there is no former owner")?.spawn(0)?;
             }
         }
         self.rotation.send_replace(self.owner.urls());
         self.owner.until_healthy().await
+    }
+
+    /// Lets the standby copy all that there is now, and nothing further. It prepares [`Fault::Takeover`].
+    pub(super) async fn cut_off_standby(&mut self) -> anyhow::Result<()> {
+        self.copied_at = now();
+        self.until_copied().await?;
+        self.later_relays.iter().for_each(|relay| relay.set_cut(true));
+        Ok(())
     }
 
     async fn keep_counters(&mut self, nodes: &[usize]) {
@@ -229,6 +283,19 @@ impl Site {
         nodes.iter().try_for_each(|node| self.owner.spawn(*node))
     }
 
+    /// Lets the absence of a leader last, at least until the others have elected its successor.
+    async fn stay_away(&self, leader: usize) -> anyhow::Result<()> {
+        let other =
+            self.owner.members().into_iter().find(|node| *node != leader).context("there is one node")?;
+        let elected = wait_until("another leader of shard 0", TIMEOUT, async || {
+            let status = self.owner.status(other).await.ok()?;
+            let leads = |node: &&Value| node["id"] == status["shards"]["0"]["leader"];
+            (status["nodes"].as_array()?.iter().find(leads)?["name"] != format!("node-{leader}"))
+                .then_some(())
+        });
+        tokio::join!(elected, sleep(ABSENCE)).0
+    }
+
     /// Lets an outage last, and records it.
     async fn stay_down(&mut self) {
         let since = now();
@@ -238,7 +305,9 @@ impl Site {
 
     async fn restart_with(&mut self, nodes: &[usize], config: &str) -> anyhow::Result<()> {
         self.kill(nodes).await?;
-        nodes.iter().for_each(|node| self.owner.set_config(*node, config));
+        for &node in nodes {
+            self.owner.set_config(node, &format!("{config}{}", self.first_hosts.nodes[node].config));
+        }
         self.spawn(nodes)
     }
 
@@ -272,6 +341,26 @@ impl Site {
         self.owner.kill(old)
     }
 
+    async fn lose_disk(&mut self, node: usize) -> anyhow::Result<()> {
+        self.owner.kill(node)?;
+        self.owner.wipe(node)?;
+        self.counters.forget(&self.owner.url(node));
+        self.owner.remove_by_name(node).await?;
+        let others = self.owner.members().into_iter().filter(|other| *other != node);
+        self.owner.set_join(node, others.map(|other| self.owner.peer(other)).collect());
+        self.owner.spawn(node)
+    }
+
+    async fn cut_power(&mut self, node: usize) -> anyhow::Result<()> {
+        self.kill(&[node]).await?;
+        let disks = self.later_hosts[1].disks.as_ref().context("no disk can lose power")?;
+        let lost: usize =
+            disks.lock().unwrap_or_else(PoisonError::into_inner).values_mut().map(Disk::cut).sum();
+        ensure!(lost > 0, "the power cut has lost no data");
+        self.stay_down().await;
+        self.spawn(&[node])
+    }
+
     async fn restore(&mut self, members: &[usize]) -> anyhow::Result<()> {
         let (directory, url) = (self.directory.join("restored"), self.owner.url(members[0]));
         let [store, data] = ["store", "node-0/data"].map(|name| directory.join(name).display().to_string());
@@ -282,9 +371,8 @@ impl Site {
         // A restored cluster cannot know how long its original went on, so it may or may not list an outage.
         self.forgotten.push(copied..now());
         orchestra(&url, ADMIN, &["backup", "restore", "--from", &store, "--data-dir", &data]).await?;
-        let [restored, standby] = &self.later_hosts;
-        self.owner =
-            restored.start(&directory, &format!("{}{}", self.config, partner_table(standby))).await?;
+        let config = format!("{}{}", self.config, partner_table(&self.later_relays[1]));
+        self.owner = self.later_hosts[0].start(&directory, &config).await?;
         Ok(())
     }
 

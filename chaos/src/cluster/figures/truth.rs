@@ -6,7 +6,10 @@ use anyhow::Context as _;
 use ids::Timestamp;
 use serde_json::Value;
 
-use super::vendor::Usage;
+use super::{
+    downtime::Period,
+    vendor::{ROLES, Usage},
+};
 
 /// The grouping by the label that the nodes declare.
 pub(super) const TEAM: &str = "label:team";
@@ -22,9 +25,19 @@ pub(super) struct Session {
     pub(super) id: String,
     /// Its name on the vendors' bill.
     pub(super) key: String,
-    /// What the client has asked for: tenant, workflow, version, root workflow and team.
+    /// What the client has asked for: region, tenant, workflow, version, root workflow and team.
     pub(super) labels: Labels,
     pub(super) events: Vec<Value>,
+    pub(super) loss: Option<Loss>,
+}
+
+/// What a forced takeover has lost of a session.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Loss {
+    /// Changes that count for nothing.
+    Signals,
+    /// All of it. Only its calls count, once the former owner has handed them over.
+    Whole,
 }
 
 /// Something that counts. Durations are in microseconds.
@@ -40,7 +53,11 @@ pub(super) enum Fact {
     Answered(u64),
     /// An attempt of an agent has failed.
     Unanswered,
+    /// An attempt of an agent was sent again.
+    Repeated,
     Call(Usage),
+    /// One of the calls was cut off.
+    Interrupted,
 }
 
 /// A number that a report states about some facts.
@@ -59,7 +76,9 @@ pub(super) enum Figure {
     Unanswered,
     /// This percentile of the durations of agents' successful attempts, in milliseconds.
     Response(usize),
+    Repeated,
     Calls,
+    Interrupted,
     TokensIn,
     TokensOut,
     Tokens,
@@ -77,6 +96,8 @@ impl Figure {
             | (Self::Retried, Fact::Retried)
             | (Self::Answered, Fact::Answered(_))
             | (Self::Unanswered, Fact::Unanswered)
+            | (Self::Repeated, Fact::Repeated)
+            | (Self::Interrupted, Fact::Interrupted)
             | (Self::Calls, Fact::Call(_)) => Some(1),
             (Self::Completion(_), Fact::Completed(micros)) | (Self::Response(_), Fact::Answered(micros)) => {
                 Some(micros)
@@ -121,6 +142,11 @@ fn calls(event: &Value) -> &[Value] {
     event["data"]["report"]["calls"].as_array().map_or(&[], Vec::as_slice)
 }
 
+/// Whether an event says that the attempt of an agent is sent again.
+fn is_repetition(event: &Value) -> bool {
+    event["type"] == "step_redispatched" && ROLES.iter().any(|role| event["step"] == *role)
+}
+
 impl Session {
     /// The labels of one of its calls.
     pub(super) fn call_labels(&self, role: &str, provider: &str, model: &str) -> Labels {
@@ -134,11 +160,16 @@ impl Session {
         self.events.iter().map(|event| calls(event).len()).sum()
     }
 
-    /// How often a call of it may have been cut off.
-    pub(super) fn cuts(&self) -> u64 {
-        let is_cut =
-            |event: &&Value| event["type"] == "step_redispatched" || event["type"] == "session_canceled";
-        self.events.iter().filter(is_cut).count() as u64
+    /// How often an attempt of its agents may have been cut off.
+    pub(super) fn cuts(&self) -> usize {
+        self.events.iter().filter(|event| is_repetition(event) || event["type"] == "session_canceled").count()
+    }
+
+    /// The number of attempts of its agents that were sent again within these periods.
+    pub(super) fn repetitions_within(&self, periods: &[Period]) -> usize {
+        let times =
+            self.events.iter().filter(|event| is_repetition(event)).flat_map(|event| micros(&event["at"]));
+        times.filter(|at| periods.iter().any(|period| period.contains(at))).count()
     }
 
     /// Adds what it counts for, but for its calls. Its agents' steps are named after their roles, and it waits only for
@@ -155,6 +186,12 @@ impl Session {
                 let fact =
                     if event["type"] == "step_failed" { Fact::Unanswered } else { Fact::Answered(took) };
                 facts.push((self.call_labels(role, provider, model), fact));
+            }
+            if is_repetition(event) {
+                facts.push((
+                    self.call_labels(event["step"].as_str().unwrap_or_default(), "", ""),
+                    Fact::Repeated,
+                ));
             }
             let end = match event["type"].as_str().unwrap_or_default() {
                 "session_started" | "approval_decided" => {

@@ -31,16 +31,12 @@ const MODELS: [Model; 2] = [
     Model { provider: "dear", name: "large", input_usd: 30, output_usd: 70, break_rate: 0.3 },
     Model { provider: "cheap", name: "small", input_usd: 1, output_usd: 3, break_rate: 0.0 },
 ];
-const ROLES: &str = "[roles]\ndefault = [\"cheap/small\"]\nauditor = [\"cheap/small\"]\n\
+pub(super) const ROLES: [&str; 2] = ["writer", "auditor"];
+const CHAINS: &str = "[roles]\ndefault = [\"cheap/small\"]\nauditor = [\"cheap/small\"]\n\
      writer = [\"dear/large\", \"cheap/small\"]\n";
 /// Above what a node estimates for any prompt or answer, so that no estimate exceeds the bill.
-const TOKENS_MIN: u64 = 100;
+pub(super) const TOKENS_MIN: u64 = 100;
 const TOKENS_MAX: u64 = 400;
-/// The most calls of one attempt of an agent.
-pub(super) const ATTEMPT_CALLS_MAX: u64 = MODELS.len() as u64;
-/// The most that one attempt of an agent is billed for, in millionths of a US dollar.
-pub(super) const ATTEMPT_COST_MAX: u64 =
-    TOKENS_MAX * (MODELS[0].input_usd + MODELS[0].output_usd + MODELS[1].input_usd + MODELS[1].output_usd);
 
 /// What a call has used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,6 +44,16 @@ pub(super) struct Usage {
     pub(super) tokens_in: u64,
     pub(super) tokens_out: u64,
     pub(super) cost_microusd: u64,
+}
+
+impl Usage {
+    /// These tokens at the prices of a provider. One that does not exist charges nothing.
+    pub(super) fn priced(provider: &str, tokens_in: u64, tokens_out: u64) -> Self {
+        let model = MODELS.iter().find(|model| model.provider == provider);
+        let cost_microusd =
+            model.map_or(0, |model| tokens_in * model.input_usd + tokens_out * model.output_usd);
+        Self { tokens_in, tokens_out, cost_microusd }
+    }
 }
 
 /// A call on the bill.
@@ -107,7 +113,7 @@ impl Vendors {
 
     /// The tables of a node that uses these vendors. Answers that break off on purpose open no circuit.
     pub(super) fn config(&self) -> String {
-        let mut config = ROLES.to_owned();
+        let mut config = CHAINS.to_owned();
         for (Model { provider, name, input_usd, output_usd, .. }, server) in MODELS.iter().zip(&self.servers)
         {
             config += &server.provider().replacen("scripted", provider, 1);
@@ -151,8 +157,7 @@ impl State {
         let breaks_off = mishap == Some(Mishap::BreakOff) || random.random_bool(model.break_rate);
         drop(random);
 
-        let cost_microusd = tokens_in * model.input_usd + tokens_out * model.output_usd;
-        let usage = Usage { tokens_in, tokens_out, cost_microusd };
+        let usage = Usage::priced(model.provider, tokens_in, tokens_out);
         let item = BillItem { role, provider: model.provider, model: model.name, usage };
         self.bill.lock().unwrap_or_else(PoisonError::into_inner).entry(key.clone()).or_default().push(item);
 

@@ -1,4 +1,4 @@
-//! A TCP relay that can be cut. Pausing the standbys would not do instead: their sockets would still receive.
+//! A TCP relay that can be cut, which needs no root. Pausing a node would not do instead: its sockets still receive.
 
 use std::net::SocketAddr;
 
@@ -8,23 +8,27 @@ use tokio::{
     task::JoinSet,
 };
 
-/// The way on which the other clusters reach a node. Dropping it closes its connections.
-pub(super) struct Relay {
-    pub(super) url: String,
+/// The way on which others reach a node. Dropping it closes its connections.
+pub(crate) struct Relay {
+    pub(crate) address: SocketAddr,
     is_cut: watch::Sender<bool>,
     _listener: JoinSet<()>,
 }
 
 impl Relay {
-    pub(super) async fn start(target: SocketAddr) -> anyhow::Result<Self> {
+    pub(crate) async fn start(target: SocketAddr) -> anyhow::Result<Self> {
         let address = testkit::free_address()?;
         let ((is_cut, receiver), mut listener) = (watch::channel(false), JoinSet::new());
         listener.spawn(accept(TcpListener::bind(address).await?, target, receiver));
-        Ok(Self { url: format!("http://{address}"), is_cut, _listener: listener })
+        Ok(Self { address, is_cut, _listener: listener })
+    }
+
+    pub(crate) fn url(&self) -> String {
+        format!("http://{}", self.address)
     }
 
     /// While the relay is cut, it closes every connection.
-    pub(super) fn set_cut(&self, is_cut: bool) {
+    pub(crate) fn set_cut(&self, is_cut: bool) {
         self.is_cut.send_replace(is_cut);
     }
 }
