@@ -180,6 +180,12 @@ impl Measured {
         self.labels.iter().chain(recorded).any(|known| known == name)
     }
 
+    /// Whether a series is that of a workflow, or of one of its descendants.
+    #[must_use]
+    pub fn knows_workflow(&self, name: &str) -> bool {
+        self.series.iter().any(|(series, _)| series.workflow == name || series.root_workflow == name)
+    }
+
     /// The series of an indicator in one slot, in no order.
     pub(crate) fn slot(
         &self,

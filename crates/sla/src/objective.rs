@@ -258,9 +258,9 @@ impl Objective {
         self.region.is_none_or(|own| own == region)
     }
 
-    /// Whether a tenant may know of it. `None` stands for a caller who sees all tenants.
+    /// Whether it names this tenant or none. `None` stands for a caller who sees all tenants.
     #[must_use]
-    pub fn is_visible_to(&self, tenant: Option<&str>) -> bool {
+    pub fn applies_to(&self, tenant: Option<&str>) -> bool {
         self.tenant.is_empty() || tenant.is_none_or(|tenant| tenant == self.tenant)
     }
 

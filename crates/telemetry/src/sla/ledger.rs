@@ -9,7 +9,10 @@ use std::{
 use api::{ApiError, error};
 use consensus::{Group, Node, Peers};
 use ids::{NodeId, ShardId, Timestamp};
-use machine::ledger::{self, BilledCall, CallCursor};
+use machine::{
+    Key, Read as _, Row, WorkflowRow,
+    ledger::{self, BilledCall, CallCursor},
+};
 use proto::peer::{self, Empty, answer, question};
 use sla::{Maintenance, Measured, Plan, Takeover, alert::Gauges, message};
 use storage::View;
@@ -109,6 +112,17 @@ impl Ledger<'_> {
     /// The gauges of all nodes, after [`Slos::ledger_with_gauges`].
     pub(crate) fn gauges(&self) -> &Gauges {
         &self.gauges
+    }
+
+    /// Whether a tenant can start a workflow by its name: it has applied it, or it is built in.
+    pub(super) fn has_workflow(&self, tenant: &str, name: &str) -> bool {
+        let Some(group) = self.sources.groups.iter().find(|group| group.shard() == FIRST_SHARD) else {
+            return false;
+        };
+        let view = group.latest();
+        let row = view.get(&Key::Workflow(tenant.into(), name.into()));
+        matches!(row, Some(Row::Workflow(row)) if row.definition != WorkflowRow::DELETED)
+            || workflow::builtin(name, view.shard().machine_version).is_some()
     }
 
     /// Refuses figures that have to be exact, unless every replica is known to be up to date.

@@ -115,11 +115,10 @@ impl Slos {
         &self.region_name
     }
 
-    /// The objectives of this region that a tenant may see; without a tenant, all of them.
-    #[must_use]
-    pub fn objectives(&self, tenant: Option<&str>) -> Vec<Objective> {
+    /// The objectives of this region that name no other tenant; without a tenant, all of them.
+    fn objectives(&self, tenant: Option<&str>) -> Vec<Objective> {
         let is_shown =
-            |objective: &&Objective| objective.applies_in(self.region.0) && objective.is_visible_to(tenant);
+            |objective: &&Objective| objective.applies_in(self.region.0) && objective.applies_to(tenant);
         self.objectives.iter().filter(is_shown).cloned().collect()
     }
 

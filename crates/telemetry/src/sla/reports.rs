@@ -8,7 +8,7 @@ use api::{
     },
 };
 use sla::{
-    Objective, Period, Plan,
+    Detail, Objective, Period, Plan,
     health::{Condition, Reason},
 };
 use tokio::task::block_in_place;
@@ -22,7 +22,7 @@ impl Ledger<'_> {
     ///
     /// The period is before the records, or a replica cannot be read.
     pub async fn report(&self, period: Option<Period>, tenant: Option<&str>) -> Result<ServiceLevels> {
-        let objectives = self.slos.objectives(tenant);
+        let objectives = self.objectives(tenant).await?;
         let scope = self.scope(&objectives);
         let measured = self.measure(&ServiceLevels::plan(&scope, period), tenant).await?;
         let mut report = block_in_place(|| ServiceLevels::new(&scope, period, &measured))?;
@@ -36,7 +36,7 @@ impl Ledger<'_> {
     ///
     /// The query is invalid, or a replica is behind or cannot be read.
     pub async fn trend(&self, query: &SeriesQuery, tenant: Option<&str>) -> Result<Trend> {
-        let objectives = self.slos.objectives(tenant);
+        let objectives = self.objectives(tenant).await?;
         let request = query.request(&objectives, self.now())?;
         self.require_replicas()?;
         let measured = self.measure(&request.plan(), tenant).await?;
@@ -50,7 +50,7 @@ impl Ledger<'_> {
     ///
     /// The tenant has no such objective, the period is invalid, or a replica is behind or cannot be read.
     pub async fn history(&self, query: &HistoryQuery, tenant: Option<&str>) -> Result<ObjectiveHistory> {
-        let objectives = self.slos.objectives(tenant);
+        let objectives = self.objectives(tenant).await?;
         let (objective, period) = query.select(&objectives, self.now())?;
         self.require_replicas()?;
         let mut plan = Plan::default();
@@ -66,7 +66,7 @@ impl Ledger<'_> {
     ///
     /// The query is invalid, or a replica is behind or cannot be read.
     pub async fn export(&self, query: &MeasurementsQuery, tenant: Option<&str>) -> Result<Measurements> {
-        let objectives = self.slos.objectives(tenant);
+        let objectives = self.objectives(tenant).await?;
         let scope = self.scope(&objectives);
         let measured = self.measure(&query.plan(&scope)?, tenant).await?;
         let mut export = block_in_place(|| Measurements::new(query, &scope, &measured))?;
@@ -77,6 +77,27 @@ impl Ledger<'_> {
             None => self.require_replicas()?,
         }
         Ok(Measurements { nodes_missing: self.missing(), ..export })
+    }
+
+    /// The objectives that a tenant may see. One that is about a workflow of any tenant would tell the others its name,
+    /// so it is shown only to those who have that workflow, or figures of it.
+    async fn objectives(&self, tenant: Option<&str>) -> Result<Vec<Objective>> {
+        let mut objectives = self.slos.objectives(tenant);
+        let Some(tenant) = tenant else { return Ok(objectives) };
+        let needs_figures = |objective: &Objective| {
+            objective.tenant.is_empty()
+                && !objective.workflow.is_empty()
+                && !self.has_workflow(tenant, &objective.workflow)
+        };
+        if objectives.iter().any(needs_figures) {
+            // All that is kept, so that every period has the same objectives.
+            let plan = Plan::new(&[Period::kept(self.now())], Detail::Full);
+            let measured = self.measure(&plan, Some(tenant)).await?;
+            objectives.retain(|objective| {
+                !needs_figures(objective) || measured.knows_workflow(&objective.workflow)
+            });
+        }
+        Ok(objectives)
     }
 
     fn scope<'a>(&'a self, objectives: &'a [Objective]) -> Scope<'a> {
