@@ -25,6 +25,8 @@ pub const COPIED_REVISION: &str = "orchestra-copied-revision";
 /// In a request from a router: the microseconds that the client's request has taken besides the node's own work, or
 /// [`UNCOUNTED`]. A node adds them to the service level `api_latency`.
 pub const ELAPSED: &str = "orchestra-elapsed";
+/// In a request from a router: the proof that it is one. Without it, a node that has tokens ignores [`ELAPSED`].
+pub const ROUTER_KEY: &str = "orchestra-router-key";
 /// The value of [`ELAPSED`] in a request that does not count for `api_latency`: another node counts the client's
 /// request, or it is the router's own.
 pub const UNCOUNTED: &str = "uncounted";

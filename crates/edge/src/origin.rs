@@ -26,11 +26,13 @@ use crate::{
     proxies::{FORWARDED_FOR, Proxies},
 };
 
-/// Host names that this node accepts, and the proxies and pages that it trusts.
+/// Host names that this node accepts, and the proxies, routers and pages that it trusts.
 #[derive(Debug, Clone)]
 pub struct Edge {
     hosts: Arc<BTreeSet<String>>,
     proxies: Proxies,
+    /// The SHA-256 of each key of routers.
+    router_keys: Arc<[[u8; 32]]>,
     cors: Option<Arc<Cors>>,
 }
 
@@ -43,13 +45,19 @@ impl Edge {
             hosts.insert(host_of(own).to_ascii_lowercase());
         }
         hosts.insert("localhost".to_owned());
-        Self { hosts: Arc::new(hosts), proxies: Proxies::default(), cors: None }
+        Self { hosts: Arc::new(hosts), proxies: Proxies::default(), router_keys: Arc::default(), cors: None }
     }
 
     /// Trusts these proxies.
     #[must_use]
     pub fn behind(self, proxies: Proxies) -> Self {
         Self { proxies, ..self }
+    }
+
+    /// Trusts the routers whose keys have these digests.
+    #[must_use]
+    pub fn with_routers(self, router_keys: Arc<[[u8; 32]]>) -> Self {
+        Self { router_keys, ..self }
     }
 
     /// Accepts requests from these pages of other sites.
@@ -76,6 +84,12 @@ impl Edge {
     #[must_use]
     pub fn is_proxy(&self, address: IpAddr) -> bool {
         self.proxies.contains(address)
+    }
+
+    /// Whether a digest is that of the key of a trusted router.
+    #[must_use]
+    pub fn is_router(&self, key: &[u8; 32]) -> bool {
+        self.router_keys.contains(key)
     }
 
     /// Names the client in a request that will be forwarded. A node that trusts this process believes the header, so

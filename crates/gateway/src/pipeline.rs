@@ -45,8 +45,15 @@ pub(crate) fn latency(
 }
 
 /// The time that a router has spent on a request before it arrived. `None` if its latency is not this node's to count.
-pub(crate) fn routed_latency(headers: &HeaderMap) -> Option<Duration> {
-    api::headers::routed_latency(headers.get(api::headers::ELAPSED).map(HeaderValue::as_bytes))
+pub(crate) fn routed_latency(gateway: &Gateway, headers: &HeaderMap) -> Option<Duration> {
+    let is_from_router = || {
+        let key = headers.get(api::headers::ROUTER_KEY).and_then(|key| key.to_str().ok());
+        key.is_some_and(|key| gateway.edge.is_router(&auth::digest(key)))
+    };
+    // Without tokens there is no secret to share, and every client may do everything anyway.
+    let elapsed =
+        headers.get(api::headers::ELAPSED).filter(|_| gateway.tokens.is_anonymous() || is_from_router());
+    api::headers::routed_latency(elapsed.map(HeaderValue::as_bytes))
 }
 
 /// The sender of a request, and the rules that apply to it.

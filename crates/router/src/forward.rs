@@ -44,7 +44,7 @@ const OF_CONNECTION: [HeaderName; 7] = [
     header::UPGRADE,
 ];
 /// Headers of a request that the router has dealt with. To the node, a page of the router would be foreign.
-const OF_ROUTER: [HeaderName; 10] = [
+const OF_ROUTER: [HeaderName; 11] = [
     header::HOST,
     header::EXPECT,
     header::CONTENT_LENGTH,
@@ -53,6 +53,7 @@ const OF_ROUTER: [HeaderName; 10] = [
     HeaderName::from_static(REGION_HEADER),
     HeaderName::from_static(headers::AWAY),
     HeaderName::from_static(headers::ELAPSED),
+    HeaderName::from_static(headers::ROUTER_KEY),
     HeaderName::from_static(headers::REVISION),
     HeaderName::from_static(headers::COPIED_REVISION),
 ];
@@ -61,6 +62,8 @@ const OF_ROUTER: [HeaderName; 10] = [
 pub(super) struct Clients {
     pub(super) http: Client,
     pub(super) grpc: Calls,
+    /// See [`crate::Options::key`].
+    pub(super) key: Option<HeaderValue>,
 }
 
 /// A request that can be sent to several nodes.
@@ -171,6 +174,9 @@ impl Outgoing {
         let _unanswered = region.count_request(node);
         let (method, mut headers, body) = (self.method.clone(), self.headers.clone(), self.body.clone());
         headers.insert(headers::ELAPSED, elapsed);
+        if let Some(key) = &clients.key {
+            headers.insert(headers::ROUTER_KEY, key.clone());
+        }
         if self.plan.transport != Transport::Http {
             let mut request = Request::new(Body::from(body));
             (*request.method_mut(), *request.headers_mut()) = (method, headers);

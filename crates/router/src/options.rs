@@ -32,6 +32,8 @@ pub struct Options {
     pub tls: Option<(tls::Files, tls::Options)>,
     /// The secret with which it vouches for the certificates of its clients.
     pub secret: Option<HeaderValue>,
+    /// The key by which nodes know it as a router, and believe how long a request has taken.
+    pub key: Option<HeaderValue>,
     /// Further host names that requests may use.
     pub hosts: Vec<String>,
     /// Limits on client connections.

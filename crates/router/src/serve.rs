@@ -85,7 +85,7 @@ impl RegionRouter {
             topology,
             witness,
             world: options.world,
-            clients: Clients { http, grpc: Calls::new(authorities) },
+            clients: Clients { http, grpc: Calls::new(authorities), key: options.key },
             callers: Callers::new(),
             names: quick_cache::sync::Cache::new(NAMES_MAX),
             metrics: Metrics::new(),

@@ -114,7 +114,7 @@ operations! {
     ListSessions: Api, SessionsRead,
         http(GET "/v1/sessions", Merged, Read, Timed)
         grpc(SessionService.ListSessions, Merged, Read, Timed);
-    // The stream is not measured as a whole, but each start in it is.
+    // A batch or a stream is not timed as a whole, but each start in it is.
     StartSessions: Api, SessionsStart,
         http(POST "/v1/sessions/batch", EachStart, WithKey, Counted)
         grpc(SessionService.StartSessions, EachStart, Streamed, Unmeasured);

@@ -46,6 +46,8 @@ pub(super) struct Process {
     pub(super) addresses: Vec<SocketAddr>,
     /// Environment variables that it does not inherit.
     pub(super) hidden_variables: Vec<String>,
+    /// Environment variables that it gets besides.
+    pub(super) variables: Vec<(&'static str, String)>,
     /// The file for its output. Without one, that goes to the standard error of this process.
     log: Option<PathBuf>,
     child: Option<Child>,
@@ -69,6 +71,7 @@ impl Process {
             args,
             addresses,
             hidden_variables,
+            variables: Vec::new(),
             log,
             child: None,
             since,
@@ -100,6 +103,7 @@ impl Process {
         for variable in self.hidden_variables.iter().map(String::as_str).chain(systemd::VARIABLES) {
             command.env_remove(variable);
         }
+        command.envs(self.variables.iter().cloned());
         if let Some(log) = &self.log {
             let directory = log.parent().unwrap_or_else(|| Path::new("."));
             std::fs::create_dir_all(directory).with_context(|| directory.display().to_string())?;

@@ -3,6 +3,7 @@
 use std::{fs::File, process::Command};
 
 use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
 use tempfile::TempDir;
 use testkit::{Daemon, binary, wait_until};
 
@@ -63,6 +64,28 @@ impl World {
     }
 }
 
+/// A list comes from both regions, and counts once only if their nodes believe the router.
+async fn assert_latency_counts_once(router: &str) {
+    let get = async |path: &str| {
+        let response =
+            reqwest::Client::new().get(format!("{router}{path}")).bearer_auth(TOKENS[0].1).send().await;
+        let body: Value = response.ok()?.error_for_status().ok()?.json().await.ok()?;
+        body["missing_regions"][0].is_null().then_some(body)
+    };
+    let mut sent = 0;
+    for _ in 0..10 {
+        let list = async || {
+            sent += 1;
+            get("/v1/sessions").await
+        };
+        wait_until("a list", TIMEOUT, list).await.unwrap();
+    }
+    let series = async || get("/v1/sla/series?indicator=api_latency&window=1h").await;
+    let counted = wait_until("the latency", TIMEOUT, series).await.unwrap()["total"]["n"].as_u64().unwrap();
+    // An attempt that the router has given up may count too.
+    assert!((1..sent + 10).contains(&counted), "{counted} of {sent} requests");
+}
+
 #[test]
 fn up_prints_valid_configurations_and_names_mistakes() {
     let world = World::new();
@@ -103,6 +126,8 @@ async fn a_world_is_founded_once_supervised_and_finalized() {
             reqwest::Client::new().get(format!("{url}/v1/sessions")).bearer_auth(token).send().await;
         assert_eq!(response.unwrap().status(), 401, "{url}");
     }
+
+    assert_latency_counts_once(&format!("http://{eu}:9000")).await;
 
     let pid_file = format!("{us}/sessions-eu/pid");
     let pid =

@@ -124,8 +124,8 @@ impl<'a> MeasuredCall<'a> {
         }
         let call = Arc::new(Call::default());
         request.extensions_mut().insert(Arc::clone(&call));
-        let measurement =
-            Measurement { routed: routed_latency(request.headers()), ..Measurement::begin(gateway, tenant) };
+        let routed = routed_latency(gateway, request.headers());
+        let measurement = Measurement { routed, ..Measurement::begin(gateway, tenant) };
         Some(Self { measurement, call, method, service_level })
     }
 

@@ -36,7 +36,7 @@ pub(super) async fn admit_and_measure(
         return wrong_port(gateway.grpc_port);
     }
     let (began, started) = (gateway.node.clock().wall(), Instant::now());
-    let routed = routed_latency(request.headers());
+    let routed = routed_latency(&gateway, request.headers());
     let route = request.extensions().get::<MatchedPath>().map_or("none", MatchedPath::as_str).to_owned();
     // The row follows from the matched route, so it is that of the handler however the path is spelt.
     let operation = Operation::from_http(request.method(), &route);

@@ -28,6 +28,7 @@ use service::{
     reads::Filter,
     starts::{BeginFields, Start},
 };
+use tokio::time::Instant;
 
 use super::{
     Body, Caller, Json, Tenant,
@@ -159,7 +160,7 @@ pub(super) async fn start_batch(
 ) -> Reply<Json<BatchResults<Value>>> {
     let address = Some(gateway.edge.client(endpoints.client.ip(), &request.headers));
     let (gateway, caller, is_first) = (&gateway, &caller, &AtomicBool::new(true));
-    let start_one = |headers, body| async move {
+    let admit_and_start = |headers, body| async move {
         // Each start counts towards the rate limits. The request has paid for the first one.
         if !is_first.swap(false, Ordering::Relaxed)
             && let Some(refusal) = gateway.limits.take(address, Some(caller.tenant.as_str())).refusal()
@@ -168,6 +169,14 @@ pub(super) async fn start_batch(
         }
         let query = Ok(Query(StartQuery { wait_ms: 0 }));
         start(State(Arc::clone(gateway)), Caller(Arc::clone(caller)), query, headers, Ok(body)).await
+    };
+    // Each start is timed by itself, as it is at a router and in a stream. No target suits batches of all sizes.
+    let start_one = |headers, body| async move {
+        let began = Instant::now();
+        let response = admit_and_start(headers, body).await;
+        let failed = response.as_ref().is_err_and(|error| error.code.status >= 500);
+        gateway.slos.record_response(&caller.tenant, gateway.node.clock().wall(), began.elapsed(), failed);
+        response
     };
     let declared_lock = |workflow, input| gateway.sessions.starts.lock_of(&caller.tenant, workflow, input);
     batch::start_all(&request, body, declared_lock, start_one).await

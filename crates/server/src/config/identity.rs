@@ -16,8 +16,9 @@ pub struct Auth {
     /// After this many wrong JWTs from one address in a minute, its new ones get 429 for the rest of that minute.
     /// Loopback is exempt. Default: 60.
     pub failures_per_minute: u32,
-    /// Environment variable with the secret by which routers vouch for the certificates of their clients: at least 32
-    /// visible ASCII characters. Routers have the same in `secret_env`.
+    /// Environment variable with the secret by which routers vouch for the certificates of their clients, and for the
+    /// time that requests have taken at them: at least 32 visible ASCII characters. Routers have the same in
+    /// `secret_env`. Those that `up` starts need it only for certificates.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub router_secret_env: Option<String>,
     /// Issuers of JWTs, by a name of your choice. The name and a colon precede the subjects of an issuer.
@@ -175,9 +176,6 @@ impl Config {
             return Err(
                 "[auth.certificates] needs tls.clients.ca or, behind routers, auth.router_secret_env".into(),
             );
-        }
-        if auth.certificates.is_empty() && auth.router_secret_env.is_some() {
-            return Err("auth.router_secret_env has no effect without [auth.certificates]".into());
         }
         if auth.failures_per_minute == 0 {
             return Err("auth.failures_per_minute: expected at least 1".into());
@@ -364,7 +362,7 @@ mod tests {
         let secret = "[auth]\nrouter_secret_env = 'S'\n";
         assert_eq!(check(&format!("{secret}{holder}")), Ok(()));
         assert!(check(holder).unwrap_err().contains("needs tls.clients.ca"));
-        assert!(check(secret).unwrap_err().contains("has no effect"));
+        assert_eq!(check(secret), Ok(()));
         assert!(check(&holder.replace("corp/worker", "corp/*")).unwrap_err().contains("an exact name"));
         assert!(check(&holder.replace("['worker']", "[]")).unwrap_err().contains("at least one role"));
     }

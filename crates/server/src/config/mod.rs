@@ -32,6 +32,7 @@ mod redis;
 #[cfg(test)]
 mod reference;
 mod router;
+mod router_key;
 mod scrub;
 mod simulated;
 mod slos;
@@ -78,6 +79,7 @@ pub(crate) use provider::{default_circuit_failures, default_circuit_seconds};
 pub use quotas::Quotas;
 pub use redis::Redis;
 pub use router::{Region, Router};
+pub use router_key::ROUTER_KEY_VARIABLE;
 pub use scrub::Scrub;
 pub use simulated::Simulated;
 pub use slos::{Alerts, Heartbeat, Sla, Webhook};

@@ -47,8 +47,8 @@ pub struct Router {
     pub insecure: bool,
     /// TLS certificates of the router.
     pub tls: Option<Tls>,
-    /// Environment variable with the secret by which the router vouches for the certificates of its clients: that of
-    /// the nodes' `auth.router_secret_env`. It goes together with `tls.clients.ca`.
+    /// Environment variable with the secret of the nodes' `auth.router_secret_env`. With it, the router vouches for
+    /// the certificates of its clients, and for the time that their requests have taken. `tls.clients.ca` needs it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secret_env: Option<String>,
     /// Limits on client connections.
@@ -128,6 +128,10 @@ impl Router {
             ca: self.ca.clone(),
             tls: self.tls.as_ref().map(|tls| (tls.files(), tls.options())),
             secret: self.secret().map_err(|error| Error::Invalid(format!("secret_env: {error}")))?,
+            key: self
+                .key()
+                .and_then(|key| key.map(sensitive).transpose())
+                .map_err(|error| Error::Invalid(format!("the key of the router: {error}")))?,
             hosts: self.http.hosts.clone(),
             limits: self.http.limits(),
             proxies: self.http.proxies(),
@@ -137,11 +141,7 @@ impl Router {
     }
 
     fn secret(&self) -> Result<Option<HeaderValue>, String> {
-        let Some(variable) = &self.secret_env else { return Ok(None) };
-        let mut secret =
-            HeaderValue::try_from(read_router_secret(variable)?).map_err(|error| error.to_string())?;
-        secret.set_sensitive(true);
-        Ok(Some(secret))
+        self.secret_env.as_deref().map(|variable| sensitive(read_router_secret(variable)?)).transpose()
     }
 
     pub(super) fn check(&self) -> Result<(), String> {
@@ -167,7 +167,7 @@ impl Router {
         check_home_and_keys(&is_closed, self.home.as_deref(), self.keys.as_deref())?;
         base_urls(&self.witness).map_err(|error| format!("witness: {error}"))?;
         self.tls.as_ref().map_or(Ok(()), Tls::check_for_router)?;
-        if self.tls.as_ref().is_some_and(Tls::verifies_clients) != self.secret_env.is_some() {
+        if self.tls.as_ref().is_some_and(Tls::verifies_clients) && self.secret_env.is_none() {
             return Err(
                 "to pass client certificates on, a router needs both tls.clients.ca and secret_env".into()
             );
@@ -185,6 +185,12 @@ impl Region {
         }
         base_urls(&self.urls)
     }
+}
+
+fn sensitive(secret: String) -> Result<HeaderValue, String> {
+    let mut value = HeaderValue::try_from(secret).map_err(|error| error.to_string())?;
+    value.set_sensitive(true);
+    Ok(value)
 }
 
 fn base_urls(urls: &[String]) -> Result<Vec<Url>, String> {

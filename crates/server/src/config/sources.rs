@@ -113,6 +113,7 @@ impl Config {
     #[must_use]
     pub fn unknown_variables() -> Vec<String> {
         let mut known = VARIABLES.map(|(name, _)| name).to_vec();
+        known.push(super::ROUTER_KEY_VARIABLE);
         // Test hook of debug builds.
         known.extend(cfg!(debug_assertions).then_some("ORCHESTRA_TEST_POISON"));
         variables::unknown(&Environment::current(), &known)

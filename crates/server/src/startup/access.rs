@@ -27,9 +27,11 @@ impl Access {
     pub(super) fn read(config: &Config, redactor: &Redactor) -> Result<Self, StartError> {
         let roles = config.access_roles().map_err(StartError::Secret)?;
         let (tokens, reloading) = credentials::start(config, &roles, redactor).map_err(StartError::Secret)?;
+        let router_keys = config.router_keys().map_err(StartError::Secret)?;
         Ok(Self {
             edge: Edge::new(&config.http.hosts, &config.node.advertise)
                 .behind(config.http.proxies())
+                .with_routers(router_keys.iter().map(|key| auth::digest(key)).collect())
                 .open_to(config.http.allowed_pages()),
             http_gate: Gate::behind("http", config.http.limits(), config.http.proxies()),
             grpc_gate: Gate::behind("grpc", config.http.limits(), config.http.proxies()),

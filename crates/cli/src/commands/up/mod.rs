@@ -28,6 +28,8 @@ use crate::{
 
 /// Begins every derived configuration, and tells it from the files of users.
 pub(super) const HEADER: &str = "# Derived by `orchestra up`, which overwrites this file.";
+/// The name of the process of the router.
+const ROUTER: &str = "router";
 /// How long the processes get to stop beyond the times in `[node]`. A router takes up to 30 seconds.
 const STOP_MARGIN: Duration = Duration::from_secs(35);
 
@@ -70,6 +72,10 @@ pub(crate) async fn up(args: UpArgs) -> anyhow::Result<ExitCode> {
     planned.iter().try_for_each(|planned| planned.process.check_addresses())?;
     write(&planned)?;
     let mut processes: Vec<Process> = planned.into_iter().map(|planned| planned.process).collect();
+    if let Some(router) = processes.iter_mut().find(|process| process.name == ROUTER) {
+        let key = world.router_key().map_err(anyhow::Error::msg)?;
+        router.variables.extend(key.map(|key| (server::config::ROUTER_KEY_VARIABLE, key)));
+    }
     let stop = stop_signal()?;
     for process in &mut processes {
         process.start()?;
@@ -104,7 +110,7 @@ fn plan(world: &World, machine: &Machine, directory: &Path) -> anyhow::Result<Ve
         secrets.extend(world.witness_token_variable().map(str::to_owned));
         let own = config.secret_env.as_deref().map(server::variables_of_secret).unwrap_or_default();
         secrets.retain(|variable| !own.contains(variable));
-        all.push(Planned::router("router", config, file("router"), None)?.without_secrets(&secrets));
+        all.push(Planned::router(ROUTER, config, file(ROUTER), None)?.without_secrets(&secrets));
     }
     Ok(all)
 }
