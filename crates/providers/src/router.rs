@@ -13,6 +13,7 @@ pub use self::embed::FinishedEmbedding;
 use crate::{
     BreakerOptions, BreakerState, CacheOptions, CacheStatus, CallError, Caller, Completion, PendingEntry,
     Prices, Provider, Redactor, Request, Reuse, SharedStore,
+    answer::Counts,
     cache::{self, Cache, Hit},
     gate::Gate,
 };
@@ -389,12 +390,13 @@ impl Router {
     }
 
     /// Makes the smallest call that shows whether a provider accepts the key and knows the model: for an answer if
-    /// `is_chat`, and else for a vector. It passes no cache, limit or circuit breaker, and affects none.
+    /// `is_chat`, and else for a vector. It passes no cache, limit or circuit breaker, and affects none. The caller's
+    /// supervisor learns what it uses.
     ///
     /// # Errors
     ///
     /// The provider did not respond, or has refused.
-    pub async fn probe(&self, link: &Link, is_chat: bool) -> Result<(), CallError> {
+    pub async fn probe(&self, link: &Link, is_chat: bool, caller: Caller<'_>) -> Result<(), CallError> {
         let Some(entry) = self.providers.get(&link.provider) else {
             let message = format!("provider {} is not configured", link.provider);
             return Err(CallError::permanent("no_provider", message));
@@ -407,14 +409,16 @@ impl Router {
             max_tokens: 16,
             ..Request::default()
         };
+        let meter = self.meter(link, caller);
         if !is_chat {
-            return entry.provider.embed(&link.model, std::slice::from_ref(&request.prompt)).await.map(drop);
+            return embed::embed(entry, &meter, std::slice::from_ref(&request.prompt)).await.0.map(drop);
         }
-        match entry.provider.complete(&request).await {
-            // A model that reasons uses up its tokens before it answers, but a call that is billed was accepted.
-            Err(error) if error.usage.is_none() => Err(error),
-            _ => Ok(()),
-        }
+        meter.progress(Counts::default().usage(request.prompt.len(), 0));
+        let mut result = entry.provider.complete(&request).await;
+        // A model that reasons uses up its tokens before it answers, but a call that is billed was accepted.
+        let is_billed = result.as_ref().is_err_and(|error| error.usage.is_some());
+        meter.end(result.as_mut().map(|completion| completion.usage));
+        if is_billed { Ok(()) } else { result.map(drop) }
     }
 
     /// Answers with what a provider has answered before. It costs nothing.

@@ -159,6 +159,7 @@ impl Workers {
             | question::Body::Unsent(_)
             | question::Body::Replicas(_)
             | question::Body::Examine(_)
+            | question::Body::ProbeFor(_)
             | question::Body::Keys(_)
             | question::Body::RotateKeys(_)
             | question::Body::Stream(_)

@@ -7,13 +7,18 @@ use api::{
     doctor::{Diagnose, Diagnosis},
 };
 use axum::extract::{Path, State};
-use telemetry::alerts::RUNBOOKS;
+use telemetry::{alerts::RUNBOOKS, doctor::Probe};
 
-use super::{Body, Json, parse};
+use super::{Body, Json, Tenant, parse};
 use crate::state::Gateway;
 
-pub(super) async fn diagnose(State(gateway): State<Arc<Gateway>>, body: Body) -> Result<Json<Diagnosis>> {
+pub(super) async fn diagnose(
+    State(gateway): State<Arc<Gateway>>,
+    Tenant(tenant): Tenant,
+    body: Body,
+) -> Result<Json<Diagnosis>> {
     let Diagnose { probe } = parse(body)?;
+    let probe = if probe { Probe::For(&tenant) } else { Probe::None };
     Ok(Json(Box::pin(telemetry::doctor::diagnose(&gateway.cluster, probe)).await))
 }
 

@@ -79,7 +79,11 @@ impl Router {
 }
 
 /// Makes one call for vectors.
-async fn embed(gate: &Gate, meter: &Meter<'_>, texts: &[String]) -> (Result<Vec<Vec<f32>>, CallError>, Call) {
+pub(super) async fn embed(
+    gate: &Gate,
+    meter: &Meter<'_>,
+    texts: &[String],
+) -> (Result<Vec<Vec<f32>>, CallError>, Call) {
     meter.progress(Counts::default().usage(texts.iter().map(String::len).sum(), 0));
     let mut result = gate.provider.embed(meter.model, texts).await;
     let call = meter.end(result.as_mut().map(|embeddings| embeddings.usage));

@@ -16,7 +16,7 @@ use api::doctor::{Finding, redact_texts};
 use bytes::Bytes;
 use gateway::Gateway;
 use serde_json::Value;
-use telemetry::doctor::{CHECK_TIMEOUT, Examination};
+use telemetry::doctor::{CHECK_TIMEOUT, Examination, Probe};
 
 use crate::Config;
 
@@ -35,7 +35,7 @@ impl Doctor {
     }
 
     /// Returns an [`Examination`] as JSON. It is empty if the node stops meanwhile, which the checks must not delay.
-    pub(crate) async fn respond(&self, gateway: &Gateway, probe: bool) -> Bytes {
+    pub(crate) async fn respond(&self, gateway: &Gateway, probe: Probe<'_>) -> Bytes {
         let mut stopping = gateway.stopping.clone();
         // An error means that the sender was dropped: the node has stopped.
         let stopped = async move { stopping.wait_for(|stop| *stop).await.is_ok() };
@@ -58,7 +58,7 @@ impl Doctor {
         serde_json::to_vec(&examination).unwrap_or_default().into()
     }
 
-    async fn run_checks(&self, gateway: &Gateway, probe: bool) -> Vec<Finding> {
+    async fn run_checks(&self, gateway: &Gateway, probe: Probe<'_>) -> Vec<Finding> {
         let now_seconds = i64::try_from(gateway.node.clock().wall().0 / 1_000_000).unwrap_or(i64::MAX);
         let (tls, variables) = (gateway.exporter.tls.clone(), self.config.secret_variables());
         let (membership, disk, sync, certificates, secrets, services, stores) = tokio::join!(

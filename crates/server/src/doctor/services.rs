@@ -1,21 +1,25 @@
 //! The services that a node calls: model providers, and the receivers of alerts, logs and traces.
 
 use api::doctor::Finding;
+use engine::TenantCalls;
 use futures_util::future::join_all;
 use gateway::Gateway;
-use providers::{BreakerState, Link, Router};
-use telemetry::doctor::{CHECK_TIMEOUT, PROBE_TIMEOUT, reach};
+use providers::{BreakerState, Caller, Link, Router};
+use telemetry::doctor::{CHECK_TIMEOUT, PROBE_TIMEOUT, Probe, reach};
 use tokio::{net::TcpStream, time::timeout};
 
 use crate::Config;
 
-pub(super) async fn check(config: &Config, gateway: &Gateway, probe: bool) -> Vec<Finding> {
+/// The role under which the ledger counts the calls of a probe.
+const PROBE_ROLE: &str = "probe";
+
+pub(super) async fn check(config: &Config, gateway: &Gateway, probe: Probe<'_>) -> Vec<Finding> {
     let router = &*gateway.exporter.providers;
     let (mut providers, mut probes) = (Vec::new(), Vec::new());
     for (name, provider) in &config.providers {
         providers.push(check_provider(router, name, &provider.base_url));
-        if probe {
-            probes.push(probe_provider(config, router, name));
+        if probe != Probe::None {
+            probes.push(probe_provider(config, gateway, name, probe));
         }
     }
     // The check of secrets reports a variable that cannot be read.
@@ -66,7 +70,7 @@ async fn check_provider(router: &Router, name: &str, base_url: &str) -> Finding 
 }
 
 /// Calls the first model that a role or agent memory has at a provider.
-async fn probe_provider(config: &Config, router: &Router, name: &str) -> Finding {
+async fn probe_provider(config: &Config, gateway: &Gateway, name: &str, probe: Probe<'_>) -> Finding {
     const CHECK: &str = "model of provider";
     let link = |text: &String| {
         let (provider, model) = text.split_once('/').filter(|(provider, _)| *provider == name)?;
@@ -78,7 +82,13 @@ async fn probe_provider(config: &Config, router: &Router, name: &str) -> Finding
     let Some(link) = chat.or(embedding) else {
         return Finding::skipped(CHECK, "no role uses it").about(name);
     };
-    let (result, model) = (timeout(PROBE_TIMEOUT, router.probe(&link, is_chat)).await, &link.model);
+    let calls = match probe {
+        Probe::For(tenant) => Some(TenantCalls::new(gateway.cluster.recorder(), tenant, PROBE_ROLE)),
+        Probe::None | Probe::Uncounted => None,
+    };
+    let caller = Caller { supervisor: calls.as_ref().map(|calls| calls as _), ..Caller::default() };
+    let probing = gateway.exporter.providers.probe(&link, is_chat, caller);
+    let (result, model) = (timeout(PROBE_TIMEOUT, probing).await, &link.model);
     let finding = match result {
         Ok(Ok(())) => Finding::ok(CHECK, format!("{model} answers")),
         Ok(Err(error)) if error.code == "rate_limited" => Finding::warning(

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use gateway::Gateway;
 use prost::Message as _;
 use proto::peer::{Answer, Empty, Question, answer, question};
+use telemetry::doctor::Probe;
 
 use crate::doctor::Doctor;
 
@@ -31,9 +32,9 @@ async fn respond(gateway: &Gateway, doctor: &Doctor, request: Bytes) -> Bytes {
         Some(question::Body::Cache(_)) => {
             answer::Body::Cache(gateway.cache.local(gateway.metrics.cache_counts()))
         }
-        Some(question::Body::Examine(probe)) => {
-            answer::Body::Examination(Box::pin(doctor.respond(gateway, probe)).await)
-        }
+        Some(question::Body::Examine(false)) => examine(gateway, doctor, Probe::None).await,
+        Some(question::Body::Examine(true)) => examine(gateway, doctor, Probe::Uncounted).await,
+        Some(question::Body::ProbeFor(tenant)) => examine(gateway, doctor, Probe::For(&tenant)).await,
         Some(question::Body::Stream(poll)) => {
             // A poll that waits must not keep the node from stopping.
             let mut stopping = gateway.stopping.clone();
@@ -48,4 +49,8 @@ async fn respond(gateway: &Gateway, doctor: &Doctor, request: Bytes) -> Bytes {
         None => answer::Body::Done(Empty {}),
     };
     Answer { body: Some(body) }.encode_to_vec().into()
+}
+
+async fn examine(gateway: &Gateway, doctor: &Doctor, probe: Probe<'_>) -> answer::Body {
+    answer::Body::Examination(Box::pin(doctor.respond(gateway, probe)).await)
 }

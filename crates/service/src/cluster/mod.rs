@@ -11,7 +11,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use api::keys::RotateKeys;
 use consensus::{Group, Node, Status};
-use engine::{Engine, Services};
+use engine::{CallRecorder, Engine, Services};
 use evaluator::Evaluator;
 use futures_util::future::join_all;
 use ids::{SessionId, ShardId};
@@ -34,6 +34,7 @@ pub struct Cluster {
     shards: Shards,
     workers: Arc<Workers>,
     router: Arc<Router>,
+    recorder: Arc<CallRecorder>,
     evaluator: Arc<Evaluator>,
     capacity: Arc<Capacity>,
     backups: Arc<Backups>,
@@ -56,6 +57,7 @@ impl Cluster {
             shards,
             workers: Arc::clone(&services.workers),
             router: Arc::clone(&services.router),
+            recorder: Arc::clone(&services.recorder),
             evaluator: Arc::clone(&services.evaluator),
             capacity,
             backups,
@@ -65,6 +67,11 @@ impl Cluster {
     /// This node.
     pub fn node(&self) -> &Node {
         self.shards.node()
+    }
+
+    /// Has the calls of models counted that this node makes outside sessions.
+    pub fn recorder(&self) -> &Arc<CallRecorder> {
+        &self.recorder
     }
 
     /// The state of this node and its replicas.

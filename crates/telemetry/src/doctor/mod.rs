@@ -31,6 +31,17 @@ pub const PROBE_TIMEOUT: Duration = Duration::from_secs(6);
 /// How much longer than its slowest check a node may take to answer.
 const ANSWER_MARGIN: Duration = Duration::from_secs(2);
 
+/// Whether nodes call a model of each provider, and who pays for that.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Probe<'a> {
+    /// They call none.
+    None,
+    /// The ledger counts the calls for this tenant.
+    For(&'a str),
+    /// To or from a node of release 0.4, whose cluster has no ledger.
+    Uncounted,
+}
+
 /// What a node has found out about itself. Nodes send it to each other as JSON, so new fields need a default.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Examination {
@@ -62,7 +73,7 @@ enum Reply {
 }
 
 /// Runs the checks of every node, and those of the cluster as a whole. Needs no quorum.
-pub async fn diagnose(cluster: &Cluster, probe: bool) -> Diagnosis {
+pub async fn diagnose(cluster: &Cluster, probe: Probe<'_>) -> Diagnosis {
     let (status, peers) = (cluster.describe(), cluster.node().peers());
     let requests: Vec<_> = status.nodes.iter().map(|member| ask(&peers, NodeId(member.id), probe)).collect();
     let (replies, replicas) = tokio::join!(join_all(requests), cluster.replicas());
@@ -93,11 +104,13 @@ pub async fn diagnose(cluster: &Cluster, probe: bool) -> Diagnosis {
     diagnosis
 }
 
-async fn ask(peers: &Peers, node: NodeId, probe: bool) -> Reply {
-    let request = Bytes::from(Question { body: Some(question::Body::Examine(probe)) }.encode_to_vec());
-    let slowest = if probe { PROBE_TIMEOUT } else { CHECK_TIMEOUT };
-    let response = peers.ask(node, request, slowest + ANSWER_MARGIN).await;
-    match response.ok().and_then(|bytes| Answer::decode(bytes).ok()?.body) {
+async fn ask(peers: &Peers, node: NodeId, probe: Probe<'_>) -> Reply {
+    let mut response = send(peers, node, probe).await;
+    // Release 0.4 does not know the request that names a tenant.
+    if matches!((probe, &response), (Probe::For(_), Some(answer::Body::Done(_)))) {
+        response = send(peers, node, Probe::Uncounted).await;
+    }
+    match response {
         // A node that is about to stop breaks its checks off.
         Some(answer::Body::Examination(json)) if json.is_empty() => Reply::Silent,
         Some(answer::Body::Examination(json)) => {
@@ -106,6 +119,16 @@ async fn ask(peers: &Peers, node: NodeId, probe: bool) -> Reply {
         Some(_) => Reply::Unsupported,
         None => Reply::Silent,
     }
+}
+
+async fn send(peers: &Peers, node: NodeId, probe: Probe<'_>) -> Option<answer::Body> {
+    let (body, slowest) = match probe {
+        Probe::None => (question::Body::Examine(false), CHECK_TIMEOUT),
+        Probe::For(tenant) => (question::Body::ProbeFor(tenant.to_owned()), PROBE_TIMEOUT),
+        Probe::Uncounted => (question::Body::Examine(true), PROBE_TIMEOUT),
+    };
+    let request = Bytes::from(Question { body: Some(body) }.encode_to_vec());
+    Answer::decode(peers.ask(node, request, slowest + ANSWER_MARGIN).await.ok()?).ok()?.body
 }
 
 fn response(member: &ClusterMember, reply: &Reply) -> Finding {
