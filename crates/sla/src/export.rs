@@ -186,7 +186,7 @@ mod tests {
     fn uptime_is_weighted_by_time_whether_a_region_counts_seconds_or_probes() {
         let hour = Window::Hour.period(NOW);
         let (plan, mut ticking) = (Plan::new(&[hour], Detail::Totals), Measured::default());
-        let ticks = Ticks { since: ago(100), ticked_at: ago(11), tick_ms: 2_000, outages: Vec::new() };
+        let ticks = Ticks { since: ago(100), ticked_at: ago(10), tick_ms: 2_000, outages: Vec::new() };
         ticking.add_uptime(&plan, &[ticks], &[], NOW);
         let uptime = SeriesRef::new(Indicator::Uptime);
         let probing = measured(

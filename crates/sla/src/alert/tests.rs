@@ -223,6 +223,7 @@ fn failing_sessions_raise_an_alert() {
 fn the_rules_of_an_objective_apply_only_in_its_region() {
     let regional = objectives(3).into_iter().map(|objective| Objective { region: Some(2), ..objective });
     let rules = burn_rate_rules(&regional.collect::<Vec<_>>());
+    assert!(!rules.is_empty());
     assert!(rules.iter().all(|rule| rule.applies_in(2) && !rule.applies_in(1)));
     assert!(built_in().iter().all(|rule| rule.applies_in(1)));
 }

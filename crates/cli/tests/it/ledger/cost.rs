@@ -4,9 +4,11 @@ use serde_json::{Value, json};
 
 use super::support::{CALL, Dev, asks, columns, find, pick, rows};
 
+/// What a call of the model `cut` costs.
+const CUT: u64 = 200_000;
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_provider_whose_answer_is_useless_is_charged_with_it() {
-    const CUT: u64 = 200_000;
     let node = Dev::start("").await;
     let client = &node.admin;
     client.run(&asks("w", "second_try"), "completed").await;
@@ -27,7 +29,7 @@ async fn a_provider_whose_answer_is_useless_is_charged_with_it() {
     ] {
         assert_eq!(pick(&client.get(path).await, &[total]), json!([CUT + CALL]), "{path}");
     }
-    assert_eq!(client.metric("orchestra_model_cost_microusd_total").await, 202_000.0);
+    client.assert_scraped_cost(CUT + CALL).await;
     let printed = client.command(0, "sla cost --by model").await;
     assert!(printed.contains("cut") && printed.contains("0.202"), "{printed}");
 }
@@ -120,6 +122,21 @@ async fn a_call_without_a_price_does_not_pass_for_a_free_one() {
     let calls = client.get("/v1/sla/calls").await["calls"].take();
     let pricings = ["plain", "unlisted"].map(|model| &find(&calls, "model", model)["pricing"]);
     assert_eq!(pricings, ["configured", "unpriced"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_calls_of_a_probe_are_charged_to_the_tenant_that_asks_for_it() {
+    let node = Dev::start("").await;
+    for probe in [false, true] {
+        node.client("b", "cluster-admin").post("/v1/cluster/doctor", &json!({"probe": probe})).await;
+    }
+    let has_both = |cost: &Value| cost["total"]["calls"].as_u64() >= Some(2);
+    let cost = node.admin.until("/v1/sla/cost?by=tenant,role,model", has_both).await;
+    let groups = columns(&cost["groups"], &["key/tenant", "key/role", "key/model", "calls"]);
+    assert_eq!(groups, json!([["b", "probe", "cut", 1], ["b", "probe", "plain", 1]]));
+    // On a busy machine, a probe may give up its call before the answer is there.
+    let total = &cost["total"];
+    assert!(total["cost_microusd"] == CUT + CALL || total["interrupted_calls"] != 0, "{total}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

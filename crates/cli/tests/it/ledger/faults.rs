@@ -30,21 +30,20 @@ async fn a_kill_loses_no_figure_and_repeats_none_for_prometheus() {
     let mut cluster = Cluster::start(temp.path(), 1, &config).await.unwrap();
     let client = Client::new(cluster.url(0));
     let mut all = 0;
-    for sessions in [5_u32, 2] {
+    for sessions in [5, 2] {
         for _ in 0..sessions {
             client.run(&asks("w", "writer"), "completed").await;
         }
-        let counted = client.metric("orchestra_model_cost_microusd_total").await;
-        assert_eq!(counted, f64::from(sessions) * 2_000.0);
+        client.assert_scraped_cost(sessions * CALL).await;
         cluster.kill(0).unwrap();
         cluster.restart(0).await.unwrap();
 
-        all += u64::from(sessions);
+        all += sessions;
         let has_all = |cost: &Value| cost["total"]["sessions"]["completed"].as_u64() >= Some(all);
         let cost = client.until("/v1/sla/cost?window=1h", has_all).await;
         let total = pick(&cost["total"], &["sessions/completed", "calls", "cost_microusd"]);
         assert_eq!(total, json!([all, all, all * CALL]));
-        assert_eq!(client.metric("orchestra_model_cost_microusd_total").await, 0.0);
+        client.assert_scraped_cost(0).await;
     }
 }
 
@@ -60,9 +59,10 @@ async fn uptime_counts_the_time_in_which_every_node_was_down() {
     tokio::time::sleep(OUTAGE).await;
     cluster.restart(0).await.unwrap();
 
-    let report = client.until(REPORT, |report| downtime(report) > 0 && !has_open_outage(report)).await;
-    // The bounds allow for rounding to seconds, and for the stalls of a busy machine.
-    assert!((OUTAGE.as_secs() - 2..=began.elapsed().as_secs() + 1).contains(&downtime(&report)), "{report}");
+    let has_all = |report: &Value| downtime(report) >= OUTAGE.as_secs() && !has_open_outage(report);
+    let report = client.until(REPORT, has_all).await;
+    // The bound allows for rounding to seconds, and for the stalls of a busy machine.
+    assert!(downtime(&report) <= began.elapsed().as_secs() + 1, "{report}");
     let outages = report["outages"].as_array().unwrap();
     let minutes: f64 = outages.iter().map(|outage| outage["minutes"].as_f64().unwrap()).sum();
     assert!(
@@ -91,8 +91,8 @@ async fn a_node_that_refuses_writes_is_down() {
     cluster.kill(0).unwrap();
     cluster.set_config(0, NODE);
     cluster.restart(0).await.unwrap();
-    let after = client.until(REPORT, |report| !has_open_outage(report)).await;
-    assert!(downtime(&after) >= downtime(&later), "{after}");
+    // A node that has just started shows the gap only once it has ticked.
+    client.until(REPORT, |after| !has_open_outage(after) && downtime(after) >= downtime(&later)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

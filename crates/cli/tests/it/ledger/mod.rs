@@ -2,6 +2,7 @@
 
 mod cost;
 mod faults;
+mod latency;
 mod periods;
 mod regions;
 mod sessions;

@@ -100,6 +100,7 @@ async fn a_month_before_the_first_start_of_a_cluster_is_refused() {
     let now: jiff::Timestamp = node.admin.get("/v1/sla").await["at"].as_str().unwrap().parse().unwrap();
     let month = (now - jiff::SignedDuration::from_hours(24 * 100)).strftime("%Y-%m").to_string();
     for route in ["?window", "/cost?window", "/series?indicator=agent_response&window", "/statement?month"] {
-        node.admin.refusal(&format!("/v1/sla{route}={month}"), 400).await;
+        let reason = node.admin.refusal(&format!("/v1/sla{route}={month}"), 400).await;
+        assert!(reason.contains("the records begin"), "{route}: {reason}");
     }
 }

@@ -9,7 +9,8 @@ use super::support::{CALL, Client, Vendor, asks, columns, fails, find, pick, row
 async fn a_router_adds_up_the_regions_and_bills_nothing_while_one_is_missing() {
     let (temp, vendor) = (tempfile::tempdir().unwrap(), Vendor::start().await);
     let start = async |number: u8, calls: usize| {
-        let config = format!("[node]\nregion = {number}\nshards = 2\n{}", vendor.config);
+        let config =
+            format!("[node]\nregion = {number}\nshards = 2\ndisk_free_min_mib = 1\n{}", vendor.config);
         let cluster = Cluster::start(&temp.path().join(number.to_string()), 1, &config).await.unwrap();
         let client = Client::new(cluster.url(0));
         for _ in 0..calls {
@@ -67,6 +68,6 @@ async fn a_router_adds_up_the_regions_and_bills_nothing_while_one_is_missing() {
     assert_eq!(cost["total"]["cost_microusd"], 3 * CALL);
     client.command(4, "sla cost --window 3d").await;
     for path in [statement.as_str(), "/v1/sla/cost?window=3d&format=csv", "/v1/sla/calls?window=3d"] {
-        assert!(client.refusal(path, 503).await.contains(": us"), "{path}");
+        client.until_answered_with(503, path, |refusal| refusal["detail"].to_string().contains(": us")).await;
     }
 }

@@ -105,6 +105,7 @@ async fn neither_a_cancellation_nor_a_delay_is_a_slow_start() {
     let delayed = client.start(&delayed).await;
     node.skip_to("2060-03-10T13:00:01Z").await;
     client.steer(&canceled, "cancel", json!({})).await;
+    client.until_status(&canceled, "canceled").await;
     client.until_status(&delayed, "completed").await;
 
     assert_eq!(ends(client).await, json!([2, 1, 0, 1, 0]));

@@ -1,8 +1,9 @@
 //! The statement of a month, and who may see a tenant's figures.
 
-use serde_json::json;
+use serde_json::{Value, json};
+use testkit::{NodeProcess, free_address};
 
-use super::support::{CALL, Dev, HOSTILE_MODEL, asks, columns, fails, find, pick, rows};
+use super::support::{CALL, Client, Dev, HOSTILE_MODEL, asks, columns, fails, find, pick, rows};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_statement_is_final_once_its_month_is_over() {
@@ -134,4 +135,54 @@ async fn a_tenant_gets_only_its_own_figures() {
     let cursor =
         serde_urlencoded::to_string([("cursor", own["calls"][0]["cursor"].as_str().unwrap())]).unwrap();
     assert_eq!(a.get(&format!("/v1/sla/calls?{cursor}")).await["calls"], json!([]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_objective_about_a_workflow_is_shown_only_to_those_who_have_it_or_figures_of_it() {
+    let (temp, address) = (tempfile::tempdir().unwrap(), free_address().unwrap());
+    let objective = |workflow| {
+        format!(
+            "[[objectives]]\nname = 'of_{workflow}'\nworkflow = '{workflow}'\nindicator = 'session_completion'\n\
+             statistic = 'ratio'\ntarget = 1\n"
+        )
+    };
+    let file = temp.path().join("objectives.toml");
+    std::fs::write(&file, ["merger", "code"].map(objective).concat()).unwrap();
+    let node = Dev::start_today(&format!("[sla]\nobjectives = {file:?}\n")).await;
+    let config = format!(
+        "region = 'eu'\nlisten = '{address}'\n[regions.eu]\nnumber = 0\nurls = [{:?}]\n",
+        node.admin.url
+    );
+    let router = NodeProcess::spawn_router(&temp.path().join("router"), address, &[], &config).unwrap();
+    let [a, b] = ["a", "b"].map(|tenant| node.client(tenant, "tenant-admin"));
+    a.at(router.url()).until("/v1/sla", Value::is_object).await;
+    let assert_shown = async |client: &Client, is_shown: bool| {
+        for client in [client.clone(), client.at(router.url())] {
+            for route in ["", "?format=csv", "/statement", "/statement?format=html", "/statement?format=csv"]
+            {
+                let shown = client.get(&format!("/v1/sla{route}")).await.to_string();
+                assert!(shown.contains("of_code"), "every tenant has the built-in workflows: {shown}");
+                assert_eq!(shown.contains("merger"), is_shown, "{route}: {shown}");
+            }
+            for path in ["/v1/sla/history?objective=of_merger", "/v1/sla/series?objective=of_merger"] {
+                client.until_answered_with(if is_shown { 200 } else { 404 }, path, Value::is_object).await;
+            }
+        }
+    };
+    assert_shown(&a, false).await;
+    a.apply(&fails("merger")).await;
+    assert_shown(&a, true).await;
+    a.command(0, "workflows delete merger").await;
+    assert_shown(&a, false).await;
+
+    // A workflow that comes with its start is in no list, and this one breaches the objective.
+    a.run(&fails("merger"), "failed").await;
+    assert_shown(&a, true).await;
+    assert_shown(&b, false).await;
+    for (client, is_shown) in [(&a, true), (&b, false), (&node.admin, true)] {
+        assert_eq!(client.get("/v1/sla").await["health"].to_string().contains("of_merger"), is_shown);
+    }
+    for path in ["/v1/sla/rules", "/v1/alerts"] {
+        assert!(b.refusal(path, 403).await.contains("cluster.inspect"), "{path}");
+    }
 }

@@ -9,10 +9,11 @@ use std::{
     },
 };
 
-use axum::body::Body;
-use reqwest::{Method, StatusCode};
+use axum::{body::Body, routing::post};
+use reqwest::{Method, StatusCode, header::HeaderMap};
 use serde_json::{Value, json};
 use testkit::{Daemon, binary, free_address, wait_until};
+use tokio::time::Instant;
 
 use crate::{
     command_line::text,
@@ -24,6 +25,9 @@ use crate::{
 pub(super) const CALL: u64 = 2_000;
 /// A model whose name a browser or a spreadsheet would act on.
 pub(super) const HOSTILE_MODEL: &str = "=1+<img src=model>";
+
+/// What a [`Dev`] has in the variable `ROUTER_SECRET`.
+pub(super) const ROUTER_SECRET: &str = "the-secret-of-the-routers-and-their-nodes";
 
 const ROLES_AND_PRICES: &str = "\
 [roles]
@@ -69,13 +73,18 @@ impl Vendor {
         };
         let listener = tokio::net::TcpListener::bind(any_port()).await.unwrap();
         let address = listener.local_addr().unwrap();
-        tokio::spawn(axum::serve(listener, axum::Router::new().fallback(answer)).into_future());
+        tokio::spawn(axum::serve(listener, axum::Router::new().fallback(post(answer))).into_future());
         let provider = |name| format!("[providers.{name}]\nwire = 'openai'\nbase_url = 'http://{address}'\n");
         Self { config: ["cheap", "dear"].map(provider).concat() + ROLES_AND_PRICES, calls }
     }
 
+    /// Number of requests so far.
+    pub(super) fn calls(&self) -> u64 {
+        self.calls.load(SeqCst) as u64
+    }
+
     pub(super) async fn until_called(&self) {
-        wait_until("a call", TIMEOUT, async || (self.calls.load(SeqCst) > 0).then_some(())).await.unwrap();
+        wait_until("a call", TIMEOUT, async || (self.calls() > 0).then_some(())).await.unwrap();
     }
 }
 
@@ -114,19 +123,33 @@ pub(super) fn rows(table: &str) -> Vec<BTreeMap<String, String>> {
 /// A client of a node or a router.
 #[derive(Clone)]
 pub(super) struct Client {
-    url: String,
+    pub(super) url: String,
     token: Option<String>,
+    headers: HeaderMap,
     http: reqwest::Client,
 }
 
 impl Client {
     pub(super) fn new(url: String) -> Self {
-        Self { url, token: None, http: reqwest::Client::builder().timeout(2 * TIMEOUT).build().unwrap() }
+        let http = reqwest::Client::builder().timeout(2 * TIMEOUT).build().unwrap();
+        Self { url, token: None, headers: HeaderMap::new(), http }
+    }
+
+    /// The same client at another node or router.
+    pub(super) fn at(&self, url: String) -> Self {
+        Self { url, ..self.clone() }
+    }
+
+    pub(super) fn with_header(&self, name: &'static str, value: &str) -> Self {
+        let mut client = self.clone();
+        client.headers.insert(name, value.parse().unwrap());
+        client
     }
 
     /// Returns the status and the body, which is a string unless it is JSON.
     async fn send(&self, method: Method, path: &str, body: Option<&Value>) -> reqwest::Result<(u16, Value)> {
-        let mut request = self.http.request(method, format!("{}{path}", self.url));
+        let mut request =
+            self.http.request(method, format!("{}{path}", self.url)).headers(self.headers.clone());
         if let Some(token) = &self.token {
             request = request.bearer_auth(token);
         }
@@ -138,8 +161,20 @@ impl Client {
         Ok((status, serde_json::from_str(&text).unwrap_or(Value::String(text))))
     }
 
+    /// Repeats a request while a node is unavailable or a region is missing, as either may be on a busy machine.
+    async fn send_until_served(&self, method: Method, path: &str, body: Option<&Value>) -> (u16, Value) {
+        let mut last = (0, Value::Null);
+        let served = wait_until(path, TIMEOUT, async || {
+            last = self.send(method.clone(), path, body).await.unwrap();
+            (last.0 != 503 && last.1["missing_regions"][0].is_null()).then_some(())
+        })
+        .await;
+        served.unwrap_or_else(|error| panic!("{error}: {last:?}"));
+        last
+    }
+
     pub(super) async fn get(&self, path: &str) -> Value {
-        let (status, body) = self.send(Method::GET, path, None).await.unwrap();
+        let (status, body) = self.send_until_served(Method::GET, path, None).await;
         assert_eq!(status, 200, "{path}: {body}");
         body
     }
@@ -150,7 +185,7 @@ impl Client {
 
     /// Asks for what must be refused with this status. Returns the reason.
     pub(super) async fn refusal(&self, path: &str, expected: u16) -> String {
-        let (status, body) = self.send(Method::GET, path, None).await.unwrap();
+        let (status, body) = self.send_until_served(Method::GET, path, None).await;
         assert_eq!(status, expected, "{path}: {body}");
         body["detail"].as_str().unwrap().to_owned()
     }
@@ -161,13 +196,31 @@ impl Client {
         body
     }
 
+    /// Like [`Client::post`], with a key, so that it can be repeated after an election.
+    async fn post_with_key(&self, path: &str, body: &Value) -> Value {
+        let keyed = self.with_header("idempotency-key", &rand::random::<u128>().to_string());
+        let (status, body) = keyed.send_until_served(Method::POST, path, Some(body)).await;
+        assert!(status < 300, "{path}: {body}");
+        body
+    }
+
     /// Asks until the node answers, and the answer meets a condition. Returns that answer.
     pub(super) async fn until(&self, path: &str, is_met: impl Fn(&Value) -> bool) -> Value {
+        self.until_answered_with(200, path, is_met).await
+    }
+
+    /// Like [`Client::until`], for an answer with this status.
+    pub(super) async fn until_answered_with(
+        &self,
+        expected: u16,
+        path: &str,
+        is_met: impl Fn(&Value) -> bool,
+    ) -> Value {
         let mut last = Value::Null;
         let met = wait_until(path, TIMEOUT, async || {
             let (status, body) = self.send(Method::GET, path, None).await.ok()?;
             last = body;
-            (status == 200 && is_met(&last)).then_some(())
+            (status == expected && is_met(&last)).then_some(())
         })
         .await;
         met.unwrap_or_else(|error| panic!("{error}: {last}"));
@@ -184,7 +237,7 @@ impl Client {
 
     /// Sends a request that starts a session. Returns the id.
     pub(super) async fn start(&self, request: &Value) -> String {
-        self.post("/v1/sessions", request).await["id"].as_str().unwrap().to_owned()
+        self.post_with_key("/v1/sessions", request).await["id"].as_str().unwrap().to_owned()
     }
 
     /// Runs a workflow, or the one with a name, until its session has this status. Returns the id.
@@ -196,14 +249,17 @@ impl Client {
 
     /// Sends a session a command, such as `cancel`.
     pub(super) async fn steer(&self, id: &str, action: &str, body: Value) -> Value {
-        self.post(&format!("/v1/sessions/{id}/{action}"), &body).await
+        self.post_with_key(&format!("/v1/sessions/{id}/{action}"), &body).await
     }
 
-    /// The sum of all series of a metric.
-    pub(super) async fn metric(&self, name: &str) -> f64 {
-        let metrics = self.get_text("/metrics").await;
-        let series = metrics.lines().filter(|line| line.split(['{', ' ']).next() == Some(name));
-        series.map(|line| line.rsplit(' ').next().unwrap().parse::<f64>().unwrap()).sum()
+    /// Checks the cost that Prometheus gets. A node may count an entry a moment after its result can be read.
+    pub(super) async fn assert_scraped_cost(&self, expected: u64) {
+        let cost = |metrics: &Value| -> u64 {
+            let lines = metrics.as_str().unwrap().lines();
+            let series = lines.filter(|line| line.starts_with("orchestra_model_cost_microusd_total"));
+            series.map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap()).sum()
+        };
+        assert_eq!(cost(&self.until("/metrics", |metrics| cost(metrics) >= expected).await), expected);
     }
 
     /// Runs a command whose arguments have no spaces, and checks its exit code. Returns its standard output.
@@ -211,7 +267,15 @@ impl Client {
         let mut command = tokio::process::Command::new(binary().unwrap());
         command.args(line.split(' ')).args(["--url", &self.url]);
         command.envs(self.token.iter().map(|token| ("ORCHESTRA_TOKEN", token)));
-        let output = command.output().await.unwrap();
+        let (mut output, began) = (command.output().await.unwrap(), Instant::now());
+        // These commands only read, and fail while a node is unavailable.
+        while line.starts_with("sla ")
+            && code != 1
+            && output.status.code() == Some(1)
+            && began.elapsed() < TIMEOUT
+        {
+            output = command.output().await.unwrap();
+        }
         assert_eq!(output.status.code(), Some(code), "{line}: {}", text(&output));
         String::from_utf8(output.stdout).unwrap()
     }
@@ -245,14 +309,19 @@ impl Dev {
         let (temp, vendor) = (tempfile::tempdir().unwrap(), Vendor::start().await);
         let mut command = std::process::Command::new(binary().unwrap());
         let mut config = format!("[node]\nshards = 2\ndisk_free_min_mib = 1\n{}{tables}", vendor.config);
-        for (tenant, role) in
-            [("default", "cluster-admin"), ("a", "tenant-admin"), ("b", "tenant-admin"), ("a", "worker")]
-        {
+        for (tenant, role) in [
+            ("default", "cluster-admin"),
+            ("a", "tenant-admin"),
+            ("b", "tenant-admin"),
+            ("a", "worker"),
+            ("b", "cluster-admin"),
+        ] {
             let variable = format!("TOKEN_{tenant}_{}", role.replace('-', "_"));
             config +=
                 &format!("[[tokens]]\ntenant = '{tenant}'\nroles = ['{role}']\ntoken_env = '{variable}'\n");
             command.env(variable, token(tenant, role));
         }
+        command.env("ROUTER_SECRET", ROUTER_SECRET);
         fs::write(temp.path().join("config.toml"), config).unwrap();
         let [http, grpc, peer] = [(); 3].map(|()| free_address().unwrap().to_string());
         let log = fs::File::create(temp.path().join("log")).unwrap();

@@ -1,5 +1,7 @@
 //! What the previous release has recorded is carried into the ledger.
 
+use std::ops::RangeInclusive;
+
 use serde_json::{Value, json};
 use testkit::{Cluster, wait_until};
 
@@ -9,20 +11,28 @@ use crate::{
     upgrade::{Release, replace},
 };
 
+/// What sessions with one call each may have cost. After an election, a new leader repeats a call, and the prompt of
+/// the one that was cut off counts too.
+fn cost(vendor: &Vendor, completed: u64) -> RangeInclusive<u64> {
+    completed * CALL..=vendor.calls() * CALL + CALL / 10
+}
+
 /// Checks at every node, in minutes, hours and days, how many sessions have completed, each with one call, and that one
 /// has failed. A node may lag for a moment, but never has too many.
-async fn assert_figures(cluster: &Cluster, completed: u64) {
+async fn assert_figures(cluster: &Cluster, vendor: &Vendor, completed: u64) {
     for client in cluster.urls().into_iter().map(Client::new) {
         for window in ["1h", "24h", "30d"] {
             for (indicator, field, expected) in [
-                ("session_completion", "n", completed),
-                ("session_completion", "failed", 1),
-                ("agent_response", "cost_microusd", completed * CALL),
+                ("session_completion", "n", completed..=completed),
+                ("session_completion", "failed", 1..=1),
+                ("agent_response", "cost_microusd", cost(vendor, completed)),
             ] {
                 let path = format!("/v1/sla/series?window={window}&indicator={indicator}");
-                let trend =
-                    client.until(&path, |trend| trend["total"][field].as_u64() >= Some(expected)).await;
-                assert_eq!(trend["total"][field], expected, "{field} of {path}\n{}", cluster.log_tails());
+                let trend = client
+                    .until(&path, |trend| trend["total"][field].as_u64() >= Some(*expected.start()))
+                    .await;
+                let found = trend["total"][field].as_u64().unwrap();
+                assert!(expected.contains(&found), "{field} of {path} is {found}\n{}", cluster.log_tails());
             }
         }
     }
@@ -39,32 +49,33 @@ async fn figures_stay_the_same_through_an_upgrade_and_new_sessions_add_to_them_o
     let waiting = client.run(&json!({"name": "gate", "steps": steps}), "waiting").await;
     client.run(&fails("broken"), "failed").await;
     client.run(&workflow, "completed").await;
-    assert_figures(&cluster, 1).await;
+    assert_figures(&cluster, &vendor, 1).await;
 
     for node in 0..2 {
         replace(&mut cluster, node, None).await;
         client.until("/health/ready", Value::is_object).await;
         client.run(&workflow, "completed").await;
-        assert_figures(&cluster, 2 + node as u64).await;
+        assert_figures(&cluster, &vendor, 2 + node as u64).await;
     }
     assert!(client.refusal("/v1/sla/cost", 400).await.contains("cluster finalize"));
 
     cluster.finalize(0).await.unwrap();
-    assert_figures(&cluster, 3).await;
+    assert_figures(&cluster, &vendor, 3).await;
     client.steer(&waiting, "signal", json!({"name": "go"})).await;
     client.until_status(&waiting, "completed").await;
     client.run(&workflow, "completed").await;
-    assert_figures(&cluster, 5).await;
+    assert_figures(&cluster, &vendor, 5).await;
 
     let is_carried_over = async || (cluster.count_in_logs("carried earlier measurements") > 0).then_some(());
     wait_until("the carry-over", TIMEOUT, is_carried_over).await.unwrap();
-    assert_figures(&cluster, 5).await;
+    assert_figures(&cluster, &vendor, 5).await;
 
     for node in 0..2 {
         cluster.kill(node).unwrap();
     }
     cluster.spawn(0).unwrap();
     cluster.restart(1).await.unwrap();
-    assert_figures(&cluster, 5).await;
-    client.until("/v1/sla/cost?window=3d", |cost| cost["total"]["cost_microusd"] == 5 * CALL).await;
+    assert_figures(&cluster, &vendor, 5).await;
+    let total = client.get("/v1/sla/cost?window=3d").await["total"].take();
+    assert!(cost(&vendor, 5).contains(&total["cost_microusd"].as_u64().unwrap()), "{total}");
 }

@@ -25,11 +25,15 @@ const CELLS_MAX: usize = 256;
 /// Returns once the slots have been carried over, by this node as the leader of shard 0 or by another one.
 pub(crate) async fn run(node: Arc<Node>, maintenance: Vec<Maintenance>) {
     let Some(group) = node.groups().get(&FIRST_SHARD) else { return };
-    let mut due_since = None;
+    let (mut due_since, mut proposed) = (None, None);
     loop {
         sleep(POLL).await;
         let Some(head) = read_head(&group.latest()) else { continue };
         if head.is_carried_over {
+            // Only now, because a proposal that has failed may be committed all the same.
+            if let Some(cells) = proposed {
+                tracing::info!(cells, "carried earlier measurements into the ledger");
+            }
             return;
         }
         if !group.is_leader() || !Feature::Ledger.is_in(node.machine_version()) {
@@ -54,11 +58,9 @@ pub(crate) async fn run(node: Arc<Node>, maintenance: Vec<Maintenance>) {
             );
         }
         let cells = tokio::task::block_in_place(|| slots.merge(&maintenance, Some(head.since)));
-        match propose(group, &cells).await {
-            Ok(()) => tracing::info!(cells = cells.len(), "carried earlier measurements into the ledger"),
-            Err(error) => {
-                tracing::debug!(%error, "cannot carry earlier measurements into the ledger; retrying")
-            }
+        proposed = Some(cells.len());
+        if let Err(error) = propose(group, &cells).await {
+            tracing::debug!(%error, "cannot carry earlier measurements into the ledger; retrying");
         }
     }
 }
