@@ -13,7 +13,7 @@ use machine::{Lineage, MoveCause, Succession};
 use proto::peer::{
     ClockReading, CopyRequest, DescribeRequest, DescribeResponse, FollowRequest, FollowResponse,
     HandOverRequest, HandOverResponse, ProgressRequest, ProgressResponse, ReportLossRequest,
-    ReportLossResponse, SnapshotPart, describe_response,
+    ReportLossResponse, SalvageRequest, SalvageResponse, SnapshotPart, describe_response,
     partner_service_server::{PartnerService, PartnerServiceServer},
 };
 use tokio::time::Instant;
@@ -291,6 +291,13 @@ impl PartnerService for Service {
         let ReportLossRequest { cluster, sessions } = request.into_inner();
         self.regions.record_loss(to_cluster(&cluster)?, sessions).await?;
         Ok(Response::new(ReportLossResponse {}))
+    }
+
+    async fn salvage(&self, request: Request<SalvageRequest>) -> Reply<SalvageResponse> {
+        let SalvageRequest { shard, command } = request.into_inner();
+        self.check_owner()?;
+        self.regions.record_salvage(&self.group(shard)?, &command).await?;
+        Ok(Response::new(SalvageResponse {}))
     }
 }
 

@@ -3,11 +3,12 @@
 mod clocks;
 mod lease;
 
-use std::{cmp::Ordering, sync::Arc, time::Duration};
+use std::{cmp::Ordering, collections::HashMap, sync::Arc, time::Duration};
 
 use consensus::{Clock, Group, Node, Permission};
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use ids::ShardId;
+use machine::ledger::CallCursor;
 use parking_lot::Mutex;
 use proto::peer::{DescribeRequest, DescribeResponse, describe_response};
 use tokio::sync::watch;
@@ -53,6 +54,8 @@ pub struct Partner {
     pub(crate) location: Option<String>,
     /// Packets of QUIC connections that others have opened.
     pub(crate) losses: Arc<quic::Losses>,
+    /// The last call that an owner has confirmed as salvaged, by shard, owner and epoch.
+    pub(crate) salvaged: Mutex<HashMap<(ShardId, u128, u64), CallCursor>>,
 }
 
 impl Partner {
@@ -76,6 +79,7 @@ impl Partner {
             clusters,
             location,
             losses,
+            salvaged: Mutex::default(),
         }
     }
 

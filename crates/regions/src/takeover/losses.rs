@@ -1,11 +1,13 @@
 //! Accounts for the sessions that a takeover has lost.
 //!
 //! Only the former owner knows them. When it returns, it counts them and tells the owner, whose ledger takes them once,
-//! as failures of `data_persistence` at the time of the takeover.
+//! as failures of `data_persistence` at the time of the takeover. Their calls are salvaged first, so the cost of a
+//! takeover that is accounted for is complete.
 
 use std::{collections::HashMap, ops::Range, time::Duration};
 
 use consensus::Group;
+use futures_util::future::try_join_all;
 use ids::{Epoch, SessionId, ShardId, Timestamp};
 use machine::{
     Command, Key, MoveCause, Read, Tenure,
@@ -130,27 +132,37 @@ impl Regions {
         tenure_after(&tables, self.node.identity().cluster).map(|next| next.epoch)
     }
 
-    /// Tells the owner how many sessions were lost, if this cluster was replaced and the logs still show that. It must
-    /// own no shard any more.
+    /// Gives the owner the calls that it may lack. Then tells it how many sessions were lost, if this cluster was
+    /// replaced and the logs still show that. This cluster must own no shard any more.
     pub(super) async fn report_loss(&self, partner: &Partner) -> Result<(), Status> {
+        let mut parted = Vec::new();
+        for group in self.node.groups().values() {
+            group.linearize().await.map_err(|error| Status::unavailable(error.to_string()))?;
+            match partner.parting_to_save(group).await? {
+                Parting::Never | Parting::Idle => {}
+                Parting::At(since) => parted.push((group, Some(since))),
+                Parting::Unknown(_) => parted.push((group, None)),
+            }
+        }
+        match try_join_all(parted.iter().map(|(group, since)| partner.salvage(group, *since))).await {
+            // To wait for a ledger would leave the owner without a standby.
+            Err(status) if status.code() == Code::Unimplemented => {
+                tracing::warn!("the owner has no ledger: the calls that it never received are not counted");
+                return Ok(());
+            }
+            salvaged => drop(salvaged?),
+        }
         let first = self.node.groups().get(&SHARD);
         let Some(first) = first.filter(|_| self.replaced_in().is_some()) else { return Ok(()) };
         let owner =
             partner.sole_owner(first).ok_or_else(|| Status::unavailable("the owner does not answer"))?;
         let mut sessions = HashMap::new();
-        for group in self.node.groups().values() {
-            group.linearize().await.map_err(|error| Status::unavailable(error.to_string()))?;
-            match partner.parting(group).await? {
-                Parting::Never | Parting::Idle => {}
-                Parting::At(since) => {
-                    let group = group.clone();
-                    let count = move || count_changed(&group, since, &mut sessions).map(|()| sessions);
-                    let counted = tokio::task::spawn_blocking(count).await;
-                    let counted = counted.map_err(|error| Status::internal(error.to_string()))?;
-                    sessions = counted.map_err(|error| Status::internal(error.to_string()))?;
-                }
-                Parting::Unknown(_) => return Ok(()),
-            }
+        for (group, since) in parted {
+            let (group, Some(since)) = (group.clone(), since) else { return Ok(()) };
+            let count = move || count_changed(&group, since, &mut sessions).map(|()| sessions);
+            let counted = tokio::task::spawn_blocking(count).await;
+            let counted = counted.map_err(|error| Status::internal(error.to_string()))?;
+            sessions = counted.map_err(|error| Status::internal(error.to_string()))?;
         }
         let request = ReportLossRequest { cluster: from_cluster(self.node.identity().cluster), sessions };
         let nodes = partner.known.lock().nodes_of(owner);

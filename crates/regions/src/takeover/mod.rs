@@ -5,5 +5,6 @@ pub(crate) mod losses;
 mod orphans;
 mod promote;
 pub(crate) mod rejoin;
+mod salvage;
 mod steadiness;
 mod witness;

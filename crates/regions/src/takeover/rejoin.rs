@@ -178,7 +178,7 @@ impl Partner {
     }
 
     /// Since when a shard may have changes that the owner lacks.
-    async fn parting_to_save(&self, group: &Group) -> Result<Parting, Status> {
+    pub(super) async fn parting_to_save(&self, group: &Group) -> Result<Parting, Status> {
         let here = group.standing().lineage;
         let there = self.known.lock().of_owner(group.shard()).map(|there| (there.epoch, there.begin));
         // Then it is only too far behind: all its entries have come from this owner.

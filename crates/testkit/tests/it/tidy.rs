@@ -75,7 +75,10 @@ const MAY_USE: [(&str, &[&str]); 39] = [
             "workflow",
         ],
     ),
-    ("regions", &["api", "auth", "consensus", "edge", "geo", "ids", "machine", "proto", "quic", "storage"]),
+    (
+        "regions",
+        &["api", "auth", "consensus", "edge", "geo", "ids", "machine", "proto", "quic", "record", "storage"],
+    ),
     (
         "telemetry",
         &[

@@ -1,0 +1,160 @@
+//! Gives the owner the calls of models in a history that it never received. The vendor bills them all the same.
+//!
+//! A call has the same key in every copy of its shard, so one that the owner has already counts no second time.
+
+use std::{fmt::Display, time::Duration};
+
+use consensus::{Group, History, HistoryError};
+use ids::Timestamp;
+use machine::{
+    Command, Feature, Key, Lineage, Month, Outcome, Read as _,
+    ledger::{self, BilledCall, CallCursor, LedgerUpdate, SALVAGED_MAX},
+};
+use proto::peer::SalvageRequest;
+use tonic::Status;
+
+use crate::{handle::Regions, partner::Partner};
+
+/// How long a node of the owner may take to record a page of calls.
+const PAGE_TIMEOUT: Duration = Duration::from_secs(10);
+
+type Page = Vec<(CallCursor, BilledCall)>;
+
+impl Partner {
+    /// Sends the owner the calls that a shard has recorded since a time, or all of them. Resumes after the last page
+    /// that it has confirmed.
+    ///
+    /// Fails with `UNIMPLEMENTED` if the owner has no ledger.
+    pub(super) async fn salvage(&self, group: &Group, since: Option<Timestamp>) -> Result<(), Status> {
+        let owner = self.sole_owner(group).zip(self.newest(group.shard()));
+        let (owner, there) = owner.ok_or_else(|| Status::unavailable("the owner does not answer"))?;
+        // The next takeover may lose what this owner has confirmed.
+        let recipient = (group.shard(), owner, there.epoch);
+        let first = match since {
+            Some(since) => oldest_call(group, since).await?,
+            None => Timestamp(0),
+        };
+        loop {
+            let (replica, after) = (group.clone(), self.salvaged.lock().get(&recipient).cloned());
+            let page = tokio::task::spawn_blocking(move || read_page(&replica, first, after.as_ref())).await;
+            let page = page.map_err(unreadable)?.map_err(unreadable)?;
+            let Some((last, _)) = page.last().cloned() else { return Ok(()) };
+            let request = SalvageRequest {
+                shard: group.shard().0.into(),
+                command: record::encode_command(&command(page)),
+            };
+            let nodes = self.known.lock().nodes_of(owner);
+            let sent = self.call(nodes, PAGE_TIMEOUT, |mut node| {
+                let request = self.request(request.clone());
+                async move { node.salvage(request).await }
+            });
+            sent.await?;
+            self.salvaged.lock().insert(recipient, last);
+        }
+    }
+}
+
+impl Regions {
+    /// Counts those calls of an encoded [`LedgerUpdate::Salvage`] that a shard of this cluster lacks.
+    pub(crate) async fn record_salvage(&self, group: &Group, encoded: &[u8]) -> Result<(), Status> {
+        let mut calls = decode(encoded)?;
+        self.node.read(group).await.map_err(|error| Status::unavailable(error.to_string()))?;
+        {
+            let tables = group.latest();
+            let has_ledger = tables.shard().has(Feature::Ledger);
+            // Most calls may be known, and those need no room in the log.
+            calls.retain(|(cursor, _)| tables.get(&key(cursor)).is_none());
+            tables.check().map_err(unreadable)?;
+            // A member of release 0.4 could not read the command.
+            if !has_ledger {
+                return Err(Status::unimplemented("this cluster has no ledger below feature level 5"));
+            }
+        }
+        if calls.is_empty() {
+            return Ok(());
+        }
+        match self.node.propose(group, command(calls)).await {
+            Ok(Outcome::Refused(refusal)) => {
+                Err(Status::internal(format!("the calls were refused: {refusal:?}")))
+            }
+            Ok(_) => Ok(()),
+            Err(error) => Err(Status::unavailable(error.to_string())),
+        }
+    }
+}
+
+/// The time of the oldest call in the entries of a shard since a time. One outside a session, or one that was salvaged
+/// itself, may be any amount older than its entry.
+async fn oldest_call(group: &Group, since: Timestamp) -> Result<Timestamp, Status> {
+    let replica = group.clone();
+    let changes = tokio::task::spawn_blocking(move || changes_since(&replica, since)).await;
+    let Some((mut history, mut left)) = changes.map_err(unreadable)?.map_err(unreadable)? else {
+        return Ok(since);
+    };
+    let mut oldest = since;
+    while left > 0 {
+        for body in history.next().await.map_err(unreadable)? {
+            left = left.saturating_sub(1);
+            let commands = record::Entry::decode(body).map_err(unreadable)?.commands;
+            oldest = commands.iter().filter_map(backdated).fold(oldest, Timestamp::min);
+        }
+    }
+    Ok(oldest)
+}
+
+/// The history from the first change since a time, and the number of its entries up to the last change.
+fn changes_since(group: &Group, since: Timestamp) -> Result<Option<(History, u64)>, HistoryError> {
+    let (mut past, mut first, mut last) = (group.backwards()?, None, None);
+    loop {
+        let entries = past.older()?;
+        for entry in entries.iter().filter(|entry| entry.has_changes && entry.now >= since) {
+            (first, last) = (Some(entry.before), last.or(Some(entry.before.position)));
+        }
+        if entries.last().is_none_or(|oldest| oldest.now < since) {
+            break;
+        }
+    }
+    let Some((first, last)) = first.zip(last) else { return Ok(None) };
+    // The beginning of an epoch is compared only if it is the current one.
+    let history = group.history(Lineage { begin: group.standing().lineage.begin, ..first })?;
+    Ok(Some((history, last.0 - first.position.0 + 1)))
+}
+
+/// The time of the oldest call of a command, unless its calls have the time of their entry.
+fn backdated(command: &Command) -> Option<Timestamp> {
+    let Command::Ledger(update) = command else { return None };
+    match &**update {
+        LedgerUpdate::Calls { at, .. } => Some(*at),
+        LedgerUpdate::Salvage(calls) => calls.iter().map(|(cursor, _)| cursor.at).min(),
+        LedgerUpdate::Tick { .. } | LedgerUpdate::Measure { .. } | LedgerUpdate::CarryOver { .. } => None,
+    }
+}
+
+fn read_page(group: &Group, first: Timestamp, after: Option<&CallCursor>) -> Result<Page, storage::Error> {
+    let view = group.view();
+    let page = ledger::read_calls(&view, first..Timestamp(u64::MAX), None, after, SALVAGED_MAX);
+    view.check().map(|()| page)
+}
+
+fn unreadable(error: impl Display) -> Status {
+    Status::internal(format!("cannot read the calls of a shard: {error}"))
+}
+
+fn command(calls: Page) -> Command {
+    Command::Ledger(Box::new(LedgerUpdate::Salvage(calls)))
+}
+
+/// The calls of an encoded [`command`]. Another cluster may propose nothing else.
+fn decode(encoded: &[u8]) -> Result<Page, Status> {
+    if let Ok(Command::Ledger(update)) = record::decode_command(encoded)
+        && let LedgerUpdate::Salvage(calls) = *update
+        && calls.len() <= SALVAGED_MAX
+    {
+        return Ok(calls);
+    }
+    Err(Status::invalid_argument(format!("expected a command that salvages at most {SALVAGED_MAX} calls")))
+}
+
+fn key(CallCursor { tenant, at, origin, number }: &CallCursor) -> Key {
+    Key::BilledCall(Month::containing(*at), tenant.clone(), *at, *origin, *number)
+}
