@@ -2,13 +2,15 @@
 
 import asyncio
 import json
+import threading
 import unittest
+from unittest import mock
 
 import grpc
 import grpc.aio
 from test_sdk import LIMIT
 
-from orchestra import Client, Resources, TaskFailed, Worker
+from orchestra import Client, Resources, TaskFailed, Usage, Worker
 from orchestra.cache import Cache
 from orchestra.connection import message
 
@@ -119,6 +121,7 @@ class Workers(Scripted):
         worker = Worker(await self.serve("WorkerService", Work=("stream_stream", "FromWorker", work)))
         worker.task("q")(handler)
         running = asyncio.create_task(worker.run(handle_signals=False))
+        self.worker, self.running = worker, running
 
         async def stop():
             running.cancel()
@@ -126,13 +129,13 @@ class Workers(Scripted):
 
         self.addAsyncCleanup(stop)
 
-    async def accept(self, previous=None):
+    async def accept(self, previous=None, has_task=True):
         if previous:
             previous.broken.set()
         node = await asyncio.wait_for(self.connections.get(), LIMIT)
         self.addCleanup(node.broken.set)
         hello = await node.receive("hello")
-        self.assertEqual((hello.large_values, hello.in_hand), (True, ["1"] if previous else []))
+        self.assertEqual((hello.large_values, hello.in_hand), (True, ["1"] if previous and has_task else []))
         await node.send(welcome={"lease_ms": 10_000, "large_values": True})
         return node
 
@@ -170,6 +173,53 @@ class Workers(Scripted):
         await node.send(task={**task, **again, "resources": {"memory_bytes": 512, "millicpus": 500}})
         self.assertEqual((await node.receive("output")).text, "all done")
         self.assertEqual(json.loads((await node.receive("outcome")).output_json), [list("abc"), 2 * PIECE, True])
+
+    @mock.patch("orchestra.late._ANSWER_TIMEOUT", float("inf"))
+    async def test_the_calls_of_a_revoked_task_are_sent_until_they_are_answered(self):
+        is_saving, has_reported, has_begun = asyncio.Event(), asyncio.Event(), asyncio.Event()
+        loop, is_revoked = asyncio.get_running_loop(), threading.Event()
+        self.addCleanup(is_revoked.set)
+
+        async def handler(task):
+            def call(tokens):
+                task.report_usage(Usage(model="m", input_tokens=tokens))
+
+            async def behind():
+                await is_saving.wait()
+                call(2)
+                has_reported.set()
+
+            def in_thread():
+                loop.call_soon_threadsafe(has_begun.set)
+                is_revoked.wait()
+                call(4)
+
+            parts = {"sent": lambda: call(1), "behind": behind, "in thread": in_thread}
+            await asyncio.gather(*(task.run(name, work) for name, work in parts.items()))
+
+        def calls(save):
+            return [(result.part.usage.input_tokens, bool(result.output_json)) for result in save.results]
+
+        await self.start(handler)
+        node = await self.accept()
+        await node.send(task={"id": "1", "queue": "q"})
+        saves = [await node.receive("save")]
+        is_saving.set()
+        await asyncio.wait_for(asyncio.gather(has_reported.wait(), has_begun.wait()), LIMIT)
+        await node.send(revoked="1")
+        saves.append(await node.receive("save"))
+        is_revoked.set()
+        saves.append(await node.receive("save"))
+        self.assertEqual([calls(save)[-1] for save in saves], [(1, True), (2, False), (4, False)])
+        self.assertEqual(len({save.after for save in saves}), 3, "each call has a position of its own")
+
+        node = await self.accept(node, has_task=False)
+        self.assertEqual([await node.receive("save") for _ in saves], saves)
+        self.worker.stop()
+        await node.receive("leaving")
+        for _ in saves:
+            await node.send(saved={"task": "1", "refused": {"code": "revoked"}})
+        await asyncio.wait_for(self.running, LIMIT)
 
 
 class Clients(Scripted):

@@ -1,6 +1,6 @@
 //! Connections of a worker to the cluster, one after the other, and its tasks, which outlive them.
 
-use std::{future::Future, panic::AssertUnwindSafe, sync::Arc, time::Duration};
+use std::{future::Future, mem::take, panic::AssertUnwindSafe, sync::Arc, time::Duration};
 
 use backon::{BackoffBuilder as _, ExponentialBuilder};
 use futures_util::{FutureExt as _, StreamExt as _, stream};
@@ -27,6 +27,7 @@ use super::{
     cache::{self, Cache},
     driver::Parts,
     endpoint::endpoint,
+    late::LateSaves,
 };
 
 /// The pauses between attempts to connect, before their jitter.
@@ -48,12 +49,14 @@ pub(super) struct Worker<H> {
     certificate: Option<ClientCertificate>,
     instance: String,
     handler: Arc<H>,
-    running: HashMap<String, AbortHandle>,
+    /// With the run of its handler, once a task has all its saved results.
+    running: HashMap<String, (AbortHandle, Option<Arc<Parts>>)>,
     unrecorded: HashMap<String, Outcome>,
     /// Results that are not saved yet, by task.
     unsaved: HashMap<String, (Save, oneshot::Sender<Option<TaskFailure>>)>,
     /// Requests for saved results that are not answered yet, by task.
     unfetched: HashMap<String, (Fetch, oneshot::Sender<Fetched>)>,
+    late: LateSaves,
     cache: Arc<Mutex<Cache>>,
     /// The long message that is arriving.
     joiner: Joiner,
@@ -103,6 +106,7 @@ where
             unrecorded: HashMap::new(),
             unsaved: HashMap::new(),
             unfetched: HashMap::new(),
+            late: LateSaves::default(),
             cache: Arc::default(),
             joiner: Joiner::default(),
             sender,
@@ -161,6 +165,7 @@ where
         let fetches = self.unfetched.values().map(|(fetch, _)| from_worker::Message::Fetch(fetch.clone()));
         let repeated: Vec<_> = outcomes.chain(results).chain(fetches).collect();
         self.joiner = Joiner::default();
+        self.late.repeat();
         for repeated in repeated {
             if send.send(message(repeated)).await.is_err() {
                 return Ok(End::Broken);
@@ -172,6 +177,11 @@ where
         let mut heartbeat = tokio::time::interval(lease / 4);
         let mut batch = Vec::new();
         loop {
+            while let Some(save) = self.late.unsent.pop() {
+                if send.send(message(from_worker::Message::Save(save))).await.is_err() {
+                    return Ok(End::Broken);
+                }
+            }
             if self.is_finished() {
                 return Ok(End::Closed);
             }
@@ -205,7 +215,10 @@ where
                     }
                     continue;
                 },
-                _ = heartbeat.tick() => from_worker::Message::Heartbeat(Heartbeat {}),
+                _ = heartbeat.tick() => {
+                    self.late.expire();
+                    from_worker::Message::Heartbeat(Heartbeat {})
+                }
                 () = stop.as_mut(), if !self.leaving => {
                     self.leaving = true;
                     from_worker::Message::Leaving(Leaving {})
@@ -224,14 +237,14 @@ where
             HandlerMessage::Output(parts) => parts.take_output(),
             HandlerMessage::Outcome(outcome) => {
                 // Drop the outcome of a revoked task.
-                let (id, _) = self.running.remove_entry(&outcome.task)?;
-                self.unsaved.remove(&id);
+                let (id, (_, parts)) = self.running.remove_entry(&outcome.task)?;
+                self.keep_usage(&id, parts);
                 self.cache.lock().finish(&outcome);
                 self.unrecorded.insert(id, outcome.clone());
                 Some(from_worker::Message::Outcome(outcome))
             }
             HandlerMessage::Save(save, reply) => {
-                self.running.get(&save.task)?;
+                self.running.get(&save.task)?.1.as_ref()?.note_sent(&save);
                 self.unsaved.insert(save.task.clone(), (save.clone(), reply));
                 Some(from_worker::Message::Save(save))
             }
@@ -248,9 +261,15 @@ where
         }
     }
 
+    /// Sees to it that the calls of models count which a run leaves behind.
+    fn keep_usage(&mut self, task: &str, parts: Option<Arc<Parts>>) {
+        let unsent = parts.map(|parts| take(&mut *parts.unsent_usage.lock())).unwrap_or_default();
+        self.late.keep(task, self.unsaved.remove(task).map(|(save, _)| save), unsent);
+    }
+
     /// Whether the worker was asked to stop and has nothing left to do or to report.
     fn is_finished(&self) -> bool {
-        self.leaving && self.running.is_empty() && self.unrecorded.is_empty()
+        self.leaving && self.running.is_empty() && self.unrecorded.is_empty() && self.late.is_empty()
     }
 
     /// Updates the known nodes with the addresses that the cluster sent.
@@ -356,6 +375,7 @@ where
                 let _ = reply.send(fetched);
             }
             to_worker::Message::Saved(Saved { task, refused, journal }) => {
+                self.late.note_answer(&task);
                 if let Some((save, reply)) = self.unsaved.remove(&task) {
                     if let Some(journal) = journal {
                         self.cache.lock().append(save, journal);
@@ -367,9 +387,9 @@ where
             to_worker::Message::Recorded(id) | to_worker::Message::Revoked(id) => {
                 self.unfetched.remove(&id);
                 self.unrecorded.remove(&id);
-                self.unsaved.remove(&id);
-                if let Some(task) = self.running.remove(&id) {
+                if let Some((task, parts)) = self.running.remove(&id) {
                     task.abort();
+                    self.keep_usage(&id, parts);
                 }
             }
             to_worker::Message::Leave(_) => return Some(End::Closed),
@@ -383,7 +403,7 @@ where
         let (id, handler) = (task.id.clone(), Arc::clone(&self.handler));
         if let Some(journal) = task.journal.take() {
             let load = cache::load(Box::new(task), journal, Arc::clone(&self.cache), self.sender.clone());
-            self.running.insert(id, tokio::spawn(load).abort_handle());
+            self.running.insert(id, (tokio::spawn(load).abort_handle(), None));
             return;
         }
         let timeout = (task.timeout_ms > 0).then(|| Duration::from_millis(task.timeout_ms));
@@ -403,6 +423,7 @@ where
             millicpus: task.resources.map(|needs| needs.millicpus).filter(|millicpus| *millicpus > 0),
             parts: Arc::clone(&parts),
         });
+        let run = Some(Arc::clone(&parts));
         let work = tokio::spawn(async move {
             // Boxed, or each future around it would hold copies of the task and of the handler's state.
             let handling = Box::pin(async move {
@@ -433,13 +454,13 @@ where
             let outcome = Outcome { task: parts.task.clone(), result: Some(result) };
             let _ = parts.sender.send(HandlerMessage::Outcome(outcome)).await;
         });
-        self.running.insert(id, work.abort_handle());
+        self.running.insert(id, (work.abort_handle(), run));
     }
 }
 
 impl<H> Drop for Worker<H> {
     fn drop(&mut self) {
-        for task in self.running.values() {
+        for (task, _) in self.running.values() {
             task.abort();
         }
     }

@@ -20,7 +20,7 @@ use tokio::{
 };
 
 use super::{
-    Failure, HandlerMessage,
+    Failure, HandlerMessage, late,
     replay::{Cause, HANDLER, Kind, Replay, Step},
 };
 
@@ -42,6 +42,8 @@ pub(super) struct Parts {
     count: usize,
     replay: Mutex<Replay>,
     pub(super) output: Mutex<super::output::Unsent>,
+    /// What its parts have reported, and no save has had yet.
+    pub(super) unsent_usage: Mutex<Vec<ModelUsage>>,
 }
 
 /// Calls a function when it is dropped.
@@ -105,6 +107,7 @@ impl Parts {
             count: saved.len(),
             replay: Mutex::new(Replay::new(saved, timeout)),
             output: Mutex::default(),
+            unsent_usage: Mutex::default(),
         }
     }
 
@@ -250,8 +253,21 @@ impl Parts {
         let Some(scope) = self.scope().filter(|scope| *scope != HANDLER) else { return false };
         let reported = &mut self.replay.lock().scopes[scope].usage;
         let is_first = reported.is_none();
-        reported.get_or_insert(usage);
+        if is_first {
+            self.unsent_usage.lock().push(usage.clone());
+            *reported = Some(usage);
+        }
         is_first
+    }
+
+    /// Leaves it to a save to have the calls of its parts counted.
+    pub(super) fn note_sent(&self, save: &Save) {
+        for usage in late::usages(save) {
+            let mut unsent = self.unsent_usage.lock();
+            if let Some(index) = unsent.iter().position(|unsent| unsent == usage) {
+                unsent.remove(index);
+            }
+        }
     }
 
     /// Sets what is saved beside the result of a part.

@@ -18,6 +18,7 @@ mod driver;
 mod endpoint;
 mod failure;
 mod journal;
+mod late;
 mod output;
 mod parts;
 mod replay;

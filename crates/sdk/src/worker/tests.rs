@@ -7,7 +7,7 @@ use std::{
 };
 
 use proto::api::{
-    Awaited, FromWorker, Saved, SavedResult, TaskWaits, ToWorker, Welcome, from_worker, outcome,
+    Awaited, FromWorker, ModelUsage, Saved, SavedResult, TaskWaits, ToWorker, Welcome, from_worker, outcome,
     saved_result, to_worker,
     worker_service_server::{WorkerService, WorkerServiceServer},
 };
@@ -86,7 +86,8 @@ impl Node {
         let connection = timeout(LIMIT, self.connections.recv()).await.expect("no worker connects");
         let mut connection = connection.unwrap();
         let from_worker::Message::Hello(hello) = connection.next().await else { panic!("no hello") };
-        let welcome = Welcome { lease_ms: 60_000, ..Welcome::default() };
+        // With a heartbeat, a worker gives up on the answers that are overdue.
+        let welcome = Welcome { lease_ms: 3_600_000, ..Welcome::default() };
         connection.send(to_worker::Message::Welcome(welcome)).await;
         (connection, hello.in_hand)
     }
@@ -193,6 +194,68 @@ async fn results_are_sent_again_until_they_are_saved() {
     connection.send(task("t2", vec![saved("known", "7"), saved("large", "1"), over])).await;
     let from_worker::Message::Outcome(outcome) = connection.next().await else { panic!("no outcome") };
     assert_eq!(outcome.result, Some(outcome::Result::OutputJson(r#"[7,{"Ok":1}]"#.into())));
+    worker.abort();
+}
+
+/// A part that reports a call with this many tokens, and then waits for `rest`.
+async fn call(
+    task: &Task,
+    tokens: u64,
+    rest: impl Future<Output = Result<(), Failure>>,
+) -> Result<(), Failure> {
+    let work = || async {
+        task.report_usage(ModelUsage { input_tokens: tokens, ..ModelUsage::default() })?;
+        rest.await
+    };
+    task.run(&tokens.to_string(), work).await
+}
+
+/// The tokens of the calls in a save, and whether it has any result.
+fn calls(message: &from_worker::Message) -> (Vec<u64>, bool) {
+    let from_worker::Message::Save(save) = message else { panic!("no save: {message:?}") };
+    let tokens = late::usages(save).map(|usage| usage.input_tokens).collect();
+    (tokens, save.results.iter().any(|saved| saved.result.is_some()))
+}
+
+#[tokio::test]
+async fn calls_of_a_revoked_task_are_sent_until_they_are_answered() {
+    let mut node = Node::start().await;
+    let handler = async |task: Task| {
+        tokio::try_join!(call(&task, 1, async { Ok(()) }), call(&task, 2, pending()))?;
+        Ok(json!(null))
+    };
+    let (stop, stopped) = oneshot::channel::<()>();
+    let worker = tokio::spawn(run(options(&node.url), handler, async { stopped.await.unwrap() }));
+    let (mut connection, _) = node.accept().await;
+    connection.send(task("t1")).await;
+    let sent = connection.next().await;
+    connection.send(to_worker::Message::Revoked("t1".into())).await;
+    let late = connection.next().await;
+    assert_eq!([calls(&sent), calls(&late)], [(vec![1], true), (vec![2], false)]);
+    drop(connection);
+    let (mut connection, in_hand) = node.accept().await;
+    let repeated = [connection.next().await, connection.next().await];
+    assert!(in_hand.is_empty() && repeated.contains(&sent) && repeated.contains(&late), "{repeated:?}");
+    stop.send(()).unwrap();
+    assert!(matches!(connection.next().await, from_worker::Message::Leaving(_)));
+    for _ in repeated {
+        connection.send(to_worker::Message::Saved(Saved { task: "t1".into(), ..Saved::default() })).await;
+    }
+    timeout(LIMIT, worker).await.expect("the worker stays").unwrap().unwrap();
+}
+
+#[tokio::test]
+async fn call_of_a_failure_that_is_not_saved_is_sent_by_itself() {
+    let mut node = Node::start().await;
+    let handler = async |task: Task| {
+        call(&task, 1, async { Err(Failure::permanent("useless", String::new())) }).await?;
+        Ok(json!(null))
+    };
+    let worker = tokio::spawn(run(options(&node.url), handler, pending()));
+    let (mut connection, _) = node.accept().await;
+    connection.send(task("t1")).await;
+    assert!(matches!(connection.next().await, from_worker::Message::Outcome(_)));
+    assert_eq!(calls(&connection.next().await), (vec![1], false));
     worker.abort();
 }
 

@@ -9,7 +9,7 @@ import { setImmediate } from "node:timers";
 import type { Draft } from "./connection.js";
 import { type Duration, milliseconds, timeLimit } from "./duration.js";
 import { encode, failure, TaskFailed, withoutStack } from "./failure.js";
-import type { Outcome, SavedResult, TaskFailure } from "./generated/messages.js";
+import type { ModelUsage, Outcome, SavedResult, TaskFailure } from "./generated/messages.js";
 import { ambiguous, increment, Journal, type Kind } from "./journal.js";
 import { parse } from "./json.js";
 import { checkName, innerPrefix } from "./names.js";
@@ -35,6 +35,8 @@ const REFUSALS_MAX = 100;
 export interface Host {
   /** Saves results behind the first `after`, and returns why that is impossible, if so. */
   save(after: number, results: SavedResult[]): Promise<TaskFailure | undefined>;
+  /** Learns the sum of what a part has reported about calls of models, and the latest report. */
+  noteUsage?(sum: ModelUsage, latest: ModelUsage): void;
   /** Tells people why the task does not go on. */
   report(text: string): void;
   readonly canceled: AbortSignal;
@@ -257,7 +259,8 @@ export class Parts {
   reportUsage(usage: Usage): void {
     const part = this.#owners.get(this.#scope());
     if (!part) throw new TypeError("reportUsage: call it inside the part that calls the model, so that it counts once");
-    part.report.add(usage);
+    const [sum, latest] = part.report.add(usage);
+    this.#host.noteUsage?.(sum, latest);
   }
 
   /** Takes a call. Without a saved result and without an `action`, it is over at once. */

@@ -14,6 +14,7 @@ export class Report {
   readonly #kind?: string;
   readonly #input?: string;
   #usage?: Record<string, string | number>;
+  #isFinished = false;
 
   /** Made before the part runs, which may change its input. */
   constructor({ kind, input }: PartOptions) {
@@ -21,18 +22,22 @@ export class Report {
     this.#input = input === undefined ? undefined : stringifyWithin(input, INPUT_BYTES_MAX);
   }
 
-  /** The amounts of several reports add up, and the last names the model. */
-  add(usage: Usage): void {
-    const added = Object.entries(toMessage<ModelUsage>("ModelUsage", usage));
+  /** The amounts of several reports add up, and the last names the model. Returns their sum, and this one. */
+  add(usage: Usage): [ModelUsage, ModelUsage] {
+    const added = toMessage<ModelUsage>("ModelUsage", usage) as ModelUsage;
+    // The sum may have been saved by now.
+    if (this.#isFinished) return [added, added];
     this.#usage ??= {};
-    for (const [name, value] of added) {
+    for (const [name, value] of Object.entries(added)) {
       this.#usage[name] =
         typeof value === "string" ? cut(value, NAME_BYTES_MAX) : Number(this.#usage[name] ?? 0) + value;
     }
+    return [this.#usage as unknown as ModelUsage, added];
   }
 
   /** Nothing for a plain part. */
   finish(): Part | null {
+    this.#isFinished = true;
     if (!this.#kind && !this.#input && !this.#usage) return null;
     return {
       kind: this.#kind ?? (this.#usage ? "model" : ""),

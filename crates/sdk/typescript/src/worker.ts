@@ -19,6 +19,7 @@ import { Refused, WrongPort } from "./generated/errors.js";
 import type * as messages from "./generated/messages.js";
 import { callHandler } from "./handler.js";
 import { parse, type Value } from "./json.js";
+import { Bill, LateSaves, usages } from "./late.js";
 import { Link } from "./link.js";
 import { required } from "./names.js";
 import { Unsent } from "./output.js";
@@ -88,6 +89,8 @@ export class Worker {
   /** A task has one request at a time. */
   readonly #unanswered = new Map<string, Request>();
   readonly #outputs = new Map<string, Unsent>();
+  readonly #bills = new Map<string, Bill>();
+  readonly #late = new LateSaves();
   readonly #reports = new Map<string, string>();
   readonly #quietUntil = new Map<string, number>();
   readonly #cache = new Cache();
@@ -215,7 +218,7 @@ export class Worker {
       const { welcome } = await link.receive().finally(() => clearTimeout(late));
       if (!welcome) throw new Error("the node closed the connection");
       this.#greeted(url, link, welcome);
-      heartbeat = setInterval(() => this.#send({ heartbeat: {} }), Math.max(welcome.lease_ms, 100) / 4);
+      heartbeat = setInterval(() => this.#beat(), Math.max(welcome.lease_ms, 100) / 4);
       await link.listen((message) => this.#receive(url, message));
     } finally {
       this.#link = undefined;
@@ -223,6 +226,12 @@ export class Worker {
       link?.cancel();
       connection.close();
     }
+  }
+
+  #beat(): void {
+    this.#send({ heartbeat: {} });
+    this.#late.expire();
+    this.#checkFinished();
   }
 
   #greeted(url: string, link: Link, welcome: messages.Welcome): void {
@@ -235,6 +244,7 @@ export class Worker {
     // What was on its way to the last node may not have arrived.
     for (const outcome of this.#unrecorded.values()) this.#send({ outcome });
     for (const { message } of this.#unanswered.values()) this.#send(message);
+    for (const save of this.#late.repeat()) this.#send({ save });
     if (this.#isLeaving) this.#send({ leaving: {} });
     this.#checkFinished();
   }
@@ -271,13 +281,18 @@ export class Worker {
       this.#unrecorded.delete(recorded);
     } else if (revoked) {
       this.#unrecorded.delete(revoked);
+      this.#closeBill(revoked);
       this.#running.get(revoked)?.abort();
       this.#running.delete(revoked);
       this.#unanswered.delete(revoked);
       this.#outputs.delete(revoked);
     } else if (answer) {
       const request = this.#unanswered.get(answer.task);
-      if (request?.message[saved ? "save" : "fetch"]) request.answer(answer);
+      if (request?.message[saved ? "save" : "fetch"]) {
+        this.#unanswered.delete(answer.task);
+        request.answer(answer);
+      }
+      if (saved) this.#late.noteAnswer(saved.task);
     } else if (endpoints) {
       this.#learn(url, endpoints.endpoints);
     }
@@ -293,8 +308,16 @@ export class Worker {
   }
 
   #checkFinished(): void {
-    this.#isFinished ||= this.#isLeaving && this.#running.size + this.#unrecorded.size === 0;
+    this.#isFinished ||= this.#isLeaving && this.#running.size + this.#unrecorded.size + this.#late.size === 0;
     if (this.#isFinished) this.#link?.cancel();
+  }
+
+  /** Sees to it that the calls of models count which a run leaves behind. */
+  #closeBill(task: string): void {
+    const [bill, sent] = [this.#bills.get(task), this.#unanswered.get(task)?.message.save];
+    if (bill && sent && usages(sent).length > 0) this.#late.keep(sent);
+    bill?.close();
+    this.#bills.delete(task);
   }
 
   #progress(task: string, text: string): void {
@@ -309,6 +332,7 @@ export class Worker {
 
   /** Saves results of a task, and returns why that is impossible, if so. */
   async #save(save: messages.Save, canceled: AbortSignal): Promise<messages.TaskFailure | undefined> {
+    this.#bills.get(save.task)?.noteSent(save);
     const { refused, journal } = await this.#request(save.task, { save }, canceled);
     if (journal) this.#cache.append(save, journal);
     return refused ?? undefined;
@@ -345,6 +369,11 @@ export class Worker {
     // A handler may pass it to any number of calls at once.
     setMaxListeners(Number.POSITIVE_INFINITY, canceled);
     this.#running.set(id, controller);
+    const bill = new Bill(id, (save) => {
+      this.#late.keep(save);
+      this.#send({ save });
+    });
+    this.#bills.set(id, bill);
     const log = (text: string) => {
       try {
         this.#log(`task of session ${session}, step ${step}, ${text}`);
@@ -360,6 +389,7 @@ export class Worker {
       const input: unknown = isLong(text) ? await parseInSlices(text) : parse(text);
       parts = new Parts(saved, {
         save: (after, results) => this.#save({ task: id, after, results }, canceled),
+        noteUsage: (sum, latest) => bill.add(sum, latest),
         report: (text) => {
           log(`is held up: ${text}`);
           this.#progress(id, text);
@@ -378,6 +408,7 @@ export class Worker {
     } catch (error) {
       ending = { error };
     }
+    this.#closeBill(id);
     // A revoked task is not reported.
     if (!this.#running.delete(id)) return;
     const outcome: Outcome = { task: id, ...("error" in ending ? { failure: failure(ending.error) } : ending.outcome) };

@@ -1,7 +1,7 @@
 // The SDK against scripted nodes, for what real ones do only after faults.
 
 import assert from "node:assert/strict";
-import { EventEmitter, on } from "node:events";
+import { EventEmitter, on, once } from "node:events";
 import { test } from "node:test";
 import { promisify } from "node:util";
 import { Server, ServerCredentials, status } from "@grpc/grpc-js";
@@ -128,6 +128,49 @@ test("a fetch is repeated after a lost connection, and what is saved is kept", a
     message: "behind",
     permanent: false,
   });
+});
+
+test("the calls of a revoked task are sent until they are answered", async (t) => {
+  // However slow the machine is, the worker must not give up on an answer.
+  const now = performance.now();
+  t.mock.method(performance, "now", () => now);
+  const events = new EventEmitter();
+  const [isSaving, hasReported] = [once(events, "saving"), once(events, "reported")];
+  const connected = await workerOf(t, (task) => {
+    const call = (inputTokens) => task.reportUsage({ model: "m", inputTokens });
+    const behind = async () => {
+      await isSaving;
+      call(2);
+      events.emit("reported");
+    };
+    const heedless = async () => {
+      call(4);
+      await once(task.canceled, "abort");
+      call(8);
+    };
+    return Promise.all([task.run("sent", () => call(1)), task.run("behind", behind), task.run("heedless", heedless)]);
+  });
+  const first = await connected();
+  first.call.write({ task: { id: "1", queue: "q" } });
+  const next = async (node) => (await node.receive()).save;
+  const saves = [await next(first)];
+  events.emit("saving");
+  await hasReported;
+  first.call.write({ revoked: "1" });
+  saves.push(await next(first), await next(first));
+  const calls = ({ results }) => results.flatMap(({ part }) => part?.usage.input_tokens ?? []).sort();
+  assert.deepEqual(saves.map(calls), [[1], [2, 4], [8]]);
+  assert.equal(saves[2].after, saves[1].after + 2, "each call has a position of its own");
+  assert(saves[1].results.every(({ output_json }) => output_json === undefined));
+
+  lose(first.call);
+  const second = await connected();
+  assert.deepEqual([second.hello.in_hand, await next(second), await next(second), await next(second)], [[], ...saves]);
+  for (const _ of saves) second.call.write({ saved: { task: "1", refused: { code: "revoked" } } });
+  second.call.write({ leave: {} });
+  const third = await connected();
+  third.call.write({ task: { id: "2", queue: "q" } });
+  assert.equal((await next(third)).task, "2");
 });
 
 test("only what the cache lacks is fetched", async () => {

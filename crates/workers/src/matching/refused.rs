@@ -112,7 +112,10 @@ mod tests {
     use tokio::sync::mpsc;
 
     use super::*;
-    use crate::fixture::Fixture;
+    use crate::{
+        Hello, ToWorker,
+        fixture::{Fixture, TIMEOUT},
+    };
 
     /// A save of parts with these numbers of input tokens.
     fn save(after: u32, tokens: &[u64]) -> api::Save {
@@ -126,6 +129,11 @@ mod tests {
             ..api::SavedResult::default()
         };
         api::Save { task: String::new(), after, results: tokens.iter().map(result).collect() }
+    }
+
+    fn hello(tenant: &str) -> Hello {
+        let (instance, queues) = ("instance".to_owned(), vec!["other".to_owned()]);
+        Hello { tenant: tenant.into(), name: "w".into(), instance, queues, capacity: 1, tasks: Vec::new() }
     }
 
     #[tokio::test(flavor = "multi_thread")]
@@ -156,6 +164,30 @@ mod tests {
         assert_eq!(send(id, "other", save(4, &[16])).await, revoked(15));
         let never_given = TaskId { dispatch: Dispatch(9), ..id };
         assert_eq!(send(never_given, "test", save(4, &[16])).await, revoked(15));
+        fixture.stop().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn the_calls_of_a_worker_that_no_longer_has_its_task_count_once() {
+        let fixture = Fixture::start().await;
+        let group = fixture.group();
+        group.propose(Command::Finalize { machine_version: machine::MACHINE_VERSION }).await.unwrap();
+        let id = TaskId::from(fixture.start_task(1).await);
+        let (engine, _starts) = mpsc::unbounded_channel();
+        fixture.workers.matching.start_leading(group.shard(), engine);
+        group.propose(Command::Cancel { session: id.session, reason: String::new() }).await.unwrap();
+        let mut without_result = save(1 << 31, &[2]);
+        without_result.results[0].result = None;
+
+        for (tenant, expected) in [("other", 0), ("test", 3), ("test", 3)] {
+            let (connection, mut messages) = fixture.workers.pool().connect(hello(tenant)).unwrap();
+            for save in [save(0, &[1]), without_result.clone()] {
+                connection.save(id, save);
+                let answer = tokio::time::timeout(TIMEOUT, messages.recv()).await.unwrap();
+                assert!(matches!(answer, Some(ToWorker::Saved(saved)) if saved.refused.is_some()));
+            }
+            assert_eq!(group.latest().session(id.session).unwrap().total_usage().models.tokens_in, expected);
+        }
         fixture.stop().await;
     }
 }

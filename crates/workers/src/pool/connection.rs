@@ -10,7 +10,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 use super::{
     super::{Assignment, TaskId, TaskResult, request::request_leader},
-    Pool,
+    Pool, has_usage,
     registry::Added,
 };
 
@@ -56,6 +56,7 @@ pub struct Hello {
 pub struct Connection {
     pool: Arc<Pool>,
     worker: u64,
+    tenant: Arc<str>,
     pages: Arc<Semaphore>,
 }
 
@@ -73,7 +74,7 @@ impl Pool {
         }
         self.changed.notify_one();
         let pages = Arc::new(Semaphore::new(PAGES_MAX));
-        Some((Connection { pool: Arc::clone(self), worker, pages }, messages))
+        Some((Connection { pool: Arc::clone(self), worker, tenant, pages }, messages))
     }
 }
 
@@ -119,13 +120,12 @@ impl Connection {
         }
     }
 
-    /// Saves results of parts of a task.
+    /// Saves results of parts of a task. Their calls of models count even if the worker no longer has it.
     pub fn save(&self, id: TaskId, save: api::Save) {
         self.keep_alive();
         // Without the task, its worker is about to learn that it is no longer needed.
-        let tenant = self.pool.registry.lock().tenant(self.worker, id).map(str::to_owned);
-        if let Some(tenant) = tenant {
-            tokio::spawn(Arc::clone(&self.pool).save(self.worker, id, tenant, save));
+        if has_usage(&save) || self.pool.registry.lock().has(self.worker, id) {
+            tokio::spawn(Arc::clone(&self.pool).save(self.worker, id, self.tenant.to_string(), save));
         }
     }
 

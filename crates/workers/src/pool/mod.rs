@@ -213,7 +213,8 @@ impl Pool {
                 None => tokio::time::sleep(RETRY_PAUSE).await,
             }
             // Without its worker, nobody waits for the answer. The worker asks again wherever it connects next.
-            if !self.registry.lock().has(worker, id) {
+            let registry = self.registry.lock();
+            if !(registry.has(worker, id) || has_usage(&save) && registry.is_connected(worker)) {
                 return;
             }
         };
@@ -252,6 +253,11 @@ impl Pool {
     pub(super) fn list(&self) -> Vec<WorkerEntry> {
         self.registry.lock().list()
     }
+}
+
+/// Whether any of these parts has called a model.
+fn has_usage(save: &api::Save) -> bool {
+    save.results.iter().any(|saved| saved.part.as_ref().is_some_and(|part| part.usage.is_some()))
 }
 
 /// The failure for a value that is too large, if it is. Such a value is not sent to the leader.

@@ -241,6 +241,10 @@ impl Registry {
         queues.filter_map(|queue| Some((all.get_mut(queue).and_then(pop)?, Arc::clone(queue)))).next()
     }
 
+    pub(super) fn is_connected(&self, worker: u64) -> bool {
+        self.workers.contains_key(&worker)
+    }
+
     /// Whether this worker has the task.
     pub(super) fn has(&self, worker: u64, task: TaskId) -> bool {
         self.tasks.get(&task).is_some_and(|held| held.worker == Some(worker))

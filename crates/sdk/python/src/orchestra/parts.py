@@ -38,8 +38,10 @@ class Parts:
         what: str,
         timeout: float | None,
         concurrent_waits: bool = False,
+        note_usage: Callable[[Result], None] = lambda _: None,
     ) -> None:
         self._what = what
+        self._note_usage = note_usage
         self._has_concurrent_waits = concurrent_waits
         self._loop = asyncio.get_running_loop()
         self._began = self._loop.time()
@@ -113,7 +115,8 @@ class Parts:
     def report_usage(self, usage: Usage) -> None:
         if not self.is_in_part:
             raise RuntimeError("report usage inside the part that calls the model, or every replay would count it")
-        self._scope().usages.append(usage_fields(usage))
+        self._note_usage(fields := usage_fields(usage))
+        self._scope().usages.append(fields)
 
     async def _call_handler(self, handler: Work) -> Result:
         self._pump.root.branches.task = asyncio.current_task()

@@ -27,6 +27,7 @@ from .cache import Cache
 from .connection import Connector, Error, check_urls, close
 from .failure import TaskFailed, cut, describe
 from .journal import Journal
+from .late import Bill, LateSaves, usages
 from .outbox import Outbox
 from .output import Output
 from .parts import Parts
@@ -97,6 +98,8 @@ class Worker:
         # The `save` or `fetch` of each task that has no answer yet, and who waits for that.
         self._unanswered: dict[str, tuple[wire.FromWorker, asyncio.Future[Any]]] = {}
         self._outputs: dict[str, Output] = {}
+        self._bills: dict[str, Bill] = {}
+        self._late = LateSaves()
         self._cache = Cache()
         self._outbox = Outbox()
         self._is_leaving = False
@@ -248,6 +251,7 @@ class Worker:
         # What was on its way to the last node may not have arrived.
         self._outbox = Outbox()
         requests = [request for request, _ in self._unanswered.values()]
+        requests += [wire.FromWorker(save=save) for save in self._late.repeat()]
         for output in self._outputs.values():
             self._outbox.put(output)
         for waiting in (*self._unrecorded.values(), *requests):
@@ -259,6 +263,8 @@ class Worker:
     async def _beat(self, interval: float) -> None:
         while True:
             await asyncio.sleep(interval)
+            self._late.expire()
+            self._check_finished()
             if self._outbox.is_empty:
                 self._outbox.put(wire.FromWorker(heartbeat={}))
 
@@ -294,6 +300,8 @@ class Worker:
             if request is not None and received.saved.HasField("journal"):
                 self._cache.append(request.save, received.saved.journal)
             self._answer(received.saved)
+            self._late.note_answer(received.saved.task)
+            self._check_finished()
         elif kind == "fetched":
             self._answer(received.fetched)
         elif kind == "endpoints":
@@ -309,11 +317,23 @@ class Worker:
     def _drop(self, task: str) -> None:
         """Forgets a task that the cluster no longer needs."""
         self._unrecorded.pop(task, None)
+        self._close_bill(task)
         if unanswered := self._unanswered.pop(task, None):
             unanswered[1].cancel()
         if running := self._running.pop(task, None):
             running.cancel()
         self._check_finished()
+
+    def _close_bill(self, task: str) -> None:
+        """Sees to it that the calls of models count which a run leaves behind."""
+        if bill := self._bills.pop(task, None):
+            if (unanswered := self._unanswered.get(task)) and usages(unanswered[0].save):
+                self._late.keep(unanswered[0].save)
+            bill.close()
+
+    def _save_late(self, save: wire.Save) -> None:
+        self._late.keep(save)
+        self._outbox.put(wire.FromWorker(save=save))
 
     def _answer(self, answer: wire.Saved | wire.Fetched) -> None:
         if (unanswered := self._unanswered.pop(answer.task, None)) and not unanswered[1].done():
@@ -325,13 +345,14 @@ class Worker:
         self._outbox.put(sent)
 
     def _check_finished(self) -> None:
-        if self._is_leaving and not self._running and not self._unrecorded:
+        if self._is_leaving and not self._running and not self._unrecorded and self._late.is_empty:
             self._finished.set()
 
     async def _ask(self, task: str, request: wire.FromWorker) -> Any:
         """Sends a request of a task, also to later nodes, and returns the answer."""
         if task not in self._running:
             raise asyncio.CancelledError
+        self._bills[task].note_sent(request.save)
         answer: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
         self._unanswered[task] = (request, answer)
         self._outbox.put(request)
@@ -356,6 +377,7 @@ class Worker:
                 loop.call_soon_threadsafe(lambda: self._outbox.put(output))
 
         output = self._outputs[id] = Output(id, announce)
+        self._bills[id] = Bill(id, self._save_late)
         what = f"task of session {assigned.session}, step {assigned.step},"
         try:
             sent = wire.FromWorker(outcome={"task": id, **await self._handle(assigned, output, what)})
@@ -368,6 +390,7 @@ class Worker:
         finally:
             self._outputs.pop(id, None)
             has_text = output.close()
+            self._close_bill(id)
         # A revoked task is not reported.
         if self._running.pop(id, None):
             if sent.outcome.WhichOneof("result") in ("output_json", "renew_json"):
@@ -378,7 +401,7 @@ class Worker:
 
     async def _handle(self, assigned: wire.Task, output: Output, what: str) -> dict[str, Any]:
         """Runs the handler of a task with all its saved results, and returns the fields of its outcome."""
-        loop = asyncio.get_running_loop()
+        loop, bill = asyncio.get_running_loop(), self._bills[assigned.id]
 
         def report(task: str, text: str) -> None:
             # The handler may be in a thread of its own.
@@ -389,7 +412,7 @@ class Worker:
         journal = Journal(saved) if has_few else await processes.in_thread("index", lambda: Journal(saved))
         input = await from_json(assigned.input_json or "null")
         timeout = assigned.timeout_ms / 1000 or None
-        parts = Parts(assigned.id, journal, self._save, what, timeout, self._concurrent_waits)
+        parts = Parts(assigned.id, journal, self._save, what, timeout, self._concurrent_waits, bill.add)
         task = Task(
             id=assigned.id,
             session=assigned.session,
