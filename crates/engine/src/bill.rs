@@ -291,7 +291,8 @@ mod tests {
             bill.note(&Err(ProposeError::Unknown));
             // Two restarts find the call, as if the first had crashed too.
             let restarts = if has_crashed { 2 } else { 0 };
-            let recorders = (0..restarts).map(|_| tokio::spawn(fixture.recorder_after_crash().run()));
+            let run = || fixture.recorder_after_crash().run(|_, _| unreachable!("it owns its shard"));
+            let recorders = (0..restarts).map(|_| tokio::spawn(run()));
             let recorders: Vec<_> = recorders.collect();
             let recording = (!has_crashed).then(|| tokio::spawn(bill.record()));
 

@@ -1,12 +1,12 @@
 //! Records the calls of models that no outcome of a step has recorded, however long that takes.
 //!
 //! A call is in the node's journal from just before its request is sent until a shard has it. So it counts even if the
-//! shard has no quorum for an hour, or if the node crashes and comes back.
+//! shard has no quorum for an hour, if it moves to another cluster, or if the node crashes and comes back.
 
 use std::{collections::BTreeMap, mem::take, path::Path, sync::Arc, time::Duration};
 
 use consensus::{Clock, Group, ProposeError};
-use futures_util::{StreamExt as _, stream};
+use futures_util::{StreamExt as _, future::BoxFuture, stream};
 use ids::{Dispatch, Seq, SessionId, ShardId, StepId, Timestamp};
 use machine::{
     Call, Command, EventData, Failure, Feature, Key, Outcome, Read, Row, StepStatus, ledger::LedgerUpdate,
@@ -46,11 +46,12 @@ impl std::fmt::Debug for CallRecorder {
 }
 
 /// Why a call is not recorded yet.
-enum Obstacle {
+enum Obstacle<'a> {
     /// The shard has no leader, no quorum or no room.
     Passing,
-    /// The node is stopping, or another cluster owns the shard.
-    Lasting,
+    Stopped,
+    /// Another cluster owns this shard.
+    NotOwner(&'a Group),
 }
 
 impl CallRecorder {
@@ -69,16 +70,28 @@ impl CallRecorder {
     }
 
     /// Records the calls that are overdue. Runs until aborted.
-    pub async fn run(self: Arc<Self>) {
+    ///
+    /// `forward` has the cluster that owns a shard apply a command, and returns whether it has.
+    pub async fn run(self: Arc<Self>, forward: impl Fn(Group, Command) -> BoxFuture<'static, bool>) {
         loop {
             let overdue = take(&mut *self.overdue.lock());
-            stream::iter(overdue).for_each_concurrent(OVERDUE_AT_ONCE, |entry| self.retry(entry)).await;
+            stream::iter(overdue)
+                .for_each_concurrent(OVERDUE_AT_ONCE, |entry| self.retry(entry, &forward))
+                .await;
             sleep(OVERDUE_PAUSE).await;
         }
     }
 
-    async fn retry(&self, (slot, call): (CallSlot, UnrecordedCall)) {
-        let is_done = self.try_record(&call).await.is_ok();
+    async fn retry(
+        &self,
+        (slot, call): (CallSlot, UnrecordedCall),
+        forward: &impl Fn(Group, Command) -> BoxFuture<'static, bool>,
+    ) {
+        let is_done = match self.try_record(&call).await {
+            Ok(()) => true,
+            Err(Obstacle::NotOwner(group)) => forward(group.clone(), call.command.clone()).await,
+            Err(Obstacle::Passing | Obstacle::Stopped) => false,
+        };
         self.settle(slot, call, is_done);
     }
 
@@ -91,7 +104,7 @@ impl CallRecorder {
                 match self.try_record(call).await {
                     Ok(()) => recorded += 1,
                     Err(Obstacle::Passing) => sleep(REPROPOSE_PAUSE).await,
-                    Err(Obstacle::Lasting) => return,
+                    Err(Obstacle::Stopped | Obstacle::NotOwner(_)) => return,
                 }
             }
         };
@@ -109,12 +122,9 @@ impl CallRecorder {
         }
     }
 
-    async fn try_record(&self, call: &UnrecordedCall) -> Result<(), Obstacle> {
+    async fn try_record(&self, call: &UnrecordedCall) -> Result<(), Obstacle<'_>> {
         // The directory may have served another region before.
         let Some(group) = self.groups.get(&call.shard) else { return Ok(()) };
-        if !group.is_owned() {
-            return Err(Obstacle::Lasting);
-        }
         if let Some((outcome, (session, step))) = call.outcome.zip(caller(&call.command)) {
             group.linearize().await.map_err(|_| Obstacle::Passing)?;
             let view = group.session_view(session);
@@ -124,10 +134,13 @@ impl CallRecorder {
                 return Ok(());
             }
         }
+        if !group.is_owned() {
+            return Err(Obstacle::NotOwner(group));
+        }
         match group.propose(call.command.clone()).await {
             Ok(Outcome::Refused(refusal)) => tracing::warn!(?refusal, "cannot count a call of a model"),
             Ok(_) => {}
-            Err(ProposeError::Stopped | ProposeError::NotOwner) => return Err(Obstacle::Lasting),
+            Err(ProposeError::Stopped) => return Err(Obstacle::Stopped),
             Err(_) => return Err(Obstacle::Passing),
         }
         Ok(())

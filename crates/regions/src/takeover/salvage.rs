@@ -1,4 +1,5 @@
-//! Gives the owner the calls of models in a history that it never received. The vendor bills them all the same.
+//! Gives the owner the calls of models in a history that it never received, and those that a node had yet to record
+//! when its cluster ceased to be the owner. The vendor bills them all the same.
 //!
 //! A call has the same key in every copy of its shard, so one that the owner has already counts no second time.
 
@@ -39,47 +40,56 @@ impl Partner {
             let page = tokio::task::spawn_blocking(move || read_page(&replica, first, after.as_ref())).await;
             let page = page.map_err(unreadable)?.map_err(unreadable)?;
             let Some((last, _)) = page.last().cloned() else { return Ok(()) };
-            let request = SalvageRequest {
-                shard: group.shard().0.into(),
-                command: record::encode_command(&command(page)),
-            };
-            let nodes = self.known.lock().nodes_of(owner);
-            let sent = self.call(nodes, PAGE_TIMEOUT, |mut node| {
-                let request = self.request(request.clone());
-                async move { node.salvage(request).await }
-            });
-            sent.await?;
+            self.send_calls(owner, group, &command(page)).await?;
             self.salvaged.lock().insert(recipient, last);
         }
+    }
+
+    async fn send_calls(&self, owner: u128, group: &Group, command: &Command) -> Result<(), Status> {
+        let request =
+            SalvageRequest { shard: group.shard().0.into(), command: record::encode_command(command) };
+        let nodes = self.known.lock().nodes_of(owner);
+        let sent = self.call(nodes, PAGE_TIMEOUT, |mut node| {
+            let request = self.request(request.clone());
+            async move { node.salvage(request).await }
+        });
+        sent.await.map(drop)
     }
 }
 
 impl Regions {
-    /// Counts those calls of an encoded [`LedgerUpdate::Salvage`] that a shard of this cluster lacks.
+    /// Has the owner of a shard apply a command that counts a call once. Returns whether it has.
+    pub async fn forward_call(self, group: Group, command: Command) -> bool {
+        let Some(partner) = &self.partner else { return false };
+        let Some(owner) = partner.sole_owner(&group) else { return false };
+        partner.send_calls(owner, &group, &command).await.is_ok()
+    }
+
+    /// Counts those calls of an encoded command that a shard of this cluster lacks.
     pub(crate) async fn record_salvage(&self, group: &Group, encoded: &[u8]) -> Result<(), Status> {
-        let mut calls = decode(encoded)?;
+        let mut command = decode(encoded)?;
         self.node.read(group).await.map_err(|error| Status::unavailable(error.to_string()))?;
+        // A member of release 0.4 could not read the command.
+        if !group.latest().shard().has(Feature::Ledger) {
+            return Err(Status::unimplemented("this cluster has no ledger below feature level 5"));
+        }
+        if let Command::Ledger(update) = &mut command
+            && let LedgerUpdate::Salvage(calls) = &mut **update
         {
-            let tables = group.latest();
-            let has_ledger = tables.shard().has(Feature::Ledger);
             // Most calls may be known, and those need no room in the log.
+            let tables = group.latest();
             calls.retain(|(cursor, _)| tables.get(&key(cursor)).is_none());
             tables.check().map_err(unreadable)?;
-            // A member of release 0.4 could not read the command.
-            if !has_ledger {
-                return Err(Status::unimplemented("this cluster has no ledger below feature level 5"));
+            if calls.is_empty() {
+                return Ok(());
             }
         }
-        if calls.is_empty() {
-            return Ok(());
+        let proposed = self.node.propose(group, command).await;
+        // A repetition would be refused too, as when the session of a call is gone.
+        if let Outcome::Refused(refusal) = proposed.map_err(|error| Status::unavailable(error.to_string()))? {
+            tracing::warn!(?refusal, "cannot count a call of a former owner");
         }
-        match self.node.propose(group, command(calls)).await {
-            Ok(Outcome::Refused(refusal)) => {
-                Err(Status::internal(format!("the calls were refused: {refusal:?}")))
-            }
-            Ok(_) => Ok(()),
-            Err(error) => Err(Status::unavailable(error.to_string())),
-        }
+        Ok(())
     }
 }
 
@@ -144,15 +154,19 @@ fn command(calls: Page) -> Command {
     Command::Ledger(Box::new(LedgerUpdate::Salvage(calls)))
 }
 
-/// The calls of an encoded [`command`]. Another cluster may propose nothing else.
-fn decode(encoded: &[u8]) -> Result<Page, Status> {
-    if let Ok(Command::Ledger(update)) = record::decode_command(encoded)
-        && let LedgerUpdate::Salvage(calls) = *update
-        && calls.len() <= SALVAGED_MAX
-    {
-        return Ok(calls);
-    }
-    Err(Status::invalid_argument(format!("expected a command that salvages at most {SALVAGED_MAX} calls")))
+/// Another cluster may propose nothing but commands that count calls once.
+fn decode(encoded: &[u8]) -> Result<Command, Status> {
+    let counts_calls = |command: &Command| match command {
+        Command::Ledger(update) => match &**update {
+            LedgerUpdate::Salvage(calls) => calls.len() <= SALVAGED_MAX,
+            update => matches!(update, LedgerUpdate::Calls { .. }),
+        },
+        Command::Once { command, .. } => matches!(command.as_deref(), Some(Command::CountStopped { .. })),
+        _ => false,
+    };
+    record::decode_command(encoded).ok().filter(counts_calls).ok_or_else(|| {
+        Status::invalid_argument(format!("expected a command that counts at most {SALVAGED_MAX} calls"))
+    })
 }
 
 fn key(CallCursor { tenant, at, origin, number }: &CallCursor) -> Key {

@@ -18,6 +18,7 @@ use edge::{
     accept::{self, Gate},
     listeners::{listen, serve_http},
 };
+use futures_util::FutureExt as _;
 use gateway::{Gateway, http};
 use providers::{Redactor, simulated};
 use regions::Partner;
@@ -167,7 +168,6 @@ impl Server {
         traces.iter().for_each(|traces| traces.start(&node));
         let services = parts::services(&config, &node, router, tools, redis.as_ref()).await?;
         let guard_task = tokio::spawn(Arc::clone(&services.guard).report_suspects(node.groups().clone()));
-        let recorder_task = tokio::spawn(Arc::clone(&services.recorder).run());
         let ((stop, stopping), grpc_port) = (watch::channel(false), grpc.port());
         let foundation = Foundation {
             access: &access,
@@ -200,6 +200,9 @@ impl Server {
         let serve_partner = |streams| gateway.regions.clone().serve_quic(streams, config.http.limits());
         tasks.extend(quic.map(serve_partner).map(tokio::spawn));
         let mut listeners = gateway.sessions.starts.watch_ended(&gateway.metrics.sessions_ended);
+        let regions = gateway.regions.clone();
+        let forward = move |group, command| regions.clone().forward_call(group, command).boxed();
+        let recorder_task = tokio::spawn(Arc::clone(&services.recorder).run(forward));
         listeners.extend([guard_task, recorder_task, reloading.detach()]);
         let slos = Arc::clone(&gateway.slos);
         listeners.extend(gateway.regions.start(move |at, age| slos.record_recovery_point(at, age)));
