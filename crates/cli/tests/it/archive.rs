@@ -70,6 +70,11 @@ fn count_files(directory: &Path) -> u64 {
     directory.read_dir().unwrap().flatten().map(count).sum()
 }
 
+/// Starts a cluster whose archive is away, so that an imported session stays however short its retention is.
+pub(crate) async fn start_keeping(directory: &Path) -> (Cluster, Api) {
+    start_archiving(directory, &directory.join("away"), "2s").await
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn an_archive_that_is_killed_20_times_loses_and_doubles_nothing() {
     let mut seed = std::env::var("SEED").map_or_else(|_| rand::random::<u64>(), |seed| seed.parse().unwrap());
@@ -133,7 +138,8 @@ async fn sessions_stay_while_the_archive_is_away_and_come_back_from_it() {
     let archived = orchestra(&["archive", "get", &id, "--from", store]);
     assert_eq!(serde_json::from_str::<Value>(&archived).unwrap(), exported);
 
-    let imported = orchestra(&["archive", "import", &id, "--from", store, "--url", &url]);
+    let (other, api) = start_keeping(&temp.path().join("other")).await;
+    let imported = orchestra(&["archive", "import", &id, "--from", store, "--url", &other.url(0)]);
     let new = imported.trim().rsplit(' ').next().unwrap();
     assert_eq!(api.get(&format!("/v1/sessions/{new}")).await.unwrap()["output"], exported["output"]);
 }
@@ -141,11 +147,12 @@ async fn sessions_stay_while_the_archive_is_away_and_come_back_from_it() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_large_value_comes_back_from_the_archive_after_its_session_is_gone() {
     let temp = tempfile::tempdir().unwrap();
-    let (cluster, api) = start_archiving(&temp.path().join("nodes"), temp.path(), "2s").await;
+    let (_cluster, api) = start_archiving(&temp.path().join("nodes"), temp.path(), "2s").await;
     let input = json!((0..100_000).map(|number| format!("{number} ")).collect::<Vec<_>>().concat());
     let id = api.start("w", "key", &input).await.unwrap();
     until_removed(&api).await;
-    let (url, store) = (cluster.url(0), temp.path().to_str().unwrap());
+    let (other, api) = start_keeping(&temp.path().join("other")).await;
+    let (url, store) = (other.url(0), temp.path().to_str().unwrap());
     let imported = orchestra(&["archive", "import", &id, "--from", store, "--url", &url]);
     let new = imported.trim().rsplit(' ').next().unwrap();
     assert!(api.get(&format!("/v1/sessions/{new}/output")).await.unwrap() == input, "the output differs");

@@ -263,7 +263,7 @@ async fn archived_sessions_are_encrypted_and_come_back_with_the_key_of_a_recipie
         assert!(desk.run(1, &format!("archive get {small} --from archive{flag}")).contains(&own));
     }
     assert!(desk.run(0, &format!("archive get {small} --from archive --master file:own")).contains(CANARY));
-    let other = Cluster::start(&desk.path("other"), 1, "").await.unwrap();
+    let (other, _) = crate::archive::start_keeping(&desk.path("other")).await;
     let url = other.url(0);
     let imported =
         desk.run(0, &format!("archive import {large} --from archive --master file:recipient --url {url}"));
