@@ -115,6 +115,19 @@ impl Testbed {
     }
 }
 
+/// Creates a file in `directory` with the offset of a host's wall clock, such as `+60` seconds, and returns its path.
+pub(crate) fn make_clock_adjustable(host: &mut HostSpec, directory: &Path) -> anyhow::Result<PathBuf> {
+    fs::create_dir_all(directory)?;
+    let file = directory.join("clock-offset");
+    fs::write(&file, "+0")?;
+    let env = testkit::skewed_clock("+0").into_iter().flatten();
+    // Without `FAKETIME`, `libfaketime` keeps reading the offset from the file.
+    host.env.extend(env.filter(|(name, _)| name != "FAKETIME"));
+    host.env.push(("FAKETIME_TIMESTAMP_FILE".into(), file.display().to_string()));
+    host.env.push(("FAKETIME_CACHE_DURATION".into(), "1".into()));
+    Ok(file)
+}
+
 /// A testbed shared by the faults and the cluster.
 #[derive(Clone)]
 pub(crate) struct Shared(Arc<Mutex<Testbed>>);
@@ -154,15 +167,7 @@ impl Hosts for Shared {
             disks.insert(number, disk.with_context(|| format!("cannot mount a disk at {}", at.display()))?);
         }
         if let Some(clocks) = &mut testbed.clocks {
-            fs::create_dir_all(directory)?;
-            let file = directory.join("clock-offset");
-            fs::write(&file, "+0")?;
-            let env = testkit::skewed_clock("+0").into_iter().flatten();
-            // Without `FAKETIME`, `libfaketime` keeps reading the offset from the file.
-            host.env.extend(env.filter(|(name, _)| name != "FAKETIME"));
-            host.env.push(("FAKETIME_TIMESTAMP_FILE".into(), file.display().to_string()));
-            host.env.push(("FAKETIME_CACHE_DURATION".into(), "1".into()));
-            clocks.insert(number, file);
+            clocks.insert(number, make_clock_adjustable(&mut host, directory)?);
         }
         Ok(host)
     }

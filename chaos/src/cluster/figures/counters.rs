@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use super::truth::{Facts, Figure};
 
 const COUNTERS: [(&str, Figure); 6] = [
-    ("orchestra_model_calls_total", Figure::Calls),
-    ("orchestra_model_interrupted_calls_total", Figure::Interrupted),
     ("orchestra_model_cost_microusd_total", Figure::Cost),
     ("orchestra_model_tokens_total", Figure::Tokens),
+    ("orchestra_model_calls_total", Figure::Calls),
+    ("orchestra_model_interrupted_calls_total", Figure::Interrupted),
     ("orchestra_session_completion_seconds_count", Figure::Completed),
     ("orchestra_agent_response_seconds_count", Figure::Answered),
 ];

@@ -23,6 +23,8 @@ pub(super) enum Fault {
     Isolate,
     /// The same for every node, which leaves no quorum.
     IsolateAll,
+    /// The wall clock of the leader jumps an hour ahead, and back.
+    ClockJump,
     /// Every node finds its disk too full.
     StopWrites,
     /// A new node gets a snapshot, and the leader is removed.
@@ -45,13 +47,14 @@ pub(super) enum Fault {
 
 const QUICK: [Fault; 4] = [Fault::KillAll, Fault::Replace, Fault::KillNode, Fault::Isolate];
 /// The other faults of a cluster of three nodes.
-const OF_NODES: [Fault; 9] = [
+const OF_NODES: [Fault; 10] = [
     Fault::KillIdle,
     Fault::Restart,
     Fault::Transfer,
     Fault::LoseQuorum,
     Fault::Pause,
     Fault::IsolateAll,
+    Fault::ClockJump,
     Fault::StopWrites,
     Fault::LoseDisk,
     Fault::KillRouter,

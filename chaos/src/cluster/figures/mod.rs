@@ -81,13 +81,21 @@ pub async fn run(Options { seed, quick }: Options) -> anyhow::Result<Verdict> {
     let (temp, vendors) = (scratch::directory("figures")?, Vendors::start(seed).await?);
     let (mut faults, began) = (faults::schedule(seed, quick), now());
     let mut verdict = Verdict { lines: vec![format!("seed {seed}")], ..Verdict::default() };
-    let (mut home, mut abroad) = (Region::start(temp.path(), HOME, &vendors).boxed_local().await?, None);
+    let mut skip = |skipped: Fault, requirement: &str| {
+        faults.retain(|fault| *fault != skipped);
+        verdict.lines.push(format!("NOT RUN: {skipped:?} requires {requirement}"));
+    };
+    let has_clocks = !quick && testkit::skewed_clock("+0").is_some();
+    let (mut home, mut abroad) =
+        (Region::start(temp.path(), HOME, &vendors, has_clocks).boxed_local().await?, None);
     if !quick {
-        let other = abroad.insert(Region::start(temp.path(), ABROAD, &vendors).boxed_local().await?);
+        let other = abroad.insert(Region::start(temp.path(), ABROAD, &vendors, false).boxed_local().await?);
         home.site.start_router(&other.site).await?;
         if !home.site.prepare_power_cut()? {
-            faults.retain(|fault| *fault != Fault::PowerCut);
-            verdict.lines.push("NOT RUN: a power cut requires a disk that can be mounted".to_owned());
+            skip(Fault::PowerCut, "the right to mount a disk");
+        }
+        if !has_clocks {
+            skip(Fault::ClockJump, "libfaketime");
         }
     }
     let mut oracle =
@@ -113,8 +121,13 @@ struct Region<'a> {
 }
 
 impl<'a> Region<'a> {
-    async fn start(directory: &Path, size: (RegionId, usize), vendors: &'a Vendors) -> anyhow::Result<Self> {
-        let site = Site::start(directory, size, &vendors.config()).await?;
+    async fn start(
+        directory: &Path,
+        size: (RegionId, usize),
+        vendors: &'a Vendors,
+        has_clocks: bool,
+    ) -> anyhow::Result<Self> {
+        let site = Site::start(directory, size, &vendors.config(), has_clocks).await?;
         let (rotation, snapshots) = (site.rotation.subscribe(), site.snapshots_installed());
         let load = Load::new(vendors, site.region, &rotation)?;
         let prober = Prober::start(&site.http, &rotation, &load.start_probed().await?);

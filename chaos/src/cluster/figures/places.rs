@@ -1,5 +1,5 @@
-//! Reads every place of a node or a router that reports figures. Between them, they use the ledger's minutes, hours, days and
-//! months, in detail and as totals, as the administrator and as each tenant.
+//! Reads every place of a node or a router that reports figures. Between them, they use the ledger's minutes, hours,
+//! days and months, in detail and as totals, as the administrator and as each tenant.
 
 use anyhow::ensure;
 use machine::Month;

@@ -24,6 +24,7 @@ use crate::{
     launcher::{Disks, KnownHosts, Router},
     relay::Relay,
     standbys::until_copied,
+    testbed::make_clock_adjustable,
 };
 
 pub(super) const SHARDS: u16 = 2;
@@ -103,6 +104,8 @@ pub(super) struct Site {
     /// The hosts of the first cluster, with a spare one.
     first_hosts: KnownHosts,
     links: Links,
+    /// The files with the offsets of their clocks, if those are adjustable.
+    clocks: Vec<PathBuf>,
     /// The hosts of the restored cluster and of its standby.
     later_hosts: [KnownHosts; 2],
     /// The relays through which these two reach each other.
@@ -128,11 +131,16 @@ impl Site {
         directory: &Path,
         (region, nodes): (RegionId, usize),
         vendors: &str,
+        has_clocks: bool,
     ) -> anyhow::Result<Self> {
         let (directory, config) =
             (directory.join(format!("region-{}", region.0)), node_config(region, vendors));
         let mut first_hosts = hosts(&directory, nodes + 1)?;
         let links = Links::start(&mut first_hosts).await?;
+        let mut clocks = Vec::new();
+        for (node, host) in first_hosts.nodes.iter_mut().enumerate().filter(|_| has_clocks) {
+            clocks.push(make_clock_adjustable(host, &directory.join(format!("clock-{node}")))?);
+        }
         let later_hosts = [hosts(&directory, 1)?, hosts(&directory, 1)?];
         let later_relays =
             try_join_all(later_hosts.iter().map(|hosts| Relay::start(hosts.nodes[0].grpc))).await?;
@@ -146,6 +154,7 @@ impl Site {
             router: None,
             first_hosts,
             links,
+            clocks,
             later_hosts,
             later_relays,
             directory,
@@ -223,6 +232,12 @@ impl Site {
                 self.links.isolate(&members);
                 self.stay_down().await;
                 self.links.heal();
+            }
+            Fault::ClockJump => {
+                for seconds in [3_600, 0] {
+                    std::fs::write(&self.clocks[leader], format!("{seconds:+}"))?;
+                    self.owner.until_clock_offset_is(leader, -1_000 * seconds).await?;
+                }
             }
             Fault::StopWrites => self.stop_writes(&members).await?,
             Fault::Replace => self.replace(leader).await?,
