@@ -104,15 +104,16 @@ struct Relay {
     is_leaving: bool,
 }
 
+/// The id of a task begins with that of its session.
+fn region_of_task(id: &str) -> Option<RegionId> {
+    Some(id.split('/').next()?.parse::<SessionId>().ok()?.region())
+}
+
 impl Relay {
     fn new(router: Arc<Shared>, caller: Arc<Caller>, named: Option<RegionId>, mut hello: Hello) -> Self {
         let (mut ledger, mut outbox) = (Ledger::new(hello.capacity), Vec::new());
         for id in std::mem::take(&mut hello.in_hand) {
-            let session = id.split('/').next().and_then(|session| session.parse::<SessionId>().ok());
-            match session
-                .map(|session| session.region())
-                .filter(|region| router.scope(&caller).contains(*region))
-            {
+            match region_of_task(&id).filter(|region| router.scope(&caller).contains(*region)) {
                 Some(region) => ledger.adopt(id, region),
                 None => outbox.push(to_worker::Message::Revoked(id)),
             }
@@ -267,7 +268,8 @@ impl Relay {
                 Message::Save(proto::api::Save { task, .. }) | Message::Fetch(proto::api::Fetch { task, .. }),
             ) => {
                 self.ledger.set_unanswered(task, message.clone());
-                self.ledger.region(task)
+                // The save of a revoked task may have calls of models to count.
+                self.ledger.region(task).or_else(|| region_of_task(task))
             }
             Some(Message::Outcome(outcome)) => self.ledger.finish(outcome).or_else(|| {
                 // It was revoked meanwhile, or its outcome is known.

@@ -10,3 +10,4 @@ mod statement;
 mod support;
 mod takeovers;
 mod upgrade;
+mod workers;
