@@ -415,7 +415,8 @@ impl Cluster {
     ///
     /// The node rejects the request or does not respond.
     pub async fn finalize(&self, through: usize) -> anyhow::Result<u64> {
-        let response = self.http.post(format!("{}/v1/cluster/finalize", self.url(through))).send().await?;
+        let url = format!("{}/v1/cluster/finalize", self.url(through));
+        let response = self.http.post(url).timeout(TIMEOUT).send().await?;
         let (status, text) = (response.status(), response.text().await?);
         anyhow::ensure!(status.is_success(), "finalize: {status} {text}");
         let response: Value = serde_json::from_str(&text)?;
