@@ -125,16 +125,19 @@ impl CallRecorder {
     async fn try_record(&self, call: &UnrecordedCall) -> Result<(), Obstacle<'_>> {
         // The directory may have served another region before.
         let Some(group) = self.groups.get(&call.shard) else { return Ok(()) };
+        let is_owned = group.is_owned();
         if let Some((outcome, (session, step))) = call.outcome.zip(caller(&call.command)) {
             group.linearize().await.map_err(|_| Obstacle::Passing)?;
             let view = group.session_view(session);
             // A session may have any number of events.
             let is_counted = offload(usize::MAX, || has_reported(&view, (session, step), outcome));
+            // A former owner applies no further outcome, and its copy may never show that the step has gone on.
+            let is_counted = is_counted.or((!is_owned).then_some(false));
             if is_counted.filter(|_| view.check().is_ok()).ok_or(Obstacle::Passing)? {
                 return Ok(());
             }
         }
-        if !group.is_owned() {
+        if !is_owned {
             return Err(Obstacle::NotOwner(group));
         }
         match group.propose(call.command.clone()).await {

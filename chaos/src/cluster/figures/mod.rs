@@ -188,7 +188,11 @@ impl Oracle<'_> {
             let injected = self.home.inject(fault).boxed_local().await;
             let began = injected.with_context(|| format!("fault {number}: {fault:?}"))?;
             self.lossy.extend(fault.loses_calls().then(|| began..now()));
-            self.has_returned |= fault == Fault::Return;
+            if fault == Fault::Return {
+                // It has the journal that the takeover has left behind.
+                self.lossy.pop();
+                self.has_returned = true;
+            }
             self.check(Some(fault), verdict).await;
         }
         Ok(())
