@@ -3,7 +3,13 @@
 //! A call is in the node's journal from just before its request is sent until a shard has it. So it counts even if the
 //! shard has no quorum for an hour, if it moves to another cluster, or if the node crashes and comes back.
 
-use std::{collections::BTreeMap, mem::take, path::Path, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    mem::{replace, take},
+    path::Path,
+    sync::Arc,
+    time::Duration,
+};
 
 use consensus::{Clock, Group, ProposeError};
 use futures_util::{StreamExt as _, future::BoxFuture, stream};
@@ -17,10 +23,11 @@ use providers::Supervisor;
 use storage::{CallJournal, CallSlot, UnrecordedCall};
 use tokio::{
     runtime::Handle,
-    time::{sleep, timeout},
+    sync::watch,
+    time::{Instant, sleep, timeout},
 };
 
-/// How long a call keeps its reservations, and holds up a hand-over, while it cannot be recorded.
+/// How long a call that cannot be recorded holds up others with a budget, and a hand-over.
 const PROMPT_TIMEOUT: Duration = Duration::from_secs(30);
 const REPROPOSE_PAUSE: Duration = Duration::from_millis(50);
 /// Pause before the calls that are overdue are tried again.
@@ -37,6 +44,8 @@ pub struct CallRecorder {
     clock: Arc<dyn Clock>,
     /// The calls of earlier runs, and those that could not be recorded promptly.
     overdue: Mutex<Vec<(CallSlot, UnrecordedCall)>>,
+    /// Whether the calls of earlier runs are recorded, or no longer waited for.
+    has_caught_up: watch::Sender<bool>,
 }
 
 impl std::fmt::Debug for CallRecorder {
@@ -66,18 +75,29 @@ impl CallRecorder {
         clock: Arc<dyn Clock>,
     ) -> Result<Self, storage::Error> {
         let (journal, overdue) = CallJournal::open(directory)?;
-        Ok(Self { journal, groups, clock, overdue: Mutex::new(overdue) })
+        let has_caught_up = watch::Sender::new(overdue.is_empty());
+        Ok(Self { journal, groups, clock, overdue: Mutex::new(overdue), has_caught_up })
+    }
+
+    /// Waits until budgets know what the calls of earlier runs have used.
+    pub(crate) async fn until_caught_up(&self) {
+        // Cannot fail: `self` owns the sender.
+        let _ = self.has_caught_up.subscribe().wait_for(|has_caught_up| *has_caught_up).await;
     }
 
     /// Records the calls that are overdue. Runs until aborted.
     ///
     /// `forward` has the cluster that owns a shard apply a command, and returns whether it has.
     pub async fn run(self: Arc<Self>, forward: impl Fn(Group, Command) -> BoxFuture<'static, bool>) {
+        let began = Instant::now();
         loop {
             let overdue = take(&mut *self.overdue.lock());
             stream::iter(overdue)
                 .for_each_concurrent(OVERDUE_AT_ONCE, |entry| self.retry(entry, &forward))
                 .await;
+            if began.elapsed() > PROMPT_TIMEOUT || self.overdue.lock().is_empty() {
+                self.has_caught_up.send_if_modified(|has_caught_up| !replace(has_caught_up, true));
+            }
             sleep(OVERDUE_PAUSE).await;
         }
     }

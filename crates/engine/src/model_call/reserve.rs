@@ -93,6 +93,9 @@ pub(crate) async fn reserve_search(job: &Job, text: &str) -> Result<bool, Failur
 
 /// Waits until all budgets have room for a call, or one has none left. The bill keeps the reservations.
 async fn reserve_with_all(job: &Job, claim: &Claim) -> Verdict {
+    if claim.has_budgets() {
+        job.context.services.recorder.until_caught_up().await;
+    }
     let verdict =
         if claim.is_limited { reserve_for_session(job, claim.estimate).await } else { Verdict::Allowed };
     match (verdict, &claim.tenant) {

@@ -105,7 +105,7 @@ pub(super) fn print_caveats(cost: &Cost) {
         (
             "repeated attempts",
             cost.repeated_attempts,
-            "their earlier calls count once the former leader is back".to_owned(),
+            "a new leader took them over, begun or not; only a lost node's calls are missing".to_owned(),
         ),
         ("answers from the cache", cost.cache_hits, format!("they saved {}", dollars(cost.saved_microusd))),
     ];

@@ -48,6 +48,24 @@ async fn a_kill_loses_no_figure_and_repeats_none_for_prometheus() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_call_that_a_kill_cuts_off_counts_before_its_session_may_make_another() {
+    let (temp, vendor) = (tempfile::tempdir().unwrap(), Vendor::start().await);
+    let config = format!("{NODE}{}", vendor.config);
+    let mut cluster = Cluster::start(temp.path(), 1, &config).await.unwrap();
+    let (client, mut workflow) = (Client::new(cluster.url(0)), asks("w", "silent"));
+    workflow["limits"] = json!({"tokens": 1});
+    let id = client.start(&json!({"workflow": workflow})).await;
+    vendor.until_called().await;
+    cluster.kill(0).unwrap();
+    cluster.restart(0).await.unwrap();
+
+    client.until_status(&id, "failed").await;
+    let cost = client.get("/v1/sla/cost?window=1h").await;
+    assert_eq!(pick(&cost["total"], &["calls", "interrupted_calls"]), json!([1, 1]));
+    assert_eq!(vendor.calls(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn uptime_counts_the_time_in_which_every_node_was_down() {
     let (temp, began) = (tempfile::tempdir().unwrap(), Instant::now());
     let mut cluster = Cluster::start(temp.path(), 1, NODE).await.unwrap();
