@@ -95,7 +95,7 @@ impl<T: Tables> Update<'_, T> {
         }
     }
 
-    /// Counts the attempt that an earlier leader may have begun for a step. That node reports its calls, if it survives.
+    /// Counts the attempt that an earlier leader may have begun for a step. That node reports its calls, if it can.
     pub(crate) fn measure_repeated_attempt(&mut self, step: StepId) {
         if !self.tables.is_replay() && self.definition.node(step.node).role.is_some() {
             let spending = Spending { repeated_attempts: 1, ..Spending::default() };

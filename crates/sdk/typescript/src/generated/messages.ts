@@ -1024,7 +1024,10 @@ export interface ToWorker {
   task?: Task;
   /** The cluster has recorded an outcome for this task, this one or another: the worker may forget it. */
   recorded?: string;
-  /** The task is no longer needed: stop it and send no outcome. */
+  /**
+   * The task is no longer needed: stop it and send no outcome. Still save its finished parts that have usage.
+   * Before release 0.5, that gets no answer.
+   */
   revoked?: string;
   /** The node is shutting down: connect to another one. The worker keeps its tasks. */
   leave?: Leave;
@@ -1136,7 +1139,7 @@ export interface Part {
   usage?: ModelUsage | null;
 }
 
-/** It counts once, when its part is saved. A task that has reached a budget with it is revoked. */
+/** It counts once, even if its `Save` is refused. A task that has reached a budget with it is revoked. */
 export interface ModelUsage {
   /** Such as `openai`; at most 128 bytes, like the model. */
   provider: string;
