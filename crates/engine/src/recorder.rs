@@ -152,7 +152,7 @@ impl CallRecorder {
             // A session may have any number of events.
             let is_counted = offload(usize::MAX, || has_reported(&view, (session, step), outcome));
             // A former owner applies no further outcome, and its copy may never show that the step has gone on.
-            let is_counted = is_counted.or((!is_owned).then_some(false));
+            let is_counted = is_counted.or_else(|| (!is_owned).then_some(false));
             if is_counted.filter(|_| view.check().is_ok()).ok_or(Obstacle::Passing)? {
                 return Ok(());
             }
