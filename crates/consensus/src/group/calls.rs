@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use ids::NodeId;
 use proto::peer::{Empty, request, response};
 use tokio::{
     sync::watch,
@@ -14,6 +15,8 @@ use crate::{Group, Leadership, Node};
 
 /// How long a leader holds calls back after a node has asked for it. That covers a hand-over to another cluster.
 const HOLD_LEASE: Duration = Duration::from_secs(10);
+/// How long the removal of a node waits for it to record its stopped calls.
+const RECORD_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Default)]
@@ -104,13 +107,28 @@ impl Group {
     async fn lease_hold_at_leader(&self) -> bool {
         match self.current_leadership() {
             Leadership::Here { .. } | Leadership::Standby { .. } => self.lease_hold(),
-            Leadership::Elsewhere { leader: Some(leader) } => {
-                let body = request::Body::HoldCalls(Empty {});
-                let response = self.links.forward(leader, self.shard, body, REQUEST_TIMEOUT).await;
-                matches!(response, Ok(response::Body::HasCalls(true)))
-            }
+            Leadership::Elsewhere { leader: Some(leader) } => self.lease_hold_at(leader).await,
             Leadership::Elsewhere { leader: None } => false,
         }
+    }
+
+    async fn lease_hold_at(&self, node: NodeId) -> bool {
+        let body = request::Body::HoldCalls(Empty {});
+        let response = self.links.forward(node, self.shard, body, REQUEST_TIMEOUT).await;
+        matches!(response, Ok(response::Body::HasCalls(true)))
+    }
+
+    /// Waits until a former leader has recorded the calls that it has stopped, unless it is silent or takes too long.
+    pub(super) async fn until_stopped_calls_count(&self, node: NodeId) {
+        let recorded = async {
+            if node == self.node() {
+                return self.until_calls_end().await;
+            }
+            while self.lease_hold_at(node).await {
+                sleep(POLL).await;
+            }
+        };
+        let _ = timeout(RECORD_TIMEOUT, recorded).await;
     }
 }
 

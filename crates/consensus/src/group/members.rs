@@ -293,6 +293,9 @@ pub(crate) async fn change_all(
             Leadership::Here { .. } | Leadership::Standby { .. } => group.node() == *node,
         };
         join_all(groups.values().filter(is_led).map(|group| group.transfer_leadership(None))).await;
+        // Once it is removed, it can propose nothing.
+        let handed_over = groups.values().filter(|group| !is_led(group));
+        join_all(handed_over.map(|group| group.until_stopped_calls_count(*node))).await;
     }
     for (shard, group) in groups {
         let mut reason = String::new();
