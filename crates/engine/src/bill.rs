@@ -12,13 +12,13 @@ use machine::{Call, Command, Feature, Outcome, Read as _, Report, TokenDetails, 
 use parking_lot::Mutex;
 use storage::{CallSlot, UnrecordedCall};
 
-use crate::{job::Context, recorder::without_texts};
+use crate::recorder::{CallRecorder, without_texts};
 
 type Proposed = Result<(Outcome, u64), ProposeError>;
 
 /// The calls of a job.
 pub(crate) struct Bill {
-    context: Arc<Context>,
+    recorder: Arc<CallRecorder>,
     work: Work,
     pub(crate) call: Option<CallInFlight>,
     /// With the budgets of sessions and of the tenant.
@@ -45,9 +45,9 @@ struct Ticket {
 }
 
 impl Bill {
-    pub(crate) fn new(context: Arc<Context>, work: Work) -> Self {
+    pub(crate) fn new(recorder: Arc<CallRecorder>, work: Work) -> Self {
         Self {
-            context,
+            recorder,
             work,
             call: None,
             reservations: Vec::new(),
@@ -64,16 +64,16 @@ impl Bill {
         self.is_in_doubt |= matches!(proposed, Err(ProposeError::Unknown));
         if proposed.as_ref().is_ok_and(|(outcome, _)| !matches!(outcome, Outcome::Refused(_))) {
             let tickets = self.unrecorded.drain(..).filter_map(|(_, ticket)| ticket);
-            tickets.for_each(|ticket| self.context.services.recorder.journal.clear(ticket.slot));
+            tickets.for_each(|ticket| self.recorder.journal.clear(ticket.slot));
         }
     }
 
     /// The ticket of the call in flight, or a new one. `None` if the shard cannot count calls outside outcomes yet.
     fn take_ticket(&mut self) -> Option<Ticket> {
         self.running.take().or_else(|| {
-            let view = self.context.group.latest();
+            let view = self.recorder.groups.get(&self.work.session.shard())?.latest();
             view.shard().has(Feature::StoppedCalls).then(|| Ticket {
-                slot: self.context.services.recorder.journal.take_slot(),
+                slot: self.recorder.journal.take_slot(),
                 key: rand::random(),
                 since: view.session(self.work.session).map_or(Seq(0), |session| session.next_seq),
             })
@@ -91,7 +91,7 @@ impl Bill {
     }
 
     fn write(&self, call: &Call, ticket: &Ticket) {
-        self.context.services.recorder.journal.write(&ticket.slot, &self.entry(call, ticket, true));
+        self.recorder.journal.write(&ticket.slot, &self.entry(call, ticket, true));
     }
 
     /// Keeps what the call in flight has used, in case the node crashes.
@@ -130,7 +130,7 @@ impl Bill {
 
     /// Moves the calls so far and this number of the earliest reservations to a bill of their own, to be recorded.
     pub(crate) fn split_off(&mut self, reservations: usize) -> Self {
-        let mut earlier = Self::new(Arc::clone(&self.context), self.work);
+        let mut earlier = Self::new(Arc::clone(&self.recorder), self.work);
         earlier.reservations = self.reservations.drain(..reservations).collect();
         (earlier.call, earlier.unrecorded) = (self.call.take(), take(&mut self.unrecorded));
         (earlier.proposal, earlier.is_in_doubt) = (self.proposal.take(), self.is_in_doubt);
@@ -147,7 +147,7 @@ impl Bill {
             let entry = self.entry(&call, ticket.as_ref()?, self.is_in_doubt);
             Some((ticket?.slot, entry))
         });
-        let (recorder, calls) = (Arc::clone(&self.context.services.recorder), calls.collect());
+        let (recorder, calls) = (Arc::clone(&self.recorder), calls.collect());
         recorder.record(calls).await;
     }
 }
@@ -156,7 +156,7 @@ impl Drop for Bill {
     fn drop(&mut self) {
         // A call that has not ended by now was not made.
         if let Some(ticket) = self.running.take() {
-            self.context.services.recorder.journal.clear(ticket.slot);
+            self.recorder.journal.clear(ticket.slot);
         }
     }
 }
@@ -218,7 +218,7 @@ mod tests {
     #[tokio::test]
     async fn calls_that_were_recorded_ahead_have_no_charge_in_the_report() {
         let fixture = Fixture::start().await;
-        let mut bill = Bill::new(Arc::clone(&fixture.context), fixture.start_task(1).await);
+        let mut bill = Bill::new(Arc::clone(&fixture.context.services.recorder), fixture.start_task(1).await);
         bill.recorded = 2;
         let calls = vec![Call::default(), call(1), call(2), Call::default(), call(4)];
         let (usage, token_details) = total(&calls);
@@ -285,7 +285,7 @@ mod tests {
             (1..).zip([(false, false), (false, true), (true, false), (true, true)])
         {
             let work = fixture.start_task(unique).await;
-            let mut bill = Bill::new(Arc::clone(&fixture.context), work);
+            let mut bill = Bill::new(Arc::clone(&fixture.context.services.recorder), work);
             bill.note_progress(&call(5));
             bill.add(&call(7));
             bill.note(&Err(ProposeError::Unknown));

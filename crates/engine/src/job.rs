@@ -86,7 +86,7 @@ pub(crate) struct StepRows<'a> {
 impl Job {
     pub(crate) fn new(context: Arc<Context>, work: Work) -> Self {
         Self {
-            bill: Mutex::new(Bill::new(Arc::clone(&context), work)),
+            bill: Mutex::new(Bill::new(Arc::clone(&context.services.recorder), work)),
             context,
             work,
             unreadable: AtomicBool::new(false),

@@ -40,7 +40,7 @@ const EVENTS_PER_PAGE: usize = 256;
 /// Has each call of a node counted exactly once.
 pub struct CallRecorder {
     pub(crate) journal: CallJournal,
-    groups: BTreeMap<ShardId, Group>,
+    pub(crate) groups: BTreeMap<ShardId, Group>,
     clock: Arc<dyn Clock>,
     /// The calls of earlier runs, and those that could not be recorded promptly.
     overdue: Mutex<Vec<(CallSlot, UnrecordedCall)>>,
